@@ -15,7 +15,7 @@
 //! | 6 | the `APIService` kind |
 //! | 7 | [`Feature::Guard`] |
 //! | 8 | [`Feature::RemovalDigests`] to [`Feature::JoinProofs`] |
-//! | 9 | [`Feature::Kubernetes137`], [`Feature::Updates`] |
+//! | 9 | [`Feature::Kubernetes137`], [`Feature::Updates`], [`Feature::DeferredSandboxes`] |
 
 /// This build's level.
 pub const LEVEL: u32 = 9;
@@ -61,6 +61,8 @@ pub enum Feature {
     Kubernetes137,
     /// Rollbacks, image updates, the volume trash and scheduled backups.
     Updates,
+    /// Pods that run without a pause container, which an older build would restart after a rollback.
+    DeferredSandboxes,
 }
 
 impl Feature {
@@ -77,7 +79,7 @@ impl Feature {
             | Self::VolumeBindings
             | Self::ClusterSettings
             | Self::JoinProofs => 8,
-            Self::Kubernetes137 | Self::Updates => 9,
+            Self::Kubernetes137 | Self::Updates | Self::DeferredSandboxes => 9,
         }
     }
 

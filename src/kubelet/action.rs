@@ -136,6 +136,8 @@ pub struct SandboxSpec {
     pub runtime: Option<String>,
     /// Size of `/dev/shm` in bytes; `None` for the runtime's default.
     pub shm_size: Option<i64>,
+    /// Whether the runtime may put off the pause container until a second container starts.
+    pub may_defer: bool,
 }
 
 /// Contents of a pod's resolv.conf.
@@ -397,7 +399,7 @@ pub struct ListedPod {
 /// A running sandbox.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct ListedSandbox {
-    /// The sandbox's container ID.
+    /// The ID of the pause container, or a placeholder while that is [deferred](SandboxSpec::may_defer).
     pub id: String,
     /// The pod's address; `None` for host networking.
     pub address: Option<Ipv4Addr>,

@@ -5,6 +5,7 @@ use std::time::Duration;
 
 use k8s_openapi::api::core::v1::{Pod, PodSpec};
 
+use skein_base::features::Feature;
 use skein_base::time::{Mono, Now, Wall};
 use skein_object::NoteType::{Normal, Warning};
 use skein_object::container_options::WAITING;
@@ -15,7 +16,7 @@ use super::launch::container_spec;
 use super::pod::{Context, PendingStep, Worker};
 use super::pull_secrets::credentials;
 use super::restart::Policy;
-use super::sandbox::{runtime_handler, sandbox_spec};
+use super::sandbox::{needs_pause, runtime_handler, sandbox_spec};
 use super::slot::{ContainerSlot, Kill, NextStart, RestartMode, Role, Wait};
 use super::tokens::TokenMinter;
 use super::volumes::volumes;
@@ -200,10 +201,11 @@ impl Worker {
         if let Err(why) = options::apply_to_sandbox(cx.view, pod, &mut sandbox) {
             return self.refuse_sandbox(cx, &why);
         }
-        Some((
-            PendingStep::Sandbox,
-            PodStep::CreateSandbox(SandboxSpec { at_most_once: self.slot.is_some(), runtime, ..sandbox }),
-        ))
+        let mut sandbox = SandboxSpec { at_most_once: self.slot.is_some(), runtime, ..sandbox };
+        sandbox.may_defer = Feature::DeferredSandboxes.is_enabled(cx.config.level)
+            && matches!(&self.slots[..], [only] if !only.options.is_set())
+            && !needs_pause(spec, &sandbox);
+        Some((PendingStep::Sandbox, PodStep::CreateSandbox(sandbox)))
     }
 
     /// Reports why the sandbox cannot be created, and schedules another try.

@@ -108,6 +108,8 @@ pub struct Config {
     pub machine: Machine,
     /// Signs service account tokens for pods. If `None`, volumes that request a token are not created.
     pub issuer: Option<Issuer>,
+    /// The cluster's feature level, which [`Kubelet::set_level`] updates.
+    pub level: u32,
     /// Options set by the node's administrator.
     pub options: Options,
 }
@@ -239,8 +241,9 @@ impl Kubelet {
         self.workers.values_mut().for_each(|worker| worker.dirty = true);
     }
 
-    /// Updates the cluster's feature level, which decides the algorithm of new service account tokens.
+    /// Updates the cluster's feature level, which decides how new tokens are signed and new sandboxes are created.
     pub fn set_level(&mut self, level: u32) {
+        self.config.level = level;
         self.config.issuer = self.config.issuer.as_ref().map(|issuer| issuer.at_level(level));
     }
 

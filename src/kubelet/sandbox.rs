@@ -8,7 +8,7 @@ use skein_object::{Key, classes, kinds, sysctl};
 use skein_state::store::Snapshot;
 
 use super::Config;
-use super::action::{DnsSpec, SandboxSpec, VolumeSpec};
+use super::action::{DnsSpec, SandboxSpec, VolumeSource, VolumeSpec};
 
 /// Maximum hostname length. Upstream truncates a pod's name to it (`GeneratePodHostNameAndDomain`).
 const HOSTNAME_MAX: usize = 63;
@@ -45,7 +45,19 @@ pub(super) fn sandbox_spec(
         sysctls,
         runtime: None,
         shm_size: None,
+        may_defer: false,
     }
+}
+
+/// Returns whether a pod needs its pause container from the beginning: to carry settings, to be its PID 1, or to show
+/// that it uses a persistent volume or a run-lease.
+pub(super) fn needs_pause(spec: &PodSpec, sandbox: &SandboxSpec) -> bool {
+    sandbox.address.is_none()
+        || sandbox.at_most_once
+        || sandbox.runtime.is_some()
+        || !sandbox.sysctls.is_empty()
+        || sandbox.volumes.iter().any(|volume| matches!(volume.source, VolumeSource::Persistent { .. }))
+        || spec.share_process_namespace == Some(true)
 }
 
 /// Returns the handler of a pod's RuntimeClass.

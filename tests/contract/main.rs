@@ -5,6 +5,7 @@
 
 #![allow(clippy::disallowed_methods, clippy::disallowed_types)]
 
+mod deferred;
 mod driver;
 mod equipment;
 mod faulty_daemon;
@@ -59,7 +60,8 @@ fn the_contract_inside() {
 #[ignore = "run by docker_connects_and_equips_pods"]
 fn pods_inside() {
     run(
-        &[network::SCENARIOS, pods::SCENARIOS, faulty_daemon::SCENARIOS, secrets::SCENARIOS].concat(),
+        &[network::SCENARIOS, pods::SCENARIOS, deferred::SCENARIOS, faulty_daemon::SCENARIOS, secrets::SCENARIOS]
+            .concat(),
         |driver, scenario| {
             scenario(driver);
         },

@@ -131,7 +131,7 @@ fn serving(driver: &mut DockerDriver, name: &str) -> PodPlan {
     pod.plan
 }
 
-fn await_server(plan: &PodPlan) {
+pub fn await_server(plan: &PodPlan) {
     for _ in 0..100 {
         if dial(None, plan.address) == "HTTP/1.0 200 OK" {
             return;

@@ -80,9 +80,13 @@ class Metrics(unittest.TestCase):
         self.assertEqual(values(text, "container_spec_memory_limit_bytes", **busy), [64 * MIB])
         self.assertEqual(values(text, "container_spec_cpu_quota", **busy), [10_000])
         self.assertGreater(values(text, "container_cpu_cfs_throttled_periods_total", **busy)[0], 0)
-        self.assertGreater(values(text, "container_memory_working_set_bytes", pod="busy", image="")[0], memory)
+        self.assertEqual(values(text, "container_memory_working_set_bytes", pod="busy", image=""), [memory])
         self.assertGreater(values(text, "container_cpu_usage_seconds_total", id="/")[0], cpu)
-        self.assertEqual(len(values(text, "container_network_receive_bytes_total", pod="busy", interface="eth0")), 1)
+        # Only this pod has a pause container.
+        [whole, part] = (values(text, "container_memory_working_set_bytes", pod="stored", image=image)[0] for image in ("", "web:1"))
+        self.assertGreater(whole, part)
+        for name in ("busy", "stored"):
+            self.assertEqual(len(values(text, "container_network_receive_bytes_total", pod=name, container="", interface="eth0")), 1)
         self.assertGreaterEqual(values(page("/metrics/resource"), "container_cpu_usage_seconds_total", **busy)[0], after)
 
     def test_the_summary_has_usage_and_claims(self):

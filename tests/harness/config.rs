@@ -85,6 +85,7 @@ pub fn config_of(member: &Member, key: SigningKey, incarnation: u64, seed: [u8; 
             cluster_domain: "cluster.local".into(),
             upstream_dns: DnsSpec::default(),
             max_pods: 110,
+            level: skein_base::features::FIRST_LEVEL,
             version: "v1.37.0".into(),
             port: 6443,
             machine: kubelet::Machine::default(),

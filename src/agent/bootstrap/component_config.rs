@@ -56,6 +56,7 @@ pub fn node_config(config: &Config, boot: &BootState, address: Ipv4Addr, seeds: 
         cluster_domain: DOMAIN.into(),
         upstream_dns: host_info::resolv_conf(config.dns_address()),
         max_pods: if boot.identity.witness { 0 } else { MAX_PODS },
+        level: skein_base::features::FIRST_LEVEL,
         version: api::git_version(),
         port: config.api_port,
         machine: host_info::machine_ids(),

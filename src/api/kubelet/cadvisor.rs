@@ -100,12 +100,16 @@ impl Writer {
         for container in pod.sandbox.iter().chain(&pod.containers) {
             let labels = labels(&container.cgroup, Some(pod), Some(container));
             self.cgroup(&labels, &container.stats, container.started);
-            if container.name.is_empty() {
-                self.network(&labels, &pod.interfaces);
-            } else {
+            if !container.name.is_empty() {
                 self.memory_limit(&labels, &container.stats);
                 self.page_faults(&labels, &container.stats);
             }
+        }
+        // Queries expect an image and no container name here, whichever container holds the network.
+        if let Some(holder) = pod.sandbox.as_ref().or(pod.containers.first()) {
+            let labels = labels(&holder.cgroup, Some(pod), Some(holder));
+            let labels = labels.map(|(name, value)| (name, if name == "container" { "" } else { value }));
+            self.network(&labels, &pod.interfaces);
         }
     }
 

@@ -1,6 +1,7 @@
 //! The kubelet and a simulated runtime on virtual time.
 
 mod chaos;
+mod deferred;
 mod dependencies;
 mod devices;
 mod ephemeral;

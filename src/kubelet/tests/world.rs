@@ -34,6 +34,7 @@ pub fn config() -> Config {
         cluster_domain: "cluster.local".into(),
         upstream_dns: DnsSpec { servers: vec!["192.0.2.53".into()], searches: vec!["lan".into()], options: vec![] },
         max_pods: 110,
+        level: skein_base::features::FIRST_LEVEL,
         version: "v1.37.0+skein".into(),
         port: 6443,
         machine: Machine::default(),

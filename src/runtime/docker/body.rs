@@ -1,6 +1,7 @@
 //! Builds Docker API request bodies from sandbox and container specs. Performs no I/O.
 
 use std::collections::{BTreeSet, HashMap};
+use std::net::Ipv4Addr;
 use std::path::Path;
 
 use bollard::models::{
@@ -117,6 +118,20 @@ pub fn container(
         host_config: Some(container_host(spec, sandbox, mounts)),
         ..Default::default()
     }
+}
+
+/// Gives a container the namespaces that [`sandbox`] would have, instead of joining them.
+pub fn own_namespaces(body: &mut ContainerCreateBody, hostname: &str, address: Ipv4Addr) {
+    body.labels.get_or_insert_default().insert(labels::ADDRESS.into(), address.to_string());
+    (body.hostname, body.network_disabled) = (Some(hostname.into()), Some(true));
+    let host = body.host_config.get_or_insert_default();
+    (host.network_mode, host.ipc_mode) = (Some("none".into()), Some("shareable".into()));
+}
+
+/// Makes a pause container hold the network namespace of the container `owner`, whose host name Docker gives it too.
+pub fn join_network(body: &mut ContainerCreateBody, owner: &str) {
+    (body.hostname, body.network_disabled) = (None, None);
+    body.host_config.get_or_insert_default().network_mode = Some(format!("container:{owner}"));
 }
 
 fn container_host(spec: &ContainerSpec, sandbox: &str, mounts: Vec<Mount>) -> HostConfig {

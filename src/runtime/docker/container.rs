@@ -9,10 +9,13 @@ use bollard::models::{ContainerCreateBody, ContainerInspectResponse, Mount, Moun
 use skein_kubelet::action::{ContainerSpec, Exit, PodEvent, PodRef, labels};
 
 use super::client::{Client, label_of};
+use super::equip::Inherited;
 use super::error::Error;
 use super::host_paths::Usage;
 use super::volumes::PodDir;
-use super::{Engine, blocking, body, equip, host_paths, images, lock, logs, mounts, now, options, wall, worker};
+use super::{
+    Engine, blocking, body, deferred, equip, host_paths, images, lock, logs, mounts, now, options, wall, worker,
+};
 
 /// A failed start: the error, and whether the container was created.
 struct StartFailure {
@@ -71,10 +74,20 @@ impl Engine {
         spec: ContainerSpec,
     ) -> Result<(String, ContainerInspectResponse), StartFailure> {
         let client = self.client()?;
+        if self.with_pod(pod.uid, |pod_state| pod_state.sandbox.as_deref() == Some(deferred::ID))
+            && let Some(started) = self.launch_deferred(&client, pod, &spec).await?
+        {
+            return Ok(started);
+        }
         let sandbox = self.with_pod(pod.uid, |pod_state| pod_state.sandbox.clone());
         let sandbox = sandbox.ok_or_else(|| Error::Files("the pod has no sandbox".into()))?;
         let name = body::container_name(pod, &spec.name, spec.attempt);
-        let body = self.configure(&client, pod, spec.clone(), &sandbox).await?;
+        let inherited = Inherited::of(&client.inspect(&sandbox).await?);
+        let mut body = self.configure(&client, pod, spec.clone(), inherited).await?;
+        // The pause container cannot pass this namespace on: Docker would refuse to join it once the owner is removed.
+        if let Some((owner, _)) = self.running_owner(&client, pod.uid).await? {
+            body.host_config.get_or_insert_default().ipc_mode = Some(format!("container:{owner}"));
+        }
 
         let _permit = self.starts.acquire().await.expect("the semaphore is never closed");
         let _thawed = if self.dir(pod.uid).persistent().exists() { Some(self.freeze_lock.read().await) } else { None };
@@ -99,27 +112,25 @@ impl Engine {
     }
 
     /// Builds the request that creates a container, and prepares its mounts.
-    async fn configure(
+    pub(super) async fn configure(
         &self,
         client: &Client,
         pod: &PodRef,
         mut spec: ContainerSpec,
-        sandbox: &str,
+        inherited: Inherited,
     ) -> Result<ContainerCreateBody, Error> {
         spec.resources = self.enforceable(&spec.resources);
         spec.mounts.retain(|mount| !options::has_tmpfs_at(&spec.options, &mount.path));
-        let of_sandbox = client.inspect(sandbox).await?;
-        let hostname = of_sandbox.config.as_ref().and_then(|config| config.hostname.clone());
-        let mut mounts = self.mounts(pod, &spec, hostname).await?;
+        let mut mounts = self.mounts(pod, &spec, inherited.hostname.clone()).await?;
         self.seed(client, pod, &spec, &mounts).await?;
         self.limit_read_only(client, pod, &spec, &mut mounts)?;
         let (mounts, binds) = self.relabel(pod, &spec, mounts);
-        let mut body = body::container(&self.config.node, pod, &spec, sandbox, mounts);
+        let mut body = body::container(&self.config.node, pod, &spec, &inherited.sandbox, mounts);
         body.image = Some(images::local_name(self, client, &spec.image).await?);
         let host = body.host_config.get_or_insert_default();
         host.binds = Some(binds).filter(|binds| !binds.is_empty());
         host.log_config = Some(body::log_config(lock(&self.host).log_driver));
-        equip::complete(host, &of_sandbox);
+        equip::complete(host, inherited);
         self.confine(&spec.security, host).await?;
         options::apply(&spec.options, &mut body);
         Ok(self.with_cgroup_parent(pod, spec.at_most_once, body))
@@ -176,6 +187,9 @@ impl Engine {
             }
             if is_free("/etc/resolv.conf") && dir.resolv_conf().exists() {
                 binds.push(body::bind(&dir.resolv_conf(), "/etc/resolv.conf", spec.security.read_only_root));
+            }
+            if is_free("/dev/shm") && dir.shm().exists() {
+                binds.push(body::bind(&dir.shm(), "/dev/shm", false));
             }
             let message = dir.create_message(&spec.name, spec.attempt)?;
             if is_free(&spec.termination_message_path) {
@@ -382,6 +396,11 @@ fn lost_exit() -> Exit {
 
 pub(super) fn is_running(found: &ContainerInspectResponse) -> bool {
     found.state.as_ref().and_then(|s| s.running).unwrap_or_default()
+}
+
+/// Returns the main process of a container; 0 unless it is running.
+pub(super) fn pid_of(found: &ContainerInspectResponse) -> u32 {
+    found.state.as_ref().and_then(|state| state.pid?.try_into().ok()).unwrap_or_default()
 }
 
 pub(super) fn state_of(found: &ContainerInspectResponse) -> bollard::models::ContainerState {

@@ -7,6 +7,7 @@ use bollard::models::SystemInfo;
 use skein_kubelet::action::architecture;
 
 use super::mounts::unescape;
+use super::quirks::has_security_option;
 
 /// The name that containerd gives its snapshotters. Their directories start with it.
 const SNAPSHOTTER: &str = "io.containerd.snapshotter.v1";
@@ -27,6 +28,10 @@ pub struct Host {
     pub root: PathBuf,
     /// The log driver for new containers. Podman has no `local`.
     pub log_driver: &'static str,
+    /// Whether sandboxes may be [deferred](super::deferred).
+    pub defers_sandboxes: bool,
+    /// The limit on open files that containers must be given, once one has shown that the engine's differs.
+    pub open_files: Option<i64>,
     uses_containerd_store: bool,
     /// The directory of containerd's layers, once a container has shown it.
     snapshots: Option<PathBuf>,
@@ -35,12 +40,16 @@ pub struct Host {
 impl Host {
     pub fn of(info: &SystemInfo) -> Self {
         let mut log_drivers = info.plugins.iter().flat_map(|plugins| plugins.log.iter().flatten());
+        let is_docker = log_drivers.any(|name| name == LOCAL_LOG_DRIVER);
         Self {
             architecture: architecture(info.architecture.as_deref().unwrap_or_default()).into(),
             cores: info.ncpu.and_then(|n| u32::try_from(n).ok()).unwrap_or_default(),
             lacks_memory_limits: info.memory_limit == Some(false),
             root: info.docker_root_dir.clone().unwrap_or_default().into(),
-            log_driver: if log_drivers.any(|name| name == LOCAL_LOG_DRIVER) { LOCAL_LOG_DRIVER } else { "json-file" },
+            log_driver: if is_docker { LOCAL_LOG_DRIVER } else { "json-file" },
+            // Containers take their SELinux label and their user namespace from the pause container.
+            defers_sandboxes: is_docker && !["selinux", "userns"].iter().any(|name| has_security_option(info, name)),
+            open_files: None,
             uses_containerd_store: info.driver_status.iter().flatten().flatten().any(|word| word == SNAPSHOTTER),
             snapshots: None,
         }

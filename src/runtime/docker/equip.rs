@@ -13,6 +13,7 @@ use skein_object::container_options::MAX_OPEN_FILES;
 use crate::host;
 
 use super::client::{Client, label_of};
+use super::container::pid_of;
 use super::error::Error;
 use super::{Engine, lock};
 
@@ -33,19 +34,43 @@ pub async fn check_runtime(client: &Client, handler: &str) -> Result<(), Error> 
     )))
 }
 
-/// Adds the runtime and the limit on open files, which a container takes from its sandbox, and resolves its devices.
-pub fn complete(host: &mut HostConfig, sandbox: &ContainerInspectResponse) {
-    host.runtime = label_of(sandbox, labels::RUNTIME).filter(|name| *name != DEFAULT_HANDLER).map(str::to_owned);
-    let pid = sandbox.state.as_ref().and_then(|state| state.pid);
-    host.ulimits = pid
-        .and_then(open_files)
-        .map(|limit| vec![ResourcesUlimits { name: Some("nofile".into()), soft: Some(limit), hard: Some(limit) }]);
+/// The settings that a container takes from its sandbox.
+#[derive(Debug, Default)]
+pub struct Inherited {
+    /// The ID of the pause container.
+    pub sandbox: String,
+    pub hostname: Option<String>,
+    pub runtime: Option<String>,
+    pub open_files: Option<i64>,
+}
+
+impl Inherited {
+    /// Reads the settings of a pause container.
+    pub fn of(pause: &ContainerInspectResponse) -> Self {
+        Self {
+            sandbox: pause.id.clone().unwrap_or_default(),
+            hostname: pause.config.as_ref().and_then(|config| config.hostname.clone()),
+            runtime: label_of(pause, labels::RUNTIME).filter(|name| *name != DEFAULT_HANDLER).map(str::to_owned),
+            open_files: open_files(pid_of(pause)),
+        }
+    }
+}
+
+/// Adds a container's runtime and its limit on open files, and resolves its devices.
+pub fn complete(host: &mut HostConfig, inherited: Inherited) {
+    host.runtime = inherited.runtime;
+    limit_open_files(host, inherited.open_files);
     host.devices = host.devices.take().map(|devices| devices.into_iter().flat_map(resolve_device).collect());
+}
+
+/// Makes `limit` on open files a container's only ulimit.
+pub fn limit_open_files(host: &mut HostConfig, limit: Option<i64>) {
+    host.ulimits = limit.map(|_| vec![ResourcesUlimits { name: Some("nofile".into()), soft: limit, hard: limit }]);
 }
 
 /// Returns the limit on open files for a pod. The sandbox has inherited the engine's hard limit, which the engine may
 /// not be allowed to exceed. `None` if containers get that limit anyway: given any limit, Podman drops its other defaults.
-fn open_files(sandbox: i64) -> Option<i64> {
+pub fn open_files(sandbox: u32) -> Option<i64> {
     let limits = host::read(format!("/proc/{sandbox}/limits")).ok()?;
     let line = limits.lines().find_map(|line| line.strip_prefix("Max open files"))?;
     let mut numbers = line.split_whitespace().flat_map(str::parse::<u64>);

@@ -30,7 +30,7 @@ pub struct Container {
     pub attempt: u32,
     pub image: String,
     pub started: Wall,
-    /// The main process, if this is a sandbox with a network of its own.
+    /// The main process, if this container holds the network namespace of a pod with an address.
     pub network_pid: Option<i64>,
     /// The cgroup, if the container was running.
     pub cgroup: Option<Cgroup>,
@@ -97,6 +97,13 @@ impl Inventory {
         self.records().map(|record| Arc::clone(&record.container)).collect()
     }
 
+    /// Returns the ID of a pod's container that was seen running in namespaces of its own.
+    pub fn owner(&self, pod: Uid) -> Option<String> {
+        let containers = self.pods.get(&pod)?.containers.values().map(|record| &record.container);
+        let owner = containers.filter(|c| !c.is_sandbox() && c.network_pid.is_some()).max_by_key(|c| c.started);
+        owner.map(|container| container.id.clone())
+    }
+
     /// Records that a container has exited.
     pub fn mark_exited(&mut self, pod: Uid, id: &str) {
         if let Some(record) = self.pods.get_mut(&pod).and_then(|pod| pod.containers.get_mut(id)) {
@@ -131,17 +138,16 @@ impl Inventory {
     }
 
     /// Returns the counts of pods, containers and probes.
-    pub fn metrics(&self) -> RuntimeMetrics {
-        let count = |is_sandbox, is_running| {
-            self.records().filter(|r| (r.container.is_sandbox(), r.is_running) == (is_sandbox, is_running)).count()
-        };
+    pub fn metrics(&self, sandboxes: usize) -> RuntimeMetrics {
+        let count =
+            |is_running| self.records().filter(|r| !r.container.is_sandbox() && r.is_running == is_running).count();
         let mut metrics = RuntimeMetrics::default();
         let kubelet = &mut metrics.kubelet;
-        kubelet.gauge("kubelet_running_pods", "Pods that have a running sandbox.").add(&[], count(true, true));
+        kubelet.gauge("kubelet_running_pods", "Pods that have a running sandbox.").add(&[], sandboxes);
         kubelet
             .gauge("kubelet_running_containers", "Containers by state.")
-            .add(&[("container_state", "running")], count(false, true))
-            .add(&[("container_state", "exited")], count(false, false));
+            .add(&[("container_state", "running")], count(true))
+            .add(&[("container_state", "exited")], count(false));
         self.pods.values().for_each(|pod| pod.add_probes(&mut metrics.probes));
         metrics
     }
@@ -249,7 +255,7 @@ mod tests {
         for (probe, is_ok) in [(ProbeKind::Liveness, false), (ProbeKind::Liveness, false), (ProbeKind::PreStop, true)] {
             inventory.count_probe(uid, &id(probe), is_ok, Duration::ZERO);
         }
-        let totals = &inventory.metrics().probes.families[0];
+        let totals = &inventory.metrics(1).probes.families[0];
         assert_eq!(totals.series.iter().map(|series| series.value).collect::<Vec<_>>(), [0.0, 2.0]);
         inventory.remove(uid, "a");
         inventory.count_probe(uid, &id(ProbeKind::Liveness), true, Duration::ZERO);

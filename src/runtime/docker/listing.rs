@@ -10,8 +10,9 @@ use skein_kubelet::action::{ContainerState, ListedContainer, ListedPod, ListedSa
 
 use super::client::{Client, image_of, label_of};
 use super::container::{attempt_of, is_running, state_of};
+use super::deferred::is_deferred;
 use super::error::Error;
-use super::{Engine, body, wall};
+use super::{Engine, body, gate, wall};
 
 /// Maximum number of concurrent inspect calls.
 const MAX_CONCURRENT_INSPECTS: usize = 8;
@@ -43,8 +44,13 @@ impl Engine {
         Ok(listed.into_iter().filter_map(|c| Some((c.id?, phase(c.state)))).collect())
     }
 
-    /// Lists our pods in full.
-    pub(super) async fn pods(&self, client: &Client, ids: Vec<String>) -> Result<Vec<ListedPod>, Error> {
+    /// Lists our pods in full: those with a `deferred` sandbox, and those of the containers `ids`.
+    pub(super) async fn pods(
+        &self,
+        client: &Client,
+        deferred: Vec<ListedPod>,
+        ids: Vec<String>,
+    ) -> Result<Vec<ListedPod>, Error> {
         let inspections = stream::iter(ids).map(|id| async move {
             match client.inspect(&id).await {
                 // Gone since it was listed.
@@ -56,7 +62,7 @@ impl Engine {
         let mut found: Vec<_> = found.into_iter().flatten().collect();
         found.sort_by_key(|c| wall(c.created.as_deref()));
 
-        let mut pods: BTreeMap<Uid, ListedPod> = BTreeMap::new();
+        let mut pods: BTreeMap<Uid, ListedPod> = deferred.into_iter().map(|pod| (pod.pod.uid, pod)).collect();
         for container in found {
             let Some(pod) = pod_of(&container) else {
                 tracing::warn!(id = container.id, "a container carries our label but names no pod");
@@ -67,9 +73,17 @@ impl Engine {
             let entry = pods.entry(pod.uid).or_insert(empty);
             if label_of(&container, labels::TYPE) == Some(body::SANDBOX) {
                 entry.sandboxed = true;
-                entry.sandbox = sandbox_of(&container).or(entry.sandbox.take());
+                // Beside a record, a pause container may be incomplete.
+                if !is_deferred(entry) {
+                    entry.sandbox = sandbox_of(&container).or(entry.sandbox.take());
+                }
             } else {
-                entry.containers.extend(self.listed(&pod, &container).await);
+                let is_owner = is_deferred(entry) && label_of(&container, labels::ADDRESS).is_some();
+                if is_owner {
+                    self.pin_network(&pod, &container);
+                }
+                let is_at_gate = is_owner && gate::is_closed(&self.dir(pod.uid).gate());
+                entry.containers.extend(self.listed(&pod, &container, is_at_gate).await);
             }
         }
         let mut pods: Vec<_> = pods.into_values().collect();
@@ -77,13 +91,18 @@ impl Engine {
         Ok(pods)
     }
 
-    async fn listed(&self, pod: &PodRef, found: &ContainerInspectResponse) -> Option<ListedContainer> {
+    async fn listed(
+        &self,
+        pod: &PodRef,
+        found: &ContainerInspectResponse,
+        is_at_gate: bool,
+    ) -> Option<ListedContainer> {
         use bollard::models::ContainerStateStatusEnum as Status;
         let state = state_of(found);
-        let state = if is_running(found) {
-            ContainerState::Running { started: wall(state.started_at.as_deref()) }
-        } else if state.status == Some(Status::CREATED) {
+        let state = if is_at_gate || state.status == Some(Status::CREATED) {
             ContainerState::Created
+        } else if is_running(found) {
+            ContainerState::Running { started: wall(state.started_at.as_deref()) }
         } else {
             ContainerState::Exited(self.exit(pod, found).await)
         };
@@ -113,7 +132,9 @@ impl Engine {
             (Err(error), _) | (_, Err(error)) => return tracing::warn!(%error, "failed to inspect the pod network"),
         };
         for pod in pods.iter_mut().filter(|p| with_address(p)) {
-            if !ports.has(pod.pod.uid) {
+            // A deferred sandbox gets its port when a container starts.
+            let runs = pod.containers.iter().any(|c| matches!(c.state, ContainerState::Running { .. }));
+            if !ports.has(pod.pod.uid) && (runs || !is_deferred(pod)) {
                 pod.sandbox = None;
             }
         }

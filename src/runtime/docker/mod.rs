@@ -2,8 +2,8 @@
 //!
 //! One worker task per pod runs its steps in order ([`worker`]). A single task watches the daemon ([`watch`]): it lists
 //! containers, reports unsolicited events and reconnects indefinitely. Only containers with this node's label are ever
-//! touched. No state depends on the agent's memory: container names, labels and the name of each pod's veth are enough
-//! to adopt running pods after a restart.
+//! touched. No state depends on the agent's memory: container names, labels, the name of each pod's veth and the records
+//! of [`deferred`] sandboxes are enough to adopt running pods after a restart.
 //!
 //! Reports are ordered: a listing never contradicts an earlier report, and a container's exit never precedes its start.
 
@@ -18,9 +18,11 @@ mod confine;
 mod container;
 mod counters;
 mod daemon;
+mod deferred;
 mod equip;
 mod error;
 mod freezer;
+mod gate;
 mod gauges;
 mod hijack;
 mod history;
@@ -254,7 +256,8 @@ impl Meters for Docker {
     }
 
     fn runtime_metrics(&self) -> RuntimeMetrics {
-        lock(&self.engine.inventory).metrics()
+        let sandboxes = lock(&self.engine.pods).values().filter(|pod| pod.sandbox.is_some()).count();
+        lock(&self.engine.inventory).metrics(sandboxes)
     }
 }
 

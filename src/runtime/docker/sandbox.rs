@@ -8,9 +8,9 @@ use futures_util::future::join_all;
 use skein_kubelet::action::{ListedSandbox, PodEvent, PodRef, SandboxSpec, labels};
 
 use super::client::{Client, label_of};
-use super::container::{NAME_CONFLICT_DELAY, NAME_CONFLICT_RETRIES, is_running, state_of};
+use super::container::{NAME_CONFLICT_DELAY, NAME_CONFLICT_RETRIES, is_running, pid_of, state_of};
 use super::error::Error;
-use super::{Engine, blocking, body, equip, images, parent_cgroup, wall, worker};
+use super::{Engine, blocking, body, deferred, equip, images, parent_cgroup, wall, worker};
 
 impl Engine {
     /// Creates a pod's sandbox, or returns the existing one.
@@ -31,30 +31,49 @@ impl Engine {
         let client = self.client()?;
         let (dir, files) = (self.dir(pod.uid), spec.clone());
         let labels = self.labels_of(pod);
-        let (prepared, existing) = tokio::join!(blocking(move || dir.prepare(&files)), client.list(&labels));
+        let (prepared, existing) = tokio::join!(
+            blocking(move || deferred::remove_record(&dir).and_then(|()| dir.prepare(&files))),
+            client.list(&labels)
+        );
         prepared?;
-        if let Some(found) = self.find_or_clear(&client, pod, &spec, existing?).await? {
+        let existing = existing?;
+        let is_new = existing.is_empty();
+        if let Some(found) = self.find_or_clear(&client, pod, &spec, existing).await? {
             return Ok(found);
         }
+        self.unpin(pod).await?;
         if let Some(handler) = &spec.runtime {
             equip::check_runtime(&client, handler).await?;
         }
         if spec.address.is_some() {
             self.ensure_network().await?;
         }
-        let id = self.launch_sandbox(&client, pod, &spec).await?;
-        let connected = self.connect_sandbox(&client, pod, &spec, &id).await;
+        if is_new && let Some(deferred) = self.defer_sandbox(pod, &spec).await? {
+            return Ok(deferred);
+        }
+        self.run_pause(&client, pod, &spec, None).await
+    }
+
+    /// Starts a pod's pause container, in the network namespace of the container `owner` or in a new one.
+    pub(super) async fn run_pause(
+        &self,
+        client: &Client,
+        pod: &PodRef,
+        spec: &SandboxSpec,
+        owner: Option<&str>,
+    ) -> Result<ListedSandbox, Error> {
+        let id = self.launch_sandbox(client, pod, spec, owner).await?;
+        let connected = self.connect_sandbox(client, pod, spec, &id, owner.is_none()).await;
         let result = self.with_pod(pod.uid, |pod_state| {
             pod_state.starting = None;
             if std::mem::take(&mut pod_state.died_early) {
                 return Err(Error::InvalidResponse("the sandbox died immediately after it was created".into()));
             }
-            pod_state.sandbox = connected.is_ok().then(|| id.clone());
-            connected
+            connected.inspect(|_| pod_state.sandbox = Some(id.clone()))
         });
         if result.is_err() {
             // Best effort: the next attempt would also remove a partial sandbox.
-            let _ = self.remove(&client, pod, &id).await;
+            let _ = self.remove(client, pod, &id).await;
         }
         result
     }
@@ -105,13 +124,22 @@ impl Engine {
         Ok(address.is_none() || self.network.ports().await?.has(pod.uid))
     }
 
-    async fn launch_sandbox(&self, client: &Client, pod: &PodRef, spec: &SandboxSpec) -> Result<String, Error> {
+    async fn launch_sandbox(
+        &self,
+        client: &Client,
+        pod: &PodRef,
+        spec: &SandboxSpec,
+        owner: Option<&str>,
+    ) -> Result<String, Error> {
         let name = body::sandbox_name(pod);
-        let body = self.with_cgroup_parent(
+        let mut body = self.with_cgroup_parent(
             pod,
             spec.at_most_once,
             body::sandbox(&self.config.node, pod, spec, &images::pause()),
         );
+        if let Some(owner) = owner {
+            body::join_network(&mut body, owner);
+        }
         let _permit = self.starts.acquire().await.expect("the semaphore is never closed");
         let mut tries = NAME_CONFLICT_RETRIES;
         let created = loop {
@@ -138,15 +166,14 @@ impl Engine {
         pod: &PodRef,
         spec: &SandboxSpec,
         id: &str,
+        needs_port: bool,
     ) -> Result<ListedSandbox, Error> {
         let found = client.inspect(id).await?;
         self.remember(pod, &found);
-        let state = found.state.unwrap_or_default();
-        if let Some(address) = spec.address {
-            let pid = state.pid.and_then(|pid| u32::try_from(pid).ok()).unwrap_or_default();
-            self.network.plug(pod.uid, pid, address).await?;
+        if let Some(address) = spec.address.filter(|_| needs_port) {
+            self.network.plug(pod.uid, pid_of(&found), address).await?;
         }
-        let started = wall(state.started_at.as_deref());
+        let started = wall(state_of(&found).started_at.as_deref());
         Ok(ListedSandbox { id: id.to_owned(), address: spec.address, started })
     }
 
@@ -159,17 +186,19 @@ impl Engine {
         self.unmount_persistent(pod).await?;
         let client = self.client()?;
         let _permit = self.removals.acquire().await.expect("the semaphore is never closed");
+        self.unpin(pod).await?;
         // Remove the sandbox last: while it is listed, a restarted agent knows that cleanup is incomplete.
         let dir = self.dir(pod.uid);
         blocking(move || dir.clear()).await?;
         self.network.unplug(pod.uid).await?;
         let existing = client.list(&self.labels_of(pod)).await?;
+        // Suppress `SandboxDied`.
+        self.with_pod(pod.uid, |pod_state| pod_state.sandbox = None);
         for id in existing.into_iter().filter(is_sandbox).filter_map(|s| s.id) {
-            // Suppress `SandboxDied`.
-            self.with_pod(pod.uid, |pod_state| pod_state.sandbox = None);
             self.remove(&client, pod, &id).await?;
         }
-        Ok(())
+        let dir = self.dir(pod.uid);
+        blocking(move || deferred::remove_record(&dir)).await
     }
 
     /// Stops and removes everything that belongs to a pod. Retries until it succeeds.
@@ -186,6 +215,7 @@ impl Engine {
         join_all(running.map(|container| self.stop_and_report(&client, pod, container, grace))).await;
         self.unmount_persistent(pod).await?;
         let _permit = self.removals.acquire().await.expect("the semaphore is never closed");
+        self.unpin(pod).await?;
         for group in [containers, sandboxes] {
             let ids = group.iter().filter_map(|c| c.id.as_deref());
             join_all(ids.map(|id| client.remove(id))).await.into_iter().collect::<Result<Vec<_>, _>>()?;

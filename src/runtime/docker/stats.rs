@@ -52,9 +52,9 @@ impl PodReader<'_> {
         let started = running.iter().map(|container| container.started).min()?;
         let readings = running.iter().map(|container| (container.id.as_str(), container.stats.cpu));
         let total = CgroupStats { cpu: lock(&self.engine.inventory).pod_cpu(pod.uid, readings), ..sum(&running) };
+        let alive = containers.iter().filter(|container| running.iter().any(|stats| stats.id == container.id));
+        let network_pid = alive.filter(|_| self.detail == Detail::Full).find_map(|container| container.network_pid);
         let sandbox = running[0].name.is_empty().then(|| running.remove(0));
-        let network = containers.iter().find(|container| sandbox.as_ref().is_some_and(|s| s.id == container.id));
-        let network_pid = network.and_then(|sandbox| sandbox.network_pid).filter(|_| self.detail == Detail::Full);
         Some(PodStats {
             namespace: pod.namespace.clone(),
             name: pod.name.clone(),

@@ -11,6 +11,9 @@
 //! DIR/pods/UID/resolv.conf              the containers' /etc/resolv.conf
 //! DIR/pods/UID/messages/NAME/ATTEMPT    a container's termination message
 //! DIR/pods/UID/parts/NAME/N             a subPath of a volume, mounted here so that it cannot be swapped
+//! DIR/pods/UID/sandbox.json             the record of a deferred sandbox
+//! DIR/pods/UID/gate                     the start gate of its first container
+//! DIR/pods/UID/shm                      a mount of that container's /dev/shm
 //! ```
 
 use std::ffi::OsStr;
@@ -61,6 +64,21 @@ impl PodDir {
             set_mode(&path, 0o644)?;
         }
         Ok(path)
+    }
+
+    /// The record of a [deferred](super::deferred) sandbox.
+    pub fn sandbox_record(&self) -> PathBuf {
+        self.0.join("sandbox.json")
+    }
+
+    /// The directory of the start gate, which exists once a start without a pause container was tried.
+    pub fn gate(&self) -> PathBuf {
+        self.0.join("gate")
+    }
+
+    /// The containers' /dev/shm. Missing if they use that of the pause container.
+    pub fn shm(&self) -> PathBuf {
+        self.0.join("shm")
     }
 
     /// The directory of the volumes that hold no secrets.

@@ -161,8 +161,10 @@ impl Session<'_> {
         let engine = self.engine;
         let _order = engine.reporter.order.lock().await;
         let known = lock(&engine.inventory).containers();
+        // A record is deleted after its pause container has started, so in this order one of the two is seen.
+        let deferred = engine.deferred_pods().await?;
         let phases = engine.phases(client).await?;
-        let pods = engine.pods(client, phases.keys().cloned().collect()).await?;
+        let pods = engine.pods(client, deferred, phases.keys().cloned().collect()).await?;
         track_listing(engine, &pods);
         engine.forget_unlisted(&known, &phases.keys().map(String::as_str).collect());
         self.seen = phases;

@@ -31,6 +31,8 @@ pub struct PodState {
     pub ended: BTreeSet<String>,
     /// The running sandbox.
     pub sandbox: Option<String>,
+    /// The network namespace of a [deferred](super::deferred) sandbox, which is kept open.
+    pub network: Option<std::fs::File>,
     /// The container or sandbox being started. Its exit is deferred until its start is reported.
     pub starting: Option<String>,
     /// Whether the starting container has already exited.

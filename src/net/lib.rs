@@ -3,5 +3,6 @@
 pub mod datapath;
 pub mod dns;
 pub mod firewall;
+mod h2_stream;
 pub mod mesh;
 pub mod proxy;

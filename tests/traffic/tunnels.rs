@@ -2,21 +2,26 @@
 
 use std::net::{Ipv4Addr, SocketAddrV4};
 use std::sync::Arc;
+use std::sync::atomic::{AtomicU8, Ordering};
 
 use ed25519_dalek::SigningKey;
+use futures_util::future::BoxFuture;
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::TcpListener;
 use tokio::sync::{mpsc, watch};
 use tokio_util::sync::CancellationToken;
 
 use skein_base::ids::NodeId;
-use skein_io::{Call, Stream};
+use skein_io::{Call, Calls, Stream};
 use skein_net::mesh::Peer;
 use skein_net::mesh::tunnel::TunnelConns;
-use skein_net::proxy::Tunnel;
+use skein_net::proxy::{Config, Exit, Tunnel};
 use skein_routing::Routes;
 
-use crate::lab::{IMMEDIATE_TIMEOUT, machine, run};
+use crate::lab::{
+    IMMEDIATE_TIMEOUT, Pod, Traffic, assert_round_trip, endpoint, eventually, machine, mirror, remote_pod, run, tcp,
+    vip,
+};
 
 const LISTEN_ADDRESS: SocketAddrV4 = SocketAddrV4::new(Ipv4Addr::LOCALHOST, 7443);
 
@@ -52,6 +57,53 @@ async fn call(tunnel_conns: &TunnelConns) -> Option<Stream> {
     }
     tokio::time::sleep(IMMEDIATE_TIMEOUT).await;
     tunnel_conns.call("far", &Call::Packets).await
+}
+
+/// Calls a local pod's exit over a tunnel connection. An end that is wrapped takes the path of relayed streams, which
+/// copies.
+struct OverTunnel {
+    tunnel_conns: Arc<TunnelConns>,
+    /// The end to wrap: 1 for the caller, 2 for the exit.
+    wraps: Arc<AtomicU8>,
+}
+
+fn wrap_if(wraps: bool, stream: Stream) -> Stream {
+    if wraps { Box::new(stream) } else { stream }
+}
+
+impl Calls for OverTunnel {
+    fn call(&self, _: &str, _: Call) -> BoxFuture<'static, std::io::Result<Stream>> {
+        let (tunnel_conns, wraps) = (Arc::clone(&self.tunnel_conns), self.wraps.load(Ordering::SeqCst) == 1);
+        Box::pin(async move {
+            let mut stream = call(&tunnel_conns).await.expect("a tunnel connection");
+            stream.read_u8().await?;
+            Ok(wrap_if(wraps, stream))
+        })
+    }
+}
+
+#[test]
+fn transfer_is_intact_whichever_end_copies() {
+    machine(|| async {
+        let (pod, mut streams, wraps) = (Pod::new(5), serve().await, Arc::new(AtomicU8::new(0)));
+        let (_server, to) = (pod.serve(8080, mirror), Call::Tcp(SocketAddrV4::new(pod.address, 8080)));
+        let exit = Exit::new(Config { own_pods: "10.240.0.0/16".parse().expect("a range"), ..Config::default() });
+        let exit_wraps = Arc::clone(&wraps);
+        tokio::spawn(async move {
+            while let Some(stream) = streams.recv().await {
+                exit.serve(&to, wrap_if(exit_wraps.load(Ordering::SeqCst) == 2, stream));
+            }
+        });
+        let calls = OverTunnel { tunnel_conns: tunnel_conns(2, 1), wraps: Arc::clone(&wraps) };
+        call(&calls.tunnel_conns).await.expect("a tunnel connection");
+        let traffic = Traffic::on(Config::default(), calls).await;
+        traffic.route_to(vec![(tcp(vip(1, 80)), vec![endpoint(remote_pod(5, 8080), "far")])]);
+        eventually("the port is open", || std::net::TcpStream::connect(vip(1, 80)).is_ok());
+        for end in 0..3 {
+            wraps.store(end, Ordering::SeqCst);
+            tokio::task::block_in_place(|| assert_round_trip(vip(1, 80)));
+        }
+    });
 }
 
 #[test]

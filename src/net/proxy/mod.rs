@@ -37,6 +37,7 @@ mod link;
 mod links;
 mod namespace;
 mod packets;
+mod read_size;
 mod relay;
 mod server;
 mod shared;
@@ -44,8 +45,10 @@ mod socket_options;
 mod sockets;
 mod target;
 mod tcp;
+mod threads;
 mod tunnel;
 mod udp;
+mod when_woken;
 
 pub use arp::Lan;
 pub use exit::Exit;

@@ -84,7 +84,7 @@ fn write_some(to: &TcpStream, mut rest: &[u8]) -> io::Result<Copied> {
     Ok(Copied::Whole)
 }
 
-pub(super) async fn write_all(to: &TcpStream, mut rest: &[u8]) -> io::Result<()> {
+async fn write_all(to: &TcpStream, mut rest: &[u8]) -> io::Result<()> {
     while !rest.is_empty() {
         match to.try_write(rest) {
             Ok(written) => rest = &rest[written..],

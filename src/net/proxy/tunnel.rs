@@ -6,21 +6,26 @@
 //! a complete one.
 
 use std::cell::RefCell;
-use std::io;
+use std::io::{self, IoSlice};
 use std::pin::Pin;
 use std::task::{Context, Poll, ready};
+use std::time::Instant;
 
+use bytes::{Buf, Bytes};
 use futures_util::future::poll_fn;
-use tokio::io::{AsyncRead, AsyncWrite, AsyncWriteExt, ReadBuf, ReadHalf, WriteHalf, split};
+use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
 use tokio::net::TcpStream;
-use tokio::net::tcp::ReadHalf as NearReader;
 
 use skein_io::Stream;
 
-use super::relay::{finish, reset, write_all};
+use crate::h2_stream::H2Stream;
 
-/// Read size in bytes, including the header.
-const CHUNK_BYTES: usize = 64 * 1024;
+use super::read_size::{MAX_READ_BYTES, MIN_READ_BYTES, ReadSize};
+use super::relay::{finish, reset};
+
+const MAX_CHUNK_BYTES: usize = u16::MAX as usize;
+/// Maximum number of chunks in one write to the connection.
+const MAX_CHUNKS_PER_WRITE: usize = 16;
 /// Size of a chunk's length prefix.
 const HEADER_BYTES: usize = 2;
 /// The empty chunk that marks the end of the stream.
@@ -28,119 +33,162 @@ const END: [u8; HEADER_BYTES] = [0; HEADER_BYTES];
 
 thread_local! {
     /// One buffer per thread serves all connections, because it is never held across an await.
-    static BUFFER: RefCell<Vec<u8>> = RefCell::new(vec![0; CHUNK_BYTES]);
+    static BUFFER: RefCell<Vec<u8>> = const { RefCell::new(Vec::new()) };
 }
 
 /// Copies in both directions. An error, or dropping the future, aborts the stream, and the remote node resets its
 /// connection.
-pub(super) async fn tunnel(local: &mut TcpStream, remote: Stream) -> io::Result<()> {
-    let (mut from_local, to_local) = local.split();
-    let (reader, writer) = split(remote);
-    let copied = tokio::try_join!(outward(&mut from_local, writer), inward(reader, to_local.as_ref()));
-    if copied.is_err() {
-        reset(local);
-    }
-    copied.map(|_| ())
-}
-
-/// The result of one copy attempt.
-enum Copied {
-    /// Everything read was written.
-    Whole,
-    /// The sender has finished.
-    End,
-    /// The receiver would block; these bytes remain to be written.
-    Rest(Vec<u8>),
-}
-
-async fn outward(local: &mut NearReader<'_>, mut remote: WriteHalf<Stream>) -> io::Result<()> {
-    loop {
-        // Reading consumes the task's coop budget, so two fast peers cannot starve other tasks on this thread.
-        match poll_fn(|cx| send_some(cx, local, &mut remote)).await? {
-            Copied::Whole => {}
-            Copied::End => {
-                remote.write_all(&END).await?;
-                return remote.shutdown().await;
+pub(super) async fn tunnel(local: &mut TcpStream, mut remote: Stream) -> io::Result<()> {
+    let mut outward = Outward { unsent: Bytes::new(), read_size: ReadSize::new(Instant::now()), ended: false };
+    let (mut inward, mut has_sent, mut has_received) = (Inward::default(), false, false);
+    // Socket calls consume the task's coop budget, so two fast peers cannot starve other tasks on this thread. The
+    // directions take turns to go first, or one could use all of it.
+    let mut order = [true, false];
+    let copied = poll_fn(|cx| {
+        order.reverse();
+        for is_inward in order {
+            if is_inward {
+                has_received = has_received || inward.poll(cx, &mut remote, local)?.is_ready();
+            } else {
+                has_sent = has_sent || outward.poll(cx, local, &mut remote)?.is_ready();
             }
-            Copied::Rest(rest) => remote.write_all(&rest).await?,
+        }
+        if has_sent && has_received { Poll::Ready(Ok(())) } else { Poll::Pending }
+    })
+    .await;
+    copied.inspect_err(|_| reset(local))
+}
+
+/// The direction from the connection to the stream.
+struct Outward {
+    /// Chunks that the stream has not taken yet.
+    unsent: Bytes,
+    read_size: ReadSize,
+    ended: bool,
+}
+
+impl Outward {
+    fn poll(&mut self, cx: &mut Context<'_>, local: &mut TcpStream, remote: &mut Stream) -> Poll<io::Result<()>> {
+        loop {
+            ready!(self.poll_send(cx, remote))?;
+            if self.ended {
+                return Pin::new(remote).poll_shutdown(cx);
+            }
+            let Poll::Ready(chunks) = poll_read_with(cx, local, self.read_size.get(), encode)? else {
+                ready!(Pin::new(remote).poll_flush(cx))?;
+                return Poll::Pending;
+            };
+            self.read_size.record(Instant::now(), chunks.len());
+            self.ended = chunks.is_empty();
+            self.unsent = if self.ended { Bytes::from_static(&END) } else { chunks };
+            // Let the tunnel connection encrypt a large read while it is still in the processor's cache.
+            if self.unsent.len() >= MIN_READ_BYTES {
+                ready!(self.poll_send(cx, remote))?;
+                cx.waker().wake_by_ref();
+                return Poll::Pending;
+            }
         }
     }
+
+    fn poll_send(&mut self, cx: &mut Context<'_>, remote: &mut Stream) -> Poll<io::Result<()>> {
+        while !self.unsent.is_empty() {
+            if let Some(remote) = H2Stream::downcast(remote) {
+                return remote.poll_send(cx, self.unsent.len(), || std::mem::take(&mut self.unsent));
+            }
+            match ready!(Pin::new(&mut *remote).poll_write(cx, &self.unsent))? {
+                0 => return Poll::Ready(Err(io::ErrorKind::WriteZero.into())),
+                written => consume(&mut self.unsent, written),
+            }
+        }
+        Poll::Ready(Ok(()))
+    }
 }
 
-fn send_some(
-    cx: &mut Context<'_>,
-    local: &mut NearReader<'_>,
-    remote: &mut WriteHalf<Stream>,
-) -> Poll<io::Result<Copied>> {
-    BUFFER.with_borrow_mut(|buffer| {
-        let mut space = ReadBuf::new(&mut buffer[HEADER_BYTES..]);
-        let Poll::Ready(read) = Pin::new(local).poll_read(cx, &mut space) else {
-            // No more input for now, so flush the stream. If the flush is pending, it wakes this task again.
-            let flushed = Pin::new(remote).poll_flush(cx);
-            return if let Poll::Ready(Err(e)) = flushed { Poll::Ready(Err(e)) } else { Poll::Pending };
+/// The direction from the stream to the connection.
+#[derive(Default)]
+struct Inward {
+    /// Chunks whose payload the connection has not taken yet.
+    unread: Bytes,
+    decoder: ChunkDecoder,
+}
+
+impl Inward {
+    fn poll(&mut self, cx: &mut Context<'_>, remote: &mut Stream, local: &mut TcpStream) -> Poll<io::Result<()>> {
+        while !self.decoder.ended {
+            if self.unread.is_empty() {
+                self.unread = ready!(match H2Stream::downcast(remote) {
+                    Some(remote) => remote.poll_receive(cx),
+                    None => poll_read_with(cx, remote, MIN_READ_BYTES, Bytes::copy_from_slice),
+                })?;
+            }
+            if self.unread.is_empty() {
+                let what = "the stream from the other node was aborted";
+                return Poll::Ready(Err(io::Error::new(io::ErrorKind::ConnectionReset, what)));
+            }
+            ready!(self.poll_write(cx, local))?;
+        }
+        Poll::Ready(finish(local))
+    }
+
+    /// Writes payloads from where they are, and consumes as much as was written.
+    fn poll_write(&mut self, cx: &mut Context<'_>, local: &mut (impl AsyncWrite + Unpin)) -> Poll<io::Result<()>> {
+        let (mut ahead, mut input) = (self.decoder.clone(), &*self.unread);
+        let (mut payloads, mut count) = ([IoSlice::new(&[]); MAX_CHUNKS_PER_WRITE], 0);
+        while count < payloads.len()
+            && let Some(payload) = ahead.payload(&mut input, usize::MAX)
+        {
+            payloads[count] = IoSlice::new(payload);
+            count += 1;
+        }
+        let mut written = match &payloads[..count] {
+            [] => 0,
+            [only] => ready!(Pin::new(local).poll_write(cx, only))?,
+            several => ready!(Pin::new(local).poll_write_vectored(cx, several))?,
         };
-        read?;
-        let length = space.filled().len();
-        if length == 0 {
-            return Poll::Ready(Ok(Copied::End));
+        let mut input = &*self.unread;
+        while let Some(payload) = self.decoder.payload(&mut input, written) {
+            written -= payload.len();
         }
-        let header = u16::try_from(length).expect("a chunk and its header fit the 64 KiB buffer");
-        buffer[..HEADER_BYTES].copy_from_slice(&header.to_be_bytes());
-        let mut rest = &buffer[..HEADER_BYTES + length];
-        while !rest.is_empty() {
-            match Pin::new(&mut *remote).poll_write(cx, rest) {
-                Poll::Ready(Ok(0)) => return Poll::Ready(Err(io::ErrorKind::WriteZero.into())),
-                Poll::Ready(Ok(written)) => rest = &rest[written..],
-                Poll::Ready(Err(e)) => return Poll::Ready(Err(e)),
-                Poll::Pending => return Poll::Ready(Ok(Copied::Rest(rest.to_vec()))),
-            }
-        }
-        Poll::Ready(Ok(Copied::Whole))
-    })
-}
-
-async fn inward(mut remote: ReadHalf<Stream>, local: &TcpStream) -> io::Result<()> {
-    let mut decoder = ChunkDecoder::default();
-    loop {
-        match poll_fn(|cx| receive_some(cx, &mut remote, &mut decoder, local)).await? {
-            Copied::Rest(rest) => write_all(local, &rest).await?,
-            _ => tokio::task::consume_budget().await,
-        }
-        if decoder.ended {
-            return finish(local);
-        }
+        let consumed = self.unread.len() - input.len();
+        consume(&mut self.unread, consumed);
+        Poll::Ready(Ok(()))
     }
 }
 
-fn receive_some(
+/// Reads at most `limit` bytes into the thread's buffer, and returns what `keep` makes of them.
+fn poll_read_with(
     cx: &mut Context<'_>,
-    remote: &mut ReadHalf<Stream>,
-    decoder: &mut ChunkDecoder,
-    local: &TcpStream,
-) -> Poll<io::Result<Copied>> {
+    from: &mut (impl AsyncRead + Unpin),
+    limit: usize,
+    keep: fn(&[u8]) -> Bytes,
+) -> Poll<io::Result<Bytes>> {
     BUFFER.with_borrow_mut(|buffer| {
-        let mut space = ReadBuf::new(buffer);
-        ready!(Pin::new(remote).poll_read(cx, &mut space))?;
-        let read = space.filled().len();
-        if read == 0 {
-            let what = "the stream from the other node was aborted";
-            return Poll::Ready(Err(io::Error::new(io::ErrorKind::ConnectionReset, what)));
-        }
-        let length = decoder.unpack(&mut buffer[..read]);
-        let mut rest = &buffer[..length];
-        while !rest.is_empty() {
-            match local.try_write(rest) {
-                Ok(written) => rest = &rest[written..],
-                Err(e) if e.kind() == io::ErrorKind::WouldBlock => return Poll::Ready(Ok(Copied::Rest(rest.to_vec()))),
-                Err(e) => return Poll::Ready(Err(e)),
-            }
-        }
-        Poll::Ready(Ok(Copied::Whole))
+        buffer.reserve(MAX_READ_BYTES);
+        let mut space = ReadBuf::uninit(&mut buffer.spare_capacity_mut()[..limit]);
+        Pin::new(from).poll_read(cx, &mut space).map_ok(|()| keep(space.filled()))
     })
+}
+
+/// Drops the first `count` bytes. With the last one goes the allocation, which an idle connection must not hold.
+fn consume(bytes: &mut Bytes, count: usize) {
+    bytes.advance(count);
+    if bytes.is_empty() {
+        *bytes = Bytes::new();
+    }
+}
+
+fn encode(payload: &[u8]) -> Bytes {
+    let chunks = payload.chunks(MAX_CHUNK_BYTES);
+    let mut encoded = Vec::with_capacity(payload.len() + chunks.len() * HEADER_BYTES);
+    for chunk in chunks {
+        encoded.extend_from_slice(&u16::try_from(chunk.len()).expect("chunks are cut to fit").to_be_bytes());
+        encoded.extend_from_slice(chunk);
+    }
+    encoded.into()
 }
 
 /// Incremental decoder for the chunked framing.
-#[derive(Debug, Default)]
+#[derive(Clone, Debug, Default)]
 pub(super) struct ChunkDecoder {
     /// Remaining bytes of the current chunk.
     left: usize,
@@ -154,25 +202,31 @@ impl ChunkDecoder {
     /// Moves the payload of all chunks in `buffer` to its front and returns its length.
     pub fn unpack(&mut self, buffer: &mut [u8]) -> usize {
         let (mut read, mut written) = (0, 0);
-        while read < buffer.len() && !self.ended {
-            if self.left == 0 {
-                let byte = buffer[read];
-                read += 1;
-                match self.half.take() {
-                    None => self.half = Some(byte),
-                    Some(first) => {
-                        self.left = usize::from(u16::from_be_bytes([first, byte]));
-                        self.ended = self.left == 0;
-                    }
-                }
-                continue;
-            }
-            let length = self.left.min(buffer.len() - read);
-            buffer.copy_within(read..read + length, written);
-            (read, written) = (read + length, written + length);
-            self.left -= length;
+        loop {
+            let mut input = &buffer[read..];
+            let Some(length) = self.payload(&mut input, usize::MAX).map(<[u8]>::len) else { return written };
+            read = buffer.len() - input.len();
+            buffer.copy_within(read - length..read, written);
+            written += length;
         }
-        written
+    }
+
+    /// Consumes a header if `input` starts with one, and then at most `limit` bytes of one chunk's payload, which it
+    /// returns unless there are none.
+    fn payload<'a>(&mut self, input: &mut &'a [u8], limit: usize) -> Option<&'a [u8]> {
+        while self.left == 0 && !self.ended {
+            let byte = *input.split_off_first()?;
+            match self.half.take() {
+                None => self.half = Some(byte),
+                Some(first) => {
+                    self.left = usize::from(u16::from_be_bytes([first, byte]));
+                    self.ended = self.left == 0;
+                }
+            }
+        }
+        let length = self.left.min(input.len()).min(limit);
+        self.left -= length;
+        input.split_off(..length).filter(|payload| !payload.is_empty())
     }
 }
 
@@ -188,6 +242,26 @@ mod tests {
             whole.extend(&part[..length]);
         }
         (whole, decoder.ended)
+    }
+
+    #[test]
+    fn payloads_survive_short_reads_and_short_writes() {
+        let payload: Vec<u8> = (0..=250).cycle().take(MAX_READ_BYTES).collect();
+        let (small, large) = payload.split_at(100);
+        let packed = small.chunks(3).chain([large]).flat_map(encode).chain(END).collect::<Bytes>();
+        let mut cx = Context::from_waker(std::task::Waker::noop());
+        for (read, write) in [(packed.len(), payload.len()), (packed.len(), MAX_CHUNK_BYTES), (101, 33), (11, 200)] {
+            let (mut inward, mut received) = (Inward::default(), Vec::new());
+            for part in packed.chunks(read) {
+                inward.unread = packed.slice_ref(part);
+                while !inward.unread.is_empty() {
+                    let mut socket = io::Cursor::new(vec![0; write].into_boxed_slice());
+                    assert!(matches!(inward.poll_write(&mut cx, &mut socket), Poll::Ready(Ok(()))));
+                    received.extend_from_slice(&socket.get_ref()[..socket.position() as usize]);
+                }
+            }
+            assert!(inward.decoder.ended && received == payload, "reads of {read}, writes of {write}");
+        }
     }
 
     #[test]

@@ -12,7 +12,7 @@
 mod line;
 mod monitor;
 mod paced;
-mod stream;
+mod read_ahead;
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::io;
@@ -24,7 +24,7 @@ use bytes::Bytes;
 use futures_util::future::{BoxFuture, FutureExt, Shared, select_ok};
 use h2::client::SendRequest;
 use socket2::{SockRef, Socket};
-use tokio::io::{AsyncRead, AsyncWrite, BufReader};
+use tokio::io::{AsyncRead, AsyncWrite};
 use tokio::net::TcpStream;
 use tokio::sync::{Semaphore, oneshot, watch};
 use tokio::time::{Instant, timeout, timeout_at};
@@ -35,13 +35,13 @@ use tokio_util::task::AbortOnDropHandle;
 use skein_base::ids::NodeId;
 use skein_io::{Call, Stream};
 
+use crate::h2_stream::H2Stream;
+
 use super::tls::{Tls, peer_of};
 use super::{Directory, LinkPath, identity, limits};
 
-use line::MAX_FRAME_BYTES;
 use monitor::Monitor;
 use paced::PacedSocket;
-use stream::H2Stream;
 
 pub use line::{Line, Lines};
 
@@ -60,7 +60,7 @@ const MAX_BACKOFF: Duration = Duration::from_secs(60);
 const MAX_URGENT_BACKOFF: Duration = Duration::from_secs(4);
 
 type Dialled = Shared<BoxFuture<'static, Option<SendRequest<Bytes>>>>;
-type DialledStream = tokio_rustls::client::TlsStream<BufReader<PacedSocket>>;
+type DialledStream = tokio_rustls::client::TlsStream<PacedSocket>;
 /// The number of open tunnel connections over which each member can be called.
 type OpenTunnelConns = watch::Sender<BTreeMap<NodeId, usize>>;
 
@@ -138,6 +138,11 @@ impl TunnelConns {
     fn reset_backoff(&self) {
         let mut all = self.dialled.lock().unwrap_or_else(PoisonError::into_inner);
         all.values_mut().for_each(|tunnel_conn| tunnel_conn.backoff = limits::REDIAL_INTERVAL);
+    }
+
+    /// Returns whether any member is off the LAN.
+    pub fn has_lines(&self) -> bool {
+        !self.lines.borrow().is_empty()
     }
 
     /// Returns the line to a member, or `None` if it is on the LAN.
@@ -267,7 +272,7 @@ impl TunnelConns {
             let from = peer(stream.get_ref().1).filter(is_member).ok_or(io::ErrorKind::PermissionDenied)?;
             let monitor = self.monitor(from, false)(socket);
             limit_buffer(stream.get_mut().1, monitor.line());
-            stream.get_mut().0.get_mut().follow(from, self.lines.subscribe());
+            stream.get_mut().0.follow(from, self.lines.subscribe());
             if stream.get_ref().1.alpn_protocol() == Some(REVERSE_PROTOCOL) {
                 self.adopt(from, start_client(stream, monitor, self.open.clone()).await?, leaving);
                 return Ok(None);
@@ -370,7 +375,7 @@ async fn dial(
     let mut stream = tls.connect(Ipv4Addr::UNSPECIFIED.into(), reader).await?;
     peer(stream.get_ref().1).filter(|node| *node == expected).ok_or(io::ErrorKind::PermissionDenied)?;
     limit_buffer(stream.get_mut().1, lines.borrow().get(&expected).copied());
-    stream.get_mut().0.get_mut().follow(expected, lines);
+    stream.get_mut().0.follow(expected, lines);
     Ok((stream, socket))
 }
 
@@ -428,9 +433,8 @@ fn limit_buffer<Side>(connection: &mut rustls::ConnectionCommon<Side>, line: Opt
 }
 
 /// Returns the buffered socket, and a duplicate for its monitor.
-fn prepare(socket: TcpStream) -> io::Result<(BufReader<PacedSocket>, Socket)> {
+fn prepare(socket: TcpStream) -> io::Result<(PacedSocket, Socket)> {
     socket.set_nodelay(true)?;
     let duplicate = SockRef::from(&socket).try_clone()?;
-    // rustls reads 4 KiB at a time.
-    Ok((BufReader::with_capacity(MAX_FRAME_BYTES as usize, PacedSocket::new(socket)), duplicate))
+    Ok((PacedSocket::new(socket), duplicate))
 }

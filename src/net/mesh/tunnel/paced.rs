@@ -19,6 +19,7 @@ use tokio::time::{Instant, Sleep, sleep};
 use skein_base::ids::NodeId;
 
 use super::line::{self, Lines};
+use super::read_ahead::ReadAhead;
 
 /// The window after an idle time.
 const MIN_WINDOW_BYTES: u64 = 32 << 10;
@@ -52,9 +53,10 @@ impl TcpInfo {
     }
 }
 
-/// A socket whose writes wait for the window. On a LAN they never do.
+/// A socket whose reads are buffered, and whose writes wait for the window. On a LAN they never do.
 pub(super) struct PacedSocket {
     socket: TcpStream,
+    read_ahead: ReadAhead,
     peer: Option<(NodeId, watch::Receiver<Lines>)>,
     written: u64,
     /// The recent totals of delivered bytes, oldest first.
@@ -64,7 +66,8 @@ pub(super) struct PacedSocket {
 
 impl PacedSocket {
     pub fn new(socket: TcpStream) -> Self {
-        Self { socket, peer: None, written: 0, samples: VecDeque::new(), retry: Box::pin(sleep(Duration::ZERO)) }
+        let (read_ahead, retry) = (ReadAhead::default(), Box::pin(sleep(Duration::ZERO)));
+        Self { socket, read_ahead, peer: None, written: 0, samples: VecDeque::new(), retry }
     }
 
     /// Starts to follow the line to `node`.
@@ -91,7 +94,8 @@ impl PacedSocket {
 
 impl AsyncRead for PacedSocket {
     fn poll_read(mut self: Pin<&mut Self>, cx: &mut Context<'_>, buffer: &mut ReadBuf<'_>) -> Poll<io::Result<()>> {
-        Pin::new(&mut self.socket).poll_read(cx, buffer)
+        let Self { socket, read_ahead, .. } = &mut *self;
+        read_ahead.poll_read(socket, cx, buffer)
     }
 }
 

@@ -1,5 +1,8 @@
 //! Adapts the request and response bodies of an HTTP/2 exchange into one byte stream.
 
+#![allow(clippy::disallowed_methods)]
+
+use std::any::Any;
 use std::io;
 use std::pin::Pin;
 use std::task::{Context, Poll, ready};
@@ -10,10 +13,14 @@ use h2::server::SendResponse;
 use h2::{RecvStream, SendStream};
 use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
 
+use skein_io::Stream;
+
 /// Maximum time for written data to be sent after the stream is dropped.
 const LINGER_TIMEOUT: Duration = Duration::from_secs(600);
+/// Maximum number of bytes that one write copies.
+const MAX_WRITE_BYTES: usize = 128 << 10;
 
-pub(super) struct H2Stream {
+pub(crate) struct H2Stream {
     incoming: Option<RecvStream>,
     unread: Bytes,
     out: Out,
@@ -35,6 +42,40 @@ impl H2Stream {
         Self { incoming: Some(incoming), unread: Bytes::new(), out: Out::Pending(respond), finished: false }
     }
 
+    /// Returns `stream` as this type, if it runs over a tunnel connection.
+    pub fn downcast(stream: &mut Stream) -> Option<&mut Self> {
+        (&mut **stream as &mut dyn Any).downcast_mut()
+    }
+
+    /// Takes the next bytes without copying them. They are empty at the end of the stream.
+    pub fn poll_receive(&mut self, cx: &mut Context<'_>) -> Poll<io::Result<Bytes>> {
+        self.out()?;
+        while self.unread.is_empty()
+            && let Some(incoming) = &mut self.incoming
+            && let Some(data) = ready!(incoming.poll_data(cx))
+        {
+            self.unread = data.map_err(broken)?;
+            incoming.flow_control().release_capacity(self.unread.len()).map_err(broken)?;
+        }
+        Poll::Ready(Ok(std::mem::take(&mut self.unread)))
+    }
+
+    /// Waits until there is room to send, and then sends the `length` bytes that `data` returns without copying them.
+    pub fn poll_send(
+        &mut self,
+        cx: &mut Context<'_>,
+        length: usize,
+        data: impl FnOnce() -> Bytes,
+    ) -> Poll<io::Result<()>> {
+        let out = self.out()?;
+        out.reserve_capacity(length);
+        while out.capacity() == 0 && length > 0 {
+            ready!(out.poll_capacity(cx)).ok_or(io::ErrorKind::BrokenPipe)?.map_err(broken)?;
+        }
+        // h2 buffers data beyond the capacity, and grants no more until it has been sent.
+        Poll::Ready(out.send_data(data(), false).map_err(broken))
+    }
+
     fn out(&mut self) -> io::Result<&mut SendStream<Bytes>> {
         if let Out::Pending(respond) = &mut self.out {
             self.out = Out::Open(respond.send_response(hyper::Response::new(()), false).map_err(broken)?);
@@ -49,28 +90,17 @@ fn broken(error: h2::Error) -> io::Error {
 
 impl AsyncRead for H2Stream {
     fn poll_read(mut self: Pin<&mut Self>, cx: &mut Context<'_>, buffer: &mut ReadBuf<'_>) -> Poll<io::Result<()>> {
-        self.out()?;
-        let Self { incoming: Some(incoming), unread, .. } = &mut *self else { return Poll::Ready(Ok(())) };
-        while unread.is_empty() {
-            let Some(data) = ready!(incoming.poll_data(cx)) else { return Poll::Ready(Ok(())) };
-            *unread = data.map_err(broken)?;
-            incoming.flow_control().release_capacity(unread.len()).map_err(broken)?;
-        }
-        buffer.put_slice(&unread.split_to(unread.len().min(buffer.remaining())));
+        let mut data = ready!(self.poll_receive(cx))?;
+        buffer.put_slice(&data.split_to(data.len().min(buffer.remaining())));
+        self.unread = data;
         Poll::Ready(Ok(()))
     }
 }
 
 impl AsyncWrite for H2Stream {
     fn poll_write(mut self: Pin<&mut Self>, cx: &mut Context<'_>, bytes: &[u8]) -> Poll<io::Result<usize>> {
-        let out = self.out()?;
-        out.reserve_capacity(bytes.len());
-        while out.capacity() == 0 && !bytes.is_empty() {
-            ready!(out.poll_capacity(cx)).ok_or(io::ErrorKind::BrokenPipe)?.map_err(broken)?;
-        }
-        // h2 buffers data beyond the capacity, and grants no more until it has been sent.
-        let length = bytes.len().min(super::line::MAX_FRAME_BYTES as usize);
-        Poll::Ready(out.send_data(Bytes::copy_from_slice(&bytes[..length]), false).map(|()| length).map_err(broken))
+        let length = bytes.len().min(MAX_WRITE_BYTES);
+        self.poll_send(cx, length, || Bytes::copy_from_slice(&bytes[..length])).map_ok(|()| length)
     }
 
     fn poll_flush(self: Pin<&mut Self>, _: &mut Context<'_>) -> Poll<io::Result<()>> {

@@ -5,11 +5,11 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use skein_base::transport::Protocol;
-use skein_net::firewall::{DnatTarget, Firewall, Rules};
+use skein_net::firewall::{DnatTarget, Firewall, Rules, generation};
 use skein_routing::policy::{AllowRule, PodRules, Policy};
 use skein_routing::routes::Listen;
 
-use crate::lab::{Pod, greet, machine, run, tcp, vip};
+use crate::lab::{Pod, greet, machine, run, tcp, try_run, vip};
 
 fn firewall() -> Firewall {
     let config = serde_json::json!({"table": "test", "bridge": "br0", "link": "sk-test", "proxy": "169.254.77.2", "tunnel": "skt0",
@@ -59,6 +59,27 @@ fn kernel_and_proxy_agree_on_policy_even_after_flush() {
             run(&format!("nft {} table inet test", flushes.next().expect("the cycle is endless")));
             firewall.recheck().await;
         }
+    });
+}
+
+#[test]
+fn generation_changes_with_every_flush_but_not_with_a_check() {
+    machine(|| async {
+        let mut firewall = firewall();
+        firewall.apply(Rules::default()).await.expect("nft accepts the rules");
+        firewall.recheck().await;
+        let mut last = generation().expect("iptables uses nftables");
+        assert!(firewall.recheck().await);
+        assert_eq!(generation(), Some(last));
+        for flush in ["iptables -w 5 -F FORWARD", "nft flush table inet test", "nft flush ruleset"] {
+            run(flush);
+            let new = generation().expect("a generation");
+            assert_ne!(std::mem::replace(&mut last, new), new, "{flush}");
+        }
+        assert!(!firewall.recheck().await);
+        // A kernel may lack the legacy tables.
+        let (has_legacy, _) = try_run("iptables-legacy -w 5 -P FORWARD DROP");
+        assert_eq!(generation().is_none(), has_legacy);
     });
 }
 

@@ -217,7 +217,7 @@ impl RouteFeed {
                     Ok(()) = connected.changed() => break,
                     Some(_) = new_slices, if standby.is_active() => break,
                     _ = flush_requested.changed() => break,
-                    () = sleep(HEARTBEAT_INTERVAL) => {}
+                    () = skein_io::poll::tick(HEARTBEAT_INTERVAL) => {}
                 }
                 send(&mut writer, &AgentCommand::Heartbeat).await?;
             }

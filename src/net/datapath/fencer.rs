@@ -26,7 +26,7 @@ use tokio_util::codec::{Framed, LengthDelimitedCodec};
 use tokio_util::task::AbortOnDropHandle;
 
 use skein_base::ids::NodeId;
-use skein_io::{Call, Calls, Stream};
+use skein_io::{Call, Calls, Stream, poll};
 use skein_routing::Routes;
 use skein_routing::fence::{self, Fence, Freshness, Query};
 use skein_routing::writers::Generations;
@@ -115,6 +115,8 @@ impl Fencer {
             }
             let mut members = if new == Query::default() { BTreeSet::new() } else { session.trusted_names() };
             members.retain(|member| routes.machine.fencing_peers.contains(member));
+            // With nothing to ask or to fence, only the agent's absence can change anything as time passes.
+            let is_idle = has_agent && new == Query::default() && self.state().superseded().next().is_none();
             send_if_changed(&query, new);
             links.retain(|member, _| members.contains(member));
             for member in members {
@@ -126,7 +128,8 @@ impl Fencer {
             tokio::select! {
                 Ok(()) = touched.changed() => {}
                 Ok(()) = blocked.changed() => {}
-                () = sleep(RETRY_INTERVAL) => {}
+                () = session.until_agent_away(), if is_idle => {}
+                () = poll::tick(RETRY_INTERVAL), if !is_idle => {}
             }
         }
     }

@@ -10,7 +10,7 @@ use futures_util::StreamExt;
 use tokio::io::AsyncWriteExt;
 use tokio::net::{TcpListener, TcpStream, UdpSocket, UnixStream};
 use tokio::sync::{Notify, watch};
-use tokio::time::{sleep, timeout};
+use tokio::time::{Instant, sleep, timeout};
 use tokio_util::sync::CancellationToken;
 use tokio_util::task::TaskTracker;
 
@@ -95,7 +95,7 @@ async fn start(setup: Setup, reporter: Reporter) -> io::Result<(Arc<Process>, Ar
         takes_packets: host_resources.tunnel.is_some(),
         fencer: Arc::clone(&host_resources.fencer),
         trusted: watch::Sender::new(BTreeSet::new()),
-        last_command: watch::Sender::new(tokio::time::Instant::now()),
+        last_command: watch::Sender::new(Instant::now()),
         offers_due: Notify::new(),
     });
     let (bypassed_by, serving, retired, tasks) = Default::default();
@@ -156,7 +156,15 @@ impl Process {
     async fn offer_tunnel_conns(self: Arc<Self>, host_resources: Weak<HostResources>) {
         let (mut offers, tunnel_conns) = (Offers::default(), &self.dialer.tunnel_conns);
         loop {
-            timeout(REDIAL_INTERVAL, self.session.offers_due.notified()).await.ok();
+            // On one LAN, no reverse tunnel is needed while the agent is there.
+            let is_idle = !tunnel_conns.has_lines() && self.session.agent_away().is_none();
+            let mut bypasses = self.bypassed_by.subscribe();
+            tokio::select! {
+                () = self.session.offers_due.notified() => {}
+                () = self.session.until_agent_away(), if is_idle => {}
+                Ok(()) = bypasses.changed(), if is_idle => {}
+                () = sleep(REDIAL_INTERVAL), if !is_idle => {}
+            }
             let is_agent_away = self.session.agent_away().is_some();
             if is_agent_away {
                 tunnel_conns.set_lines(&Lines::new(), &BTreeSet::new());
@@ -166,7 +174,7 @@ impl Process {
             for node in &machine.fencing_peers {
                 let need =
                     Need { line: tunnel_conns.line(node), is_agent_away, has_bypassed: bypassed_by.contains(node) };
-                if let Some(released) = offers.start(tokio::time::Instant::now(), node, need) {
+                if let Some(released) = offers.start(Instant::now(), node, need) {
                     self.tasks.spawn(Arc::clone(&self).offer(node.clone(), released, host_resources.clone()));
                 }
             }
@@ -188,14 +196,14 @@ impl Process {
     /// Serves the control socket. Returns `true` if a successor has taken over, or `false` if the process must exit
     /// immediately.
     async fn serve_control(self: &Arc<Self>, host_resources: Arc<HostResources>) -> io::Result<bool> {
-        let (mut checks, fingerprint) = (
-            tokio::time::interval_at(tokio::time::Instant::now() + CHECK_INTERVAL, CHECK_INTERVAL),
-            self.setup.fingerprint()?,
-        );
+        let (mut next_check, fingerprint) = (Instant::now() + CHECK_INTERVAL, self.setup.fingerprint()?);
         loop {
             let mut stream = tokio::select! {
                 Ok((stream, _)) = host_resources.control.accept() => stream,
-                _ = checks.tick() => if self.is_wanted(&host_resources).await { continue } else { return Ok(false) },
+                () = self.session.until_heartbeat_before(next_check) => {
+                    next_check = Instant::now() + CHECK_INTERVAL;
+                    if self.is_wanted(&host_resources).await { continue } else { return Ok(false) }
+                }
             };
             let Ok(Ok(hello)) = timeout(CHECK_INTERVAL, receive(&mut stream)).await else { continue };
             let (process, weak) = (Arc::clone(self), Arc::downgrade(&host_resources));
@@ -236,9 +244,9 @@ impl Process {
 
     async fn is_wanted(&self, host_resources: &HostResources) -> bool {
         if self.session.reporter.is_attached() {
-            return host_resources.namespace.is_linked().await;
+            return host_resources.namespace.is_linked();
         }
-        if !host_resources.namespace.is_linked().await {
+        if !host_resources.namespace.is_linked() {
             // An agent from a build without a data path may have taken the link, and does not know about the table.
             if nix::net::if_::if_nametoindex(&*self.setup.namespace.link).is_ok() {
                 Firewall::new(self.setup.firewall.clone()).remove().await;

@@ -5,9 +5,10 @@ use std::io;
 use std::sync::Arc;
 use std::time::Duration;
 
+use tokio::io::BufReader;
 use tokio::net::UnixStream;
 use tokio::sync::{Mutex, Notify, mpsc, watch};
-use tokio::time::Instant;
+use tokio::time::{Instant, timeout_at};
 
 use skein_base::ids::NodeId;
 use skein_routing::Routes;
@@ -20,6 +21,8 @@ use super::wire::{AgentCommand, Report, receive, send};
 
 /// Maximum number of reports queued while the agent is away.
 const MAX_QUEUED_REPORTS: usize = 256;
+/// Enough to read a heartbeat with one system call.
+const READ_BUFFER_BYTES: usize = 256;
 /// Maximum interval between two commands from the agent.
 pub const HEARTBEAT_INTERVAL: Duration = Duration::from_secs(1);
 /// Time without a command after which an attached agent counts as stalled.
@@ -70,6 +73,7 @@ pub(super) struct Session {
     pub takes_packets: bool,
     pub fencer: Arc<Fencer>,
     pub trusted: watch::Sender<BTreeSet<NodeId>>,
+    /// Also signalled when the agent disconnects.
     pub last_command: watch::Sender<Instant>,
     /// Notified when reverse tunnels may be needed.
     pub offers_due: Notify,
@@ -79,7 +83,22 @@ impl Session {
     /// Returns how long the agent has been dead or stalled, or `None` if it is healthy.
     pub fn agent_away(&self) -> Option<Duration> {
         Some(self.last_command.borrow().elapsed())
-            .filter(|elapsed| !self.reporter.is_attached() || *elapsed > STALL_TIMEOUT)
+            .filter(|elapsed| !self.reporter.is_attached() || *elapsed >= STALL_TIMEOUT)
+    }
+
+    /// Waits until the agent is dead or stalled.
+    pub async fn until_agent_away(&self) {
+        let mut last_command = self.last_command.subscribe();
+        while self.agent_away().is_none() {
+            let stalls_at = *last_command.borrow() + STALL_TIMEOUT;
+            timeout_at(stalls_at, last_command.changed()).await.ok();
+        }
+    }
+
+    /// Waits until `deadline`, or for a heartbeat shortly before it, which saves an idle process a wakeup.
+    pub async fn until_heartbeat_before(&self, deadline: Instant) {
+        let mut last_command = self.last_command.subscribe();
+        timeout_at(deadline, last_command.wait_for(|at| *at + HEARTBEAT_INTERVAL * 3 / 2 >= deadline)).await.ok();
     }
 
     /// Returns the names of the other members that are not workers.
@@ -91,6 +110,7 @@ impl Session {
     pub async fn run(&self, agent: UnixStream) {
         // Any error means that the agent is gone.
         self.serve(agent).await.ok();
+        self.last_command.send_modify(|_| {});
         self.offers_due.notify_one();
     }
 
@@ -98,7 +118,8 @@ impl Session {
         let mut reports = self.reporter.receiver.lock().await;
         send(&mut agent, &true).await?;
         send(&mut agent, &Report::Tunnel(self.takes_packets)).await?;
-        let (mut reader, mut writer) = agent.split();
+        let (reader, mut writer) = agent.split();
+        let mut reader = BufReader::with_capacity(READ_BUFFER_BYTES, reader);
         let read_commands = async {
             let mut routes = Routes::default();
             let (mut lines, mut neighbours) = (Lines::new(), BTreeSet::new());

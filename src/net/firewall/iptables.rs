@@ -4,13 +4,10 @@ use skein_io::iptables::{Rule, allow_forwarding, is_forward_rule_missing};
 
 use super::table::Config;
 
-/// Restores the FORWARD rules if the chain was flushed, as firewalld does on every reload.
-pub(super) async fn repair(Config { bridge, tunnel, .. }: &Config) {
-    if is_forward_rule_missing(tunnel).await {
-        for link in [bridge, tunnel] {
-            allow_forwarding(link).await.ok();
-        }
-    }
+/// Restores the FORWARD rules if the chain was flushed, as firewalld does on every reload. Returns whether that
+/// succeeded or was not needed.
+pub(super) async fn repair(Config { bridge, tunnel, .. }: &Config) -> bool {
+    !is_forward_rule_missing(tunnel).await || allow_forwarding(bridge).await.and(allow_forwarding(tunnel).await).is_ok()
 }
 
 /// Adds or removes the fallback masquerade rules for pods' outbound traffic, used when the nftables table cannot be

@@ -8,6 +8,7 @@
 
 mod conntrack;
 pub mod firewalld;
+mod generation;
 mod iptables;
 pub mod redirect;
 mod table;
@@ -21,6 +22,7 @@ use tokio::process::Command;
 
 use skein_routing::routes::Listen;
 
+pub use generation::generation;
 pub use table::{Config, DnatTarget, Rules, stand_in};
 
 /// Exists while the kernel can filter bridged traffic.
@@ -74,14 +76,16 @@ impl Firewall {
         outcome
     }
 
-    /// Makes the next [`Firewall::apply`] rewrite the table if the last one failed or the table was flushed.
-    pub async fn recheck(&mut self) {
-        iptables::repair(&self.config).await;
+    /// Makes the next [`Firewall::apply`] rewrite the table if the last one failed or the table was flushed. Returns
+    /// whether all rules are in place.
+    pub async fn recheck(&mut self) -> bool {
+        let forwards = iptables::repair(&self.config).await;
         // `flush table` keeps the chains but removes their rules.
         let listed = nft(&format!("list chain inet {} output", self.config.table)).await;
         if matches!(self.last, Some((_, Err(_)))) || !listed.is_ok_and(|chain| chain.contains("jump places")) {
             self.last = None;
         }
+        forwards && self.last.is_some()
     }
 
     /// Deletes the table.

@@ -7,6 +7,8 @@ use std::fs::File;
 use std::io;
 use std::net::{Ipv4Addr, SocketAddrV4};
 use std::os::fd::{AsFd, OwnedFd};
+use std::os::unix::net::UnixDatagram;
+use std::sync::Arc;
 
 use ipnet::Ipv4Net;
 use nix::sched::{CloneFlags, setns, unshare};
@@ -86,6 +88,8 @@ type Job = Box<dyn FnOnce() + Send>;
 pub struct Namespace {
     pub(super) config: NamespaceConfig,
     jobs: mpsc::Sender<Job>,
+    /// A socket in the namespace, through which any thread can look up its links.
+    socket: Arc<UnixDatagram>,
 }
 
 impl Namespace {
@@ -98,7 +102,7 @@ impl Namespace {
     pub async fn open(config: NamespaceConfig) -> Result<Self, NamespaceError> {
         let host = Links::connect().map_err(|e| network("netlink", e))?;
         host.delete(&config.link).await.map_err(|e| network(format!("removing link {}", config.link), e))?;
-        let namespace = Self { jobs: start_thread(None).await?, config };
+        let namespace = start_thread(config, None).await?;
         namespace.create_link(&host).await?;
         if let Err(error) = namespace.route_remote_pods(&host).await {
             tracing::warn!(
@@ -121,7 +125,7 @@ impl Namespace {
     /// # Errors
     /// Returns [`NamespaceError::Unshare`] if the namespace cannot be entered.
     pub async fn enter(config: NamespaceConfig, file: OwnedFd) -> Result<Self, NamespaceError> {
-        Ok(Self { jobs: start_thread(Some(file)).await?, config })
+        start_thread(config, Some(file)).await
     }
 
     /// Opens a file descriptor that refers to the namespace.
@@ -133,8 +137,9 @@ impl Namespace {
     }
 
     /// Returns whether the link to the host still exists.
-    pub async fn is_linked(&self) -> bool {
-        self.within(|| nix::net::if_::if_nametoindex(INSIDE) != Err(nix::errno::Errno::ENODEV)).await.unwrap_or(false)
+    pub fn is_linked(&self) -> bool {
+        !self.jobs.is_closed()
+            && rustix::net::netdevice::name_to_index(&self.socket, INSIDE) != Err(rustix::io::Errno::NODEV)
     }
 
     /// Makes the host treat the pods' [stand-in addresses](firewall::stand_in) as local for as long as the link exists.
@@ -259,7 +264,7 @@ fn network(what: impl Into<String>, source: io::Error) -> NamespaceError {
 }
 
 /// Starts a thread that enters a new namespace, or the given one, and runs jobs there until the last handle is dropped.
-async fn start_thread(given: Option<OwnedFd>) -> Result<mpsc::Sender<Job>, NamespaceError> {
+async fn start_thread(config: NamespaceConfig, given: Option<OwnedFd>) -> Result<Namespace, NamespaceError> {
     let (jobs_tx, mut jobs) = mpsc::channel::<Job>(JOB_QUEUE_LEN);
     let (ready_tx, ready) = oneshot::channel();
     // Netlink sockets created on the thread are driven by the runtime.
@@ -268,7 +273,8 @@ async fn start_thread(given: Option<OwnedFd>) -> Result<mpsc::Sender<Job>, Names
         let _runtime = runtime.enter();
         let entered = given
             .map_or_else(|| unshare(CloneFlags::CLONE_NEWNET), |given| setns(given, CloneFlags::CLONE_NEWNET))
-            .map_err(io::Error::from);
+            .map_err(io::Error::from)
+            .and_then(|()| UnixDatagram::unbound());
         let failed = entered.is_err();
         if ready_tx.send(entered).is_err() || failed {
             return;
@@ -279,7 +285,7 @@ async fn start_thread(given: Option<OwnedFd>) -> Result<mpsc::Sender<Job>, Names
     };
     std::thread::Builder::new().name("services".into()).spawn(body).map_err(NamespaceError::Unshare)?;
     let entered = ready.await.unwrap_or_else(|_| Err(io::Error::other("the thread ended")));
-    entered.map(|()| jobs_tx).map_err(NamespaceError::Unshare)
+    entered.map(|socket| Namespace { config, jobs: jobs_tx, socket: Arc::new(socket) }).map_err(NamespaceError::Unshare)
 }
 
 pub(super) fn listen(address: SocketAddrV4) -> io::Result<std::net::TcpListener> {

@@ -10,7 +10,8 @@ use std::time::Duration;
 use futures_util::Stream;
 use serde::{Deserialize, Serialize};
 use socket2::SockRef;
-use tokio::net::{TcpListener, UdpSocket};
+use tokio::io::Interest;
+use tokio::net::UdpSocket;
 use tokio::sync::watch;
 use tokio::task::JoinHandle;
 use tokio::time::{Instant, sleep, sleep_until, timeout};
@@ -24,7 +25,7 @@ use skein_routing::machine::Machine;
 use skein_routing::policy::{BlockedServices, ServiceBlocker};
 use skein_routing::routes::Listen;
 
-use crate::firewall::{DnatTarget, Firewall, Rules};
+use crate::firewall::{self, DnatTarget, Firewall, Rules};
 
 use super::access::{Access, v4};
 use super::exit::Exit;
@@ -60,6 +61,8 @@ pub struct Proxy {
     shared: Arc<Shared>,
     sockets: Arc<Sockets>,
     firewall: Option<Firewall>,
+    /// The [`firewall::generation`] at which all rules were last found in place.
+    checked_generation: Option<u32>,
     blocker: ServiceBlocker,
     has_stand_ins: bool,
     has_firewall: Arc<AtomicBool>,
@@ -94,6 +97,7 @@ impl Proxy {
             shared: Arc::new(Shared::new(config, calls, Arc::new(access))),
             sockets: Arc::default(),
             firewall: None,
+            checked_generation: None,
             blocker: ServiceBlocker::default(),
             has_stand_ins: false,
             has_firewall: Arc::default(),
@@ -185,14 +189,25 @@ impl Proxy {
     }
 
     async fn housekeeping(&mut self) {
+        self.check_firewall().await;
+        self.shared.gateway.prune(&self.shared.access.routes().web);
+    }
+
+    /// Repairs the firewall. That starts four programs, so it is skipped if no rule on the host has changed.
+    async fn check_firewall(&mut self) {
+        let generation = firewall::generation();
+        if generation.is_some() && generation == self.checked_generation && self.has_firewall.load(Ordering::Relaxed) {
+            return;
+        }
+        let allowed = self.namespace.allow_forwarding().await;
         // Missing iptables was already logged when the namespace was opened.
-        if let Err(error @ FirewallError::Refused { .. }) = self.namespace.allow_forwarding().await {
+        if let Err(error @ FirewallError::Refused { .. }) = &allowed {
             tracing::warn!(%error, "failed to add the FORWARD rules; pods may be unable to reach virtual addresses");
         }
         if let Some(firewall) = &mut self.firewall {
-            firewall.recheck().await;
+            let is_intact = firewall.recheck().await && allowed.is_ok();
+            self.checked_generation = generation.filter(|_| is_intact);
         }
-        self.shared.gateway.prune(&self.shared.access.routes().web);
     }
 
     /// Applies `routes`. Unwanted listeners are closed first, since a new one may need their port.
@@ -317,8 +332,8 @@ impl Proxy {
         let bound = v4(SockRef::from(&socket).local_addr()?.as_socket().ok_or(io::ErrorKind::InvalidInput)?);
         let (shared_fd, task): (SharedFd, _) = match listen.parts().0 {
             Protocol::Tcp => {
-                let listener = Arc::new(TcpListener::from_std(socket.into())?);
-                (listener.clone(), tokio::spawn(tcp::serve(listener, Some(listen).filter(|_| !redirected), shared)))
+                let listener = Arc::new(skein_io::readiness::register(socket, Interest::READABLE)?);
+                (listener.clone(), tcp::spawn(listener, Some(listen).filter(|_| !redirected), shared))
             }
             Protocol::Udp => {
                 let socket = Arc::new(UdpSocket::from_std(socket.into())?);

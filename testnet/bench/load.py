@@ -73,9 +73,10 @@ def wrk(url, *options, clients=32):
 
 
 def compare(what, rounds, measure, **ways):
-    """Measures all ways by turns. Prints the medians, and how the first figure of the first way stands to each other's."""
+    """Measures all ways by turns. Prints the medians, the range of the first figure, and the first way's ratio to each other."""
     taken = [[measure(*way) for way in ways.values()] for _ in range(rounds)]
     medians = [[statistics.median(values) for values in zip(*of_way)] for of_way in zip(*taken)]
     print(what)
-    for name, figures in zip(ways, medians):
-        print(f"  {name}: {' / '.join(f'{figure:.5g}' for figure in figures)}  ({medians[0][0] / figures[0]:.2f} x)", flush=True)
+    for name, figures, of_way in zip(ways, medians, zip(*taken)):
+        spread = f"[{min(of_way)[0]:.5g} to {max(of_way)[0]:.5g}]"
+        print(f"  {name}: {' / '.join(f'{figure:.5g}' for figure in figures)}  {spread}  ({medians[0][0] / figures[0]:.2f} x)", flush=True)

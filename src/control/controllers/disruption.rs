@@ -115,7 +115,9 @@ pub fn budgets_of_ledger(event: &WatchEvent, view: &Snapshot) -> Vec<Key> {
 pub fn budgets_of_scaled(event: &WatchEvent, view: &Snapshot) -> Vec<Key> {
     let Some(scaled) = event.new.as_ref().or(event.old.as_ref()) else { return Vec::new() };
     let size = |side: &Option<Arc<Entry>>| side.as_ref().map(|scaled| replicas(scaled));
-    if !scaled.key.kind.has(kinds::Subresource::Scale) || size(&event.old) == size(&event.new) {
+    // The sizes take two parses, on every change of a workload's status.
+    let has_budgets = || view.list(&kinds::POD_DISRUPTION_BUDGET, None).next().is_some();
+    if !scaled.key.kind.has(kinds::Subresource::Scale) || !has_budgets() || size(&event.old) == size(&event.new) {
         return Vec::new();
     }
     let below = view.owned_by(scaled.uid).map(|entry| entry.uid);

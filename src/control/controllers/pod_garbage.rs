@@ -10,6 +10,7 @@ use skein_object::{Key, kinds};
 use skein_state::storage::disk::StorageNode;
 use skein_state::storage::items;
 use skein_state::store::{Change, DeleteOptions, Entry, Precondition, Snapshot, WatchEvent};
+use skein_updates::annotation::mentions;
 
 use super::{MAX_DEPENDENTS_PER_PLAN, Plan, edit, job, node, pod};
 
@@ -106,6 +107,9 @@ fn handle_missing_node(entry: &Arc<Entry>, now: Now) -> Plan {
 /// Removes the `MISSING_SINCE` annotation.
 fn clear_missing_node(entry: &Entry) -> Plan {
     let mut plan = Plan::default();
+    if !mentions(entry, MISSING_SINCE) {
+        return plan;
+    }
     let mut object = entry.value();
     if edit::remove_annotation(&mut object, MISSING_SINCE) {
         plan.changes.push(edit::update(entry, object));

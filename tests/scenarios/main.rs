@@ -11,6 +11,7 @@
 //! first. The commands are described at `Scenario::execute`.
 
 mod failing;
+mod first_status;
 #[path = "../harness/mod.rs"]
 mod harness;
 mod names;

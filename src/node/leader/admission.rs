@@ -130,6 +130,11 @@ impl Reviews {
         None
     }
 
+    /// Returns whether a change of `work` is under review.
+    pub(super) fn is_reviewing(&self, work: &Work) -> bool {
+        self.plans.contains_key(work)
+    }
+
     /// Holds back a plan's notes while its changes are under review. Returns them if none is.
     pub(super) fn hold_plan(&mut self, work: &Work, refused: bool, notes: Vec<Note>) -> Option<Vec<Note>> {
         let Some(held) = self.plans.get_mut(work) else { return Some(notes) };

@@ -13,6 +13,7 @@
 mod admission;
 mod conflicts;
 mod epochs;
+mod first_status;
 mod gc;
 mod lease_granter;
 mod placement;

@@ -14,6 +14,7 @@ use crate::io::{Effect, TICK};
 use crate::ledger::Ledger;
 use crate::{Node, slice};
 
+use super::first_status::PostponedStatuses;
 use super::pod_security::apply_classes;
 use super::queue::Queue;
 use super::sweep::Sweep;
@@ -37,6 +38,7 @@ pub(crate) struct WorkQueue {
     /// Due keys held back by the rejoin barrier.
     parked: BTreeMap<Work, Mono>,
     failures: BTreeMap<Work, Backoff>,
+    postponed: PostponedStatuses,
     resync_requested: bool,
 }
 
@@ -76,6 +78,7 @@ impl WorkQueue {
         self.sweep = None;
         self.parked.clear();
         self.failures.clear();
+        self.postponed = PostponedStatuses::default();
         self.busy.values_mut().for_each(|busy| busy.requeue_at = None);
     }
 
@@ -132,6 +135,13 @@ impl WorkQueue {
         self.busy.get(work).is_some_and(|busy| busy.updates.contains(key))
     }
 
+    /// Leaves the status out of the plan that `work` is submitting. The next reconcile writes one.
+    fn postpone_status(&mut self, work: &Work, now: Mono) {
+        self.postponed.insert(work.clone(), now);
+        self.add(work.clone(), now);
+        self.on_change_visible(work, now);
+    }
+
     fn succeeded(&mut self, work: &Work) {
         self.failures.remove(work);
     }
@@ -175,6 +185,11 @@ impl Node {
                 }
             }
             let view = self.ledger.store.snapshot();
+            if let Some(until) = self.leader_tasks.work.postponed.waits_until(view, &work, now.mono) {
+                // The ReplicaSet's status wakes the key earlier.
+                self.leader_tasks.work.due.add(work, until);
+                continue;
+            }
             let plan = match (acting_as, &work) {
                 // Metrics are not part of the snapshot.
                 (ActingAs::Leader, (Controller::HorizontalPodAutoscaler, key)) => {
@@ -188,7 +203,7 @@ impl Node {
     }
 
     fn apply_plan(&mut self, now: Now, acting_as: ActingAs, work: &Work, plan: Plan) {
-        let Plan { changes, notes, requeue, unsigned } = plan;
+        let Plan { mut changes, notes, requeue, unsigned } = plan;
         if let Some(unsigned) = unsigned {
             // The key does not become busy: if the token is requested twice, the second write finds a changed Secret.
             self.ledger.out.push(Effect::Sign(unsigned));
@@ -202,11 +217,13 @@ impl Node {
             .busy
             .insert(work.clone(), Busy { changes: changes.len() + 1, updates, requeue_at: requeue });
         let revision = self.ledger.store.snapshot().revision();
-        let mut refused = false;
-        for change in changes {
-            if let Err((change, why)) = self.apply_change(now, acting_as, work, change) {
-                refused = true;
-                self.leader_tasks.work.refuse(now, &mut self.ledger, work, &change, why);
+        let first_status = self.leader_tasks.work.postponed.split_off(self.ledger.store.snapshot(), work, &mut changes);
+        let mut refused = !self.apply_changes(now, acting_as, work, changes);
+        if let Some(status) = first_status {
+            if refused || self.leader_tasks.reviews.is_reviewing(work) {
+                refused |= !self.apply_changes(now, acting_as, work, vec![status]);
+            } else {
+                self.leader_tasks.work.postpone_status(work, now.mono);
             }
         }
         // If the store found nothing to change, the same snapshot would give the same plan forever. That happens when a
@@ -216,6 +233,18 @@ impl Node {
         if let Some(notes) = self.leader_tasks.reviews.hold_plan(work, refused, notes) {
             self.leader_tasks.work.finish_plan(now, &mut self.ledger, work, refused, notes, is_noop);
         }
+    }
+
+    /// Submits changes in order. Returns whether all were accepted.
+    fn apply_changes(&mut self, now: Now, acting_as: ActingAs, work: &Work, changes: Vec<Change>) -> bool {
+        let mut are_accepted = true;
+        for change in changes {
+            if let Err((change, why)) = self.apply_change(now, acting_as, work, change) {
+                are_accepted = false;
+                self.leader_tasks.work.refuse(now, &mut self.ledger, work, &change, why);
+            }
+        }
+        are_accepted
     }
 
     /// Submits one change. On failure, returns it with the reason if that is worth reporting, which a stale snapshot is

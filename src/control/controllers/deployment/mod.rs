@@ -22,10 +22,11 @@ mod revision;
 mod rollout;
 mod scale;
 mod set;
+mod stored;
 
 use std::sync::Arc;
 
-use k8s_openapi::api::apps::v1::{Deployment, DeploymentStatus};
+use k8s_openapi::api::apps::v1::DeploymentStatus;
 use serde_json::Value;
 
 use skein_base::time::Now;
@@ -39,6 +40,7 @@ use super::{Plan, edit, is_namespace_active, note, owner};
 use conditions::{PROGRESSING, condition, set_condition};
 use params::DeploymentParams;
 use set::ReplicaSetState;
+use stored::StoredDeployment;
 
 pub use params::int_or_percent;
 
@@ -60,7 +62,7 @@ pub fn reconcile_as_caretaker(view: &Snapshot, key: &Key, now: Now) -> Plan {
 fn reconcile_with(view: &Snapshot, key: &Key, now: Now, leaderless: bool) -> Plan {
     let Some(pinned) = gate::pinned(view, key) else { return Plan::default() };
     let entry = &pinned.entry;
-    let Some(deployment) = entry.typed::<Deployment>() else { return Plan::default() };
+    let Some(deployment) = entry.typed::<StoredDeployment>() else { return Plan::default() };
     let spec = &deployment.spec;
     let Some(selector) = owner::selector(&spec.selector) else { return Plan::default() };
     let claimed = owner::claim(view, entry, &selector, &kinds::REPLICA_SET, |_| true);
@@ -75,7 +77,7 @@ fn reconcile_with(view: &Snapshot, key: &Key, now: Now, leaderless: bool) -> Pla
     if hold::is_hold(deployment.metadata.annotations.as_ref()) {
         params.disable_surge();
     }
-    let mut step = DeploymentSync::new(view, now, entry, params, sets, deployment.status.unwrap_or_default());
+    let mut step = DeploymentSync::new(view, now, entry, params, sets, deployment);
     step.waits_for_leader = leaderless && step.rollout_needs_leader();
     if pinned.is_exclusive {
         step.params.rolling = false;
@@ -90,7 +92,7 @@ fn reconcile_with(view: &Snapshot, key: &Key, now: Now, leaderless: bool) -> Pla
 
 /// Returns the selector by which a Deployment adopts ReplicaSets.
 pub fn selector(deployment: &Entry) -> Option<Selector> {
-    owner::selector(&deployment.typed::<Deployment>()?.spec.selector)
+    owner::selector(&deployment.typed::<StoredDeployment>()?.spec.selector)
 }
 
 /// Builds the Event for a ReplicaSet that could not be created.
@@ -113,8 +115,9 @@ struct DeploymentSync<'a> {
     /// Name of the current template's ReplicaSet, which may not exist yet. `hash` is the template's hash.
     name: String,
     hash: String,
-    /// The updated Deployment, apart from its status.
+    /// The Deployment's spec, generation and updated annotations.
     object: Value,
+    /// Whether the annotations have changed.
     edited: bool,
     /// Whether the rollout has to wait for a leader.
     waits_for_leader: bool,
@@ -132,9 +135,10 @@ impl<'a> DeploymentSync<'a> {
         entry: &'a Arc<Entry>,
         params: DeploymentParams,
         sets: Vec<ReplicaSetState>,
-        status: DeploymentStatus,
+        deployment: StoredDeployment,
     ) -> Self {
-        let object = entry.value();
+        let object = stored::raw(entry, &deployment.metadata);
+        let status = deployment.status.unwrap_or_default();
         let template = &object["spec"]["template"];
         let hash = revision::hash(template, status.collision_count.unwrap_or(0));
         let name = revision::set_name(&entry.key.name, &hash);
@@ -198,9 +202,19 @@ impl<'a> DeploymentSync<'a> {
         revision::annotate(set, &self.object, older);
         set.set_min_ready(self.params.min_ready_seconds);
         self.adopt_revision(newest);
-        if self.params.deadline.is_some() && condition(&self.status, PROGRESSING).is_none() {
-            let message = format!("Found new replica set {:?}", self.sets[newest].name);
-            set_condition(&mut self.status, PROGRESSING, "True", "FoundNewReplicaSet", message, self.now);
+        if condition(&self.status, PROGRESSING).is_none() {
+            // A revision without a status: the last step created the set, and the work queue postponed its status.
+            self.report_newest(newest, !self.edited && self.before.observed_generation.is_none());
+        }
+    }
+
+    /// Starts the progress deadline, if there is one, for a set that was created or else found.
+    fn report_newest(&mut self, newest: usize, is_created: bool) {
+        if self.params.deadline.is_some() {
+            let (reason, verb) =
+                if is_created { ("NewReplicaSetCreated", "Created") } else { ("FoundNewReplicaSet", "Found") };
+            let message = format!("{verb} new replica set {:?}", self.sets[newest].name);
+            set_condition(&mut self.status, PROGRESSING, "True", reason, message, self.now);
         }
     }
 
@@ -239,10 +253,7 @@ impl<'a> DeploymentSync<'a> {
         let replicas = self.newest_size(newest);
         self.resize(newest, replicas);
         self.adopt_revision(newest);
-        if self.params.deadline.is_some() {
-            let message = format!("Created new replica set {:?}", self.name);
-            set_condition(&mut self.status, PROGRESSING, "True", "NewReplicaSetCreated", message, self.now);
-        }
+        self.report_newest(newest, true);
         Some(newest)
     }
 
@@ -275,7 +286,9 @@ impl<'a> DeploymentSync<'a> {
     fn finish(mut self, status: DeploymentStatus) -> Plan {
         self.plan.changes.extend(self.sets.into_iter().filter_map(ReplicaSetState::change));
         if self.edited {
-            self.plan.changes.push(edit::update(self.entry, self.object));
+            let mut object = self.entry.value();
+            object["metadata"]["annotations"] = self.object["metadata"]["annotations"].take();
+            self.plan.changes.push(edit::update(self.entry, object));
         }
         if status != self.before {
             let status = serde_json::to_value(status).expect("a status serialises");

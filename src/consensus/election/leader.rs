@@ -217,6 +217,7 @@ impl Election {
         if term != self.ballot.term || held > newest {
             return;
         }
+        let is_news = (peer.seat, peer.voters, peer.held) != (Some(seat), voters, Some(held));
         if peer.seat.replace(seat).is_some_and(|former| former != seat) {
             // Whatever the former voter incarnation had on disk may be lost.
             *peer = Peer { seat: Some(seat), transfer: peer.transfer, ..Peer::new(self.now) };
@@ -231,7 +232,10 @@ impl Election {
         peer.held = peer.held.max(Some(held));
         self.take_over();
         self.replicate_to(from);
-        self.advance();
+        // This visits every member, and most acks in a large cluster are those of idle learners.
+        if is_news || self.ballot.voters.members.contains(&from) {
+            self.advance();
+        }
     }
 
     /// Sends a member the writes that it lacks, unless they are in flight.

@@ -61,10 +61,9 @@ impl Election {
         if let Some(gone) = others().find(|voter| !self.members.contains(voter) || has_new_seat(voter)) {
             return Some(gone);
         }
-        let wanted = self.target_voter_count();
+        let (wanted, is_second_choice) = (self.target_voter_count(), self.second_choices());
         if voters.len() > wanted {
-            let removal_priority =
-                |voter: &NodeId| (!self.reachable.contains(voter), self.is_second_choice(voter), *voter);
+            let removal_priority = |voter: &NodeId| (!self.reachable.contains(voter), is_second_choice(voter), *voter);
             return others().max_by_key(removal_priority);
         }
         let is_absent = |voter: &NodeId| {
@@ -75,8 +74,9 @@ impl Election {
             return None;
         }
         let absent = others().find(is_absent).filter(|_| self.ready_candidates(leader).next().is_some());
-        let is_better = |node: &NodeId| !self.is_second_choice(node);
-        absent.or_else(|| others().rfind(|voter| !is_better(voter) && self.ready_candidates(leader).any(is_better)))
+        let has_better = || self.ready_candidates(leader).any(|node| !is_second_choice(node));
+        // Without a witness, all members are equally good.
+        absent.or_else(|| others().rfind(&is_second_choice).filter(|_| !self.witnesses.is_empty() && has_better()))
     }
 
     /// Lists the members that could become voters: they are reachable and fully caught up.
@@ -97,7 +97,8 @@ impl Election {
             return None;
         }
         let ready: Vec<&NodeId> = self.ready_candidates(leader).collect();
-        let first = *ready.iter().min_by_key(|node| (self.is_second_choice(node), **node))?;
+        let is_second_choice = self.second_choices();
+        let first = *ready.iter().min_by_key(|node| (is_second_choice(node), **node))?;
         let seat = leader.peers.get(first)?.seat.unwrap_or_default();
         (voters.len().is_multiple_of(2) || ready.len() > 1 || self.retiring && voters.len() == 1)
             .then_some((*first, seat))
@@ -108,10 +109,10 @@ impl Election {
         if self.retiring { wanted.max(2) } else { wanted }
     }
 
-    /// Returns whether other nodes are preferred as voters. A witness exists to make an even number of voters odd.
-    fn is_second_choice(&self, node: &NodeId) -> bool {
+    /// Returns a test for the nodes that are passed over as voters. A witness exists to make an even number of voters odd.
+    fn second_choices(&self) -> impl Fn(&NodeId) -> bool {
         let others = self.members.difference(&self.witnesses).filter(|node| !self.workers.contains(node)).count();
-        self.witnesses.contains(node) != others.is_multiple_of(2)
+        move |node| self.witnesses.contains(node) != others.is_multiple_of(2)
     }
 
     /// Returns whether a member is ready to vote: it has this configuration and all registers on disk.

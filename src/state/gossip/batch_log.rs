@@ -181,12 +181,12 @@ impl BatchLog {
         busy: impl Fn(NodeId) -> bool,
     ) -> Option<GapRepair> {
         let ahead = self.held.last().copied().unwrap_or(0);
-        let mut holders: BTreeMap<NodeId, u64> = self.peer_upto.clone();
+        let mut holders = BTreeMap::new();
+        holders.extend(self.peer_upto.iter().map(|(peer, upto)| (*peer, *upto)).filter(|(_, upto)| *upto > self.upto));
         // The origin has its own batches, whatever it has reported.
-        if let Some(origin) = first {
+        if let Some(origin) = first.filter(|_| ahead > self.upto) {
             holders.entry(origin).and_modify(|reported| *reported = ahead.max(*reported)).or_insert(ahead);
         }
-        holders.retain(|_, number| *number > self.upto);
         if holders.is_empty() {
             self.missing_since = None;
             return None;

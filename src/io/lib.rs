@@ -2,6 +2,7 @@
 
 #![allow(clippy::disallowed_methods)]
 
+pub mod alarm;
 pub mod cgroup;
 pub mod iptables;
 pub mod metrics;

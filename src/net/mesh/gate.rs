@@ -132,7 +132,7 @@ impl Gate {
                 self.close(link, why);
             }
         }
-        for member in self.members.values().cloned().collect::<Vec<_>>() {
+        for member in self.members.values().filter(|member| member.has_spare_links()).cloned().collect::<Vec<_>>() {
             expiry::spare(&member, self.me < member.id, now).iter().for_each(|link| self.close(link, "not needed"));
         }
         if !overdue.is_empty() {

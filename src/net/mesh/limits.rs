@@ -132,6 +132,8 @@ pub const SLOW_KEEP_ALIVE_INTERVAL: Duration = Duration::from_secs(200);
 pub const MAX_UNANSWERED_PINGS: usize = 64;
 /// Interval between timeout checks.
 pub const TICK_INTERVAL: Duration = Duration::from_millis(250);
+/// Interval between reviews of the paths while every member is connected on the LAN and nothing happens.
+pub const SETTLED_REVIEW_INTERVAL: Duration = Duration::from_secs(5);
 /// A longer gap between checks means that this process was stalled, so silence before it proves nothing.
 pub const STALL_THRESHOLD: Duration = Duration::from_secs(1);
 /// Two connections opened within this time count as both sides having dialed simultaneously.

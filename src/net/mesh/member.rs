@@ -100,6 +100,10 @@ impl Member {
         self.links.borrow().live.clone()
     }
 
+    pub(super) fn has_spare_links(&self) -> bool {
+        self.links.borrow().live.len() > 1
+    }
+
     pub(super) fn failures(&self) -> MutexGuard<'_, Failures> {
         self.failures.lock().unwrap_or_else(PoisonError::into_inner)
     }

@@ -1,5 +1,6 @@
 //! The task that owns the libp2p swarm. It dials, listens, and applies requests from the rest of the agent.
 
+use std::future::poll_fn;
 use std::net::{IpAddr, Ipv6Addr, SocketAddr};
 use std::num::NonZeroU8;
 use std::sync::Arc;
@@ -14,12 +15,13 @@ use libp2p::swarm::dial_opts::{DialOpts, PeerCondition};
 use libp2p::swarm::{ConnectionId, DialError, NetworkBehaviour, SwarmEvent};
 use libp2p::{PeerId, Swarm, dcutr, mdns};
 use tokio::sync::{mpsc, watch};
-use tokio::time::MissedTickBehavior;
 use tokio_util::sync::CancellationToken;
 use tokio_util::task::TaskTracker;
 use tracing::{debug, warn};
 
 use skein_base::ids::NodeId;
+use skein_base::time::Mono;
+use skein_io::alarm::Alarm;
 
 use super::claims::Claims;
 use super::dial::{Attempt, Dialer, Path};
@@ -67,6 +69,9 @@ pub(super) struct SwarmTask {
     starting_until: Option<Instant>,
     /// The addresses that are offered for hole punching, and the time at which they were set.
     candidates: (Vec<SocketAddr>, Instant),
+    /// The time until which there is nothing to dial, unless the swarm reports an event.
+    settled_until: Option<Instant>,
+    alarm: Alarm,
     events: mpsc::Sender<Event>,
     tasks: TaskTracker,
     shutdown: CancellationToken,
@@ -130,6 +135,8 @@ impl SwarmTask {
             remote_links,
             starting_until,
             candidates,
+            settled_until: None,
+            alarm: Alarm::new().map_err(|e| failed(e.to_string()))?,
             events,
             tasks,
             shutdown,
@@ -142,12 +149,11 @@ impl SwarmTask {
         mut directory: watch::Receiver<Arc<Directory>>,
         mut dial_requests: mpsc::Receiver<DialRequest>,
     ) {
-        let mut tick = tokio::time::interval(limits::TICK_INTERVAL);
-        tick.set_missed_tick_behavior(MissedTickBehavior::Delay);
-        let shutdown = self.shutdown.clone();
+        let mut next_tick = Mono::default();
+        let mut shutdown = std::pin::pin!(self.shutdown.clone().cancelled_owned());
         loop {
             tokio::select! {
-                () = shutdown.cancelled() => break,
+                () = &mut shutdown => break,
                 Ok(()) = directory.changed() => {
                     let directory = directory.borrow_and_update().clone();
                     self.set_directory(&directory);
@@ -158,7 +164,10 @@ impl SwarmTask {
                     self.redial();
                 }
                 event = self.swarm.select_next_some() => self.handle_event(event),
-                _ = tick.tick() => self.tick(),
+                now = poll_fn(|cx| self.alarm.poll_at(cx, next_tick)) => {
+                    next_tick = now + limits::TICK_INTERVAL;
+                    self.tick();
+                }
             }
         }
         // Do not wait for the tasks: any that are blocked on a full event channel stop when its receiver is dropped.
@@ -193,7 +202,9 @@ impl SwarmTask {
         let (now, is_slow) = (Instant::now(), self.shared.slow.load(std::sync::atomic::Ordering::Relaxed));
         self.dialer.is_slow = is_slow;
         let overdue = self.swarm.behaviour_mut().gate.check_timeouts(now, is_slow);
-        self.redial();
+        if !overdue.is_empty() || self.settled_until.is_none_or(|until| now >= until) {
+            self.redial();
+        }
         for node in overdue {
             self.dialer.spare_circuit(node).into_iter().for_each(|attempt| self.start(node, attempt));
         }
@@ -232,6 +243,10 @@ impl SwarmTask {
         if self.starting_until.is_some_and(|until| now < until) {
             return;
         }
+        let is_final =
+            |link: &Arc<Link>| link.kind.is_on_lan && link.observed().is_some() && !link.health().is_overdue();
+        let is_settled = links.len() == self.members.len() && links.iter().all(is_final);
+        self.settled_until = is_settled.then(|| now + limits::SETTLED_REVIEW_INTERVAL);
         self.update_surroundings(now, &links);
         let mut relays: [Vec<NodeId>; 3] = Default::default();
         for link in &links {
@@ -393,6 +408,7 @@ impl SwarmTask {
     }
 
     fn handle_event(&mut self, event: SwarmEvent<BehaviourEvent>) {
+        self.settled_until = None;
         match event {
             SwarmEvent::ConnectionEstablished { connection_id, .. } => drop(self.dialer.ended(connection_id, None)),
             SwarmEvent::OutgoingConnectionError { connection_id, error, .. } => self.dial_failed(connection_id, &error),

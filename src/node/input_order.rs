@@ -37,6 +37,11 @@ pub enum Source {
     Requests,
 }
 
+impl Source {
+    /// The number of sources.
+    pub const COUNT: usize = Self::Requests as usize + 1;
+}
+
 /// Work that the node has queued internally, and resumes on [`Input::Continue`].
 #[derive(Clone, Copy, Debug, Default)]
 pub struct Backlog {

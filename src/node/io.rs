@@ -122,11 +122,11 @@ pub enum Input {
     Leave,
     /// No new event: continues the work left from the last iteration ([`super::Node::is_busy`]).
     Continue,
-    /// A timer tick, sent every [`TICK`].
+    /// A timer tick, sent at [`super::Node::next_tick`].
     Tick,
 }
 
-/// Interval between [`Input::Tick`] inputs.
+/// Interval between ticks.
 pub const TICK: std::time::Duration = std::time::Duration::from_millis(100);
 
 /// A write request from an API client. Reads use the [`Snapshot`] instead.

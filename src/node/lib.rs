@@ -43,6 +43,7 @@ mod run_leases;
 mod service_accounts;
 mod slice;
 mod stats;
+mod ticks;
 
 use std::collections::BTreeMap;
 use std::net::{Ipv4Addr, SocketAddrV4};
@@ -54,7 +55,7 @@ use sha2::{Digest, Sha256};
 
 use skein_auth::trust::{ClusterSettings, Role};
 use skein_base::ids::{ClusterId, Revision};
-use skein_base::time::Now;
+use skein_base::time::{Mono, Now};
 use skein_consensus::election::{self, Ballot, Registers};
 use skein_consensus::membership;
 use skein_kubelet as kubelet;
@@ -62,7 +63,7 @@ use skein_object::kinds;
 use skein_object::pod_security::Level;
 use skein_routing as routing;
 use skein_state::gossip;
-use skein_state::store::{self, OpenReport, Snapshot, Store, WatchEvent};
+use skein_state::store::{self, OpenReport, Packed, Snapshot, Store, WatchEvent};
 
 use cluster::{ActingAs, Cluster, JoinRequester};
 use guard::Guard;
@@ -70,6 +71,7 @@ use host::{Host, Machine};
 use leader::LeaderTasks;
 use ledger::Ledger;
 use slice::Slice;
+use ticks::Ticks;
 
 pub use addresses::DiscoveredAddresses;
 pub use cluster::{CARETAKER, LEADER, VOTERS, leads, leases, partition};
@@ -109,7 +111,7 @@ pub struct Config {
     /// Number of tombstones that triggers an immediate collection if all members are reachable.
     pub tombstone_threshold: usize,
     /// Run-lease deadline of each exactly-one pod, as an earlier run of this agent passed it to the pod fencer.
-    pub leases: BTreeMap<skein_base::ids::Uid, skein_base::time::Mono>,
+    pub leases: BTreeMap<skein_base::ids::Uid, Mono>,
     /// Addresses to try for members whose own address is not known yet. They come from the join token.
     pub seeds: Vec<SocketAddrV4>,
     /// Like `seeds`, but advertised addresses, each `HOST:PORT`.
@@ -145,6 +147,7 @@ pub struct Node {
     guard: Guard,
     host: Host,
     slice: Slice,
+    ticks: Ticks,
     /// Whether the last iteration left work undone.
     has_backlog: bool,
     /// The last store revision that was dispatched to the modules.
@@ -176,6 +179,7 @@ impl Node {
             guard,
             host,
             slice: Slice::default(),
+            ticks: Ticks::default(),
             has_backlog: false,
             dispatched,
         };
@@ -191,8 +195,13 @@ impl Node {
     }
 
     /// Returns all live records, for compacting the write-ahead log.
+    pub fn packed_records(&self) -> Vec<Packed> {
+        self.ledger.store.packed_records()
+    }
+
+    /// Returns all live records, decompressed.
     pub fn records(&self) -> Vec<Arc<[u8]>> {
-        self.ledger.store.live_records()
+        self.ledger.store.live_records().collect()
     }
 
     /// Starts the node: wakes every module with the contents of the store.
@@ -239,7 +248,10 @@ impl Node {
             }
             Input::Resolver(dns) => self.host.set_resolver(dns),
             Input::Observed(observation) => self.host.observed(now, &mut self.ledger, observation),
-            Input::Tick => self.tick(now),
+            Input::Tick => {
+                self.ticks.on_timer(now.mono);
+                self.tick(now);
+            }
             Input::Disk { error } => self.disk_changed(now, error),
             Input::DamagedVolumes(volumes) => self.host.set_damaged_volumes(now, &mut self.ledger, volumes),
             Input::Shutdown(time) => self.host.wake(now, &mut self.ledger, kubelet::Input::Shutdown(time)),
@@ -258,6 +270,11 @@ impl Node {
         self.merge_received(now);
         self.settle(now);
         self.outputs(now)
+    }
+
+    /// Returns the time at which the next [`Input::Tick`] is due. Any input may postpone it.
+    pub fn next_tick(&self) -> Mono {
+        self.ticks.deadline()
     }
 
     fn tick(&mut self, now: Now) {
@@ -363,7 +380,7 @@ impl Node {
             return Vec::new();
         }
         let mut events = Vec::new();
-        for kind in view.kinds() {
+        for kind in view.kinds_changed_since(self.dispatched) {
             match view.events_since(kind, self.dispatched) {
                 Ok(fresh) => events.extend(fresh.cloned()),
                 // No controller acts on Events.

@@ -1,10 +1,12 @@
 //! A simulated agent's event loop: input queues, served by the same [`InputOrder`] as in the real agent.
 
 use std::collections::{BTreeMap, VecDeque};
+use std::time::Duration;
 
 use skein_base::transport::Lane;
 use skein_node::Input;
 use skein_node::input_order::{Backlog, InputOrder, Source};
+use skein_node::io::TICK;
 
 use crate::world::{Bug, SimEvent, World};
 
@@ -56,6 +58,20 @@ impl World {
         }
     }
 
+    /// Delivers a tick if the node's deadline has come, and sets the timer to the next.
+    pub fn run_timer(&mut self, index: usize) -> Result<(), String> {
+        let result = if self.until_tick(index).is_none() { self.deliver(index, Input::Tick) } else { Ok(()) };
+        // An agent that is down, stalled or busy has no new deadline yet.
+        self.schedule(self.until_tick(index).unwrap_or(TICK), SimEvent::Tick(index));
+        result
+    }
+
+    fn until_tick(&self, index: usize) -> Option<Duration> {
+        let host = &self.hosts[index];
+        let deadline = host.node.as_ref()?.next_tick();
+        (host.clock(self.now).mono < deadline).then(|| host.sim_time_of(deadline) - self.now)
+    }
+
     /// Ends an iteration that took time, unless the agent has been restarted since.
     pub fn finish_iteration(&mut self, index: usize, incarnation: u64) -> Result<(), String> {
         let host = &mut self.hosts[index];
@@ -87,4 +103,17 @@ fn source_of(input: &Input) -> Source {
         | Input::CallDenied { .. } => Source::Admin,
         Input::Request { .. } => Source::Requests,
     }
+}
+
+#[test]
+fn idle_followers_tick_with_the_heartbeat_instead_of_their_timer() {
+    let (mut world, mut fired) = (crate::quiet::with_pods(1, 3), [0; 3]);
+    for _ in 0..5_000 {
+        crate::quiet::pass(&mut world, 1);
+        for (host, count) in fired.iter_mut().enumerate() {
+            *count += usize::from(world.until_tick(host) <= Some(Duration::from_millis(1)));
+        }
+    }
+    fired.sort_unstable();
+    assert!(fired[1] <= 15 && fired[2] >= 45, "of 50 ticks, the timers brought {fired:?}");
 }

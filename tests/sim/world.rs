@@ -10,7 +10,6 @@ use rand::{RngExt, SeedableRng};
 use skein_base::ids::{PersistId, RequestId};
 use skein_consensus::election::SaveId;
 use skein_kubelet::fake::{FakeRuntime, Image, Knobs};
-use skein_node::io::TICK;
 use skein_node::{CollectedMetrics, Input, MetricsRequest, Node, Review};
 use skein_object::Quantity;
 use skein_state::gossip;
@@ -338,10 +337,7 @@ impl World {
 
     fn dispatch(&mut self, due: SimEvent) -> Result<(), String> {
         match due {
-            SimEvent::Tick(host) => {
-                self.schedule(TICK, SimEvent::Tick(host));
-                return self.deliver(host, Input::Tick);
-            }
+            SimEvent::Tick(host) => return self.run_timer(host),
             SimEvent::Disk(host, incarnation, id) => return self.disk_done(host, incarnation, id),
             SimEvent::Saved(host, incarnation, id) => return self.saved(host, incarnation, id),
             SimEvent::GrantSaved(index, incarnation, envelope) => {

@@ -112,6 +112,8 @@ pub enum Input {
         /// The message.
         message: Message,
     },
+    /// Another protocol has shown that the link to a member works in both directions, which saves a probe.
+    Confirmed(NodeId),
     /// A member's host refused a connection: the host is up but its agent is not.
     Refused(NodeId),
     /// A connection to a member was opened.
@@ -203,6 +205,7 @@ pub struct Membership {
     uses_rings: bool,
     /// The known sites of the members, including this node's.
     sites: BTreeMap<NodeId, String>,
+    has_several_sites: bool,
     /// The earliest time of the next alert.
     next_alert: Mono,
     /// The factor by which the caller's clock runs slower than real time.
@@ -226,6 +229,7 @@ impl Membership {
             relays: Relays::default(),
             uses_rings: false,
             sites: BTreeMap::new(),
+            has_several_sites: false,
             next_alert: Mono::default(),
             slowdown: 1,
             last_probe_number: 0,
@@ -238,6 +242,10 @@ impl Membership {
         self.discount_stall(now);
         match input {
             Input::Received { from, message } => self.received(now, from, message),
+            Input::Confirmed(peer) => {
+                self.peers.entry(peer).and_modify(|peer| peer.postpone_probe(now, self.config.probe_interval));
+                Vec::new()
+            }
             Input::Refused(peer) => self.refused(now, peer),
             Input::Connected(peer) => self.on_connected(now, peer),
             Input::Disconnected { peer, reset } => self.on_disconnected(now, peer, reset),
@@ -408,7 +416,7 @@ impl Membership {
 
     fn tick(&mut self, now: Mono) -> Vec<Output> {
         let mut outputs = self.relays.tick(now);
-        if self.uses_rings {
+        if self.uses_rings && !self.peers.is_empty() {
             self.assign_watches();
             self.release_alerts(now);
             self.send_alerts(now, &mut outputs);
@@ -431,6 +439,9 @@ impl Membership {
 
     /// Probes silent members indirectly: they may be alive behind a broken link.
     fn probe_indirectly(&mut self, now: Mono, outputs: &mut Vec<Output>) {
+        if self.peers.values().all(|peer| peer.silence(now).is_zero()) {
+            return;
+        }
         let has_several_sites = self.has_several_sites();
         let alive: Vec<NodeId> =
             self.peers.iter().filter(|(_, peer)| peer.state == State::Alive).map(|(id, _)| *id).collect();

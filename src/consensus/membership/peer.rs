@@ -28,6 +28,8 @@ const MIN_VOUCHERS: usize = 2;
 const FLAP_THRESHOLD: u32 = 3;
 /// Time without a failure after which a flapping link is used again.
 const STABLE_PERIOD: Duration = Duration::from_secs(30);
+/// Maximum interval between probes of a link that is known to work. They still measure its round trip.
+const MAX_POSTPONEMENT: Duration = Duration::from_secs(2);
 /// Maximum number of outstanding probes. An ack to an older one is ignored.
 const MAX_OUTSTANDING_PROBES: usize = 32;
 
@@ -160,6 +162,14 @@ impl Peer {
         let due = if now.since(self.next) < period { self.next } else { now };
         self.next = due + period;
         true
+    }
+
+    /// Puts off a routine probe on a LAN by half a `period`, which is how long a failure waits for one on average.
+    pub fn postpone_probe(&mut self, now: Mono, period: Duration) {
+        let is_routine = self.requested == 0 && self.silent_since.is_none() && self.idle_interval.is_none();
+        if is_routine && self.round_trip.was_fast() && self.rto.is_zero() {
+            self.next = self.next.max((now + period / 2).min(self.last_probe + MAX_POSTPONEMENT));
+        }
     }
 
     /// Records a sent probe.

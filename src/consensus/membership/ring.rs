@@ -32,7 +32,7 @@ impl Membership {
 
     /// Returns whether the members are at more than one site.
     pub fn has_several_sites(&self) -> bool {
-        self.sites.values().min() != self.sites.values().max()
+        self.has_several_sites
     }
 
     /// Sets each peer's probe interval from the sites and from who is alive.
@@ -60,7 +60,7 @@ impl Membership {
     /// Returns the delegate of the next site, if this node is the delegate of its own. A site's delegate is its live
     /// member with the lowest ID, and a worker only if there is no other.
     fn watched_delegate(&self) -> Option<NodeId> {
-        let home = self.sites.get(&self.me)?;
+        let home = self.sites.get(&self.me).filter(|_| self.has_several_sites)?;
         let alive = || self.sites.iter().filter(|(id, _)| **id == self.me || self.state(id) == State::Alive);
         let delegate = |of: &String| {
             alive().filter(|(_, site)| *site == of).map(|(id, _)| *id).min_by_key(|id| (self.swim.is_worker(id), *id))
@@ -129,6 +129,7 @@ impl Membership {
     /// Turns on ring monitoring, which all members must support, and sets the members' sites as far as they are known.
     pub fn use_rings(&mut self, now: Mono, sites: BTreeMap<NodeId, String>) {
         let had_several = self.has_several_sites();
+        self.has_several_sites = sites.values().min() != sites.values().max();
         (self.uses_rings, self.sites) = (true, sites);
         if self.has_several_sites() != had_several {
             let members = self.peers.keys().chain(self.swim.members()).copied().collect();

@@ -40,6 +40,11 @@ impl RoundTrip {
         self.samples.len() < SAMPLES
     }
 
+    /// Returns whether the newest sample is that of a LAN.
+    pub fn was_fast(&self) -> bool {
+        self.samples.front().is_some_and(|newest| *newest <= MAX_LAN_ROUND_TRIP)
+    }
+
     /// Estimates TCP's retransmission timeout: zero on a LAN, and `None` if nothing is known about the link.
     pub fn rto(&self, is_remote: bool) -> Option<Duration> {
         let round_trip = self.samples.iter().min().copied().or(is_remote.then_some(INITIAL_ROUND_TRIP))?;

@@ -205,6 +205,7 @@ impl Node {
             return;
         }
         let is_trusted = self.cluster.peers.members.is_trusted(&from);
+        let has_heartbeat = messages.iter().any(is_steady_heartbeat);
         for message in messages {
             let filtered = if is_trusted {
                 Some(message)
@@ -257,6 +258,12 @@ impl Node {
                 Message::Vouched { term, at } => self.on_vouched(now, from, term, at),
             }
         }
+        if has_heartbeat && self.cluster.leadership.leader(self.ledger.store.node_id()) == Some(from) {
+            self.drive_membership(now, membership::Input::Confirmed(from));
+            if self.ticks.on_heartbeat(now.mono) {
+                self.tick(now);
+            }
+        }
     }
 
     /// Handles a new connection.
@@ -291,11 +298,14 @@ impl Node {
 
     /// Passes an input to the failure detector.
     pub(super) fn drive_membership(&mut self, now: Now, input: membership::Input) {
-        if self.cluster.drive_membership(now, &mut self.ledger, input) {
+        let is_message = matches!(input, membership::Input::Received { .. });
+        let changed = self.cluster.drive_membership(now, &mut self.ledger, input);
+        if changed {
             self.update_electorate(now);
             self.cluster.refresh_reaches(now, &mut self.ledger);
         }
-        if self.cluster.acting_as().is_some() {
+        // This visits every member, so a probe that changes nothing leaves it to the next tick.
+        if (changed || !is_message) && self.cluster.acting_as().is_some() {
             self.cluster.request_exchanges(now, &mut self.ledger);
         }
     }
@@ -456,4 +466,10 @@ impl Node {
             self.elect(now, rise);
         }
     }
+}
+
+/// Returns whether `message` is a heartbeat that comes on every tick, and only if the one before was answered.
+fn is_steady_heartbeat(message: &Message) -> bool {
+    let (Message::Election(message) | Message::ElectionOf(_, message)) = message else { return false };
+    matches!(message, election::Message::KeepAlive { interval_ms: 0, .. })
 }

@@ -128,12 +128,15 @@ impl Node {
         let (trust_state, sends_grants) = (self.trust_state(), self.may_use(Feature::KeyGrants));
         let Some((ring, _)) = &trust_state.ring else { return };
         let peers = &self.cluster.peers;
+        self.guard.granting.retain(|id| peers.members.get(id).is_some());
+        if peers.members.workers().next().is_none() {
+            return;
+        }
         // A leader that does not know all of a worker's pods yet would revoke keys that they need.
         let unsynced = peers.unsynced_since(self.cluster.leadership.since().unwrap_or(now.mono));
         let is_known = |id: &NodeId| peers.is_alive(id) && peers.is_synced(id) && unsynced.binary_search(id).is_err();
         let workers: Vec<&Member> =
             peers.members.workers().filter(|worker| !sends_grants || is_known(&worker.id)).collect();
-        self.guard.granting.retain(|id| peers.members.get(id).is_some());
         let (view, registers) = (self.ledger.store.snapshot(), self.cluster.leadership.registers());
         let cx = Context { view, registers, ring, key: &self.guard.key, sends_grants };
         for output in self.guard.granting.poll(now.mono, &cx, &workers) {

@@ -396,3 +396,23 @@ fn messages_round_trip_and_garbage_is_rejected() {
         assert!(Message::of_bytes(bytes).is_err(), "{bytes:?}");
     }
 }
+
+#[test]
+fn confirmations_save_probes_without_delaying_detection() {
+    for ticks in 100..120 {
+        let mut rig = Rig::new(1);
+        rig.run(ms(5_000));
+        rig.probes.clear();
+        for _ in 0..ticks {
+            rig.run(TICK);
+            rig.machine.handle(rig.now, Input::Confirmed(id(1)));
+        }
+        assert!((5..=6).contains(&rig.probes.iter().sum::<usize>()), "{:?}", rig.probes);
+        rig.answering.clear();
+        rig.run(ms(2_400));
+        assert_eq!(rig.machine.state(&id(1)), State::Unreachable);
+        rig.machine.handle(rig.now, Input::Confirmed(id(1)));
+        rig.run(TICK);
+        assert_eq!(rig.machine.state(&id(1)), State::Unreachable, "only an ack brings a member back");
+    }
+}

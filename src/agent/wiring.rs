@@ -45,6 +45,7 @@ use super::bootstrap::node_identity::{self, BootState};
 use super::driver::damage::DamageReport;
 use super::driver::displaced::DisplacedFiles;
 use super::driver::frame_reader::{self, PeerInputs};
+use super::driver::mesh_thread::MeshThread;
 use super::driver::stats::LoopStats;
 use super::driver::watchdog::Watchdog;
 use super::driver::{Driver, JoinResult, ShutdownSignals};
@@ -131,7 +132,9 @@ pub async fn start(startup: &StartupContext<'_>, listener: TcpListener) -> anyho
         }),
     };
     let (events_tx, events) = mpsc::channel(frame_reader::EVENT_QUEUE_CAPACITY);
-    let mesh = startup.start_mesh(events_tx).await?;
+    let mesh_thread = MeshThread::start()?;
+    let alarm = mesh_thread.runtime.spawn(async { skein_io::alarm::Alarm::new() }).await??;
+    let mesh = startup.start_mesh(&mesh_thread, events_tx).await?;
     let calls: Arc<dyn Calls> = Arc::new(mesh.clone());
     let (data_path, feed) = startup.start_traffic(&handle, Arc::clone(&calls), ca_provider.clone(), &watched).await?;
     let node_name = startup.config.node_name.clone();
@@ -213,13 +216,9 @@ pub async fn start(startup: &StartupContext<'_>, listener: TcpListener) -> anyho
     let ports = [startup.config.api_port, startup.config.mesh_port].into_iter().chain(startup.config.ui_port);
     startup.until_shutdown(firewalld::trust(ports.collect()));
     let inputs = PeerInputs { urgent: urgent_tx, bulk: bulk_tx };
-    startup.tasks.spawn(frame_reader::run(
-        events,
-        inputs,
-        call_server,
-        startup.tasks.clone(),
-        startup.shutdown.clone(),
-    ));
+    let pool = tokio::runtime::Handle::current();
+    let reader = frame_reader::run(events, inputs, call_server, startup.tasks.clone(), pool, startup.shutdown.clone());
+    startup.tasks.spawn_on(reader, &mesh_thread.runtime);
 
     let (reporter, reports) = mpsc::channel(REPORT_QUEUE_CAPACITY);
     let vote_reporter = reporter.clone();
@@ -264,10 +263,11 @@ pub async fn start(startup: &StartupContext<'_>, listener: TcpListener) -> anyho
         api,
         tasks: JoinSet::new(),
         token_requests: startup.start_token_writer(&handle, ca_provider),
+        alarm,
         watchdog: Watchdog::default(),
         stats,
     };
-    startup.tasks.spawn(driver.run(startup.stop_signals.clone(), startup.shutdown.clone()));
+    startup.tasks.spawn(driver.run(mesh_thread, startup.stop_signals.clone(), startup.shutdown.clone()));
     let (name, dir) = (startup.config.node_name.clone(), startup.config.static_pods.clone());
     startup.tasks.spawn(static_pods::reconcile(handle.clone(), name, dir, startup.shutdown.clone()));
     notify_systemd(&handle, startup.config.node_name.clone(), startup.tasks, startup.shutdown);
@@ -380,7 +380,7 @@ impl StartupContext<'_> {
         (Arc::clone(&docker) as _, docker, Some(volume_manager))
     }
 
-    async fn start_mesh(&self, events: mpsc::Sender<mesh::Event>) -> anyhow::Result<Mesh> {
+    async fn start_mesh(&self, thread: &MeshThread, events: mpsc::Sender<mesh::Event>) -> anyhow::Result<Mesh> {
         let listen = SocketAddrV4::new(self.config.listen, self.config.mesh_port);
         let config = mesh::Config {
             key: self.boot.key.clone(),
@@ -388,7 +388,7 @@ impl StartupContext<'_> {
             discover: true,
             ipv6: self.config.listens_on_ipv6() && ipv6::is_supported(),
         };
-        let mesh = Mesh::start(config, Directory::new(), events, self.shutdown.clone()).await;
+        let mesh = thread.runtime.spawn(Mesh::start(config, Directory::new(), events, self.shutdown.clone())).await?;
         mesh.map_err(|error| anyhow!("{error}: stop the program that uses it, or choose another port with --mesh-port"))
     }
 

@@ -137,7 +137,8 @@ impl Cluster {
             stop.clone(),
         );
         let inputs = PeerInputs { urgent: mpsc::channel(1).0, bulk: mpsc::channel(1).0 };
-        tasks.spawn(frame_reader::run(events, inputs, call_server, tasks.clone(), stop.clone()));
+        let pool = tokio::runtime::Handle::current();
+        tasks.spawn(frame_reader::run(events, inputs, call_server, tasks.clone(), pool, stop.clone()));
         let (log, requests) = watch::channel(Vec::new());
         tokio::spawn(async move {
             let _mesh = mesh;

@@ -8,6 +8,7 @@ use std::collections::{BTreeSet, VecDeque};
 use std::panic::{AssertUnwindSafe, catch_unwind};
 
 use bytes::Bytes;
+use tokio::runtime::Handle;
 use tokio::sync::mpsc;
 use tokio_util::sync::CancellationToken;
 use tokio_util::task::TaskTracker;
@@ -36,20 +37,22 @@ pub struct PeerInputs {
     pub bulk: mpsc::Sender<Input>,
 }
 
-/// Forwards mesh events until `shutdown` or until the event loop stops.
+/// Forwards mesh events until `shutdown` or until the event loop stops. Calls and bulk frames go to `pool`.
 pub async fn run(
     mut events: mpsc::Receiver<Event>,
     inputs: PeerInputs,
     call_server: CallServer,
     tasks: TaskTracker,
+    pool: Handle,
     shutdown: CancellationToken,
 ) {
     let (bulk, frames) = mpsc::channel(BULK_QUEUE_CAPACITY);
-    tasks.spawn(read_bulk(frames, inputs.bulk));
+    tasks.spawn_on(read_bulk(frames, inputs.bulk), &pool);
+    let mut stopped = std::pin::pin!(shutdown.cancelled());
     let mut reader = Reader::default();
     loop {
         let event = tokio::select! {
-            () = shutdown.cancelled() => return,
+            () = &mut stopped => return,
             event = events.recv() => event,
         };
         let input = match event {
@@ -64,10 +67,12 @@ pub async fn run(
                 None
             }
             Some(Event::TunnelConn(socket)) => {
+                let _pool = pool.enter();
                 call_server.accept_tunnel(socket);
                 None
             }
             Some(Event::Call { from, address, call, stream }) => {
+                let _pool = pool.enter();
                 call_server.serve(from, address, call, stream);
                 None
             }

@@ -5,15 +5,17 @@
 mod callers;
 pub mod damage;
 pub mod displaced;
+mod event_loop;
 pub mod frame_reader;
 pub(crate) mod graceful_shutdown;
 pub mod grant_file;
 mod inputs;
+pub mod mesh_thread;
 pub mod stats;
+mod wake_flag;
 pub(crate) mod watchdog;
 
 use std::collections::BTreeMap;
-use std::future::poll_fn;
 use std::net::Ipv4Addr;
 use std::path::PathBuf;
 use std::sync::Arc;
@@ -30,6 +32,7 @@ use skein_auth::trust::{Admission, Declined, JoinRequest};
 use skein_base::time::Now;
 use skein_control::controllers::Unsigned;
 use skein_handle::Inbox;
+use skein_io::alarm::Alarm;
 use skein_kubelet::action::{DnsSpec, Observation};
 use skein_net::mesh::{Directory, Mesh};
 use skein_node::message::frames;
@@ -39,20 +42,13 @@ use skein_runtime::Runtime;
 use crate::agent::peer::address_book::mesh_peer;
 use crate::disk::{DiskReport, VoteWriter, WalJob, WalWriter, WriterKind};
 
-use super::host::clock;
 use super::host::pod_fencer::DeadlineFile;
 
 use callers::Callers;
 use damage::DamageReport;
 use displaced::DisplacedFiles;
-use inputs::Inputs;
 use stats::LoopStats;
 use watchdog::Watchdog;
-
-/// An iteration that takes longer than this is logged as a warning.
-const SLOW_ITERATION_WARN: Duration = Duration::from_millis(100);
-/// An iteration that takes longer than this is logged at debug level.
-const SLOW_ITERATION_DEBUG: Duration = Duration::from_millis(20);
 
 /// The response to a [`JoinRequest`].
 pub type JoinResult = Result<Admission, Declined>;
@@ -107,6 +103,8 @@ pub struct Driver {
     pub tasks: JoinSet<Input>,
     /// The queue of the task that signs service account tokens for Secrets.
     pub token_requests: mpsc::Sender<Unsigned>,
+    /// The timer of the ticks, created on the mesh's thread.
+    pub alarm: Alarm,
     /// Restarts the agent if the loop hangs.
     pub watchdog: Watchdog,
     /// Answers scrapes.
@@ -135,64 +133,6 @@ pub struct ShutdownSignals {
 }
 
 impl Driver {
-    /// Runs until `shutdown`, then flushes the pending writes.
-    pub async fn run(mut self, signals: ShutdownSignals, shutdown: CancellationToken) {
-        let (mut host_shutdown, mut leaving) = (false, false);
-        let (mut inputs, mut callers) = (Inputs::new(&self), Callers::default());
-        let outputs = self.node.start(clock::now());
-        self.execute(outputs, &mut callers);
-        if let Err(error) = self.watchdog.watch(shutdown.clone()) {
-            tracing::warn!(%error, "failed to start the event loop watchdog");
-        }
-        loop {
-            self.watchdog.tick();
-            let input = tokio::select! {
-                biased;
-                () = shutdown.cancelled() => break,
-                () = signals.host_shutdown.cancelled(), if !host_shutdown => {
-                    host_shutdown = true;
-                    Input::Shutdown(signals.grace)
-                }
-                () = signals.stop_requested.cancelled(), if !leaving => {
-                    leaving = true;
-                    Input::Leave
-                }
-                input = poll_fn(|cx| inputs.poll(cx, &mut self, &mut callers)) => input,
-            };
-            let now = clock::now();
-            let outputs = self.node.handle(now, input);
-            let took = clock::now().mono.since(now.mono);
-            if took > SLOW_ITERATION_WARN {
-                tracing::warn!(milliseconds = took.as_millis(), "slow event loop iteration");
-            } else if took > SLOW_ITERATION_DEBUG {
-                tracing::debug!(milliseconds = took.as_millis(), "slow event loop iteration");
-            }
-            self.node.record_iteration(took);
-            self.stats.record_iteration(took);
-            self.execute(outputs, &mut callers);
-            if self.node.has_shut_down() {
-                signals.pods_stopped.cancel();
-            }
-            if self.node.is_removed() {
-                signals.removed.cancel();
-                if self.node.has_retired() {
-                    signals.retired.cancel();
-                }
-            }
-            if leaving && !self.node.can_transfer_leadership() {
-                signals.stepped_down.cancel();
-            }
-            self.check_damage(now);
-            if self.node.has_work() || self.node.is_busy() {
-                // Tokio keeps the task that was woken last in this thread's LIFO slot, where no other thread can steal it.
-                // That may be the task that sends heartbeats.
-                tokio::task::yield_now().await;
-            }
-        }
-        // Dropping the writers blocks until everything is on disk.
-        tokio::task::spawn_blocking(move || drop((self.vote_writer, self.wal_writer))).await.ok();
-    }
-
     /// Ends the recovery from a damaged WAL, once the node has all records again or an operator has accepted the loss.
     fn check_damage(&mut self, now: Now) {
         if self.damage.lines().is_empty() {
@@ -204,16 +144,15 @@ impl Driver {
         }
         if self.node.is_complete() {
             // Compaction drops the damaged segments, which the next start would otherwise find again.
-            self.wal_writer.write(WalJob::Compact(self.node.records()));
+            self.wal_writer.write(WalJob::Compact(self.node.packed_records()));
             self.damage.clear();
         }
     }
 
-    fn execute(&mut self, effects: Vec<Effect>, callers: &mut Callers) {
+    fn execute(&mut self, mut effects: Vec<Effect>, callers: &mut Callers) {
         // Actions go last, because the runtime waits for the published routes to take effect.
-        let (actions, others): (Vec<_>, Vec<_>) =
-            effects.into_iter().partition(|effect| matches!(effect, Effect::Act(_)));
-        for effect in others.into_iter().chain(actions) {
+        let actions: Vec<_> = effects.extract_if(.., |effect| matches!(effect, Effect::Act(_))).collect();
+        for effect in effects.into_iter().chain(actions) {
             match effect {
                 Effect::Persist { id, records, urgent } => {
                     self.wal_writer.write(WalJob::Append { id, records, urgent });
@@ -237,7 +176,7 @@ impl Driver {
                     let data = self.data.clone();
                     self.tasks.spawn_blocking(move || grant_file::save(&data, &envelope));
                 }
-                Effect::Scrub => self.wal_writer.write(WalJob::Compact(self.node.records())),
+                Effect::Scrub => self.wal_writer.write(WalJob::Compact(self.node.packed_records())),
                 Effect::Done { id, done } => callers.answer_order(id, done),
                 Effect::Route(routes) => drop(self.inbox.routes.send_replace(routes)),
                 Effect::Act(action) => self.runtime.act(*action),

@@ -7,12 +7,12 @@ use std::sync::{Arc, LazyLock, Mutex};
 use rustls::crypto::{CryptoProvider, ring};
 use rustls::server::{Accepted, Acceptor, NoServerSessionStorage, ParsedCertificate};
 use rustls::sign::{CertifiedKey, SingleCertAndKey};
-use rustls::{ServerConfig, SupportedCipherSuite};
+use rustls::{NamedGroup, ServerConfig, SupportedCipherSuite};
 use rustls_pki_types::{CertificateDer, PrivateKeyDer};
 use sha2::{Digest, Sha256};
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::TcpStream;
-use tokio_rustls::StartHandshake;
+use tokio_rustls::{Accept, StartHandshake};
 
 use skein_io::Stream;
 use skein_routing::http::{GatewayConfig, GatewayPort, Handshake, Mode, Site, TlsPair};
@@ -50,8 +50,8 @@ pub(super) async fn accept(
     let name = accepted.client_hello().server_name().unwrap_or_default().trim_end_matches('.').to_ascii_lowercase();
     let is_acme = accepted.client_hello().alpn().is_some_and(|mut all| all.any(|protocol| protocol == ACME));
     if let Some(answer) = web.challenges.get(&name).filter(|_| is_acme) {
-        let config = config(challenge_certificate(&name, answer).map_err(io::Error::other)?, &[ACME], None)?;
-        StartHandshake::from_parts(accepted, stream).into_stream(config).await?.shutdown().await?;
+        let configs = configs(challenge_certificate(&name, answer).map_err(io::Error::other)?, &[ACME], None)?;
+        configs.accept(StartHandshake::from_parts(accepted, stream)).await?.shutdown().await?;
         return Err(io::Error::other("connection closed after answering an ACME challenge"));
     }
     let port = web.port(listen);
@@ -79,12 +79,12 @@ async fn terminate(
     handshake: Option<&Handshake>,
     web: &GatewayConfig,
 ) -> io::Result<TlsAccepted> {
-    let config = match (mode, handshake) {
+    let configs = match (mode, handshake) {
         (Mode::Http, Some(handshake)) => loaded.with(handshake, web)?,
         (Mode::Http, None) => Arc::clone(&loaded.http),
         _ => Arc::clone(&loaded.other),
     };
-    let stream = Box::new(start.into_stream(config).await?);
+    let stream = Box::new(configs.accept(start).await?);
     let was_asked = handshake.is_some_and(|handshake| !handshake.client_authorities.is_empty());
     let presented = was_asked.then(|| Presented::new(stream.get_ref().1.peer_certificates()));
     Ok(if mode == Mode::Http { TlsAccepted::Http(stream, presented) } else { TlsAccepted::Terminated(stream) })
@@ -113,20 +113,20 @@ pub(super) struct Certificates(Mutex<BTreeMap<String, Arc<Loaded>>>);
 struct Loaded {
     pair: TlsPair,
     leaf: CertificateDer<'static>,
-    http: Arc<ServerConfig>,
-    other: Arc<ServerConfig>,
+    http: Arc<Configs>,
+    other: Arc<Configs>,
     /// Configurations for sites with their own settings. Each has its own ticket key, so no session crosses over.
-    variants: Mutex<BTreeMap<Handshake, Arc<ServerConfig>>>,
+    variants: Mutex<BTreeMap<Handshake, Arc<Configs>>>,
 }
 
 impl Loaded {
     fn of(pair: TlsPair) -> Option<Arc<Self>> {
         let key = pair.load().ok()?;
-        let (leaf, http) = (key.cert.first()?.clone(), config(key.clone(), &HTTP, None).ok()?);
-        Some(Arc::new(Self { pair, leaf, http, other: config(key, &[], None).ok()?, variants: Mutex::default() }))
+        let (leaf, http) = (key.cert.first()?.clone(), configs(key.clone(), &HTTP, None).ok()?);
+        Some(Arc::new(Self { pair, leaf, http, other: configs(key, &[], None).ok()?, variants: Mutex::default() }))
     }
 
-    fn with(&self, handshake: &Handshake, web: &GatewayConfig) -> io::Result<Arc<ServerConfig>> {
+    fn with(&self, handshake: &Handshake, web: &GatewayConfig) -> io::Result<Arc<Configs>> {
         let mut variants = lock(&self.variants);
         if let Some(known) = variants.get(handshake) {
             return Ok(Arc::clone(known));
@@ -134,7 +134,7 @@ impl Loaded {
         if variants.len() >= MAX_VARIANTS {
             variants.clear();
         }
-        let new = config(self.pair.load().map_err(io::Error::other)?, &HTTP, Some((handshake, web)))?;
+        let new = configs(self.pair.load().map_err(io::Error::other)?, &HTTP, Some((handshake, web)))?;
         variants.insert(handshake.clone(), Arc::clone(&new));
         Ok(new)
     }
@@ -197,12 +197,43 @@ pub(super) fn is_for(certificate: &CertificateDer, name: &str) -> bool {
     both.is_some_and(|(certificate, name)| rustls::client::verify_server_name(&certificate, &name).is_ok())
 }
 
+/// The same settings with two choices of key exchange.
+struct Configs {
+    any_group: Arc<ServerConfig>,
+    only_x25519: Arc<ServerConfig>,
+}
+
+impl Configs {
+    fn accept(&self, start: StartHandshake<TcpStream>) -> Accept<TcpStream> {
+        let insists = insists_on_x25519(start.client_hello().named_groups().unwrap_or_default());
+        start.into_stream(Arc::clone(if insists { &self.only_x25519 } else { &self.any_group }))
+    }
+}
+
+/// Returns whether to overrule the client's order of groups, which rustls follows. That may cost a round trip, so it is
+/// only done to avoid P-384, which blocks the event loop for a millisecond.
+fn insists_on_x25519(offered: &[NamedGroup]) -> bool {
+    let first = offered.iter().find(|group| ring::DEFAULT_KX_GROUPS.iter().any(|known| known.name() == **group));
+    first == Some(&NamedGroup::secp384r1) && offered.contains(&NamedGroup::X25519)
+}
+
+fn configs(
+    key: CertifiedKey,
+    protocols: &[&[u8]],
+    settings: Option<(&Handshake, &GatewayConfig)>,
+) -> io::Result<Arc<Configs>> {
+    let provider = provider(settings.map_or(&[], |(handshake, _)| &handshake.ciphers));
+    let narrowed = CryptoProvider { kx_groups: vec![ring::kx_group::X25519], ..provider.clone() };
+    let only_x25519 = config(narrowed, key.clone(), protocols, settings)?;
+    Ok(Arc::new(Configs { any_group: config(provider, key, protocols, settings)?, only_x25519 }))
+}
+
 fn config(
+    provider: CryptoProvider,
     key: CertifiedKey,
     protocols: &[&[u8]],
     settings: Option<(&Handshake, &GatewayConfig)>,
 ) -> io::Result<Arc<ServerConfig>> {
-    let provider = provider(settings.map_or(&[], |(handshake, _)| &handshake.ciphers));
     let builder = ServerConfig::builder_with_provider(Arc::new(provider)).with_safe_default_protocol_versions();
     let builder = builder.map_err(io::Error::other)?;
     let builder = match settings.filter(|(handshake, _)| !handshake.client_authorities.is_empty()) {
@@ -238,4 +269,51 @@ fn challenge_certificate(name: &str, answer: &str) -> Result<CertifiedKey, Box<d
     params.custom_extensions.push(rcgen::CustomExtension::new_acme_identifier(&Sha256::digest(answer)));
     let signer = ring::sign::any_supported_type(&PrivateKeyDer::Pkcs8(key.serialize_der().into()))?;
     Ok(CertifiedKey::new(vec![params.self_signed(&key)?.der().clone()], signer))
+}
+
+#[cfg(test)]
+mod tests {
+    use rustls::HandshakeKind::{Full, FullWithHelloRetryRequest, Resumed};
+    use rustls::crypto::ring::kx_group::{SECP256R1, SECP384R1, X25519};
+    use rustls::{ClientConfig, HandshakeKind, RootCertStore};
+    use tokio::net::TcpListener;
+    use tokio_rustls::TlsConnector;
+
+    use super::*;
+
+    async fn handshake(client: &TlsConnector, server: &Configs) -> (NamedGroup, HandshakeKind) {
+        let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
+        let serve = async {
+            let (mut stream, _) = listener.accept().await?;
+            let (hello, _) = read_client_hello(&mut stream).await?;
+            server.accept(StartHandshake::from_parts(hello, stream)).await?.shutdown().await
+        };
+        let connect = async {
+            let stream = TcpStream::connect(listener.local_addr()?).await?;
+            let mut stream = client.connect("gateway.skein.invalid".try_into().unwrap(), stream).await?;
+            stream.read_to_end(&mut Vec::new()).await?;
+            Ok(stream.into_inner().1)
+        };
+        let ((), session) = tokio::try_join!(serve, connect).unwrap();
+        (session.negotiated_key_exchange_group().unwrap().name(), session.handshake_kind().unwrap())
+    }
+
+    #[tokio::test]
+    async fn only_p384_is_overruled_and_sessions_resume_only_with_their_settings() {
+        let (loaded, mut roots) = (default_certificate().unwrap(), RootCertStore::empty());
+        roots.add(loaded.leaf.clone()).unwrap();
+        for (kx_groups, chosen, kind) in [
+            (vec![X25519, SECP384R1], X25519, Full),
+            (vec![SECP256R1, X25519], SECP256R1, Full),
+            (vec![SECP384R1], SECP384R1, Full),
+            (vec![SECP384R1, X25519], X25519, FullWithHelloRetryRequest),
+        ] {
+            let provider = Arc::new(CryptoProvider { kx_groups, ..ring::default_provider() });
+            let builder = ClientConfig::builder_with_provider(provider).with_safe_default_protocol_versions().unwrap();
+            let client = Arc::new(builder.with_root_certificates(roots.clone()).with_no_client_auth()).into();
+            assert_eq!(handshake(&client, &loaded.http).await, (chosen.name(), kind));
+            assert_eq!(handshake(&client, &loaded.http).await.1, Resumed);
+            assert_eq!(handshake(&client, &loaded.other).await.1, Full);
+        }
+    }
 }

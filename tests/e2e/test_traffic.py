@@ -219,6 +219,21 @@ class Story(unittest.TestCase):
         line = eventually("the log", lambda: [entry for entry in map(json.loads, log.open()) if entry["path"] == "/a%20b//c"])[-1]
         self.assertEqual((line["client"], line["status"], line["route"]), (lan(253), 200, "Ingress default/photos"))
 
+    def test_07_many_connections_are_served_by_more_threads(self):
+        self.apply(ingress("crowd", "all"))
+        served(lan(1), name="crowd.example")
+        clients = [http.client.HTTPConnection(lan(1), timeout=10) for _ in range(24)]
+        for client in clients:
+            self.addCleanup(client.close)
+        answered = set()
+        for _ in range(3):
+            for client in clients:
+                client.request("GET", "/", headers={"Host": "crowd.example"})
+            answered |= {json.load(client.getresponse())["pod"] for client in clients}
+        self.assertEqual(answered, set(PLACES))
+        threads = sh("ps", "-L", "-o", "comm=", *data_paths("n1")).split()
+        self.assertEqual("gateway" in threads, len(os.sched_getaffinity(0)) > 1)
+
     def test_08_odd_requests_reach_no_pod_as_two(self):
         self.apply(ingress("odd", "a1"))
         served(lan(1), 80, "odd.example")

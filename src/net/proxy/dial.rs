@@ -22,6 +22,7 @@ use super::relay::relay;
 use super::shared::Shared;
 use super::socket_options::prepare;
 use super::target::{Pick, Target};
+use super::threads::on_main;
 use super::tunnel::tunnel;
 
 /// Status byte from the remote node: its dial succeeded.
@@ -193,7 +194,7 @@ pub(super) async fn call(
         Protocol::Tcp => Call::Tcp(to),
         Protocol::Udp => Call::Udp(to),
     };
-    let mut stream = shared.calls.call(node, call).await?;
+    let mut stream = on_main(|| shared.calls.call(node, call)).await?;
     match stream.read_u8().await {
         Ok(DIALLED) => Ok(stream),
         Ok(FORBIDDEN) => Err(io::ErrorKind::PermissionDenied.into()),

@@ -1,35 +1,47 @@
 //! TCP proxying: accepts, dispatches and forwards connections.
 
+use std::fs::File;
 use std::io;
-use std::net::SocketAddrV4;
+use std::net::{SocketAddr, SocketAddrV4};
 use std::sync::Arc;
 use std::time::Duration;
 
+use nix::libc::{SOCK_CLOEXEC, SOCK_NONBLOCK};
 use socket2::SockRef;
-use tokio::net::{TcpListener, TcpStream};
+use tokio::io::Interest;
+use tokio::io::unix::AsyncFd;
+use tokio::net::TcpStream;
+use tokio::task::JoinHandle;
 use tokio::time::{sleep, timeout};
 
 use skein_base::transport::Protocol;
 use skein_routing::routes::Listen;
 
-use super::access::v4;
+use super::access::{Client, v4};
 use super::dial::{Server, call, dial, is_shortage};
 use super::dispatch::{Disposition, dispatch};
 use super::http;
 use super::relay::reset;
-use super::shared::Shared;
+use super::shared::{ConnectionPermit, Shared};
 use super::socket_options::prepare;
+use super::when_woken::when_woken;
 
 /// Delay before accepting again when out of file descriptors or memory.
 const ACCEPT_RETRY_DELAY: Duration = Duration::from_millis(100);
 
 /// Accepts connections for `listen` or, if that is `None`, those redirected on their way to another node's pod.
-pub(super) async fn serve(listener: Arc<TcpListener>, listen: Option<Listen>, shared: Arc<Shared>) {
+// An `async fn` is compiled in the crate that polls it. Spawning here gives it this crate's optimisation level.
+#[inline(never)]
+pub(super) fn spawn(listener: Arc<AsyncFd<File>>, listen: Option<Listen>, shared: Arc<Shared>) -> JoinHandle<()> {
+    tokio::spawn(serve(listener, listen, shared))
+}
+
+async fn serve(listener: Arc<AsyncFd<File>>, listen: Option<Listen>, shared: Arc<Shared>) {
     // Accepted sockets inherit these options, which saves five system calls per connection.
     prepare(&listener);
     let name = || listen.map_or_else(|| "pods of other nodes".into(), |listen| listen.to_string());
     loop {
-        let (stream, from) = match listener.accept().await {
+        let (stream, from) = match listener.async_io(Interest::READABLE, accept).await {
             Ok(accepted) => accepted,
             Err(error) if is_shortage(&error) || error.kind() == io::ErrorKind::InvalidInput => {
                 shared
@@ -42,25 +54,33 @@ pub(super) async fn serve(listener: Arc<TcpListener>, listen: Option<Listen>, sh
             Err(_) => continue,
         };
         if shared.is_at_limit(from.ip()) {
-            reset(&stream);
+            TcpStream::from_std(stream).iter().for_each(reset);
             continue;
         }
         // At the limit, further clients wait in the kernel's backlog.
         let Some(permit) = shared.connection(from.ip(), name).await else { return };
-        let inner = Arc::clone(&shared);
-        shared.tasks.spawn(async move {
-            if let Err(error) = connection(stream, v4(from), listen, &inner).await {
-                tracing::debug!(%from, %error, "connection ended early");
-            }
-            drop(permit);
-        });
+        log_early_end(from, start(stream, v4(from), listen, permit, &shared));
     }
 }
 
-async fn connection(
-    mut stream: TcpStream,
+/// Accepts a socket without registering it, since its event loop is not chosen yet.
+fn accept(listener: &File) -> io::Result<(std::net::TcpStream, SocketAddr)> {
+    let (socket, from) = SockRef::from(listener).accept4(SOCK_CLOEXEC | SOCK_NONBLOCK)?;
+    Ok((socket.into(), from.as_socket().ok_or(io::ErrorKind::InvalidData)?))
+}
+
+fn log_early_end(from: SocketAddr, outcome: io::Result<()>) {
+    if let Err(error) = outcome {
+        tracing::debug!(%from, %error, "connection ended early");
+    }
+}
+
+/// Spawns the task of a connection.
+fn start(
+    stream: std::net::TcpStream,
     from: SocketAddrV4,
     listen: Option<Listen>,
+    permit: ConnectionPermit,
     shared: &Arc<Shared>,
 ) -> io::Result<()> {
     let to = match listen {
@@ -69,25 +89,51 @@ async fn connection(
         Some(listen) => listen.parts().1,
     };
     let client = shared.access.client(from, to);
-    // The HTTP futures are boxed, or every connection's future would be as large as they are.
-    let service = match listen.map(|listen| (listen, dispatch(shared, listen, client))) {
-        Some((listen, Some(Disposition::Web(tls)))) => {
-            return shared
-                .abort
-                .run_until_cancelled(Box::pin(http::serve(stream, client, listen, tls, shared)))
-                .await
-                .unwrap_or(Ok(()));
-        }
-        Some((_, Some(Disposition::Health(backends)))) => return Box::pin(http::health(stream, &backends)).await,
-        Some((_, Some(Disposition::Service(target, client)))) => Some((target, client)),
-        Some((_, None)) | None => None,
+    let (disposition, inner) = (listen.and_then(|listen| dispatch(shared, listen, client)), Arc::clone(shared));
+    if let (Some(listen), &Some(Disposition::Web(tls))) = (listen, &disposition) {
+        let placement = shared.gateway.loops.place();
+        let runtime = placement.runtime.clone();
+        let task = async move {
+            // The future is large, and spawning would copy it several times.
+            let serving = Box::pin(http::serve(stream, client, listen, tls, placement.index, &inner));
+            tokio::select! {
+                biased;
+                served = serving => log_early_end(from.into(), served),
+                () = when_woken(inner.abort.cancelled()) => {}
+            }
+            drop((permit, placement));
+        };
+        shared.tasks.spawn_on(task, &runtime);
+    } else {
+        let stream = TcpStream::from_std(stream)?;
+        shared.tasks.spawn(async move {
+            log_early_end(from.into(), forward(stream, client, listen, disposition, &inner).await);
+            drop(permit);
+        });
+    }
+    Ok(())
+}
+
+/// Serves a connection that is not for the gateway.
+async fn forward(
+    mut stream: TcpStream,
+    client: Client,
+    listen: Option<Listen>,
+    disposition: Option<Disposition>,
+    shared: &Shared,
+) -> io::Result<()> {
+    let service = match disposition {
+        // Boxed, or every connection's future would be as large as this one.
+        Some(Disposition::Health(backends)) => return Box::pin(http::health(stream, &backends)).await,
+        Some(Disposition::Service(target, client)) => Some((target, client)),
+        Some(Disposition::Web(_)) | None => None,
     };
     let forwarding = async {
         let (_pick, server) = match service {
             Some((target, client)) => {
                 dial(&target, client, shared, None).await.map(|(pick, server)| (Some(pick), server))?
             }
-            None if listen.is_none() => (None, to_pod(client.identity, to, shared).await?),
+            None if listen.is_none() => (None, to_pod(client.identity, client.to, shared).await?),
             None => return Err(io::ErrorKind::PermissionDenied.into()),
         };
         server.forward(&mut stream).await

@@ -216,9 +216,9 @@ pub(super) fn strip(headers: &mut HeaderMap) {
     while let Some(name) = headers.keys().find(|name| is_hop_by_hop(name.as_str())).cloned() {
         match headers.remove(&name) {
             Some(named) if name == CONNECTION => {
-                // `Transfer-Encoding` is removed by its own branch, together with `Content-Length`.
+                // The loop finds hop-by-hop headers itself, and removes `Content-Length` with `Transfer-Encoding`.
                 tokens(&named)
-                    .filter(|name| !name.eq_ignore_ascii_case("transfer-encoding"))
+                    .filter(|name| !is_hop_by_hop(name) && !name.eq_ignore_ascii_case("transfer-encoding"))
                     .for_each(|name| drop(headers.remove(name)));
             }
             _ if name == TRANSFER_ENCODING => drop(headers.remove(CONTENT_LENGTH)),

@@ -17,6 +17,7 @@ use crate::proxy::shared::{LogLimiter, lock};
 use super::auth::state::Admission;
 use super::connection::state::Connection;
 use super::forwarded::Forwarded;
+use super::log_entry::LogEntry;
 use super::stats::CLIENT_CLOSED_REQUEST;
 
 /// File size in bytes at which the log is rotated. Also the limit on bytes buffered for a slow disk.
@@ -36,15 +37,17 @@ impl Log {
         Arc::new(Self { path, lines: Mutex::default(), log_limiter: LogLimiter::default() })
     }
 
-    fn add(self: &Arc<Self>, line: &LogEntry) {
+    fn add(self: &Arc<Self>, entry: &LogEntry) {
+        // Formatted outside the lock, which all threads share.
+        let Ok(line) = entry.to_line() else { return };
         let mut lines = lock(&self.lines);
         let lines = lines.get_or_insert_with(|| {
             let log = Arc::clone(self);
             tokio::task::spawn_blocking(move || log.write_all());
             Vec::new()
         });
-        if lines.len() < MAX_LOG_BYTES && serde_json::to_writer(&mut *lines, line).is_ok() {
-            lines.push(b'\n');
+        if lines.len() < MAX_LOG_BYTES {
+            lines.extend_from_slice(&line);
         }
     }
 
@@ -70,25 +73,6 @@ impl Log {
         }
         OpenOptions::new().create(true).append(true).mode(0o600).open(&self.path)?.write_all(lines)
     }
-}
-
-/// One log entry. The query is omitted because it often contains tokens.
-#[derive(serde::Serialize)]
-struct LogEntry<'a> {
-    time: jiff::Timestamp,
-    client: &'a str,
-    method: &'a str,
-    host: &'a str,
-    path: &'a str,
-    #[serde(skip_serializing_if = "Option::is_none")]
-    rewritten: Option<&'a str>,
-    status: u16,
-    bytes: usize,
-    micros: u64,
-    route: &'a str,
-    pod: Option<SocketAddrV4>,
-    #[serde(skip_serializing_if = "Option::is_none")]
-    error: Option<&'a str>,
 }
 
 /// A request in flight. It is counted and logged on drop.

@@ -15,6 +15,7 @@ mod filters;
 mod forwarded;
 mod headers;
 mod log;
+mod log_entry;
 mod middleware;
 mod middleware_auth;
 mod rate_limits;
@@ -26,34 +27,46 @@ mod upstream;
 mod variables;
 
 use std::path::PathBuf;
+use std::sync::Arc;
 
 use skein_routing::http::GatewayConfig;
+
+use super::threads::EventLoops;
+use upstream::pool::Pool;
 
 pub(super) use connection::{health, serve};
 pub use stats::{CERTIFICATE_EXPIRY, GatewayStats};
 pub use upstream::trust::system_roots;
 
+/// Maximum number of event loops, however many cores there are.
+const MAX_EVENT_LOOPS: usize = 8;
+
 /// Gateway state shared between requests.
 pub(super) struct Gateway {
     pub refusals: upstream::resolve::Refusals,
-    pub stats: std::sync::Arc<GatewayStats>,
+    pub stats: Arc<GatewayStats>,
+    pub loops: EventLoops,
     access: auth::state::AccessState,
-    pool: upstream::pool::Pool,
+    /// The pool of each event loop.
+    pools: Vec<Arc<Pool>>,
     certificates: tls::Certificates,
     connectors: upstream::trust::Connectors,
-    log: Option<std::sync::Arc<log::Log>>,
+    log: Option<Arc<log::Log>>,
 }
 
 impl Gateway {
     pub fn new(access_log: Option<PathBuf>) -> Self {
-        let (refusals, stats, access, pool, certificates, connectors) = Default::default();
-        Self { refusals, stats, access, pool, certificates, connectors, log: access_log.map(log::Log::new) }
+        let count = std::thread::available_parallelism().map_or(1, usize::from).min(MAX_EVENT_LOOPS);
+        let (loops, pools) = (EventLoops::new(count), (0..count).map(|_| Arc::new(Pool::one_of(count))).collect());
+        let (refusals, stats, access, certificates, connectors) = Default::default();
+        Self { refusals, stats, loops, access, pools, certificates, connectors, log: access_log.map(log::Log::new) }
     }
 
-    /// Drops idle connections, and the cached TLS state and counters that `web` does not use.
+    /// Drops idle connections and threads, and the cached TLS state and counters that `web` does not use.
     pub fn prune(&self, web: &GatewayConfig) {
         self.access.prune();
-        self.pool.prune();
+        self.pools.iter().for_each(|pool| pool.prune());
+        self.loops.prune(|index| !self.pools[index].is_empty());
         self.stats.prune(web);
         self.certificates.prune(web);
         self.connectors.prune();

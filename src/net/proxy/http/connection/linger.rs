@@ -141,7 +141,11 @@ impl AsyncWrite for BackendStream {
         cx: &mut Context<'_>,
         bufs: &[IoSlice<'_>],
     ) -> Poll<io::Result<usize>> {
-        self.guard(cx, |stream, cx| stream.poll_write_vectored(cx, bufs))
+        match bufs {
+            // send(2) skips the file layer that writev(2) passes through.
+            [only] => self.poll_write(cx, only),
+            _ => self.guard(cx, |stream, cx| stream.poll_write_vectored(cx, bufs)),
+        }
     }
 
     fn is_write_vectored(&self) -> bool {

@@ -1,13 +1,11 @@
 //! Serving of one client connection.
 
-use std::convert::Infallible;
 use std::io;
 use std::net::IpAddr;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
-use futures_util::FutureExt;
 use hyper::Response;
 use hyper::service::service_fn;
 use hyper_util::rt::{TokioExecutor, TokioIo};
@@ -25,6 +23,7 @@ use crate::proxy::access::Client;
 use crate::proxy::dial::dial;
 use crate::proxy::dispatch::target_for_rule;
 use crate::proxy::shared::{Shared, lock};
+use crate::proxy::when_woken::when_woken;
 
 use super::linger;
 use super::proxy_protocol::{self, Origin};
@@ -43,6 +42,8 @@ type Session = (String, Option<Box<Presented>>);
 struct Caller {
     client: Client,
     listen: Listen,
+    /// The index of the event loop that serves it.
+    event_loop: usize,
     /// The client according to the PROXY protocol.
     origin: Option<Origin>,
 }
@@ -54,13 +55,15 @@ impl Caller {
 }
 
 pub async fn serve(
-    mut stream: TcpStream,
+    stream: std::net::TcpStream,
     client: Client,
     listen: Listen,
     tls: bool,
+    event_loop: usize,
     shared: &Arc<Shared>,
 ) -> io::Result<()> {
-    let mut caller = Caller { client: Client { identity: GATEWAY, ..client }, listen, origin: None };
+    let mut stream = TcpStream::from_std(stream)?;
+    let mut caller = Caller { client: Client { identity: GATEWAY, ..client }, listen, event_loop, origin: None };
     let is_trusted = shared.access.routes_rx.borrow().web.trusted_proxies.contains(caller.address());
     if is_trusted {
         caller.origin = Box::pin(timeout(FIRST_REQUEST_TIMEOUT, proxy_protocol::read(&mut stream))).await??;
@@ -121,6 +124,7 @@ fn open(caller: Caller, session: Option<Session>, shared: &Arc<Shared>) -> io::R
     let proxied_port = caller.origin.map(|(_, port)| port);
     Ok(Connection {
         shared: Arc::clone(shared),
+        pool: Arc::clone(&shared.gateway.pools[caller.event_loop]),
         listen: caller.listen,
         client: caller.client,
         peer: caller.address(),
@@ -144,7 +148,8 @@ async fn serve_requests(
 ) -> io::Result<()> {
     let connection = Arc::new(open(caller, session, shared)?);
     let service = service_fn(|request| {
-        exchange::handle(Arc::clone(&connection), RequestBody::adopt(request, &connection)).map(Ok::<_, Infallible>)
+        // Unboxed, the large future would be copied several times, and take room in every idle connection.
+        Box::pin(exchange::handle(Arc::clone(&connection), RequestBody::adopt(request, &connection)))
     });
     let mut builder = auto::Builder::new(TokioExecutor::new());
     builder.http1().max_buf_size(BUFFER_BYTES).header_read_timeout(None).title_case_headers(true);
@@ -159,8 +164,8 @@ async fn serve_requests(
     let served = tokio::select! {
         biased;
         served = &mut serving => Some(served),
-        () = connection.idle() => None,
-        () = stopping => None,
+        () = when_woken(connection.idle()) => None,
+        () = when_woken(stopping) => None,
     };
     if served.transpose().map_err(io::Error::other)?.is_none() && connection.started.load(Ordering::Relaxed) > 0 {
         serving.as_mut().graceful_shutdown();

@@ -16,6 +16,7 @@ use crate::proxy::access::Client;
 use crate::proxy::shared::Shared;
 
 use crate::proxy::http::client_cert::handshake::Presented;
+use crate::proxy::http::upstream::pool::Pool;
 
 /// Timeout for the TLS handshake, and for the head of the first request.
 pub const FIRST_REQUEST_TIMEOUT: Duration = Duration::from_secs(10);
@@ -26,6 +27,8 @@ pub const BUFFER_BYTES: usize = 64 * 1024;
 
 pub struct Connection {
     pub shared: Arc<Shared>,
+    /// The pool of the event loop that serves this connection.
+    pub pool: Arc<Pool>,
     pub listen: Listen,
     /// The identity with which pods are dialled.
     pub client: Client,

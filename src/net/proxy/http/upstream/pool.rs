@@ -21,7 +21,7 @@ use hyper_util::rt::{TokioExecutor, TokioIo};
 use skein_io::Stream;
 use skein_routing::http::Upstream;
 
-use crate::proxy::shared::{Shared, lock};
+use crate::proxy::shared::lock;
 use crate::proxy::target::Pick;
 
 use crate::proxy::http::connection::linger::BackendStream;
@@ -99,8 +99,11 @@ impl BackendConn {
 /// An endpoint, the way to speak to it, and the rule's own limit on response heads.
 pub type Key = (SocketAddrV4, Upstream, usize);
 
-#[derive(Default)]
-pub struct Pool(Mutex<Idle>);
+/// The idle connections of one event loop.
+pub struct Pool {
+    idle: Mutex<Idle>,
+    capacity: usize,
+}
 
 #[derive(Default)]
 struct Idle {
@@ -110,8 +113,17 @@ struct Idle {
 }
 
 impl Pool {
+    /// Creates one of `count` pools, which share the limit equally.
+    pub fn one_of(count: usize) -> Self {
+        Self { idle: Mutex::default(), capacity: MAX_IDLE_CONNECTIONS / count }
+    }
+
+    pub fn is_empty(&self) -> bool {
+        lock(&self.idle).count == 0
+    }
+
     pub fn take(&self, key: &Key, repeatable: bool) -> Option<BackendConn> {
-        let Idle { conns, count } = &mut *lock(&self.0);
+        let Idle { conns, count } = &mut *lock(&self.idle);
         let conns = conns.get_mut(key)?;
         if key.1.h2 {
             return conns.iter_mut().find_map(|(used, conn)| conn.share().inspect(|_| *used = Instant::now()));
@@ -126,15 +138,15 @@ impl Pool {
     }
 
     fn put(&self, key: Key, conn: BackendConn) {
-        let mut idle = lock(&self.0);
-        if idle.count < MAX_IDLE_CONNECTIONS {
+        let mut idle = lock(&self.idle);
+        if idle.count < self.capacity {
             idle.count += 1;
             idle.conns.entry(key).or_default().push((Instant::now(), conn));
         }
     }
 
     pub fn prune(&self) {
-        let Idle { conns, count } = &mut *lock(&self.0);
+        let Idle { conns, count } = &mut *lock(&self.idle);
         conns
             .values_mut()
             .for_each(|conns| conns.retain_mut(|(used, conn)| used.elapsed() < IDLE_TIMEOUT && conn.is_ready()));
@@ -149,16 +161,16 @@ pub struct PooledConn {
     pub pick: Option<Pick>,
     pub is_new: bool,
     conn: Option<BackendConn>,
-    return_to: Option<(Arc<Shared>, Key)>,
+    return_to: Option<(Arc<Pool>, Key)>,
 }
 
 impl PooledConn {
     /// Wraps a connection. Without a `pool`, it is used for this request only.
-    pub fn new(conn: BackendConn, key: Key, pick: Option<Pick>, is_new: bool, pool: Option<&Arc<Shared>>) -> Self {
-        if let Some((shared, shared_conn)) = pool.filter(|_| is_new).and_then(|shared| Some((shared, conn.share()?))) {
-            shared.gateway.pool.put(key.clone(), shared_conn);
+    pub fn new(conn: BackendConn, key: Key, pick: Option<Pick>, is_new: bool, pool: Option<&Arc<Pool>>) -> Self {
+        if let Some((pool, shared_conn)) = pool.filter(|_| is_new).and_then(|pool| Some((pool, conn.share()?))) {
+            pool.put(key.clone(), shared_conn);
         }
-        let (address, return_to) = (key.0, pool.filter(|_| !key.1.h2).map(|shared| (Arc::clone(shared), key)));
+        let (address, return_to) = (key.0, pool.filter(|_| !key.1.h2).map(|pool| (Arc::clone(pool), key)));
         Self { address, pick, is_new, conn: Some(conn), return_to }
     }
 
@@ -191,10 +203,10 @@ impl PooledConn {
 
 impl Drop for PooledConn {
     fn drop(&mut self) {
-        if let (Some(mut conn), Some((shared, key))) = (self.conn.take(), self.return_to.take())
+        if let (Some(mut conn), Some((pool, key))) = (self.conn.take(), self.return_to.take())
             && conn.is_ready()
         {
-            shared.gateway.pool.put(key, conn);
+            pool.put(key, conn);
         }
     }
 }

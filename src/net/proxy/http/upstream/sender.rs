@@ -204,7 +204,8 @@ async fn attempt(
 
 /// Picks an endpoint and returns a pooled connection to it, or else the pick for dialling.
 fn pooled(connection: &Connection, to: &Upstream, demands: Demands) -> Result<PooledConn, Option<Pick>> {
-    let (Connection { shared, client, .. }, BackendAddress::Service(listen)) = (connection, &to.destination) else {
+    let (Connection { shared, client, pool, .. }, BackendAddress::Service(listen)) = (connection, &to.destination)
+    else {
         return Err(None);
     };
     let pick =
@@ -214,11 +215,11 @@ fn pooled(connection: &Connection, to: &Upstream, demands: Demands) -> Result<Po
         .access
         .check(Protocol::Tcp, client.identity, pick.address)
         .ok()
-        .and_then(|()| shared.gateway.pool.take(&key, demands.repeatable))
+        .and_then(|()| pool.take(&key, demands.repeatable))
     {
         Some(conn) => {
             pick.succeeded();
-            Ok(PooledConn::new(conn, key, Some(pick), false, Some(shared)))
+            Ok(PooledConn::new(conn, key, Some(pick), false, Some(pool)))
         }
         None => Err(Some(pick)),
     }
@@ -230,7 +231,7 @@ async fn connect(
     mut first: Option<Pick>,
     demands: Demands<'_>,
 ) -> io::Result<PooledConn> {
-    let (Connection { shared, client, .. }, mut to) = (connection, to.clone());
+    let (Connection { shared, client, pool, .. }, mut to) = (connection, to.clone());
     let listen = match &to.destination {
         BackendAddress::Service(listen) => *listen,
         BackendAddress::Named(host, port) | BackendAddress::Published(host, port) => {
@@ -258,20 +259,20 @@ async fn connect(
     let key = (pick.address, to, demands.max_head_bytes);
     let conn = open(shared, server.into_stream(), &key).await?;
     // The PROXY protocol names one client for the whole connection, so it cannot be pooled.
-    Ok(PooledConn::new(conn, key, Some(pick), true, Some(shared).filter(|_| !target.backends().proxy_protocol)))
+    Ok(PooledConn::new(conn, key, Some(pick), true, Some(pool).filter(|_| !target.backends().proxy_protocol)))
 }
 
 async fn connect_direct(
-    Connection { shared, client, .. }: &Connection,
+    Connection { shared, client, pool, .. }: &Connection,
     key: Key,
     demands: Demands<'_>,
 ) -> io::Result<PooledConn> {
-    if let Some(conn) = shared.gateway.pool.take(&key, demands.repeatable) {
-        return Ok(PooledConn::new(conn, key, None, false, Some(shared)));
+    if let Some(conn) = pool.take(&key, demands.repeatable) {
+        return Ok(PooledConn::new(conn, key, None, false, Some(pool)));
     }
     let limit = demands.preference.and_then(|preference| preference.dial_timeout).unwrap_or(shared.config.dial_timeout);
     let stream = timeout(limit, shared.access.tcp(client.identity, key.0)).await?.inspect(prepare)?;
-    Ok(PooledConn::new(open(shared, Box::new(stream), &key).await?, key, None, true, Some(shared)))
+    Ok(PooledConn::new(open(shared, Box::new(stream), &key).await?, key, None, true, Some(pool)))
 }
 
 async fn open(shared: &Shared, stream: Stream, (_, to, max_head_bytes): &Key) -> io::Result<BackendConn> {

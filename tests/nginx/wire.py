@@ -118,6 +118,8 @@ def send(address, source, request):
     try:
         with connect(address, source, request) as stream, stream.makefile("rb") as reader:
             certificate = stream.getpeercert(True) if request.tls else None
+            # A corked request arrives in one segment with its FIN.
+            stream.setsockopt(socket.IPPROTO_TCP, socket.TCP_CORK, request.half_close)
             stream.sendall(request_bytes(request))
             if request.half_close:
                 stream.shutdown(socket.SHUT_WR)

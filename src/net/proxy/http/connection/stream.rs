@@ -32,12 +32,21 @@ pub struct ClientStream {
     is_http1: Option<bool>,
     /// The number of started requests when a part of a request head was last read.
     head_read_at: Option<u64>,
+    has_delayed_eof: bool,
     linger: Option<Pin<Box<Sleep>>>,
 }
 
 impl ClientStream {
     pub fn new(stream: Stream, connection: Arc<Connection>) -> Self {
-        Self { stream, connection, pending: Bytes::new(), is_http1: None, head_read_at: None, linger: None }
+        Self {
+            stream,
+            connection,
+            pending: Bytes::new(),
+            is_http1: None,
+            head_read_at: None,
+            has_delayed_eof: false,
+            linger: None,
+        }
     }
 
     /// Reads the first bytes. hyper would ask for only as many as tell it the protocol.
@@ -49,6 +58,13 @@ impl ClientStream {
         self.is_http1 = Some(!b"PRI ".starts_with(&first[..first.len().min(4)]));
         self.pending = self.inspect(first).unwrap_or_else(|| first.to_vec()).into();
         Poll::Ready(Ok(()))
+    }
+
+    /// Returns whether to report the end of the input one poll later. If it arrives together with a head, hyper would
+    /// drop even a request that the gateway answers at once.
+    fn delays_eof(&mut self) -> bool {
+        self.head_read_at == Some(self.connection.started.load(Ordering::Relaxed))
+            && !std::mem::replace(&mut self.has_delayed_eof, true)
     }
 
     /// Returns a replacement for bytes that were just read, if they need one.
@@ -93,6 +109,10 @@ impl AsyncRead for ClientStream {
         } else if self.pending.is_empty() {
             let before = buf.filled().len();
             ready!(Pin::new(&mut self.stream).poll_read(cx, buf))?;
+            if buf.filled().len() == before && self.delays_eof() {
+                cx.waker().wake_by_ref();
+                return Poll::Pending;
+            }
             let Some(replacement) = self.inspect(&buf.filled()[before..]) else { return Poll::Ready(Ok(())) };
             buf.set_filled(before);
             self.pending = replacement.into();

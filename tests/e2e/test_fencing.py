@@ -215,8 +215,8 @@ class Story(unittest.TestCase):
             self.assertIn(f'lan-addresses "{value}": {why}', on_said("n3", "agent", "settings", "set", "lan-addresses", value)[1])
         on("n3", "agent", "settings", "set", "lan-addresses", f"{lan(230)}-{lan(239)}")
         eventually("an address of the new range", lambda: shown()[0][-3:-1] == "23")
-        # Without a range, this Service would take port 80 of the nodes from the Ingress.
-        on("n3", "kubectl", "delete", "service", "db")
+        # Without a range, these Services would take port 80 of the nodes from the Ingress.
+        on("n3", "kubectl", "delete", "service", "db", "held", "--ignore-not-found")
         on("n3", "agent", "settings", "unset", "lan-addresses")
         eventually("the nodes' addresses", lambda: shown() == [lan(2), lan(3)])
 

@@ -56,7 +56,13 @@ struct Process {
 ///
 /// # Errors
 /// Fails if it cannot start.
-pub async fn run(setup: Setup, reporter: Reporter) -> io::Result<()> {
+// An `async fn` is compiled in the crate that polls it. Boxing it here gives it this crate's optimisation level.
+#[inline(never)]
+pub fn run(setup: Setup, reporter: Reporter) -> futures_util::future::LocalBoxFuture<'static, io::Result<()>> {
+    Box::pin(start_and_serve(setup, reporter))
+}
+
+async fn start_and_serve(setup: Setup, reporter: Reporter) -> io::Result<()> {
     let (started, mut status) = (start(setup, reporter).await, Vec::new());
     send(&mut status, &started.as_ref().map(drop).map_err(io::Error::to_string)).await?;
     io::stdout().write_all(&status).and_then(|()| io::stdout().flush())?;

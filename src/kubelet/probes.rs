@@ -149,10 +149,6 @@ impl Probes {
             }
             let timeout = secs(p.probe.timeout_seconds, 1);
             p.next = now + p.period(now.since(self.running_since), self.ready);
-            if p.is_steady() {
-                // The probes of all pods then share one wakeup. Rounding down never delays detection.
-                p.next = Mono(Duration::from_secs(p.next.0.as_secs()));
-            }
             let lookup = p.is_lookup.then_some(ProbeHandler::ImageHealthcheck);
             out.push(match lookup.map_or_else(|| handler(&p.probe, target.container, target.address), Ok) {
                 Ok(handler) => {
@@ -192,6 +188,10 @@ impl Probes {
         }
         p.streak = if p.last == Some(ok) { p.streak.saturating_add(1) } else { 1 };
         p.last = Some(ok);
+        if p.is_steady() {
+            // The probes of all pods then share one wakeup. Rounding down never delays detection.
+            p.next = Mono(Duration::from_secs(p.next.0.as_secs()));
+        }
         if ok && p.timing.is_some() && !self.ready {
             // The start interval ends with the first success.
             p.next = now + p.period(Duration::ZERO, true);
@@ -416,7 +416,7 @@ mod tests {
                 now.0.as_millis()
             })
         };
-        assert_eq!(times(tcp(), true)[5..], [27_300, 32_000, 37_000]);
+        assert_eq!(times(tcp(), true)[4..], [22_300, 27_000, 32_000, 37_000]);
         assert_eq!(times(tcp(), false)[5..], [27_300, 32_300, 37_300]);
         assert_eq!(times(json!({"exec": {"command": ["true"]}}), true)[5..], [50_300, 60_300, 70_300]);
     }

@@ -9,7 +9,7 @@ use skein_base::ids::{Term, Uid};
 use skein_object::{Key, Kind, defaults, kinds};
 
 use crate::store::class::{self, Class};
-use crate::store::document::{Leaves, MAX_DEPTH, MAX_LEAVES, flatten, inflate, leaves};
+use crate::store::document::{Leaves, MAX_DEPTH, MAX_LEAVES, MAX_NAME_BYTES, flatten, inflate, leaves};
 use crate::store::parts::{Birth, Object, Parts, Register, Slot, Stamp, intent_of, status, to_json};
 use crate::store::record::{MAX_FINALIZERS, MAX_RECORD_BYTES};
 use crate::store::state::Store;
@@ -271,6 +271,7 @@ impl Store {
             let (field, value) = ("metadata".into(), key.name.clone());
             return Err(Rejected::Invalid { key: key.clone(), field, value, message });
         }
+        check_paths(key, &leaves)?;
         check_finalizers(key, intent)?;
         Ok(leaves)
     }
@@ -326,6 +327,13 @@ pub(super) fn sized_json(key: &Key, object: &Value) -> Result<Vec<u8>, Rejected>
         return Err(Rejected::Invalid { key: key.clone(), field: String::new(), value: String::new(), message });
     }
     Ok(json)
+}
+
+/// Rejects an object with a path so long that no node, including this one after a restart, would read its change.
+fn check_paths(key: &Key, leaves: &Leaves) -> Result<(), Rejected> {
+    let Some(path) = leaves.keys().find(|path| path.len() > MAX_NAME_BYTES) else { return Ok(()) };
+    let message = format!("field path is too long: {} bytes, at most {MAX_NAME_BYTES} can be stored", path.len());
+    Err(Rejected::Invalid { key: key.clone(), field: "metadata".into(), value: format!("{path:.100}..."), message })
 }
 
 /// Rejects an object with more finalizers than a deletion mark can hold.

@@ -53,4 +53,4 @@ pub use leaves::ListKeys;
 pub(super) use leaves::{Delta, Leaf, Leaves, Shape, depth, flatten};
 pub(super) use live::MAX_LEAVES;
 pub(super) use path::{MAX_DEPTH, Segment, parse};
-pub(super) use scan::MAX_PARENTS;
+pub(super) use scan::{MAX_NAME_BYTES, MAX_PARENTS};

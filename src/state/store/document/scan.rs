@@ -18,7 +18,7 @@ pub const MAX_PARENTS: usize = 256;
 /// Maximum number of actors that a change references besides its own.
 pub const MAX_ACTORS: usize = 256;
 /// Maximum length of an actor id, a change message or a key, in bytes.
-const MAX_NAME_BYTES: usize = 4 << 10;
+pub const MAX_NAME_BYTES: usize = 4 << 10;
 /// Maximum sequence or operation number: far above any real count, and far below overflow.
 const MAX_NUMBER: u64 = 1 << 31;
 

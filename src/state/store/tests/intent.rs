@@ -332,3 +332,15 @@ fn projections_are_computed_not_written() {
     rig.flush();
     assert_eq!(rig.disk.len(), before);
 }
+
+#[test]
+fn a_field_path_is_accepted_only_if_it_survives_a_restart() {
+    let with_path = |bytes: usize| config_map("a", json!({"k".repeat(bytes - "/data/".len()): "v"}));
+    let (longest, too_long) = (with_path(4_096), with_path(4_097));
+    let mut rig = Rig::new(1);
+    assert!(matches!(rig.commit(create(too_long.clone())), Err(Rejected::Invalid { .. })));
+    rig.create(longest.clone());
+    assert!(matches!(rig.commit(update(too_long)), Err(Rejected::Invalid { .. })));
+    rig.crash();
+    assert_eq!(rig.get(&Key::of(&longest).unwrap()).unwrap()["data"], longest["data"]);
+}

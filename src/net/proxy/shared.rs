@@ -150,10 +150,11 @@ impl Shared {
 
     /// Returns the target of `listen`, updated to the current routes.
     pub(super) fn target(&self, listen: Listen) -> Option<Arc<Target>> {
+        // Locked throughout, or a thread that has read older routes could bring removed endpoints back.
+        let mut targets = lock(&self.targets);
         let backends = Arc::clone(self.access.routes().backends(listen)?);
-        let target = Arc::clone(
-            lock(&self.targets).entry(listen).or_insert_with(|| Arc::new(Target::new(listen, Arc::clone(&backends)))),
-        );
+        let target =
+            Arc::clone(targets.entry(listen).or_insert_with(|| Arc::new(Target::new(listen, Arc::clone(&backends)))));
         if backends.on_demand && !target.set_requested(true) {
             self.demand.notify_one();
         }

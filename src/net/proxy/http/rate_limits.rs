@@ -64,9 +64,11 @@ impl Zones {
     /// Drops empty buckets and unused zones.
     pub fn prune(&self, now: Instant) {
         lock(&self.0).retain(|_, zone| {
+            // Another thread may have looked the zone up, and be about to count a request in it.
+            let is_held = Arc::strong_count(zone) > 1;
             let mut zone = lock(zone);
             zone.buckets.retain(|empty_at| *empty_at > now);
-            zone.buckets.len() > 0 || !zone.in_flight.is_empty()
+            is_held || zone.buckets.len() > 0
         });
     }
 }
@@ -150,6 +152,15 @@ mod tests {
         drop(second);
         zones.prune(now);
         assert!(lock(&zones.0).is_empty());
+    }
+
+    #[test]
+    fn a_zone_is_kept_between_its_lookup_and_the_count() {
+        let (zones, limits, now) = (Zones::default(), limits(&[(1, 60, 0)], None), Instant::now());
+        let zone = Arc::clone(lock(&zones.0).entry(limits.zone.clone()).or_default());
+        zones.prune(now);
+        lock(&zone).pour(&limits.rates, client(1), now).unwrap();
+        assert!(zones.admit(&limits, client(1), now).is_err());
     }
 
     #[test]

@@ -188,7 +188,7 @@ impl Engine {
             if is_free("/etc/resolv.conf") && dir.resolv_conf().exists() {
                 binds.push(body::bind(&dir.resolv_conf(), "/etc/resolv.conf", spec.security.read_only_root));
             }
-            if is_free("/dev/shm") && dir.shm().exists() {
+            if is_free("/dev/shm") && deferred::is_mounted(&dir.shm()) {
                 binds.push(body::bind(&dir.shm(), "/dev/shm", false));
             }
             let message = dir.create_message(&spec.name, spec.attempt)?;

@@ -191,8 +191,11 @@ impl Engine {
         let (dir, pid) = (self.dir(pod.uid), pid_of(&found));
         let shm = self.docker_root().join("containers").join(&id).join("mounts/shm");
         if !is_shm_of(&shm, pid)? {
-            lock(&self.host).defers_sandboxes = false;
-            return Err(Error::Files("Docker's mounts are not visible to the agent".into()));
+            // If the image has a volume there, Docker creates no directory. That says nothing about other pods.
+            if shm.exists() && !is_mounted(&shm) || !self.docker_root().join("containers").join(&id).exists() {
+                lock(&self.host).defers_sandboxes = false;
+            }
+            return Err(Error::Files("the container's /dev/shm is not visible to the agent".into()));
         }
         blocking(move || pin_shm(&shm, &dir.shm())).await?;
         self.pin_network(pod, &found);
@@ -226,7 +229,10 @@ impl Engine {
             if limit.is_none() {
                 return Ok(Waiting { id, found, stream });
             }
-            lock(&self.host).open_files = limit;
+            // A pod can mount its own program over the gate, so other pods get only a limit that the shim confirms.
+            if limit == equip::open_files_of_parent(pid_of(&found)) {
+                lock(&self.host).open_files = limit;
+            }
             self.discard_starting(client, pod).await?;
         }
     }
@@ -250,6 +256,12 @@ pub fn remove_record(dir: &PodDir) -> Result<(), Error> {
         Err(error) if error.kind() != ErrorKind::NotFound => Err(failed("delete", &path)(error)),
         _ => Ok(()),
     }
+}
+
+/// Returns whether another file system is mounted at the directory `path`.
+pub fn is_mounted(path: &Path) -> bool {
+    let device = |path: &Path| path.metadata().ok().map(|found| found.dev());
+    device(path).is_some_and(|own| Some(own) != path.parent().and_then(device))
 }
 
 /// Mounts the owner's `/dev/shm` at `target`, for later containers.
@@ -280,6 +292,13 @@ fn boot_id() -> String {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn a_bare_mount_point_is_not_mounted() {
+        let dir = tempfile::tempdir().unwrap();
+        assert!(!is_mounted(dir.path()) && !is_mounted(&dir.path().join("missing")));
+        assert!(is_mounted(Path::new("/proc")));
+    }
 
     #[test]
     fn the_record_keeps_its_format() {

@@ -71,13 +71,29 @@ pub fn limit_open_files(host: &mut HostConfig, limit: Option<i64>) {
 /// Returns the limit on open files for a pod. The sandbox has inherited the engine's hard limit, which the engine may
 /// not be allowed to exceed. `None` if containers get that limit anyway: given any limit, Podman drops its other defaults.
 pub fn open_files(sandbox: u32) -> Option<i64> {
-    let limits = host::read(format!("/proc/{sandbox}/limits")).ok()?;
-    let line = limits.lines().find_map(|line| line.strip_prefix("Max open files"))?;
-    let mut numbers = line.split_whitespace().flat_map(str::parse::<u64>);
-    let (soft, hard) = (numbers.next()?, numbers.next()?);
-    let of_kernel = host::read("/proc/sys/fs/nr_open").ok().and_then(|text| text.trim().parse().ok());
-    let limit = hard.min(of_kernel.unwrap_or(u64::MAX)).min(MAX_OPEN_FILES);
+    let (soft, hard) = file_limits(sandbox)?;
+    let limit = cap_open_files(hard);
     limit.try_into().ok().filter(|_| (soft, hard) != (limit, limit))
+}
+
+/// Returns the limit on open files that follows from the hard limit of a process's parent.
+pub fn open_files_of_parent(pid: u32) -> Option<i64> {
+    let status = host::read(format!("/proc/{pid}/status")).ok()?;
+    let parent = status.lines().find_map(|line| line.strip_prefix("PPid:"))?.trim().parse().ok()?;
+    cap_open_files(file_limits(parent)?.1).try_into().ok()
+}
+
+/// Returns a process's soft and hard limit on open files.
+fn file_limits(pid: u32) -> Option<(u64, u64)> {
+    let limits = host::read(format!("/proc/{pid}/limits")).ok()?;
+    let line = limits.lines().find_map(|line| line.strip_prefix("Max open files"))?;
+    let mut numbers = line.split_whitespace().flat_map(str::parse);
+    numbers.next().zip(numbers.next())
+}
+
+fn cap_open_files(hard: u64) -> u64 {
+    let of_kernel = host::read("/proc/sys/fs/nr_open").ok().and_then(|text| text.trim().parse().ok());
+    hard.min(of_kernel.unwrap_or(u64::MAX)).min(MAX_OPEN_FILES)
 }
 
 /// Maps each device at or below a path from its real file. Docker skips the symlinks in a directory, and for a

@@ -22,7 +22,8 @@ const POLLS_PER_IMAGE_LIST: u64 = 12;
 pub async fn run(engine: &Engine) {
     let mut images = Vec::new();
     for poll in 0_u64.. {
-        let changed = tokio::time::timeout(skein_io::poll::delay(POLL_INTERVAL), engine.images_changed.notified()).await.is_ok();
+        let changed =
+            tokio::time::timeout(skein_io::poll::delay(POLL_INTERVAL), engine.images_changed.notified()).await.is_ok();
         history::poll(engine).await;
         if engine.client().is_err() {
             continue;

@@ -76,7 +76,7 @@ impl PodDir {
         self.0.join("gate")
     }
 
-    /// The containers' /dev/shm. Missing if they use that of the pause container.
+    /// The containers' /dev/shm. Not mounted if they use that of the pause container.
     pub fn shm(&self) -> PathBuf {
         self.0.join("shm")
     }

@@ -1,7 +1,7 @@
 //! The iterations of the event loop, and the choice of the thread that runs them.
 //!
-//! An idle loop handles only ticks and control frames, so it runs on the [`MeshThread`], next to the sockets. Other work
-//! takes it to the worker pool, where its clients run and where a long iteration holds up no connection.
+//! An idle loop handles only ticks, probes and heartbeats, so it runs on the [`MeshThread`], next to the sockets. Other
+//! work takes it to the worker pool, where its clients run and where a long iteration holds up no connection.
 
 use std::future::poll_fn;
 use std::time::Duration;
@@ -9,8 +9,8 @@ use std::time::Duration;
 use tokio::runtime::Handle;
 use tokio_util::sync::CancellationToken;
 
-use skein_base::transport::Lane;
 use skein_node::Input;
+use skein_node::message::Message;
 
 use crate::agent::host::clock;
 
@@ -142,7 +142,37 @@ impl EventLoop {
 fn is_light(input: &Input) -> bool {
     match input {
         Input::Tick | Input::Observed(_) | Input::Refused(_) => true,
-        Input::Received { messages, .. } => messages.iter().all(|message| message.lane() == Lane::Control),
+        Input::Received { messages, .. } => messages.iter().all(is_routine),
         _ => false,
+    }
+}
+
+/// The control lane also carries work: a member table, a join or an order takes public-key operations for every member.
+fn is_routine(message: &Message) -> bool {
+    match message {
+        Message::Election(message) | Message::ElectionOf(_, message) => !message.is_large(),
+        Message::Membership(..)
+        | Message::Level(_)
+        | Message::Heartbeat(_)
+        | Message::Clock(_)
+        | Message::Held { .. }
+        | Message::Leased { .. }
+        | Message::Vouch { .. }
+        | Message::Vouched { .. } => true,
+        _ => false,
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use skein_base::ids::NodeId;
+
+    use super::*;
+
+    #[test]
+    fn member_table_is_not_verified_on_the_mesh_thread() {
+        let frame = |messages| Input::Received { from: NodeId([1; 32]), messages };
+        assert!(is_light(&frame(vec![Message::Level(1)])));
+        assert!(!is_light(&frame(vec![Message::Level(1), Message::Members(Vec::new())])));
     }
 }

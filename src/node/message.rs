@@ -177,6 +177,8 @@ const TARGET_FRAME_BYTES: usize = 512 << 10;
 pub const MAX_MESSAGES: usize = 1_024;
 /// Maximum size of a JSON request or response, in bytes.
 const MAX_JSON_BYTES: usize = 1 << 20;
+/// Room to reserve for the header of a frame, a message or a pair.
+const HEADER_BYTES: usize = 8;
 const VERSION: u8 = 1;
 
 const MEMBERSHIP: u8 = 1;
@@ -233,7 +235,9 @@ pub fn encode(messages: &[Message]) -> Vec<u8> {
 }
 
 fn frame(messages: &[(u8, Vec<u8>)]) -> Vec<u8> {
-    let mut encoder = Encoder::new(vec![VERSION]);
+    let length: usize = messages.iter().map(|(_, body)| HEADER_BYTES + body.len()).sum();
+    let mut encoder = Encoder::new(Vec::with_capacity(HEADER_BYTES + length));
+    encoder.writer_mut().push(VERSION);
     list(&mut encoder, messages).expect("writing to a Vec cannot fail");
     encoder.into_writer()
 }
@@ -455,7 +459,9 @@ fn decode_progress(bytes: &[u8]) -> Result<(ProgressReport, bool), minicbor::dec
 /// Encodes the CBOR array `[bytes, bytes]`.
 fn pair(one: &[u8], other: &[u8]) -> Vec<u8> {
     let pair: (&minicbor::bytes::ByteSlice, &minicbor::bytes::ByteSlice) = (one.into(), other.into());
-    minicbor::to_vec(pair).expect("writing to a Vec cannot fail")
+    let mut bytes = Vec::with_capacity(HEADER_BYTES + one.len() + other.len());
+    minicbor::encode(pair, &mut bytes).expect("writing to a Vec cannot fail");
+    bytes
 }
 
 fn read_pair(bytes: &[u8]) -> Result<(&[u8], &[u8]), minicbor::decode::Error> {

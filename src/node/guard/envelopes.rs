@@ -22,7 +22,7 @@ impl Node {
     pub(super) fn distribute(&mut self, mut ring: KeyRing, without: Option<NodeId>) -> Writes {
         ring.serial += 1;
         let writes = self.envelope_writes(&ring, without);
-        self.guard.ring = Some(ring);
+        self.guard.ring = Some(ring.into());
         self.guard.rotation.changed();
         writes
     }
@@ -72,7 +72,7 @@ impl Node {
 
     /// Proposes the key envelope for a new member, ahead of its membership record.
     pub(crate) fn propose_joiner_keys(&mut self, now: Now, record: &[u8]) {
-        let (Ok(member), Some(ring)) = (Member::read(record), &self.guard.ring) else { return };
+        let (Ok(member), Some(ring)) = (Member::read(record), self.guard.ring.as_deref()) else { return };
         let key_envelope = KeyEnvelope::encrypt(ring, digest(ring), &self.guard.key, &member.id);
         if let Some(key_envelope) = key_envelope.filter(|_| member.role != Role::Worker) {
             let (id, key) = (self.cluster.leadership.next_proposal_id(), KeyEnvelope::register(&member.id));

@@ -90,7 +90,7 @@ impl Node {
         }
         self.grant_keys(now);
         let (writes, optional) = match self.guard.executor.queue.pop_front() {
-            Some((requester, order)) => match self.plan_order(now, ring, order) {
+            Some((requester, order)) => match self.plan_order(now, KeyRing::clone(&ring), order) {
                 Ok((writes, text)) if !writes.is_empty() => {
                     self.guard.executor.response = Some((requester, text));
                     (writes, Writes::new())
@@ -98,7 +98,7 @@ impl Node {
                 verdict => return self.respond_to_order(requester, verdict.map(|(_, text)| text)),
             },
             None if now.mono < self.guard.executor.backoff_until => return,
-            None => (self.background_writes(now, ring.clone()), self.due_worker_registers(now, &ring)),
+            None => (self.background_writes(now, &ring), self.due_worker_registers(now, &ring)),
         };
         let required = self.with_evictions(now, writes);
         let (first_optional, writes) = (required.len(), required.into_iter().chain(optional));
@@ -115,13 +115,13 @@ impl Node {
         }
     }
 
-    fn background_writes(&mut self, now: Now, ring: KeyRing) -> Writes {
+    fn background_writes(&mut self, now: Now, ring: &KeyRing) -> Writes {
         let mut writes = Writes::new();
         if now.mono >= self.guard.executor.next_reconcile {
             self.guard.executor.next_reconcile = now.mono + RECONCILE_INTERVAL;
             self.guard.executor.workers_stale = true;
             self.clean_up_removed(now);
-            writes = self.envelope_writes(&ring, None);
+            writes = self.envelope_writes(ring, None);
             writes.extend(self.expired_credentials(now));
         }
         if !writes.is_empty() {

@@ -74,7 +74,7 @@ pub(super) struct Guard {
     key_seed: EncryptionKey,
     trust_state: Arc<TrustState>,
     /// The key ring as this node received it, or as it has just proposed it.
-    ring: Option<KeyRing>,
+    ring: Option<Arc<KeyRing>>,
     /// Number of lost members whose records the store has been searched for.
     purged_lost_members: usize,
     forwarder: OrderForwarder,
@@ -167,7 +167,7 @@ impl Node {
             level: self.cluster.leadership.level(),
         };
         if guard.executor.is_idle() {
-            guard.ring = ring;
+            guard.ring = ring.map(Arc::new);
         }
         guard.executor.request_reconcile();
         self.ledger.store.set_keys(now, keys);

@@ -11,6 +11,7 @@
 use std::time::Duration;
 
 use skein_auth::trust::KeyRing;
+use skein_base::crypto::{EncryptionKey, KeyId};
 use skein_base::features::Feature;
 use skein_base::ids::{NodeId, Uid};
 use skein_base::time::{Mono, Now};
@@ -39,6 +40,8 @@ pub(super) struct KeyRotation {
     passes: u32,
     /// Whether the last pass looked for plaintext annotations.
     with_annotations: bool,
+    /// The newest key and its ID, which is a hash and is needed on every tick.
+    newest: Option<(EncryptionKey, KeyId)>,
 }
 
 impl KeyRotation {
@@ -49,6 +52,11 @@ impl KeyRotation {
     /// Resets the progress after the ring has changed.
     pub fn changed(&mut self) {
         *self = Self::default();
+    }
+
+    fn id_of(&mut self, newest: &EncryptionKey) -> &KeyId {
+        self.newest.take_if(|(key, _)| key != newest);
+        &self.newest.get_or_insert_with(|| (*newest, newest.id())).1
     }
 }
 
@@ -64,24 +72,26 @@ impl Guard {
 
 impl Node {
     /// Runs the next step of the rotation. Returns the new ring if it should change.
-    pub(super) fn next_rotation_step(&mut self, now: Now, mut ring: KeyRing) -> Option<KeyRing> {
-        let newest = ring.secret_keys.last().map(skein_base::crypto::EncryptionKey::id);
+    pub(super) fn next_rotation_step(&mut self, now: Now, ring: &KeyRing) -> Option<KeyRing> {
         let is_expired = |(_, until): &(String, _)| *until <= now.wall;
-        if let Some((ca_bundle, _)) = ring.ca.as_mut().filter(|(ca_bundle, _)| ca_bundle.former.iter().any(is_expired))
-        {
-            ca_bundle.former.retain(|former| !is_expired(former));
-        } else if newest.is_none() || ring.secret_keys.len() == 1 && now.wall >= ring.since + KEY_LIFETIME {
+        if ring.ca.as_ref().is_some_and(|(ca_bundle, _)| ca_bundle.former.iter().any(is_expired)) {
+            let mut ring = ring.clone();
+            ring.ca.as_mut()?.0.former.retain(|former| !is_expired(former));
+            return Some(ring);
+        }
+        let is_due = ring.secret_keys.len() == 1 && now.wall >= ring.since + KEY_LIFETIME;
+        let Some(newest) = ring.secret_keys.last().filter(|_| !is_due) else {
+            let mut ring = ring.clone();
             self.guard.add_key(&mut ring, now);
-        } else if ring.current != newest {
-            ring.current = newest.filter(|_| self.all_trusted_synced(now));
-            ring.current.as_ref()?;
-        } else {
+            return Some(ring);
+        };
+        if ring.current.as_ref() == Some(self.guard.rotation.id_of(newest)) {
             return self.scan_secrets(now, ring);
         }
-        Some(ring)
+        self.all_trusted_synced(now).then(|| KeyRing { current: Some(newest.id()), ..ring.clone() })
     }
 
-    fn scan_secrets(&mut self, now: Now, mut ring: KeyRing) -> Option<KeyRing> {
+    fn scan_secrets(&mut self, now: Now, ring: &KeyRing) -> Option<KeyRing> {
         if self.may_use(Feature::PaddedSecrets) && !self.guard.rotation.with_annotations {
             self.guard.rotation = KeyRotation { with_annotations: true, ..KeyRotation::default() };
         }
@@ -93,6 +103,7 @@ impl Node {
         if is_rotating && !self.all_trusted_synced(now) {
             return None;
         }
+        let mut ring = ring.clone();
         let (mut remaining, mut is_clean) =
             self.guard.rotation.pass.take().unwrap_or_else(|| (self.ledger.store.secrets(), true));
         for uid in remaining.split_off(remaining.len().saturating_sub(SECRETS_PER_TICK)) {
@@ -133,5 +144,18 @@ impl Node {
         let behind: Vec<_> = others.into_iter().filter(|id| unsynced.contains(id) || !peers.is_synced(id)).collect();
         behind.iter().for_each(|peer| self.cluster.exchange_soon(now, &mut self.ledger, *peer));
         behind.is_empty()
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn cached_id_follows_the_key() {
+        let mut rotation = KeyRotation::default();
+        for key in [1, 1, 2, 1].map(|byte| EncryptionKey([byte; 32])) {
+            assert_eq!(*rotation.id_of(&key), key.id());
+        }
     }
 }

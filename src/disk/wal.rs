@@ -33,6 +33,8 @@ use super::frame::{self, SEGMENT_MAGIC, SegmentHeader, SegmentScan};
 pub const SEGMENT_BYTES: u64 = 4 << 20;
 /// Number of bytes that [`Wal::probe`] must be able to write for the disk to count as writable.
 const PROBE_BYTES: usize = 1 << 18;
+/// The amount that a compaction buffers before it writes.
+const COMPACTION_BUFFER_BYTES: usize = 1 << 20;
 
 /// A write-ahead log that is open for appending.
 #[derive(Debug)]
@@ -189,32 +191,34 @@ impl<F: Files> Wal<F> {
         // Never reuse this number, even if the compaction fails.
         let number = self.current;
         self.current += 1;
-        let mut bytes = self.segment_start(true);
-        for record in records {
-            frame::write(record.as_ref(), false, &mut bytes);
-        }
-        self.replace(number, &bytes)?;
+        let (name, temp_name) = (segment_name(number), format!("{}.tmp", segment_name(number)));
+        // Free the space after a failure, since the disk may be full.
+        let size = self.write_compacted(&temp_name, records).inspect_err(|_| drop(self.files.remove(&temp_name)))?;
+        self.files.rename(&temp_name, &name)?;
+        self.files.sync_dir()?;
         self.unconfirmed.clear();
-        let superseded = std::mem::replace(&mut self.old, vec![(number, bytes.len() as u64)]);
+        let superseded = std::mem::replace(&mut self.old, vec![(number, size)]);
         for (number, _) in superseded {
             remove_if_exists(&mut self.files, &segment_name(number))?;
         }
         self.files.sync_dir()
     }
 
-    /// Writes a segment atomically, through a synced temporary file.
-    fn replace(&mut self, number: u64, bytes: &[u8]) -> io::Result<()> {
-        let (name, temp_name) = (segment_name(number), format!("{}.tmp", segment_name(number)));
-        let written = remove_if_exists(&mut self.files, &temp_name)
-            .and_then(|()| self.files.append(&temp_name, bytes))
-            .and_then(|()| self.files.sync(&temp_name));
-        if let Err(error) = written {
-            // Free the space, since the disk may be full.
-            let _ = self.files.remove(&temp_name);
-            return Err(error);
+    /// Writes and syncs a compacted segment, and returns its size.
+    fn write_compacted(&mut self, name: &str, records: impl IntoIterator<Item = impl AsRef<[u8]>>) -> io::Result<u64> {
+        remove_if_exists(&mut self.files, name)?;
+        let (mut buffer, mut size) = (self.segment_start(true), 0);
+        for record in records {
+            if buffer.len() >= COMPACTION_BUFFER_BYTES {
+                self.files.append(name, &buffer)?;
+                size += buffer.len() as u64;
+                buffer.clear();
+            }
+            frame::write(record.as_ref(), false, &mut buffer);
         }
-        self.files.rename(&temp_name, &name)?;
-        self.files.sync_dir()
+        self.files.append(name, &buffer)?;
+        self.files.sync(name)?;
+        Ok(size + buffer.len() as u64)
     }
 
     fn segment_start(&self, compacted: bool) -> Vec<u8> {
@@ -438,6 +442,18 @@ mod tests {
             assert!(scan.records.iter().all(|r| all.contains(r)), "offset {offset}: an invented record");
             assert!(scan.records.len() == 8 || !scan.damage.is_empty(), "offset {offset}: the loss is not reported");
         }
+    }
+
+    #[test]
+    fn compaction_larger_than_its_buffer_is_read_back_whole() {
+        let files = MemoryFiles::default();
+        let (mut log, _) = Wal::open(files.clone()).expect("opens");
+        let all: Vec<_> = (0..8).map(|n| vec![n; COMPACTION_BUFFER_BYTES / 3]).collect();
+        log.compact(&all).expect("compacts");
+        files.crash(0);
+        let (reopened, contents) = Wal::open(files).expect("opens");
+        assert!(contents.records.iter().map(|record| record.to_vec()).eq(all));
+        assert_eq!(reopened.bytes(), log.bytes());
     }
 
     #[test]

@@ -116,7 +116,8 @@ impl Hub {
                 of_crd.flat_map(|(_, watchers)| watchers).filter_map(Weak::upgrade).collect()
             };
             let older = watchers.iter().filter(|watcher| watcher.opened < event.revision);
-            let generation = |crd: &Entry| Definition::names_only(&crd.json.get()).map(|definition| definition.revision);
+            let generation =
+                |crd: &Entry| Definition::names_only(&crd.json.get()).map(|definition| definition.revision);
             match (&event.old, &event.new) {
                 _ if watchers.is_empty() => {}
                 (_, None) => older.for_each(|watcher| watcher.finish()),

@@ -189,7 +189,7 @@ impl Probes {
         p.streak = if p.last == Some(ok) { p.streak.saturating_add(1) } else { 1 };
         p.last = Some(ok);
         if p.is_steady() {
-            // The probes of all pods then share one wakeup. Rounding down never delays detection.
+            // The probes of all pods then share one wakeup. Rounding down lengthens no interval.
             p.next = Mono(Duration::from_secs(p.next.0.as_secs()));
         }
         if ok && p.timing.is_some() && !self.ready {

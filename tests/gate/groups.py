@@ -25,7 +25,7 @@ END_TO_END = {
     "differential": ["differential/replay", "nginx/nginx"],
     "e2e": [
         "e2e/three_nodes", "e2e/one_node", "e2e/traffic", "e2e/volumes", "e2e/pods", "e2e/hosts", "e2e/access", "e2e/ui",
-        "e2e/certificates", "e2e/sites", "e2e/sites_paths", "e2e/zones", "e2e/publishing",
+        "e2e/certificates", "e2e/sites", "e2e/sites_paths", "e2e/zones", "e2e/publishing", "e2e/costs",
         "e2e/rollback", "e2e/fencing", "e2e/volume_faults", "e2e/trash", "e2e/examples", "e2e/k3s",
         "e2e/backup", "e2e/scheduled_backups", "e2e/restore", "e2e/recover", "e2e/damage", "e2e/aggregation",
         "e2e/monitoring", "e2e/node_metrics", "e2e/doctor", "e2e/notifications", "e2e/why", "e2e/what_if",

@@ -85,7 +85,9 @@ class Options(unittest.TestCase):
             "tmpfs": {"/scratch": "size=3m,exec"}, "sysctls": {"net.ipv4.ip_forward": "1", "net.ipv4.conf.all.src_valid_mark": "1"},
         }, container={"volumeMounts": [{"name": "host", "mountPath": "/host"}]},
             volumes=[{"name": "host", "hostPath": {"path": str(missing)}}]))
-        self.assertEqual(inside("tuned", "busybox id -u; busybox id -G; ulimit -Sn; ulimit -Hn").split(), "1234 1234 44 500 600".split())
+        self.assertEqual(inside("tuned", "busybox id -u; busybox id -G").split(), ["1234", "1234", "44"])
+        # An exec's own soft limit is unreliable: runc sets it while its Go runtime may be raising it.
+        self.assertRegex(inside("tuned", "cat /proc/1/limits"), r"Max open files +500 +600 ")
         files = "1/comm 1/oom_score_adj sys/net/ipv4/ip_forward sys/net/ipv4/conf/all/src_valid_mark"
         self.assertEqual(inside("tuned", f"cd /proc; cat {files}").split(), ["docker-init", "321", "1", "1"])
         self.assertEqual(inside("tuned", "test -c /dev/zeros && echo device"), "device")

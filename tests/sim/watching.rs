@@ -24,7 +24,7 @@ use crate::watchers::{Delivery, NoLogs, Oracle, Scope, Violation, Watcher};
 use crate::world::{SCENARIO_REQUEST_BASE, SimConfig, World};
 
 /// Number of seeds in a default run.
-const SEEDS: u64 = 2;
+const SEEDS: u64 = 4;
 /// Duration of the leader changes in a run.
 const FAULT_PHASE: Duration = Duration::from_secs(45);
 /// Interval between client actions.

@@ -20,18 +20,27 @@ const MMAP_THRESHOLD_BYTES: i32 = 256 << 10;
 /// Free space allowed at the end of an arena before it is trimmed. Setting either threshold stops glibc from adapting
 /// both, so both are set. A lower value would make every large request fault its pages in again.
 const TRIM_THRESHOLD_BYTES: i32 = 4 << 20;
-/// Minimum interval between checks for memory to release.
+/// Shortest period of the checks for memory to release.
 const CHECK_INTERVAL: Duration = Duration::from_secs(1);
-/// Interval between checks once memory has stopped growing, in units of [`CHECK_INTERVAL`].
-const QUIET_STEP: u32 = 5;
 /// Ratio of waiting time to trimming time. A trim blocks allocations for about 1 ms, or 100 ms with a heap of hundreds
 /// of MB.
 const WAIT_TO_TRIM_RATIO: u32 = 250;
 /// Growth in resident pages that triggers a trim.
 const GROWTH_THRESHOLD_PAGES: usize = 512;
-/// Up to so many checks after the last growth, a trim runs at every so many. The requests that caused the growth free
-/// their memory at once, and caches free theirs within minutes.
-const TRIM_PERIODS: [(u64, u64); 3] = [(3, 1), (180, 15), (u64::MAX, 300)];
+/// The requests that caused growth free their memory at once, and caches free theirs within minutes.
+const PHASES: [Phase; 3] = [
+    Phase { until: 3, check_every: 1, trim_every: 1 },
+    Phase { until: 15, check_every: 1, trim_every: 15 },
+    Phase { until: 180, check_every: 5, trim_every: 15 },
+];
+const IDLE: Phase = Phase { until: u32::MAX, check_every: 5, trim_every: 300 };
+
+/// A stretch of time after the last growth. All fields are in units of [`CHECK_INTERVAL`].
+struct Phase {
+    until: u32,
+    check_every: u32,
+    trim_every: u32,
+}
 
 /// Configures glibc's allocator and starts the trimming thread. Must be called while the process is single-threaded.
 pub fn start_trimming() {
@@ -44,13 +53,15 @@ pub fn start_trimming() {
     let schedule = || {
         let (mut schedule, mut wait) = (TrimSchedule::default(), CHECK_INTERVAL);
         loop {
-            std::thread::sleep(std::mem::take(&mut wait).max(skein_io::poll::delay(CHECK_INTERVAL * schedule.step())));
+            // Two sleeps, so that the check falls on a shared wakeup even after a long wait.
+            std::thread::sleep(std::mem::take(&mut wait));
+            std::thread::sleep(skein_io::poll::delay(CHECK_INTERVAL * schedule.phase().check_every));
             if schedule.is_due(resident()) {
                 let started = Instant::now();
                 // SAFETY: `malloc_trim` is thread-safe.
                 unsafe { nix::libc::malloc_trim(0) };
                 mimalloc::collect(true);
-                wait = started.elapsed() * WAIT_TO_TRIM_RATIO;
+                wait = (started.elapsed() * WAIT_TO_TRIM_RATIO).max(CHECK_INTERVAL / 2);
                 schedule.baseline = resident();
             }
         }
@@ -65,20 +76,19 @@ struct TrimSchedule {
     /// Resident pages after the last trim.
     baseline: usize,
     /// Number of intervals since the last growth.
-    quiet_checks: u64,
+    quiet_intervals: u32,
 }
 
 impl TrimSchedule {
-    /// Returns the number of intervals until the next check.
-    fn step(&self) -> u32 {
-        if self.quiet_checks < TRIM_PERIODS[1].0 { 1 } else { QUIET_STEP }
+    fn phase(&self) -> &'static Phase {
+        PHASES.iter().find(|phase| self.quiet_intervals < phase.until).unwrap_or(&IDLE)
     }
 
     fn is_due(&mut self, resident: usize) -> bool {
+        let phase = self.phase();
         let grown = resident > self.baseline + GROWTH_THRESHOLD_PAGES;
-        self.quiet_checks = if grown { 0 } else { self.quiet_checks + u64::from(self.step()) };
-        let period = TRIM_PERIODS.iter().find(|(until, _)| self.quiet_checks <= *until);
-        period.is_some_and(|(_, period)| self.quiet_checks.is_multiple_of(*period))
+        self.quiet_intervals = if grown { 0 } else { self.quiet_intervals + phase.check_every };
+        self.quiet_intervals.is_multiple_of(phase.trim_every)
     }
 }
 
@@ -99,7 +109,8 @@ mod tests {
         let mut schedule = TrimSchedule { baseline: 5_000, ..TrimSchedule::default() };
         assert!(schedule.is_due(9_000));
         schedule.baseline = 6_000;
-        let due: Vec<u64> = (1..280).filter_map(|_| schedule.is_due(6_100).then_some(schedule.quiet_checks)).collect();
+        let due: Vec<u32> =
+            (1..140).filter_map(|_| schedule.is_due(6_100).then_some(schedule.quiet_intervals)).collect();
         assert_eq!(due, [1, 2, 3, 15, 30, 45, 60, 75, 90, 105, 120, 135, 150, 165, 180, 300, 600]);
         assert!(schedule.is_due(6_600));
     }

@@ -5,6 +5,7 @@
 use std::any::Any;
 use std::io;
 use std::pin::Pin;
+use std::sync::Arc;
 use std::task::{Context, Poll, ready};
 use std::time::Duration;
 
@@ -12,18 +13,49 @@ use bytes::Bytes;
 use h2::server::SendResponse;
 use h2::{RecvStream, SendStream};
 use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
+use tokio::sync::{OwnedSemaphorePermit, Semaphore};
+use tokio_util::sync::PollSemaphore;
 
 use skein_io::Stream;
+
+use crate::buffer_pool::{BUFFER_BYTES, Buffer};
 
 /// Maximum time for written data to be sent after the stream is dropped.
 const LINGER_TIMEOUT: Duration = Duration::from_secs(600);
 /// Maximum number of bytes that one write copies.
 const MAX_WRITE_BYTES: usize = 128 << 10;
+/// Number of [`BulkSlots`]: one frame is filled while another is encrypted.
+const MAX_BULK_FRAMES: usize = 2;
+
+/// Limits the frames of [`H2Stream::poll_send_bulk`] that wait in one connection. If every stream queued its own, they
+/// would leave the processor's cache before they are encrypted.
+#[derive(Clone)]
+pub(crate) struct BulkSlots(PollSemaphore);
+
+impl BulkSlots {
+    pub fn new() -> Self {
+        Self(PollSemaphore::new(Arc::new(Semaphore::new(MAX_BULK_FRAMES))))
+    }
+}
+
+/// A frame that holds its slot until h2 has written it.
+struct BulkFrame {
+    buffer: Buffer,
+    length: usize,
+    _slot: OwnedSemaphorePermit,
+}
+
+impl AsRef<[u8]> for BulkFrame {
+    fn as_ref(&self) -> &[u8] {
+        &self.buffer[..self.length]
+    }
+}
 
 pub(crate) struct H2Stream {
     incoming: Option<RecvStream>,
     unread: Bytes,
     out: Out,
+    slots: BulkSlots,
     finished: bool,
 }
 
@@ -34,12 +66,12 @@ enum Out {
 }
 
 impl H2Stream {
-    pub fn of_caller(incoming: RecvStream, out: SendStream<Bytes>) -> Self {
-        Self { incoming: Some(incoming), unread: Bytes::new(), out: Out::Open(out), finished: false }
+    pub fn of_caller(incoming: RecvStream, out: SendStream<Bytes>, slots: BulkSlots) -> Self {
+        Self { incoming: Some(incoming), unread: Bytes::new(), out: Out::Open(out), slots, finished: false }
     }
 
-    pub fn of_callee(incoming: RecvStream, respond: SendResponse<Bytes>) -> Self {
-        Self { incoming: Some(incoming), unread: Bytes::new(), out: Out::Pending(respond), finished: false }
+    pub fn of_callee(incoming: RecvStream, respond: SendResponse<Bytes>, slots: BulkSlots) -> Self {
+        Self { incoming: Some(incoming), unread: Bytes::new(), out: Out::Pending(respond), slots, finished: false }
     }
 
     /// Returns `stream` as this type, if it runs over a tunnel connection.
@@ -67,13 +99,41 @@ impl H2Stream {
         length: usize,
         data: impl FnOnce() -> Bytes,
     ) -> Poll<io::Result<()>> {
+        ready!(self.poll_capacity(cx, length))?;
+        // h2 buffers data beyond the capacity, and grants no more until it has been sent.
+        Poll::Ready(self.out()?.send_data(data(), false).map_err(broken))
+    }
+
+    /// Waits for room and for a slot, and lets `fill` write at most `limit` bytes straight into a frame. Returns their
+    /// number, as `fill` does. A caller that gets `Pending` is queued for a slot, and must call again or drop the stream.
+    pub fn poll_send_bulk(
+        &mut self,
+        cx: &mut Context<'_>,
+        limit: usize,
+        fill: impl FnOnce(&mut [u8]) -> io::Result<usize>,
+    ) -> Poll<io::Result<usize>> {
+        // The frame must fit the stream's window, or a client that does not read would keep the slot from all others.
+        let room = ready!(self.poll_capacity(cx, limit))?.min(limit).min(BUFFER_BYTES);
+        let slot = ready!(self.slots.0.poll_acquire(cx)).expect("the semaphore is never closed");
+        let (mut buffer, out) = (Buffer::take(), self.out()?);
+        let length = fill(&mut buffer[..room])?;
+        if length > 0 {
+            out.send_data(Bytes::from_owner(BulkFrame { buffer, length, _slot: slot }), false).map_err(broken)?;
+        }
+        // Returns the unused room to the connection.
+        out.reserve_capacity(0);
+        Poll::Ready(Ok(length))
+    }
+
+    /// Asks for room for `length` bytes, and waits until there is some.
+    fn poll_capacity(&mut self, cx: &mut Context<'_>, length: usize) -> Poll<io::Result<usize>> {
         let out = self.out()?;
         out.reserve_capacity(length);
-        while out.capacity() == 0 && length > 0 {
-            ready!(out.poll_capacity(cx)).ok_or(io::ErrorKind::BrokenPipe)?.map_err(broken)?;
+        let mut capacity = out.capacity();
+        while capacity == 0 && length > 0 {
+            capacity = ready!(out.poll_capacity(cx)).ok_or(io::ErrorKind::BrokenPipe)?.map_err(broken)?;
         }
-        // h2 buffers data beyond the capacity, and grants no more until it has been sent.
-        Poll::Ready(out.send_data(data(), false).map_err(broken))
+        Poll::Ready(Ok(capacity))
     }
 
     fn out(&mut self) -> io::Result<&mut SendStream<Bytes>> {

@@ -56,7 +56,7 @@ const MODULES: &[(&str, &[&str])] = &[
     ("auth/authorization", &["trust"]),
     ("control/controllers", &[]),
     ("control/scheduler", &[]),
-    ("net/mesh", &["h2_stream"]),
+    ("net/mesh", &["buffer_pool", "h2_stream"]),
     ("net/dns", &[]),
     ("net/firewall", &[]),
     ("net/proxy", &["firewall", "h2_stream"]),
@@ -69,13 +69,14 @@ const STORE_FIELDS: &[(&str, &str)] = &[
     (
         "change",
         "names clock documents allocations decided unresolved tombstones batches snapshot revisions publish_queue \
-         projections reachability",
+         projections reachability packer",
     ),
     ("conflicts", "names allocations unresolved notices tombstones snapshot"),
     ("epoch", "documents waiting quarantine epochs notices"),
     (
         "intake",
-        "clock documents outbox waiting quarantine epochs tombstones batches held snapshot publish_queue is_worker",
+        "clock documents outbox waiting quarantine epochs tombstones batches held snapshot publish_queue is_worker \
+         packer",
     ),
     ("secrets", "keys snapshot"),
     ("peers", "unknown_records outbox tombstones batches manifests news held revisions ephemerals packer"),

@@ -6,7 +6,7 @@
 //! a complete one.
 
 use std::cell::RefCell;
-use std::io::{self, IoSlice};
+use std::io::{self, IoSlice, IoSliceMut};
 use std::pin::Pin;
 use std::task::{Context, Poll, ready};
 use std::time::Instant;
@@ -74,6 +74,9 @@ impl Outward {
             if self.ended {
                 return Pin::new(remote).poll_shutdown(cx);
             }
+            if ready!(self.poll_send_bulk(cx, local, remote))? {
+                return yield_to_tunnel(cx);
+            }
             let Poll::Ready(chunks) = poll_read_with(cx, local, self.read_size.get(), encode)? else {
                 ready!(Pin::new(remote).poll_flush(cx))?;
                 return Poll::Pending;
@@ -81,13 +84,32 @@ impl Outward {
             self.read_size.record(Instant::now(), chunks.len());
             self.ended = chunks.is_empty();
             self.unsent = if self.ended { Bytes::from_static(&END) } else { chunks };
-            // Let the tunnel connection encrypt a large read while it is still in the processor's cache.
             if self.unsent.len() >= MIN_READ_BYTES {
                 ready!(self.poll_send(cx, remote))?;
-                cx.waker().wake_by_ref();
-                return Poll::Pending;
+                return yield_to_tunnel(cx);
             }
         }
+    }
+
+    /// Reads from a fast connection straight into a frame of its tunnel connection. Returns whether it has sent one.
+    fn poll_send_bulk(
+        &mut self,
+        cx: &mut Context<'_>,
+        local: &TcpStream,
+        remote: &mut Stream,
+    ) -> Poll<io::Result<bool>> {
+        let size = self.read_size.get();
+        let Some(remote) = H2Stream::downcast(remote).filter(|_| size > MIN_READ_BYTES) else {
+            return Poll::Ready(Ok(false));
+        };
+        ready!(local.poll_read_ready(cx))?;
+        let read = |payloads: &mut [IoSliceMut<'_>]| match local.try_read_vectored(payloads) {
+            Err(error) if error.kind() == io::ErrorKind::WouldBlock => Ok(0),
+            outcome => outcome,
+        };
+        let sent = ready!(remote.poll_send_bulk(cx, size, |frame| encode_in_place(frame, read)))?;
+        self.read_size.record(Instant::now(), sent);
+        Poll::Ready(Ok(sent > 0))
     }
 
     fn poll_send(&mut self, cx: &mut Context<'_>, remote: &mut Stream) -> Poll<io::Result<()>> {
@@ -102,6 +124,12 @@ impl Outward {
         }
         Poll::Ready(Ok(()))
     }
+}
+
+/// Lets the tunnel connection encrypt a large read while it is still in the processor's cache.
+fn yield_to_tunnel<T>(cx: &Context<'_>) -> Poll<T> {
+    cx.waker().wake_by_ref();
+    Poll::Pending
 }
 
 /// The direction from the stream to the connection.
@@ -181,10 +209,30 @@ fn encode(payload: &[u8]) -> Bytes {
     let chunks = payload.chunks(MAX_CHUNK_BYTES);
     let mut encoded = Vec::with_capacity(payload.len() + chunks.len() * HEADER_BYTES);
     for chunk in chunks {
-        encoded.extend_from_slice(&u16::try_from(chunk.len()).expect("chunks are cut to fit").to_be_bytes());
+        encoded.extend_from_slice(&header(chunk.len()));
         encoded.extend_from_slice(chunk);
     }
     encoded.into()
+}
+
+/// Like [`encode`], but lets `read` put the payload between the headers in `frame`. Returns the encoded length.
+fn encode_in_place(
+    frame: &mut [u8],
+    read: impl FnOnce(&mut [IoSliceMut<'_>]) -> io::Result<usize>,
+) -> io::Result<usize> {
+    const STRIDE: usize = HEADER_BYTES + MAX_CHUNK_BYTES;
+    let payloads = frame.chunks_mut(STRIDE).filter_map(|chunk| chunk.get_mut(HEADER_BYTES..));
+    let length = read(&mut payloads.map(IoSliceMut::new).collect::<Vec<_>>())?;
+    let encoded = length + length.div_ceil(MAX_CHUNK_BYTES) * HEADER_BYTES;
+    for chunk in frame[..encoded].chunks_mut(STRIDE) {
+        let (prefix, payload) = chunk.split_at_mut(HEADER_BYTES);
+        prefix.copy_from_slice(&header(payload.len()));
+    }
+    Ok(encoded)
+}
+
+fn header(length: usize) -> [u8; HEADER_BYTES] {
+    u16::try_from(length).expect("chunks are cut to fit").to_be_bytes()
 }
 
 /// Incremental decoder for the chunked framing.
@@ -232,7 +280,12 @@ impl ChunkDecoder {
 
 #[cfg(test)]
 mod tests {
+    use std::time::Duration;
+
+    use tokio::io::{AsyncReadExt, AsyncWriteExt};
+
     use super::*;
+    use crate::h2_stream::BulkSlots;
 
     fn unpack_in(step: usize, packed: &[u8]) -> (Vec<u8>, bool) {
         let (mut decoder, mut whole) = (ChunkDecoder::default(), Vec::new());
@@ -261,6 +314,64 @@ mod tests {
                 }
             }
             assert!(inward.decoder.ended && received == payload, "reads of {read}, writes of {write}");
+        }
+    }
+
+    #[test]
+    fn encoding_in_place_equals_encoding_a_copy() {
+        let payload: Vec<u8> = (0..=250).cycle().take(MAX_READ_BYTES).collect();
+        let sizes = || (0..4).chain(MAX_CHUNK_BYTES - 1..MAX_CHUNK_BYTES + 6).chain([MAX_READ_BYTES]);
+        for (room, available) in sizes().flat_map(|room| sizes().map(move |available| (room, available))) {
+            let (mut frame, mut rest) = (vec![0xff; room], &payload[..available]);
+            let length = encode_in_place(&mut frame, |parts| io::Read::read_vectored(&mut rest, parts)).unwrap();
+            assert!(frame[..length] == encode(&payload[..available - rest.len()]), "{available} bytes into {room}");
+            assert!(rest.is_empty() || room - length <= HEADER_BYTES);
+        }
+    }
+
+    /// Returns both ends of `count` streams on one connection.
+    async fn h2_streams(count: usize) -> Vec<(Stream, Stream)> {
+        let ((near, far), slots, mut streams) = (tokio::io::duplex(1 << 16), BulkSlots::new(), Vec::new());
+        let (mut client, connection) = h2::client::handshake(near).await.unwrap();
+        tokio::spawn(connection);
+        let mut server =
+            h2::server::Builder::new().initial_connection_window_size(1 << 30).handshake(far).await.unwrap();
+        let (accepted, mut callees) = tokio::sync::mpsc::channel(1);
+        tokio::spawn(async move {
+            while let Some(Ok((request, respond))) = server.accept().await {
+                let mut callee = H2Stream::of_callee(request.into_body(), respond, BulkSlots::new());
+                callee.write_u8(1).await.unwrap();
+                accepted.send(callee).await.unwrap();
+            }
+        });
+        for _ in 0..count {
+            let request = hyper::Request::post("https://trunk/").body(()).unwrap();
+            let (response, out) = client.send_request(request, false).unwrap();
+            let caller = H2Stream::of_caller(response.await.unwrap().into_body(), out, slots.clone());
+            streams.push((Box::new(caller) as Stream, Box::new(callees.recv().await.unwrap()) as Stream));
+        }
+        streams
+    }
+
+    #[tokio::test]
+    async fn fast_connections_arrive_intact_while_others_stall() {
+        let listener = tokio::net::TcpListener::bind("127.0.0.1:0").await.unwrap();
+        let (payload, mut receivers) = ((0..=250).cycle().take(1 << 20).collect::<Bytes>(), Vec::new());
+        for (mut remote, receiver) in h2_streams(5).await {
+            let mut client = TcpStream::connect(listener.local_addr().unwrap()).await.unwrap();
+            let (mut local, payload) = (listener.accept().await.unwrap().0, payload.clone());
+            // A sample that ends in the future keeps the size at its maximum.
+            let mut read_size = ReadSize::new(Instant::now());
+            read_size.record(Instant::now() + Duration::from_secs(60), usize::MAX);
+            let mut outward = Outward { unsent: Bytes::new(), read_size, ended: false };
+            tokio::spawn(async move { client.write_all(&payload).await });
+            let sending = async move { (poll_fn(|cx| outward.poll(cx, &mut local, &mut remote)).await, remote) };
+            receivers.push((receiver, tokio::spawn(sending)));
+        }
+        for (receiver, _) in receivers.iter_mut().rev() {
+            let mut packed = Vec::new();
+            tokio::time::timeout(Duration::from_secs(30), receiver.read_to_end(&mut packed)).await.unwrap().unwrap();
+            assert!(unpack_in(packed.len(), &packed) == (payload.to_vec(), true));
         }
     }
 

@@ -11,8 +11,8 @@ use skein_base::ids::NodeId;
 
 use crate::mesh::{LinkPath, limits};
 
-/// Maximum size of an HTTP/2 frame. It fits the proxy's largest read, and stays below the allocator's mmap threshold.
-pub(super) const MAX_FRAME_BYTES: u32 = 254 << 10;
+/// Maximum size of an HTTP/2 frame, which fits the proxy's largest read. h2 allocates each frame that it receives.
+pub const MAX_FRAME_BYTES: u32 = crate::buffer_pool::BUFFER_BYTES as u32;
 /// Size of frames and send buffers on a WAN. All calls wait behind them: 0.13 s each at 1 Mbit/s.
 const WAN_BUFFER_BYTES: u32 = 16 << 10;
 /// A shorter round trip means a routed network in one building, where small buffers would only cost throughput.

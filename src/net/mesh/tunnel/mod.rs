@@ -35,7 +35,7 @@ use tokio_util::task::AbortOnDropHandle;
 use skein_base::ids::NodeId;
 use skein_io::{Call, Stream};
 
-use crate::h2_stream::H2Stream;
+use crate::h2_stream::{BulkSlots, H2Stream};
 
 use super::tls::{Tls, peer_of};
 use super::{Directory, LinkPath, identity, limits};
@@ -43,7 +43,7 @@ use super::{Directory, LinkPath, identity, limits};
 use monitor::Monitor;
 use paced::PacedSocket;
 
-pub use line::{Line, Lines};
+pub use line::{Line, Lines, MAX_FRAME_BYTES};
 
 /// The first byte of a TLS handshake record. libp2p's negotiation never starts with it.
 pub(super) const FIRST_BYTE: u8 = 0x16;
@@ -85,6 +85,7 @@ struct TunnelConn {
     /// Time after which the node is dialed again, if this dial fails.
     backoff: Duration,
     sender: Dialled,
+    slots: BulkSlots,
     /// For a reverse tunnel, the task that releases it when this process retires.
     _release: Option<Arc<AbortOnDropHandle<Option<()>>>>,
 }
@@ -186,7 +187,7 @@ impl TunnelConns {
     pub async fn call(&self, node: &str, call: &Call) -> Option<Stream> {
         // The remote process may be retiring, in which case its successor takes the second attempt.
         for _ in 0..2 {
-            let TunnelConn { since, wait, sender, .. } = self.tunnel_conn(node)?;
+            let TunnelConn { since, wait, sender, slots, .. } = self.tunnel_conn(node)?;
             let request = hyper::Request::post("https://trunk/")
                 .header("call", serde_json::to_string(call).ok()?)
                 .body(())
@@ -195,7 +196,7 @@ impl TunnelConns {
                 continue;
             };
             match response.await {
-                Ok(response) => return Some(Box::new(H2Stream::of_caller(response.into_body(), out))),
+                Ok(response) => return Some(Box::new(H2Stream::of_caller(response.into_body(), out, slots))),
                 // The peer dropped the call. Callers expect a stream that ends immediately in that case.
                 Err(error) if error.is_reset() => return Some(Box::new(tokio::io::duplex(1).0)),
                 Err(error) => tracing::debug!(node, %error, "a tunnel connection closed"),
@@ -236,7 +237,10 @@ impl TunnelConns {
         let dialled = timeout(line::dial_timeout(line), select_ok(dials));
         let sender = dialled.map(|dialled| Some(dialled.ok()?.ok()?.0)).boxed().shared();
         tokio::spawn(sender.clone());
-        all.insert(node.to_owned(), TunnelConn { since: Instant::now(), wait, backoff, sender, _release: None });
+        all.insert(
+            node.to_owned(),
+            TunnelConn { since: Instant::now(), wait, backoff, sender, slots: BulkSlots::new(), _release: None },
+        );
         all.get(node).cloned()
     }
 
@@ -325,7 +329,8 @@ impl TunnelConns {
         };
         let release = Some(Arc::new(AbortOnDropHandle::new(tokio::spawn(release))));
         let (wait, backoff) = (line::dial_wait(None), limits::REDIAL_INTERVAL);
-        let tunnel_conn = TunnelConn { since: Instant::now(), wait, backoff, sender, _release: release };
+        let tunnel_conn =
+            TunnelConn { since: Instant::now(), wait, backoff, sender, slots: BulkSlots::new(), _release: release };
         self.dialled.lock().unwrap_or_else(PoisonError::into_inner).insert(name, tunnel_conn);
     }
 
@@ -338,7 +343,7 @@ impl TunnelConns {
     ) -> io::Result<()> {
         let (mut left, mut has_left) = (std::pin::pin!(leaving.cancelled()), false);
         let (from, pings) = (monitor.node, std::future::ready(connection.ping_pong()));
-        let mut removed = monitor.run(pings.boxed()).boxed();
+        let (mut removed, slots) = (monitor.run(pings.boxed()).boxed(), BulkSlots::new());
         loop {
             tokio::select! {
                 biased;
@@ -347,7 +352,10 @@ impl TunnelConns {
                     let Some(next) = next else { return Ok(()) };
                     let (request, response) = next.map_err(io::Error::other)?;
                     match request.headers().get("call").map(|call| serde_json::from_slice(call.as_bytes())) {
-                        Some(Ok(call)) => on_call(from, call, Box::new(H2Stream::of_callee(request.into_body(), response))),
+                        Some(Ok(call)) => {
+                            let stream = H2Stream::of_callee(request.into_body(), response, slots.clone());
+                            on_call(from, call, Box::new(stream));
+                        }
                         Some(Err(_)) => {}
                         None => released.cancel(),
                     }

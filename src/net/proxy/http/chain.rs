@@ -26,7 +26,7 @@ pub(super) struct FilterChain<'a> {
     pub host: &'a str,
     /// The normalized path, before any rewrite.
     pub path: &'a str,
-    pub head: Parts,
+    pub head: Box<Parts>,
     pub body: RequestBody,
     pub reply: &'a mut ReplyHeaders,
 }

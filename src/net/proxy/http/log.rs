@@ -10,7 +10,8 @@ use std::sync::{Arc, Mutex};
 use std::time::{Duration, Instant};
 
 use hyper::header::HeaderValue;
-use hyper::{Method, Request, Uri};
+use hyper::http::request::Parts;
+use hyper::{Method, Uri};
 
 use crate::proxy::shared::{LogLimiter, lock};
 
@@ -98,9 +99,9 @@ pub(super) struct RequestRecord {
 }
 
 impl RequestRecord {
-    pub fn start<B>(connection: Arc<Connection>, request: &Request<B>) -> Box<Self> {
+    pub fn start(connection: Arc<Connection>, head: &Parts) -> Box<Self> {
         connection.started.fetch_add(1, Ordering::Relaxed);
-        let (method, uri, host) = (request.method().clone(), request.uri().clone(), HeaderValue::from_static(""));
+        let (method, uri, host) = (head.method.clone(), head.uri.clone(), HeaderValue::from_static(""));
         Box::new(Self {
             connection,
             host,

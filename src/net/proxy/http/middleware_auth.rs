@@ -40,7 +40,7 @@ pub(super) async fn authorize(chain: &mut FilterChain<'_>, to: &Upstream, auth: 
 
 /// Builds the request for the auth server: the client's headers, and a description of its request.
 fn auth_request(chain: &FilterChain, auth: &ForwardAuth) -> Option<Parts> {
-    let (mut head, record) = (chain.head.clone(), &*chain.record);
+    let (mut head, record) = ((*chain.head).clone(), &*chain.record);
     let target = head.uri.path_and_query().map_or("/", |target| target.as_str());
     // A trusted proxy may pass on a client's `X-Forwarded-Host`, but the host that is judged must be the route's.
     let is_host_edited = head.headers.get("x-forwarded-host") != Some(record.authority_header());

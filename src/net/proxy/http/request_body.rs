@@ -9,6 +9,7 @@ use std::task::{Context, Poll, ready};
 use bytes::Bytes;
 use hyper::body::{Body, Frame, Incoming, SizeHint};
 use hyper::header::{EXPECT, UPGRADE};
+use hyper::http::request::Parts;
 use hyper::{HeaderMap, Request};
 use tokio::sync::oneshot;
 
@@ -52,13 +53,14 @@ pub(super) struct Progress {
 
 impl RequestBody {
     /// Takes charge of a request's body. Must be called before the connection is read again.
-    pub fn adopt(request: Request<Incoming>, connection: &Arc<Connection>) -> Request<Self> {
+    pub fn adopt(request: Request<Incoming>, connection: &Arc<Connection>) -> (Box<Parts>, Self) {
         let (head, body) = request.into_parts();
         if head.headers.contains_key(UPGRADE) {
             connection.open_payloads.fetch_add(1, Ordering::Relaxed);
         }
         let body = Self::of(body, &head.headers, connection);
-        Request::from_parts(head, body)
+        // Every future on the way to the backend would otherwise hold its own copies of the head.
+        (Box::new(head), body)
     }
 
     fn of(body: Incoming, headers: &HeaderMap, connection: &Arc<Connection>) -> Self {

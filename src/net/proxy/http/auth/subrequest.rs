@@ -70,7 +70,7 @@ fn with_own_host<T>(chain: &mut FilterChain, build: &dyn Fn(&FilterChain) -> T) 
 
 /// Builds the subrequest: the request without its body, and with the rule's headers.
 fn subrequest(chain: &FilterChain, auth: &Auth) -> Option<Parts> {
-    let mut head = chain.head.clone();
+    let mut head = (*chain.head).clone();
     let target = utf8_percent_encode(&chain.expand(&auth.path), NOT_IN_TARGET).to_string();
     (head.method, head.uri) = (auth.method.parse().ok()?, target.parse().ok()?);
     headers::strip(&mut head.headers);

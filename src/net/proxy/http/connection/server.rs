@@ -161,11 +161,16 @@ async fn serve_requests(
         // Grace period: clients that just connected or are mid-request get a response that asks them to reconnect.
         sleep(Duration::from_secs(1)).await;
     };
+    let ending = async {
+        tokio::select! {
+            () = connection.idle() => {}
+            () = stopping => {}
+        }
+    };
     let served = tokio::select! {
         biased;
         served = &mut serving => Some(served),
-        () = when_woken(connection.idle()) => None,
-        () = when_woken(stopping) => None,
+        () = when_woken(ending) => None,
     };
     if served.transpose().map_err(io::Error::other)?.is_none() && connection.started.load(Ordering::Relaxed) > 0 {
         serving.as_mut().graceful_shutdown();

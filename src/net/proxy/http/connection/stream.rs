@@ -22,6 +22,8 @@ use super::state::Connection;
 
 /// Size in bytes of the first read, and of those that discard input.
 const READ_BYTES: usize = 8 << 10;
+/// Maximum size of a write whose parts are joined first.
+const MAX_JOINED_BYTES: usize = 2 << 10;
 
 pub struct ClientStream {
     stream: Stream,
@@ -133,7 +135,14 @@ impl AsyncWrite for ClientStream {
         cx: &mut Context<'_>,
         bufs: &[IoSlice<'_>],
     ) -> Poll<io::Result<usize>> {
-        Pin::new(&mut self.stream).poll_write_vectored(cx, bufs)
+        if self.connection.sni.is_some() || bufs.iter().map(|part| part.len()).sum::<usize>() > MAX_JOINED_BYTES {
+            return Pin::new(&mut self.stream).poll_write_vectored(cx, bufs);
+        }
+        // A small copy costs less than the file layer, which writev(2) passes through and send(2) skips.
+        let mut space = [MaybeUninit::uninit(); MAX_JOINED_BYTES];
+        let mut joined = ReadBuf::uninit(&mut space);
+        bufs.iter().for_each(|part| joined.put_slice(part));
+        self.poll_write(cx, joined.filled())
     }
 
     fn is_write_vectored(&self) -> bool {

@@ -28,7 +28,7 @@ pub fn start(chain: &mut FilterChain<'_>, steps: [&[Filter]; 2]) {
         if let Filter::Mirror(to, some, of) = filter
             && rand::random_range(0..*of) < *some
         {
-            send(chain.record, to.clone(), chain.head.clone(), Some(&mut chain.body));
+            send(chain.record, to.clone(), (*chain.head).clone(), Some(&mut chain.body));
         }
     }
 }

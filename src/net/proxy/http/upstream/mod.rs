@@ -3,6 +3,7 @@
 pub(super) mod affinity;
 mod buffer;
 mod error_pages;
+mod inline_task;
 pub(super) mod mirror;
 pub(super) mod pool;
 pub(super) mod resolve;
@@ -12,4 +13,4 @@ mod timeouts;
 pub(super) mod trust;
 pub(super) mod with_options;
 
-pub use sender::{report, send};
+pub use sender::{report, send, send_preferred};

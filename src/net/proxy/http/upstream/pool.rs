@@ -5,7 +5,6 @@
 
 use std::collections::BTreeMap;
 use std::future::poll_fn;
-use std::io;
 use std::net::SocketAddrV4;
 use std::sync::{Arc, Mutex};
 use std::task::{Context, Poll, Waker};
@@ -24,6 +23,7 @@ use skein_routing::http::Upstream;
 use crate::proxy::shared::lock;
 use crate::proxy::target::Pick;
 
+use super::inline_task::InlineTask;
 use crate::proxy::http::connection::linger::BackendStream;
 use crate::proxy::http::connection::state::BUFFER_BYTES;
 use crate::proxy::http::request_body::RequestBody;
@@ -39,7 +39,7 @@ const MAX_IDLE_WITHOUT_RETRY: Duration = Duration::from_secs(1);
 const MAX_STREAMS: usize = 100;
 
 pub enum BackendConn {
-    Http1(http1::SendRequest<RequestBody>, Option<BoxFuture<'static, ()>>),
+    Http1(http1::SendRequest<RequestBody>, InlineTask),
     /// The `Arc` counts the connection's users.
     Http2(http2::SendRequest<RequestBody>, Arc<()>),
 }
@@ -67,26 +67,30 @@ impl BackendConn {
             .handshake(TokioIo::new(BackendStream::new(stream)))
             .await?;
         // Connection errors are reported through the request.
-        Ok(Self::Http1(sender, Some(connection.with_upgrades().map(drop).boxed())))
+        Ok(Self::Http1(sender, InlineTask::new(connection.with_upgrades().map(drop).boxed())))
     }
 
-    fn drive(&mut self, cx: &mut Context<'_>) {
-        if let Self::Http1(_, connection) = self {
-            connection.take_if(|connection| connection.poll_unpin(cx).is_ready());
+    /// Returns whether an idle connection can take a request now. Detects a close by the backend.
+    fn is_ready(&mut self) -> bool {
+        match self {
+            Self::Http1(sender, task) => {
+                if task.is_woken() {
+                    task.run();
+                }
+                sender.is_ready()
+            }
+            Self::Http2(sender, _) => sender.is_ready(),
         }
     }
 
-    /// Returns whether the connection can take a request now. Detects a close by the backend.
-    fn is_ready(&mut self) -> bool {
-        let ready = poll_fn(|cx| {
-            self.drive(cx);
-            Poll::Ready(match self {
-                Self::Http1(sender, _) => sender.is_ready(),
-                Self::Http2(sender, _) => sender.is_ready(),
-            })
-        });
-        // A task that has exhausted its coop budget would see no data to read.
-        tokio::task::unconstrained(ready).now_or_never() == Some(true)
+    /// Ends a request, and returns whether the connection can take another.
+    fn finish(&mut self) -> bool {
+        if let Self::Http1(_, task) = self {
+            task.release();
+            // Even without a wake-up: hyper has to notice any bytes that it has read beyond the response.
+            task.run();
+        }
+        self.is_ready()
     }
 
     fn share(&self) -> Option<Self> {
@@ -177,34 +181,25 @@ impl PooledConn {
     /// Polls something that depends on this connection. An HTTP/1.1 connection only makes progress here, so only its
     /// socket needs to wake the task.
     pub fn poll_with<T>(&mut self, cx: &mut Context<'_>, mut poll: impl FnMut(&mut Context<'_>) -> Poll<T>) -> Poll<T> {
-        let Some(conn @ BackendConn::Http1(..)) = &mut self.conn else { return poll(cx) };
-        let mut quiet = || {
-            std::pin::pin!(tokio::task::unconstrained(poll_fn(&mut poll))).poll(&mut Context::from_waker(Waker::noop()))
-        };
-        let first = quiet();
-        if first.is_ready() {
-            return first;
-        }
-        conn.drive(cx);
-        quiet()
+        let Some(BackendConn::Http1(_, task)) = &mut self.conn else { return poll(cx) };
+        task.poll_for(cx, || {
+            tokio::task::unconstrained(poll_fn(&mut poll)).poll_unpin(&mut Context::from_waker(Waker::noop()))
+        })
     }
 
-    pub fn send(
-        &mut self,
-        request: Request<RequestBody>,
-    ) -> impl Future<Output = io::Result<Response<Incoming>>> + Unpin {
-        let mut response = match self.conn.as_mut().expect("connection is present until drop") {
+    /// Queues a request. Its response must be polled through [`Self::poll_with`].
+    pub fn send(&mut self, request: Request<RequestBody>) -> BoxFuture<'static, hyper::Result<Response<Incoming>>> {
+        match self.conn.as_mut().expect("connection is present until drop") {
             BackendConn::Http1(sender, _) => sender.send_request(request).boxed(),
             BackendConn::Http2(sender, _) => sender.send_request(request).boxed(),
-        };
-        poll_fn(move |cx| self.poll_with(cx, |cx| response.poll_unpin(cx)).map_err(io::Error::other))
+        }
     }
 }
 
 impl Drop for PooledConn {
     fn drop(&mut self) {
         if let (Some(mut conn), Some((pool, key))) = (self.conn.take(), self.return_to.take())
-            && conn.is_ready()
+            && conn.finish()
         {
             pool.put(key, conn);
         }

@@ -1,5 +1,6 @@
 //! Sends requests to backends: acquires a connection, enforces timeouts and retries where that is safe.
 
+use std::future::poll_fn;
 use std::io::{self, ErrorKind};
 use std::net::SocketAddrV4;
 use std::sync::Arc;
@@ -7,7 +8,7 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
 use http_body_util::BodyExt;
-use hyper::body::Body;
+use hyper::body::{Body, Incoming};
 use hyper::header::{HOST, HeaderValue, TRANSFER_ENCODING};
 use hyper::http::request::Parts;
 use hyper::{Request, Response, Uri, Version};
@@ -65,7 +66,7 @@ pub fn send(
     head: Parts,
     body: RequestBody,
 ) -> impl Future<Output = io::Result<Response<ResponseBody>>> {
-    send_preferred(connection, to, rule, None, (head, body))
+    send_preferred(connection, to, rule, None, (Box::new(head), body))
 }
 
 /// Like [`send`], but picks endpoints by `preference` if there is one.
@@ -74,7 +75,7 @@ pub async fn send_preferred(
     to: &Upstream,
     rule: &Rule,
     mut preference: Option<&mut Preference>,
-    (mut head, mut body): (Parts, RequestBody),
+    (mut head, mut body): (Box<Parts>, RequestBody),
 ) -> io::Result<Response<ResponseBody>> {
     let mut retries = Retries::new(rule, &head.method);
     if retries.left > 0 && body.size_hint().exact().is_some_and(|length| (1..=BUFFER_BYTES as u64).contains(&length)) {
@@ -89,7 +90,7 @@ pub async fn send_preferred(
         let until = retries.attempt_deadline();
         let demands = Demands::new(rule, replay.is_some() && retries.repeats_errors(), preference.as_deref());
         // Dial errors are not retried: the dial has already tried all endpoints.
-        let conn = match pooled(connection, to, demands) {
+        let mut conn = match pooled(connection, to, demands) {
             Ok(conn) => conn,
             Err(first) => {
                 let connected = until.into_iter().chain(rule.connect_timeout.map(|limit| Instant::now() + limit)).min();
@@ -98,9 +99,12 @@ pub async fn send_preferred(
         };
         let address = conn.address;
         address_to(&mut head, address, connection, rule);
-        let outcome = attempt(conn, Request::from_parts(head, body), until, rule).await;
-        let Some((same, bytes)) = replay.filter(|_| retries.take(&outcome)) else { return outcome };
-        (head, body) = (same, RequestBody::Buffered(bytes));
+        (head, body) = {
+            let outcome = attempt(&mut conn, head, body, until, rule).await;
+            let outcome = outcome.map(|it| it.map(|body| ResponseBody::of(body, conn, until, rule.idle_timeout)));
+            let Some((same, bytes)) = replay.filter(|_| retries.take(&outcome)) else { return outcome };
+            (same, RequestBody::Buffered(bytes))
+        };
         preference.iter_mut().for_each(|preference| preference.failed.push(address));
         sleep(rule.backoff.unwrap_or_default()).await;
     }
@@ -168,29 +172,29 @@ fn set_target(head: &mut Parts, to: &Upstream, body: &RequestBody, rule: &Rule) 
 }
 
 async fn attempt(
-    mut conn: PooledConn,
-    request: Request<RequestBody>,
+    conn: &mut PooledConn,
+    head: Box<Parts>,
+    body: RequestBody,
     until: Option<Instant>,
     rule: &Rule,
-) -> io::Result<Response<ResponseBody>> {
-    let progress = if let RequestBody::Streaming(streaming) = request.body() {
-        Some(Arc::clone(&streaming.progress))
-    } else {
-        None
-    };
+) -> io::Result<Response<Incoming>> {
+    let progress =
+        if let RequestBody::Streaming(streaming) = &body { Some(Arc::clone(&streaming.progress)) } else { None };
     let take_flag = |flag: fn(&Progress) -> &AtomicBool| {
         progress.as_deref().is_some_and(|p| flag(p).swap(false, Ordering::Relaxed))
     };
-    let mut response = conn.send(request);
+    let mut sent = conn.send(Request::from_parts(*head, body));
+    let response = poll_fn(|cx| conn.poll_with(cx, |cx| sent.as_mut().poll(cx)).map_err(io::Error::other));
     let timeouts = Timeouts { send: rule.options.as_ref().and_then(|o| o.send_timeout), read: rule.idle_timeout };
     let outcome = if timeouts.send.or(timeouts.read).is_some() {
-        Box::pin(within(until, timeouts.watch(&mut response, progress.as_ref()))).await
+        Box::pin(within(until, timeouts.watch(response, progress.as_ref()))).await
+    } else if until.is_some() {
+        Box::pin(within(until, response)).await
     } else {
-        within(until, &mut response).await
+        response.await
     };
-    drop(response);
     match outcome {
-        Ok(response) => Ok(response.map(|body| ResponseBody::of(body, conn, until, rule.idle_timeout))),
+        Ok(response) => Ok(response),
         Err(_) if take_flag(|p| &p.too_long) => Err(ErrorKind::FileTooLarge.into()),
         Err(_) if take_flag(|p| &p.broken) => Err(ErrorKind::InvalidInput.into()),
         Err(error) => {

@@ -30,7 +30,7 @@ pub async fn respond(
         }
     }
     let is_closed = rule.filters.iter().any(|filter| matches!(filter, Filter::Fail(_)));
-    let for_page = (!options.error_pages.is_empty() && !is_closed).then(|| chain.head.clone());
+    let for_page = (!options.error_pages.is_empty() && !is_closed).then(|| (*chain.head).clone());
     let (is_head, accepts_gzip) = (chain.head.method == Method::HEAD, compress::is_accepted(&chain.head));
     let mut outcome = match filtered.transpose() {
         Some(outcome) => outcome,
@@ -63,7 +63,7 @@ async fn forward(
     let balance = options.canary_balance.as_ref().filter(|_| !std::ptr::eq(weighted, &rule.backends[0]));
     let rewrites = Rewrites::new(options, &|piece| variables::value(piece, chain.record, &chain.head).into());
     let (preference, sticky) = affinity::choose(balance.unwrap_or(&options.balance), &to, chain.record, &chain.head);
-    let mut head = std::mem::replace(&mut chain.head, hyper::Request::new(()).into_parts().0);
+    let mut head = std::mem::replace(&mut chain.head, Box::new(hyper::Request::new(()).into_parts().0));
     let mut body = std::mem::replace(&mut chain.body, RequestBody::Buffered(bytes::Bytes::new()));
     let _budget = if to.h2 { None } else { prepare_http1(&mut head, &mut body, options).await? };
     let (record, preference) = (&mut *chain.record, &mut with_limits(preference, rule, options));
@@ -79,7 +79,7 @@ async fn forward(
 }
 
 fn start_mirror(chain: &mut FilterChain<'_>, target: &MirrorTarget) {
-    let (mut head, path) = (chain.head.clone(), chain.expand(&target.path));
+    let (mut head, path) = ((*chain.head).clone(), chain.expand(&target.path));
     let slash = if path.starts_with('/') { "" } else { "/" };
     if let (Ok(uri), Ok(host)) = (format!("{slash}{path}").parse(), target.host.parse()) {
         head.uri = uri;

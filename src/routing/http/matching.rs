@@ -48,9 +48,19 @@ impl<T: Default> Hosts<T> {
     /// Iterates over the entries matching `host`, most specific first, each with the number of labels that the wildcard
     /// matched.
     pub(super) fn find<'a>(&'a self, host: &str) -> impl Iterator<Item = (usize, &'a T)> {
-        let wild = host.match_indices('.').map(|(at, _)| &host[at..]);
+        let wild = host.bytes().enumerate().filter(|(_, byte)| *byte == b'.').map(|(at, _)| &host[at..]);
         let names = std::iter::once(host).chain(wild).enumerate().chain([(0, "")]);
-        names.filter_map(|(labels, name)| Some((labels, self.0.get(name)?)))
+        names.filter_map(|(labels, name)| Some((labels, lookup(&self.0, name)?)))
+    }
+}
+
+/// Like [`BTreeMap::get`], but avoids comparisons with the empty key, which is often the only one. An empty `String`
+/// points to no memory, and that makes glibc's AVX-512 `memcmp` many times slower.
+fn lookup<'a, T>(map: &'a BTreeMap<String, T>, key: &str) -> Option<&'a T> {
+    match map.first_key_value()? {
+        (first, value) if key.is_empty() => first.is_empty().then_some(value),
+        (first, _) if first.is_empty() && map.len() == 1 => None,
+        _ => map.get(key),
     }
 }
 
@@ -288,7 +298,7 @@ impl Paths {
         };
         self.exact.get(path).and_then(first).or_else(|| {
             let mut prefixes = std::iter::once(path).chain(path.rmatch_indices('/').map(|(at, _)| &path[..at]));
-            let prefix = prefixes.find_map(|prefix| first(self.prefixes.get(prefix)?));
+            let prefix = prefixes.find_map(|prefix| first(lookup(&self.prefixes, prefix)?));
             let shortest = prefix.map_or(0, |found| found.path.length()) + 1;
             let longest = self.longest_text.min(path.len());
             let prefix =
@@ -297,5 +307,20 @@ impl Paths {
                 first(&self.patterns).filter(|found| prefix.is_none_or(|p| found.path.length() >= p.path.length()));
             pattern.or(prefix).or_else(|| first(&self.rest))
         })
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn lookup_equals_get() {
+        for keys in [&[][..], &[""], &["a"], &["", "a"], &["a", "b"]] {
+            let map: BTreeMap<_, _> = keys.iter().map(|key| (key.to_string(), key)).collect();
+            for key in ["", "a", "b"] {
+                assert_eq!(lookup(&map, key), map.get(key), "{key:?} in {keys:?}");
+            }
+        }
     }
 }

@@ -6,6 +6,7 @@ import re
 import shutil
 import statistics
 import subprocess
+import tempfile
 from types import SimpleNamespace
 
 import client
@@ -53,8 +54,19 @@ def file(name, text):
 
 
 def start(network, *command):
+    """Starts a server in a session of its own, like an agent: the kernel shares CPU time between sessions first. Returns its pid."""
     with within(network):
-        running.callback(subprocess.Popen(command, stdout=subprocess.DEVNULL, stderr=subprocess.DEVNULL).terminate)
+        process = subprocess.Popen(command, stdout=subprocess.DEVNULL, stderr=subprocess.DEVNULL, start_new_session=True)
+    running.callback(process.terminate)
+    return process.pid
+
+
+def floors() -> str:
+    """Builds the program in floors/ and returns its path."""
+    target = running.enter_context(tempfile.TemporaryDirectory())
+    sh("cargo", "build", "--release", "--locked", "--example", "floors", "--target-dir", target,
+       "--manifest-path", net.ROOT / "testnet/bench/floors/Cargo.toml", timeout=900)
+    return f"{target}/release/examples/floors"
 
 
 def bulk(address, port, connections):

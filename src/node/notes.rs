@@ -1,6 +1,7 @@
 //! The Event recorder. Identical notes are aggregated into one Event with a count, as in upstream's recorder.
 
 use std::collections::BTreeMap;
+use std::sync::Arc;
 
 use serde_json::{Value, json};
 
@@ -18,9 +19,9 @@ const MAX_CACHED_NOTES: usize = 4_096;
 #[derive(Default)]
 pub(super) struct Recorder {
     /// The Event and sequence number of each note, by the note's fingerprint.
-    events: BTreeMap<Uid, (Key, u64)>,
+    events: BTreeMap<Uid, (Arc<Key>, u64)>,
     /// The note fingerprint of each known Event.
-    notes: BTreeMap<Key, Uid>,
+    notes: BTreeMap<Arc<Key>, Uid>,
     /// Note fingerprints by sequence number.
     by_sequence: BTreeMap<u64, Uid>,
     counter: u64,
@@ -44,7 +45,8 @@ impl Recorder {
             self.forget(oldest);
         }
         self.by_sequence.insert(self.counter, note);
-        self.notes.insert(event.clone(), note);
+        let event = Arc::new(event);
+        self.notes.insert(Arc::clone(&event), note);
         self.events.insert(note, (event, self.counter));
     }
 
@@ -63,7 +65,7 @@ impl Ledger {
         let aggregated = self.recorder.events.get(&fingerprint).and_then(|(key, _)| {
             let entry = self.store.snapshot().get(key)?;
             Some(Change::Update {
-                key: key.clone(),
+                key: Key::clone(key),
                 object: increment_count(entry.value(), now),
                 when: Precondition::default(),
             })

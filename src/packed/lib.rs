@@ -9,6 +9,7 @@
 mod packer;
 
 use std::borrow::Cow;
+use std::ops::Range;
 use std::sync::Arc;
 
 pub use packer::Packer;
@@ -26,9 +27,24 @@ enum Encoding {
 #[derive(Debug)]
 struct Compressed {
     dictionary: Arc<[u8]>,
-    block: Box<[u8]>,
-    /// The length before compression.
-    len: usize,
+    /// The length before compression as a `u16`, then the LZ4 block. A field for the length would put every string into
+    /// the allocator's next size class.
+    bytes: Box<[u8]>,
+}
+
+impl Compressed {
+    fn new(dictionary: Arc<[u8]>, len: usize, block: &[u8]) -> Self {
+        let len = u16::try_from(len).expect("long strings are not compressed");
+        Self { dictionary, bytes: [&len.to_ne_bytes(), block].concat().into() }
+    }
+
+    fn len(&self) -> usize {
+        u16::from_ne_bytes([self.bytes[0], self.bytes[1]]).into()
+    }
+
+    fn block(&self) -> &[u8] {
+        &self.bytes[size_of::<u16>()..]
+    }
 }
 
 impl Packed {
@@ -37,8 +53,20 @@ impl Packed {
         match &self.0 {
             Encoding::Plain(bytes) => Cow::Borrowed(bytes),
             Encoding::Compressed(it) => {
-                let bytes = lz4_flex::block::decompress_with_dict(&it.block, it.len, &it.dictionary);
+                let bytes = lz4_flex::block::decompress_with_dict(it.block(), it.len(), &it.dictionary);
                 Cow::Owned(bytes.expect("the block was compressed with this dictionary"))
+            }
+        }
+    }
+
+    /// Returns the bytes in `range`.
+    pub fn slice(&self, range: Range<usize>) -> Cow<'_, [u8]> {
+        match self.get() {
+            Cow::Borrowed(bytes) => Cow::Borrowed(&bytes[range]),
+            Cow::Owned(mut bytes) => {
+                bytes.truncate(range.end);
+                bytes.drain(..range.start);
+                Cow::Owned(bytes)
             }
         }
     }
@@ -60,7 +88,7 @@ impl Packed {
     pub fn len(&self) -> usize {
         match &self.0 {
             Encoding::Plain(bytes) => bytes.len(),
-            Encoding::Compressed(it) => it.len,
+            Encoding::Compressed(it) => it.len(),
         }
     }
 

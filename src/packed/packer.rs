@@ -59,9 +59,7 @@ impl Dictionary {
         let block = lz4_flex::block::compress_with_dict(bytes, &self.bytes);
         self.output += block.len();
         (block.len() + size_of::<Compressed>() <= bytes.len() / 2).then(|| {
-            // Shrinking the buffer in place would fragment the heap.
-            let block = block.as_slice().into();
-            let compressed = Compressed { dictionary: Arc::clone(&self.bytes), block, len: bytes.len() };
+            let compressed = Compressed::new(Arc::clone(&self.bytes), bytes.len(), &block);
             Packed(Encoding::Compressed(Arc::new(compressed)))
         })
     }
@@ -85,7 +83,7 @@ mod tests {
     }
 
     fn stored_bytes(string: &Packed) -> usize {
-        if let Encoding::Compressed(it) = &string.0 { it.block.len() } else { string.len() }
+        if let Encoding::Compressed(it) = &string.0 { it.block().len() } else { string.len() }
     }
 
     #[test]
@@ -101,6 +99,7 @@ mod tests {
                 assert_eq!((&*string.get(), &*string.shared(), string.len()), (&*bytes, &*bytes, len));
                 assert!(string == Packed::from(bytes.clone()) && string.shared() == string);
                 assert!(string != previous && previous.shared() != string);
+                assert_eq!(*string.slice(at / 2..at), bytes[at / 2..at]);
                 previous = string;
             }
         }

@@ -11,6 +11,7 @@ use serde_json::{Map, Value};
 use skein_base::ids::Uid;
 use skein_base::time::Now;
 use skein_object::Key;
+use skein_packed::{Packed, Packer};
 
 use super::conflicts::materialize;
 use super::document::{DocumentError, Shape, inflate};
@@ -45,6 +46,23 @@ pub struct Refusal {
     pub reason: String,
 }
 
+/// The records of all objects, with their positions in the input. They wait compressed: parsed all at once, they would
+/// take more memory than the store itself, and leave the heap full of holes.
+#[derive(Default)]
+struct Grouped {
+    records: BTreeMap<Uid, Vec<(usize, Packed)>>,
+    packer: Packer<()>,
+}
+
+impl Grouped {
+    fn add(&mut self, index: usize, record: Record) {
+        let Some(uid) = record.body.uid() else { return };
+        let mut raw = record.raw.into();
+        self.packer.pack((), &mut raw);
+        self.records.entry(uid).or_default().push((index, raw));
+    }
+}
+
 /// The records of one object.
 #[derive(Default)]
 struct ObjectRecords {
@@ -55,6 +73,29 @@ struct ObjectRecords {
 }
 
 impl ObjectRecords {
+    fn parse(uid: Uid, records: Vec<(usize, Packed)>, report: &mut OpenReport) -> Self {
+        let mut loaded = Self::default();
+        for (index, raw) in records {
+            let record = Record::read(raw.shared()).expect("the record was read before");
+            if let Err(error) = loaded.add(index, record) {
+                report.refused.push(Refusal { index, reason: format!("object {uid}: {error}") });
+            }
+        }
+        loaded
+    }
+
+    fn add(&mut self, index: usize, record: Record) -> Result<(), DocumentError> {
+        if let Some((_, epoch)) = Epoch::of(&record) {
+            self.epochs.push(epoch?);
+        } else if let Some(found) = ChangeRecord::of(&record) {
+            self.changes.push(found?);
+            self.indexes.push(index);
+        } else {
+            self.others.push((index, record));
+        }
+        Ok(())
+    }
+
     /// Returns the object's key according to the first record that has one.
     fn key(&self) -> Option<&Key> {
         let changes = self.changes.iter().filter_map(|found| found.birth.as_ref());
@@ -81,7 +122,7 @@ impl Store {
         now: Now,
     ) -> (Self, OpenReport) {
         let mut report = OpenReport::default();
-        let (mut by_object, mut unknown_records) = (BTreeMap::<Uid, ObjectRecords>::new(), Vec::new());
+        let (mut by_object, mut unknown_records) = (Grouped::default(), Vec::new());
         let (mut ceiling, mut ceiling_record) = (0, None);
         let (mut tombstones, mut batches_found) = (Tombstones::default(), GcState::default());
         let mut manifests = Manifests::default();
@@ -101,46 +142,40 @@ impl Store {
                 config.incarnation = config.incarnation.max(record.incarnation.saturating_add(1));
             }
             let within = |record: Record| bounds::within(&record).map(|()| record);
-            let parsed = parsed.and_then(within).and_then(|record| match &record.body {
+            let parsed = parsed.and_then(within).map(|record| match &record.body {
                 Body::Ceiling { ceiling: found } => {
                     if *found > ceiling {
                         ceiling = *found;
                         ceiling_record = Some(Arc::clone(&record.raw));
                     }
-                    Ok(())
                 }
                 Body::Tombstone { uid, birth, displaced } => {
                     if tombstones.wants(*uid, &record.raw) {
                         let (birth, displaced) = (birth.clone(), *displaced);
                         tombstones.insert(*uid, Tombstone { birth, displaced, record: Arc::clone(&record.raw) });
                     }
-                    Ok(())
                 }
                 Body::Sealed { number, uids } => {
                     batches_found.insert(*number, uids.clone(), Arc::clone(&record.raw));
-                    Ok(())
                 }
                 Body::Manifest { .. } => {
                     manifests.insert(&record);
-                    Ok(())
                 }
                 Body::Acked { number, watermark } => {
                     if record.author == config.node {
                         batches_found.restore_ack(*number, watermark, &record.raw);
                     }
-                    Ok(())
                 }
                 Body::Forgotten { uids, batches } => {
                     for uid in uids {
-                        by_object.remove(uid);
+                        by_object.records.remove(uid);
                         tombstones.forget(*uid);
                     }
                     batches_found.remove(batches);
-                    Ok(())
                 }
                 // Events are not persisted, so this node never writes these.
-                Body::Event { .. } => Ok(()),
-                _ => group_by_object(&mut by_object, index, record),
+                Body::Event { .. } => {}
+                _ => by_object.add(index, record),
             });
             if let Err(reason) = parsed {
                 report.refused.push(Refusal { index, reason });
@@ -156,8 +191,9 @@ impl Store {
         tombstones.recount_incarnations(std::iter::empty());
         tombstones.iter().for_each(|(uid, tombstone)| store.snapshot.set_gone(uid, tombstone.displaced));
         store.tombstones = tombstones;
-        for (uid, loaded) in by_object {
+        for (uid, records) in by_object.records {
             if !store.tombstones.has(uid) {
+                let loaded = ObjectRecords::parse(uid, records, &mut report);
                 store.open_object(uid, loaded, &mut report);
             }
         }
@@ -247,7 +283,8 @@ impl Store {
         match &record.body {
             Body::Register { slot, stamp, value, .. } => {
                 let stamp = Stamp { major: stamp.0, minor: stamp.1, author: record.author };
-                let register = Register::signed(stamp, Arc::clone(&record.raw), value.clone());
+                let packed = self.packer.pack_register(parts.birth.key.kind, &record.raw);
+                let register = Register::signed(stamp, packed, value.clone());
                 if *slot == Slot::Observation {
                     if register.wins_over(object.observed.get(&record.author)) {
                         object.observed.insert(record.author, register);
@@ -290,19 +327,4 @@ impl Store {
             if held { self.mark_unresolved(&key) } else { self.finish_deletion(uid) }
         }
     }
-}
-
-fn group_by_object(by_object: &mut BTreeMap<Uid, ObjectRecords>, index: usize, record: Record) -> Result<(), String> {
-    let Some(uid) = record.body.uid() else { return Ok(()) };
-    let named = |e: DocumentError| format!("object {uid}: {e}");
-    let loaded = by_object.entry(uid).or_default();
-    if let Some((_, epoch)) = Epoch::of(&record) {
-        loaded.epochs.push(epoch.map_err(named)?);
-    } else if let Some(found) = ChangeRecord::of(&record) {
-        loaded.changes.push(found.map_err(named)?);
-        loaded.indexes.push(index);
-    } else {
-        loaded.others.push((index, record));
-    }
-    Ok(())
 }

@@ -67,7 +67,7 @@ pub fn restore(config: Config, records: Vec<Vec<u8>>, names: &BTreeMap<NodeId, S
         for (slot, register) in object.working.registers.iter().filter(|_| !pod) {
             let stamp = (register.stamp.major, register.stamp.minor);
             restored.term = restored.term.max(Term(stamp.0));
-            restored.records.push(record_writer.write(Draft::Register(*uid, *slot, stamp, register.value())).to_vec());
+            restored.records.push(record_writer.write(Draft::Register(*uid, *slot, stamp, &register.value())).to_vec());
         }
         for (part, field) in object.working.client_status.iter().filter(|_| !pod) {
             let fields = [(part.clone(), field.value.clone())];

@@ -15,6 +15,7 @@ use sha2::{Digest, Sha256};
 use skein_base::ids::{NodeId, PersistId, Revision, Uid};
 use skein_base::time::Now;
 use skein_object::{Key, kinds};
+use skein_packed::Packed;
 
 use super::change::{Allocations, Committed, Precondition, QuorumObjects, Rejected};
 use super::conflicts::{Notices, Unresolved};
@@ -100,7 +101,7 @@ pub struct Store {
     pub(super) unknown_records: Vec<Arc<[u8]>>,
 
     // Owned by `parts` and `document`.
-    pub(super) objects: BTreeMap<Uid, Object>,
+    pub(super) objects: BTreeMap<Uid, Box<Object>>,
     pub(super) names: NameIndex,
     pub(super) packer: ObjectPacker,
     pub(super) clock: HybridClock,
@@ -217,12 +218,13 @@ impl Store {
         self.waiting.count()
     }
 
-    pub(super) fn observation_record(&self, uid: Uid, register: &Register) -> Arc<[u8]> {
+    pub(super) fn observation_record(&self, uid: Uid, register: &Register) -> Packed {
         let stamp = register.stamp;
-        register.record.clone().unwrap_or_else(|| {
+        register.record().cloned().unwrap_or_else(|| {
             let slot = super::parts::Slot::Observation;
             self.record_writer
-                .write_as(stamp.minor, Draft::Register(uid, slot, (stamp.major, stamp.minor), register.value()))
+                .write_as(stamp.minor, Draft::Register(uid, slot, (stamp.major, stamp.minor), &register.value()))
+                .into()
         })
     }
 
@@ -275,10 +277,14 @@ impl Store {
         Shape { kind: key.kind, list_keys: self.list_keys }
     }
 
+    pub(super) fn object(&self, uid: Uid) -> Option<&Object> {
+        self.objects.get(&uid).map(Box::as_ref)
+    }
+
     /// Returns the object that holds a name, including changes that are not durable yet.
     pub(super) fn holder(&self, key: &Key) -> Option<(Uid, &Object)> {
         let uids = self.names.of(key);
-        let alive = uids.filter_map(|uid| Some((uid, self.objects.get(&uid)?))).filter(|(_, o)| !o.working.gone);
+        let alive = uids.filter_map(|uid| Some((uid, self.object(uid)?))).filter(|(_, o)| !o.working.gone);
         alive.min_by_key(|(uid, object)| object.seniority(*uid))
     }
 

@@ -113,7 +113,7 @@ impl Store {
             return;
         }
         let inside = |object: &Object| object.working.birth.namespace == Some(uid) && !object.working.gone;
-        let is_left = |key: &&Key| self.names.of(key).any(|uid| self.objects.get(&uid).is_some_and(inside));
+        let is_left = |key: &&Key| self.names.of(key).any(|uid| self.object(uid).is_some_and(inside));
         let left: Vec<Key> = self.names.within(&namespace.name).filter(is_left).cloned().collect();
         left.iter().for_each(|key| self.mark_unresolved(key));
     }
@@ -135,7 +135,7 @@ impl Store {
 
     fn resolve_name(&mut self, term: Term, key: &Key, resolution: &mut Resolution) -> Progress {
         let uids = self.names.of(key);
-        let mut alive: Vec<(Uid, &Object)> = uids.filter_map(|uid| Some((uid, self.objects.get(&uid)?))).collect();
+        let mut alive: Vec<(Uid, &Object)> = uids.filter_map(|uid| Some((uid, self.object(uid)?))).collect();
         alive.retain(|(_, object)| !object.working.gone);
         if alive.iter().any(|(_, object)| object.published.is_none() || object.pending > 0) {
             return Progress::Wait;
@@ -290,6 +290,9 @@ impl Store {
             let Ok(leaves) = self.leaves_of(&key, &intent) else { continue };
             let mut plan = self.plan_for(key.clone(), uid, object);
             plan.set_intent(to_json(&intent), leaves, true);
+            if self.check_history(&plan).is_err() {
+                continue;
+            }
             self.perform_detached(plan);
             let (kind, reason, field_path) = (NoteType::Warning, "AllocationMoved", String::new());
             let message = format!(

@@ -209,6 +209,7 @@ impl Store {
             object.working.birth = Arc::new(birth);
         }
         object.working.spec_changes = assembled.spec_changes;
+        self.pack_saved_changes(uid);
         self.index_object(uid);
         self.epochs.forget_images();
         self.documents.take(uid);

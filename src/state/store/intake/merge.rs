@@ -326,13 +326,13 @@ impl Store {
         let Some(object) = self.objects.get(&uid) else { return false };
         let mut after = object.working.clone();
         match &record.body {
-            Body::Register { slot: Slot::Observation, stamp, value, .. } => {
-                let stamp = Stamp { major: stamp.0, minor: stamp.1, author: record.author };
-                return self.merge_observation(uid, Register::signed(stamp, Arc::clone(&record.raw), value.clone()));
-            }
             Body::Register { slot, stamp, value, .. } => {
                 let stamp = Stamp { major: stamp.0, minor: stamp.1, author: record.author };
-                let register = Register::signed(stamp, Arc::clone(&record.raw), value.clone());
+                let packed = self.packer.pack_register(after.birth.key.kind, &record.raw);
+                let register = Register::signed(stamp, packed, value.clone());
+                if *slot == Slot::Observation {
+                    return self.merge_observation(uid, register, &record.raw);
+                }
                 if !register.wins_over(after.registers.get(slot)) {
                     return false;
                 }
@@ -358,18 +358,17 @@ impl Store {
         true
     }
 
-    fn merge_observation(&mut self, uid: Uid, register: Register) -> bool {
+    fn merge_observation(&mut self, uid: Uid, register: Register, record: &Arc<[u8]>) -> bool {
         let Some(object) = self.objects.get_mut(&uid) else { return false };
         let author = register.stamp.author;
         if !register.wins_over(object.observed.get(&author)) {
             return false;
         }
         // No caller waits for an observation, so it goes into the next batch without making it urgent.
-        let record = register.record.clone();
         let before = object.observed.insert(author, register);
-        record.iter().for_each(|record| self.outbox.save_lazily(Arc::clone(record)));
-        self.held.remove_all(before.iter().filter_map(|register| register.record.as_ref()));
-        record.iter().for_each(|record| self.index_record(uid, record));
+        self.outbox.save_lazily(Arc::clone(record));
+        before.iter().for_each(|register| self.unindex_register(register));
+        self.index_record(uid, record);
         let Some(object) = self.objects.get(&uid) else { return false };
         let published = object.published.as_ref().map(|published| published.birth.key.clone());
         if author == self.record_writer.node {

@@ -2,7 +2,7 @@
 
 use std::borrow::Cow;
 use std::collections::BTreeSet;
-use std::sync::Arc;
+use std::sync::{Arc, LazyLock};
 
 use serde_json::{Map, Value, json};
 
@@ -98,13 +98,15 @@ pub struct Parts {
 impl Parts {
     /// Creates the parts of a new object.
     pub fn new(birth: Birth, intent: &Value) -> Self {
+        // Few objects ever get one.
+        static NO_CLIENT_STATUS: LazyLock<Arc<SmallMap<String, ClientField>>> = LazyLock::new(Arc::default);
         Self {
             birth: Arc::new(birth),
             intent: to_json(intent).into(),
             spec_changes: 0,
             mark: None,
             registers: Arc::default(),
-            client_status: Arc::default(),
+            client_status: Arc::clone(&NO_CLIENT_STATUS),
             gone: false,
         }
     }
@@ -136,17 +138,17 @@ impl Parts {
     /// Returns the binding decision. The leader's always wins over a caretaker's.
     fn decided_binding(&self) -> Option<Value> {
         let register = [Slot::Binding, Slot::CaretakerBinding].iter().find_map(|slot| self.registers.get(slot))?;
-        serde_json::from_slice(register.value()).ok()
+        serde_json::from_slice(&register.value()).ok()
     }
 
     /// Returns the decided status as JSON. A caretaker's status applies only until a leader writes a new one. So the
     /// result depends only on the stored records, and the leader always wins.
     pub fn decided_status(&self) -> Option<Cow<'_, [u8]>> {
         let by_caretaker = self.registers.get(&Slot::CaretakerStatus).and_then(|register| {
-            let mut value: Value = serde_json::from_slice(register.value()).ok()?;
+            let mut value: Value = serde_json::from_slice(&register.value()).ok()?;
             (value["over"] == self.elected_stamp()).then(|| Cow::Owned(to_json(&value["status"].take()).to_vec()))
         });
-        by_caretaker.or_else(|| Some(Cow::Borrowed(self.registers.get(&Slot::Status)?.value())))
+        by_caretaker.or_else(|| Some(self.registers.get(&Slot::Status)?.value()))
     }
 
     /// Returns the stamp of the leader's status in the form that a caretaker's status refers to, or null if there is
@@ -197,10 +199,7 @@ impl StoredChange {
         if let Some(image) = &self.image {
             return Cow::Borrowed(&image.chunk);
         }
-        match self.record.get() {
-            Cow::Borrowed(record) => Cow::Borrowed(&record[self.chunk.clone()]),
-            Cow::Owned(record) => Cow::Owned(record[self.chunk.clone()].to_vec()),
-        }
+        self.record.slice(self.chunk.clone())
     }
 
     /// Returns the hash of the original change.
@@ -242,9 +241,9 @@ pub struct Object {
 }
 
 impl Object {
-    /// Creates an unpublished object without changes.
-    pub fn new(working: Parts) -> Self {
-        Self {
+    /// Creates an unpublished object without changes. It is boxed because up to half of a B-tree's slots are empty.
+    pub fn new(working: Parts) -> Box<Self> {
+        Box::new(Self {
             working,
             published: None,
             pending: 0,
@@ -253,7 +252,7 @@ impl Object {
             former: Vec::new(),
             marks: Vec::new(),
             observed: SmallMap::default(),
-        }
+        })
     }
 
     /// Stores a change whose parents are already stored.

@@ -1,5 +1,7 @@
 //! Decides which of an object's bytes are compressed in memory, and against which others.
 
+use std::sync::Arc;
+
 use skein_object::{Kind, kinds};
 use skein_packed::{Packed, Packer};
 
@@ -10,6 +12,8 @@ use super::object::Object;
 pub enum Form {
     /// The signed record of a change.
     Change,
+    /// The signed record of a register.
+    Register,
     /// The JSON from which the served form is rendered.
     Intent,
     /// The JSON in a snapshot.
@@ -27,6 +31,13 @@ impl ObjectPacker {
         if *kind != kinds::SECRET && *kind != kinds::CUSTOM_RESOURCE_DEFINITION {
             self.0.pack((form, kind), bytes);
         }
+    }
+
+    /// Compresses the record of a register.
+    pub fn pack_register(&mut self, kind: &'static Kind, record: &Arc<[u8]>) -> Packed {
+        let mut record = record.into();
+        self.pack(kind, Form::Register, &mut record);
+        record
     }
 
     /// Compresses an object that was read from disk, before it is published.

@@ -1,9 +1,11 @@
 //! Last-writer-wins registers: values that are replaced as a whole. The highest stamp wins on every node.
 
+use std::borrow::Cow;
 use std::ops::Range;
 use std::sync::Arc;
 
 use skein_base::ids::NodeId;
+use skein_packed::Packed;
 
 /// The logical timestamp that orders the writes to a register.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
@@ -59,33 +61,39 @@ impl Slot {
 pub struct Register {
     /// The stamp of the write.
     pub stamp: Stamp,
-    /// The signed record, or `None` if the value is not signed yet.
-    pub record: Option<Arc<[u8]>>,
-    bytes: Arc<[u8]>,
+    /// The signed record, or only the value if it is not signed yet.
+    bytes: Packed,
     value: Range<usize>,
 }
 
 impl Register {
     /// Creates an unsigned register.
     pub fn draft(stamp: Stamp, value: Vec<u8>) -> Self {
-        let value_range = 0..value.len();
-        Self { stamp, record: None, bytes: value.into(), value: value_range }
+        Self { stamp, value: 0..value.len(), bytes: value.into() }
     }
 
     /// Creates a register from a signed record and the byte range of the value in it.
-    pub fn signed(stamp: Stamp, record: Arc<[u8]>, value: Range<usize>) -> Self {
-        Self { stamp, bytes: Arc::clone(&record), record: Some(record), value }
+    pub fn signed(stamp: Stamp, record: Packed, value: Range<usize>) -> Self {
+        Self { stamp, bytes: record, value }
     }
 
     /// Returns the value as JSON.
-    pub fn value(&self) -> &[u8] {
-        &self.bytes[self.value.clone()]
+    pub fn value(&self) -> Cow<'_, [u8]> {
+        self.bytes.slice(self.value.clone())
+    }
+
+    /// Returns the signed record, or `None` if the value is not signed yet.
+    pub fn record(&self) -> Option<&Packed> {
+        (self.value.len() < self.bytes.len()).then_some(&self.bytes)
     }
 
     /// Returns whether this value replaces `other`. Stamps should never be equal; if they are, the value and the record
     /// break the tie, so that every node keeps the same record.
     pub fn wins_over(&self, other: Option<&Self>) -> bool {
-        other.is_none_or(|other| (self.stamp, self.value(), &self.record) > (other.stamp, other.value(), &other.record))
+        let Some(other) = other else { return true };
+        let by_value = || self.value().cmp(&other.value());
+        let by_record = || self.record().map(Packed::get).cmp(&other.record().map(Packed::get));
+        self.stamp.cmp(&other.stamp).then_with(by_value).then_with(by_record).is_gt()
     }
 }
 

@@ -109,7 +109,7 @@ pub fn render(uid: Uid, parts: &Parts, observed: Option<&Register>) -> Value {
         None => {}
     }
 
-    let decided = parts.registers.get(&Slot::Spec).and_then(|spec| serde_json::from_slice(spec.value()).ok());
+    let decided = parts.registers.get(&Slot::Spec).and_then(|spec| serde_json::from_slice(&spec.value()).ok());
     object.extend(decided.filter(|spec: &Value| !spec.is_null()).map(|spec| ("spec".to_owned(), spec)));
     if let Some((node, Some(_))) = binding {
         spec_of(&mut object)["nodeName"] = node.into();

@@ -219,7 +219,7 @@ fn clear_load_balancer(status: &mut Fields) {
 }
 
 fn read(register: &Register) -> Option<Value> {
-    serde_json::from_slice(register.value()).ok()
+    serde_json::from_slice(&register.value()).ok()
 }
 
 /// Returns the `PodScheduled` condition of a pod that has scheduling gates.

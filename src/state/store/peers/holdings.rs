@@ -6,7 +6,7 @@ use std::sync::Arc;
 use skein_base::ids::Uid;
 use skein_packed::Packed;
 
-use crate::store::parts::{DeletionMark, Form, Object, Parts};
+use crate::store::parts::{DeletionMark, Form, Object, Parts, Register};
 use crate::store::record::{Record, RecordId};
 use crate::store::state::Store;
 
@@ -20,8 +20,8 @@ impl Store {
         for (uid, object) in self.objects.iter().filter(|(_, object)| !object.working.gone) {
             visit_documents(object, &mut |record| records.push(record));
             records.extend(object.former.iter().map(Packed::from));
-            visit_parts(&object.working, &mut |record| records.push(record.into()));
-            records.extend(object.observed.values().map(|register| self.observation_record(*uid, register).into()));
+            visit_parts(&object.working, &mut |record| records.push(record));
+            records.extend(object.observed.values().map(|register| self.observation_record(*uid, register)));
         }
         let tombstones = self.tombstones.iter().map(|(_, tombstone)| &tombstone.record);
         let lists = self.batches.records().chain(self.batches.own_record()).chain(self.manifests.records());
@@ -92,8 +92,8 @@ impl Store {
             }
         };
         visit_documents(object, &mut saved);
-        visit_parts(published, &mut |record| saved(record.into()));
-        object.observed.values().filter_map(|register| register.record.as_ref()).map(Packed::from).for_each(saved);
+        visit_parts(published, &mut saved);
+        object.observed.values().filter_map(Register::record).cloned().for_each(saved);
     }
 
     fn is_saved(&self, record: &[u8]) -> bool {
@@ -108,6 +108,16 @@ impl Store {
         records.into_iter().for_each(|record| self.held.insert(record));
     }
 
+    /// Compresses the durable changes of an object that is not in the index.
+    pub(in crate::store) fn pack_saved_changes(&mut self, uid: Uid) {
+        let Some(object) = self.objects.get_mut(&uid) else { return };
+        for stored in &mut object.changes {
+            if !self.outbox.may_lose(RecordId::of(&stored.record.get())) {
+                self.packer.pack(object.working.birth.key.kind, Form::Change, &mut stored.record);
+            }
+        }
+    }
+
     /// Removes an object's records from the index, except for its tombstone.
     pub(in crate::store) fn unindex_object(&mut self, uid: Uid) {
         let mut records = Vec::new();
@@ -117,18 +127,22 @@ impl Store {
 
     /// Removes from the index the register and client status records that are in `before` but not in `now`.
     pub(in crate::store) fn unindex_replaced(&mut self, before: &Parts, now: &Parts) {
-        if Arc::ptr_eq(&before.registers, &now.registers) && Arc::ptr_eq(&before.client_status, &now.client_status) {
-            return;
-        }
-        let mut remaining: BTreeSet<_> = BTreeSet::new();
-        visit_parts(now, &mut |record| {
-            remaining.insert(address(record));
-        });
-        visit_parts(before, &mut |record| {
-            if !remaining.contains(&address(record)) {
-                self.held.remove(record);
+        for (slot, register) in before.registers.iter() {
+            if now.registers.get(slot).and_then(Register::record) != register.record() {
+                self.unindex_register(register);
             }
-        });
+        }
+        if !Arc::ptr_eq(&before.client_status, &now.client_status) {
+            let remaining: BTreeSet<_> = client_records(now).map(address).collect();
+            self.held.remove_all(client_records(before).filter(|record| !remaining.contains(&address(record))));
+        }
+    }
+
+    /// Removes a register's record from the index.
+    pub(in crate::store) fn unindex_register(&mut self, register: &Register) {
+        if let Some(record) = register.record() {
+            self.held.remove(&record.get());
+        }
     }
 
     /// Indexes records that have become durable, if they are still live.
@@ -140,10 +154,22 @@ impl Store {
 
     /// Indexes one record of an object, if it is live and durable.
     pub(in crate::store) fn index_record(&mut self, uid: Uid, record: &Arc<[u8]>) {
-        if self.is_live(uid, record) && self.is_saved(record) {
+        if !self.is_saved(record) {
+            return;
+        }
+        if self.is_live(uid, record) {
             let packed = self.pack_change(uid, record);
             self.held.insert(packed.unwrap_or_else(|| record.into()));
+        } else if let Some(packed) = self.find_register(uid, record) {
+            self.held.insert(packed.clone());
         }
+    }
+
+    /// Returns the stored form of `record` if it is that of a published register of the object.
+    fn find_register(&self, uid: Uid, record: &Arc<[u8]>) -> Option<&Packed> {
+        let object = self.objects.get(&uid)?;
+        let registers = object.published.as_ref()?.registers.values().chain(object.observed.values());
+        registers.filter_map(Register::record).find(|known| record == *known)
     }
 
     /// Compresses `record` if it is a change of the object. It must be durable: until then its address identifies it.
@@ -154,7 +180,7 @@ impl Store {
         Some(stored.record.clone())
     }
 
-    /// Returns whether `record` is a live record of the object.
+    /// Returns whether `record` is a live record of the object, other than a register's.
     fn is_live(&self, uid: Uid, record: &Arc<[u8]>) -> bool {
         let is = |known: &Arc<[u8]>| Arc::ptr_eq(known, record);
         let mut lists = self.batches.records().chain(self.manifests.records());
@@ -163,12 +189,10 @@ impl Store {
         }
         let Some(object) = self.objects.get(&uid) else { return false };
         let Some(published) = &object.published else { return false };
-        let mut found = object.observed.values().any(|register| register.record.as_ref().is_some_and(is))
-            || object.epoch.as_ref().is_some_and(|epoch| is(&epoch.record))
+        object.epoch.as_ref().is_some_and(|epoch| is(&epoch.record))
             || object.changes.iter().rev().any(|stored| stored.record.ptr_eq(record))
-            || object.marks.iter().any(|stored| is(&stored.record));
-        visit_parts(published, &mut |known| found |= is(known));
-        found
+            || object.marks.iter().any(|stored| is(&stored.record))
+            || client_records(published).any(is)
     }
 
     /// Rebuilds the index from all objects.
@@ -205,14 +229,14 @@ pub(in crate::store) fn visit_documents(object: &Object, visit: &mut dyn FnMut(P
 }
 
 /// Visits the records of an object's decision registers and client status.
-pub(in crate::store) fn visit_parts(parts: &Parts, visit: &mut dyn FnMut(&Arc<[u8]>)) {
-    parts.registers.values().filter_map(|register| register.record.as_ref()).for_each(&mut *visit);
-    let mut client_records: Vec<&Arc<[u8]>> = Vec::new();
-    for record in parts.client_status.values().filter_map(|field| field.record.as_ref()) {
-        // One record may hold several fields.
-        if !client_records.iter().any(|known| Arc::ptr_eq(known, record)) {
-            client_records.push(record);
-            visit(record);
-        }
-    }
+pub(in crate::store) fn visit_parts(parts: &Parts, visit: &mut dyn FnMut(Packed)) {
+    let registers = parts.registers.values().filter_map(Register::record).cloned();
+    registers.chain(client_records(parts).map(Packed::from)).for_each(visit);
+}
+
+/// Lists the records of an object's client status. One may hold several fields, but is listed once.
+fn client_records(parts: &Parts) -> impl Iterator<Item = &Arc<[u8]>> {
+    let mut seen = BTreeSet::new();
+    let records = parts.client_status.values().filter_map(|field| field.record.as_ref());
+    records.filter(move |record| seen.insert(address(record)))
 }

@@ -94,7 +94,7 @@ impl Store {
         let stamp = Stamp { major: self.record_writer.incarnation, minor: self.record_writer.next_seq(), author };
         let Some(object) = self.objects.get_mut(&uid) else { return };
         let before = object.observed.insert(author, Register::draft(stamp, value));
-        self.held.remove_all(before.iter().filter_map(|register| register.record.as_ref()));
+        before.iter().for_each(|register| self.unindex_register(register));
         self.news.unwritten.insert(uid);
         self.news.observed.insert(uid);
     }
@@ -103,13 +103,15 @@ impl Store {
     /// get the same bytes.
     pub(in crate::store) fn signed_observation(&mut self, uid: Uid) -> Option<Arc<[u8]>> {
         let register = self.objects.get(&uid)?.observed.get(&self.record_writer.node)?;
-        if let Some(record) = &register.record {
-            return Some(Arc::clone(record));
+        if let Some(record) = register.record() {
+            return Some(record.shared());
         }
-        let record = self.observation_record(uid, register);
-        let register = self.objects.get_mut(&uid)?.observed.get_mut(&self.record_writer.node)?;
+        let record = self.observation_record(uid, register).shared();
+        let object = self.objects.get_mut(&uid)?;
+        let register = object.observed.get_mut(&self.record_writer.node)?;
         if let Ok(Body::Register { value, .. }) = Record::read(Arc::clone(&record)).map(|record| record.body) {
-            *register = Register::signed(register.stamp, Arc::clone(&record), value);
+            let packed = self.packer.pack_register(object.working.birth.key.kind, &record);
+            *register = Register::signed(register.stamp, packed, value);
         }
         self.index_record(uid, &record);
         Some(record)

@@ -296,7 +296,7 @@ impl History {
         let held = |rig: &Rig| rig.store.record_ids().into_iter().collect::<std::collections::BTreeSet<_>>();
         let (expected, ids) = (self.replicas[0].rig.visible(), held(&self.replicas[0].rig));
         let late = |object: &super::super::parts::Object| object.changes.iter().any(|kept| kept.image.is_some());
-        if self.replicas[0].rig.store.objects.values().any(late) {
+        if self.replicas[0].rig.store.objects.values().map(Box::as_ref).any(late) {
             self.count("histories with late changes");
         }
         for replica in &self.replicas {

@@ -78,7 +78,7 @@ fn a_running_pod_takes_little_memory() {
     create_pods(&mut rig, 600..2_600);
     let bytes = (resident() - before) / 2_000;
     println!("{bytes} bytes a pod");
-    assert!(bytes < 4_800);
+    assert!(bytes < 3_500);
 }
 
 #[test]
@@ -111,6 +111,38 @@ fn compressed_objects_are_edited_sent_and_reopened() {
     rig.disk = rig.store.records().collect();
     rig.crash();
     assert!(check(&rig)[2]);
+}
+
+#[test]
+fn compressed_registers_are_replaced_sent_and_reopened() {
+    let (mut rig, mut peer) = (Rig::new(1), Rig::bare(2));
+    let key = Key::of(&pod("p")).unwrap();
+    rig.create(pod("p"));
+    rig.submit_as(Author::Leader, bind(&key, "n1")).unwrap();
+    let text = |n: usize| json!(n.to_string().repeat(2_000));
+    let check = |rig: &Rig, n: usize| {
+        let entry = rig.entry(&key);
+        assert_eq!(["reason", "message"].map(|field| entry.value()["status"][field].take()), [text(n), text(n)]);
+        assert_eq!(rig.store.held().sum(), rig.store.record_ids().iter().collect());
+        let stored = &rig.store.objects[&entry.uid];
+        [stored.working.registers.get(&parts::Slot::Status), parts::observation(stored)].map(|register| {
+            let record = register.unwrap().record().unwrap();
+            is_compressed(record) && is_compressed(rig.store.held().get(&RecordId::of(&record.get())).unwrap())
+        })
+    };
+    for n in 0..6 {
+        rig.submit_as(Author::Leader, status(&key, json!({"reason": text(n)}))).unwrap();
+        rig.submit_as(Author::Kubelet, status(&key, json!({"message": text(n)}))).unwrap();
+        // Every other value is replaced before it is durable.
+        if n % 2 == 1 {
+            rig.flush();
+            peer.merge_all_from(&rig);
+            check(&peer, n);
+        }
+    }
+    assert_eq!([check(&rig, 5), check(&peer, 5)], [[true; 2]; 2]);
+    rig.crash();
+    assert_eq!(check(&rig, 5), [true; 2]);
 }
 
 fn is_compressed(bytes: &Packed) -> bool {

@@ -181,11 +181,11 @@ impl LocalOnly<'_> {
             }
         });
         visit_parts(&object.working, &mut |record| {
-            self.forgets(record);
+            self.forgets(&record.get());
         });
         // An unsigned observation was never sent, and stays as it is.
-        for record in object.observed.values().filter_map(|register| register.record.as_ref()) {
-            self.forgets(record);
+        for record in object.observed.values().filter_map(|register| register.record()) {
+            self.forgets(&record.get());
         }
         if has_intent_change && !object.working.gone {
             let key = object.working.birth.key.clone();

@@ -56,18 +56,21 @@ impl Ephemerals {
         self.by_key.get(key).map(|(latest, _)| latest)
     }
 
+    /// Returns the stored copy of `key`, for the snapshot to share.
+    pub fn shared(&self, key: &Key) -> Option<&Arc<Key>> {
+        self.by_key.get_key_value(key).map(|(key, _)| key)
+    }
+
     fn put(&mut self, written: Mono, key: Key, latest: Ephemeral) {
-        self.remove(&key);
+        let key = self.remove(&key).unwrap_or_else(|| Arc::new(key));
         self.serial += 1;
-        let key = Arc::new(key);
         self.by_age.insert((written, self.serial), Arc::clone(&key));
         self.by_key.insert(key, (latest, (written, self.serial)));
     }
 
-    fn remove(&mut self, key: &Key) {
-        if let Some((_, age)) = self.by_key.remove(key) {
-            self.by_age.remove(&age);
-        }
+    fn remove(&mut self, key: &Key) -> Option<Arc<Key>> {
+        let (_, age) = self.by_key.remove(key)?;
+        self.by_age.remove(&age)
     }
 
     /// Removes the oldest entry if it has expired or there are too many.
@@ -76,9 +79,7 @@ impl Ephemerals {
         if now.since(*written) < EVENT_TTL && self.by_key.len() <= MAX_EVENTS {
             return None;
         }
-        let key = Arc::clone(key);
-        self.remove(&key);
-        Some(key)
+        self.remove(&Arc::clone(key))
     }
 }
 
@@ -183,16 +184,17 @@ impl Store {
                 if self.ephemerals.get(&key).is_some() {
                     return Err(Rejected::AlreadyExists { key });
                 }
-                crate::store::change::check_size(&key, &object)?;
+                crate::store::change::check_name(&key)?;
                 let object = with_server_fields(&key, fresh, self.now.wall, object);
+                crate::store::change::check_size(&key, &object)?;
                 Ok((key, fresh, EphemeralAction::Put(object)))
             }
             Change::Update { key, object, when } => {
                 let (uid, old) = self.ephemerals.get(&key).ok_or_else(|| not_found(&key))?;
                 self.check(&key, uid, false, &when)?;
-                crate::store::change::check_size(&key, &object)?;
                 let mut object = with_server_fields(&key, uid, self.now.wall, object);
                 object["metadata"]["creationTimestamp"] = old["metadata"]["creationTimestamp"].clone();
+                crate::store::change::check_size(&key, &object)?;
                 let action = if object == old { EphemeralAction::Same } else { EphemeralAction::Put(object) };
                 Ok((key, uid, action))
             }

@@ -200,7 +200,8 @@ impl Store {
         }
         self.packer.pack(key.kind, Form::Served, &mut entry.json);
         let revision = entry.revision;
-        self.snapshot.publish(key, Some(Arc::new(entry)), revision);
+        let find_key = || self.names.shared(key).or_else(|| self.ephemerals.shared(key)).cloned();
+        self.snapshot.publish_sharing(key, find_key, Some(Arc::new(entry)), revision);
     }
 
     /// Decrypts the visible object at `key`, and records in the snapshot whether that failed.

@@ -306,10 +306,22 @@ impl Snapshot {
 
     /// Publishes `new`, or the object's deletion if it is `None`, at `revision`. The revision must be higher than all
     /// previous ones.
-    pub fn publish(&mut self, key: &Key, mut new: Option<Arc<Entry>>, revision: Revision) -> Option<Arc<WatchEvent>> {
+    pub fn publish(&mut self, key: &Key, new: Option<Arc<Entry>>, revision: Revision) -> Option<Arc<WatchEvent>> {
+        self.publish_sharing(key, || None, new, revision)
+    }
+
+    /// Like [`Snapshot::publish`], but copies a new key only if `find_key` has no copy to share.
+    pub(super) fn publish_sharing(
+        &mut self,
+        key: &Key,
+        find_key: impl FnOnce() -> Option<Arc<Key>>,
+        mut new: Option<Arc<Entry>>,
+        revision: Revision,
+    ) -> Option<Arc<WatchEvent>> {
         debug_assert!(revision > self.revision, "revisions grow");
         let known = self.objects.get_key_value(key).map(|(key, entry)| (Arc::clone(key), Arc::clone(entry)));
-        let (shared, old) = known.map_or_else(|| (Arc::new(key.clone()), None), |(key, old)| (key, Some(old)));
+        let (shared, old) = known.unzip();
+        let shared = shared.or_else(find_key).unwrap_or_else(|| Arc::new(key.clone()));
         if old.is_none() && new.is_none() {
             return None;
         }

@@ -14,17 +14,23 @@ pub const AUTOUPDATE: &str = "rbac.authorization.kubernetes.io/autoupdate";
 const GROUP: &str = "rbac.authorization.k8s.io";
 const VERSION: &str = "rbac.authorization.k8s.io/v1";
 
-static DEFAULTS: LazyLock<BTreeMap<Key, Value>> = LazyLock::new(|| {
+/// The objects as JSON text, which takes far less memory than their parsed form.
+static DEFAULTS: LazyLock<BTreeMap<Key, Box<str>>> = LazyLock::new(|| {
     let all: Value = serde_yaml_ng::from_str(include_str!("defaults.yaml")).expect("the file is part of the program");
     let list = |name: &str| all[name].as_array().cloned().unwrap_or_default();
     let roles = list("roles").into_iter().map(|given| role(&given));
     let bindings = list("bindings").into_iter().map(|given| binding(&given));
-    roles.chain(bindings).collect()
+    roles.chain(bindings).map(|(key, object)| (key, object.to_string().into())).collect()
 });
 
-/// Returns all default objects, by key.
-pub fn all() -> &'static BTreeMap<Key, Value> {
-    &DEFAULTS
+/// Lists the keys of all default objects.
+pub fn keys() -> impl Iterator<Item = &'static Key> {
+    DEFAULTS.keys()
+}
+
+/// Returns the default object at `key`.
+pub fn get(key: &Key) -> Option<Value> {
+    DEFAULTS.get(key).map(|json| json.parse().expect("it was serialized from a value"))
 }
 
 fn role(given: &Value) -> (Key, Value) {

@@ -169,7 +169,7 @@ fn versions_change_only_with_rbac_objects() {
 
 #[test]
 fn defaults_let_the_scheduler_work_and_give_nodes_nothing() {
-    let rules = rules(&defaults::all().values().cloned().collect::<Vec<_>>());
+    let rules = rules(&defaults::keys().filter_map(defaults::get).collect::<Vec<_>>());
     let may = |user: &User, (verb, group, resource, subresource), namespace, name| {
         rules.decide(user, &Attributes { verb, group, resource, subresource, namespace, name, path: None }).allowed
     };
@@ -186,7 +186,7 @@ fn defaults_let_the_scheduler_work_and_give_nodes_nothing() {
 
 #[test]
 fn defaults_let_anybody_see_the_version_and_users_discover() {
-    let all: Vec<Value> = defaults::all().values().cloned().collect();
+    let all: Vec<Value> = defaults::keys().filter_map(defaults::get).collect();
     let rules = rules(&all);
     let anybody = user("system:anonymous", &["system:unauthenticated"]);
     let jane = user("jane", &["system:authenticated"]);
@@ -202,7 +202,7 @@ fn defaults_let_anybody_see_the_version_and_users_discover() {
 
 #[test]
 fn default_is_restored_and_additions_are_kept() {
-    let wanted = &defaults::all()[&Key::cluster(&CLUSTER_ROLE, "system:discovery")];
+    let wanted = &defaults::get(&Key::cluster(&CLUSTER_ROLE, "system:discovery")).unwrap();
     assert_eq!(defaults::restore_missing(wanted, wanted), None);
     let mut found = wanted.clone();
     found["rules"] = json!([{"nonResourceURLs": ["/more"], "verbs": ["get"]}]);
@@ -211,7 +211,7 @@ fn default_is_restored_and_additions_are_kept() {
     assert_eq!(again["rules"][0], found["rules"][0]);
     found["metadata"]["annotations"][defaults::AUTOUPDATE] = "false".into();
     assert_eq!(defaults::restore_missing(&found, wanted), None);
-    let binding = &defaults::all()[&Key::cluster(&CLUSTER_ROLE_BINDING, "cluster-admin")];
+    let binding = &defaults::get(&Key::cluster(&CLUSTER_ROLE_BINDING, "cluster-admin")).unwrap();
     let mut emptied = binding.clone();
     emptied["subjects"] = json!([]);
     assert_eq!(defaults::restore_missing(&emptied, binding).as_ref(), Some(binding));

@@ -19,14 +19,14 @@ use super::Plan;
 /// Creates or repairs the default object at `key`, and aggregates its rules if it has an `aggregationRule`.
 pub fn reconcile(view: &Snapshot, key: &Key, _: Now) -> Plan {
     let mut plan = Plan::default();
-    let wanted = defaults::all().get(key);
+    let wanted = defaults::get(key);
     match (view.get(key), wanted) {
         (None, Some(wanted)) if has_namespace(view, key) => {
-            plan.changes.push(Change::Create { key: key.clone(), object: wanted.clone() });
+            plan.changes.push(Change::Create { key: key.clone(), object: wanted });
         }
         (Some(entry), wanted) if !entry.terminating && (wanted.is_some() || is_aggregate(entry)) => {
             let found = entry.value();
-            let completed = wanted.and_then(|wanted| defaults::restore_missing(&found, wanted));
+            let completed = wanted.and_then(|wanted| defaults::restore_missing(&found, &wanted));
             let object = aggregated(view, entry, completed.unwrap_or_else(|| found.clone()));
             if object != found {
                 let when = Precondition::unchanged(entry);
@@ -40,12 +40,12 @@ pub fn reconcile(view: &Snapshot, key: &Key, _: Now) -> Plan {
 
 /// Returns the keys of the default roles and bindings.
 pub fn default_keys() -> Vec<Key> {
-    defaults::all().keys().cloned().collect()
+    defaults::keys().cloned().collect()
 }
 
 /// Returns the default objects in a namespace that has changed, which may have been waiting for it.
 pub fn defaults_in_namespace(event: &WatchEvent, _: &Snapshot) -> Vec<Key> {
-    defaults::all().keys().filter(|key| key.namespace == event.key().name).cloned().collect()
+    defaults::keys().filter(|key| key.namespace == event.key().name).cloned().collect()
 }
 
 fn has_namespace(view: &Snapshot, key: &Key) -> bool {

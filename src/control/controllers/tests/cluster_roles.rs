@@ -27,7 +27,7 @@ fn default_roles_exist_and_are_recreated() {
     assert!(!c.exists(&reader), "its namespace is missing");
     c.create(json!({"apiVersion": "v1", "kind": "Namespace", "metadata": {"name": "kube-system"}}));
     c.settle();
-    for key in defaults::all().keys() {
+    for key in defaults::keys() {
         assert!(c.exists(key), "{key}");
     }
     let binding = Key::cluster(&CLUSTER_ROLE_BINDING, "system:discovery");

@@ -20,6 +20,7 @@ pub const SCENARIOS: &[(&str, DockerScenario)] = &[
     ("deferred_pod_is_adopted_and_restarted", is_adopted_and_restarted),
     ("deferred_pod_shares_its_namespaces_with_a_debugger", shares_its_namespaces_with_a_debugger),
     ("deferred_command_runs_once_whenever_the_agent_dies", runs_once_whenever_the_agent_dies),
+    ("deferred_command_is_started_after_a_reboot_only_if_it_never_ran", survives_a_reboot_at_the_gate),
 ];
 
 const SERVE: Behaviour = Behaviour::Serve { port: 8080 };
@@ -118,6 +119,31 @@ fn runs_once_whenever_the_agent_dies(driver: &mut DockerDriver) {
         assert!(hosts.ends_with("\nran"), "{hosts}");
         pod.remove();
     }
+}
+
+/// Recreates the files that a reboot can leave.
+fn survives_a_reboot_at_the_gate(driver: &mut DockerDriver) {
+    let mut pod = Pod::new(driver, "rebooted");
+    sandbox(&mut pod, true);
+    let (id, _) = pod.start("web", 0, &SERVE);
+    pod.driver.kill(&id);
+    pod.exited(&id);
+    let uid = pod.listed().expect("it has a sandbox").pod.uid;
+    let dir = pod.driver.dir.join(format!("agent/pods/{uid}"));
+    let record = fs::read_to_string(dir.join("sandbox.json")).expect("the sandbox is deferred");
+    fs::write(dir.join("sandbox.json"), record.replace(r#""boot_id":""#, r#""boot_id":"former-"#)).expect("written");
+    for (file, never_ran) in [("gate/socket", false), ("gate/unopened", true)] {
+        fs::write(dir.join(file), "").expect("written");
+        pod.driver.restart_agent();
+        let listed = pod.listed().expect("it has a container");
+        assert_eq!((listed.sandbox, listed.containers[0].state == ContainerState::Created), (None, never_ran));
+    }
+    // The marker stays, and says nothing about the next container.
+    sandbox(&mut pod, true);
+    pod.start("web", 0, &SERVE);
+    let listed = pod.listed().expect("it runs").containers;
+    assert!(matches!(&listed[..], [only] if matches!(only.state, ContainerState::Running { .. })), "{listed:?}");
+    pod.remove();
 }
 
 fn sandbox(pod: &mut Pod<'_, DockerDriver>, may_defer: bool) -> ListedSandbox {

@@ -8,6 +8,9 @@
 //! 3. If the file is gone, the gate executes the command, which closes the connection. If that fails, it sends a byte.
 //!
 //! The deletion is the commit point. Whenever the agent dies, the file shows whether the command was allowed to run.
+//!
+//! A power failure can undo that deletion, though. So a second file, the *marker*, is deleted and synced before it. If
+//! the marker exists, even after a reboot, the command has never run.
 
 use std::fs::{self, File, Permissions};
 use std::io;
@@ -15,7 +18,8 @@ use std::os::unix::fs::PermissionsExt;
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
-use bollard::models::{ContainerCreateBody, ImageConfig};
+use bollard::models::{ContainerCreateBody, ContainerInspectResponse, ImageConfig};
+use nix::errno::Errno;
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::{UnixListener, UnixStream};
 use tokio::time::timeout;
@@ -23,14 +27,15 @@ use tokio::time::timeout;
 use skein_io::safe_fs;
 use skein_kubelet::action::{ContainerSpec, Profile};
 
-use super::body;
 use super::error::Error;
 use super::paths::failed;
+use super::{blocking, body};
 
 const PROGRAM: &[u8] = include_bytes!(concat!(env!("OUT_DIR"), "/gate"));
 /// The gate's directory in the container. `/dev` is a tmpfs, so the root file system gets no mount point.
 const MOUNT_POINT: &str = "/dev/.skein";
 const SOCKET: &str = "socket";
+const MARKER: &str = "unopened";
 /// Time for the gate to connect after Docker has started it, and to execute the command.
 const STEP_TIMEOUT: Duration = Duration::from_secs(10);
 
@@ -50,9 +55,18 @@ pub fn suits(spec: &ContainerSpec) -> bool {
         && !(may_change_namespaces || has_own_profile || mounts_in_dev || joins_others)
 }
 
-/// Returns whether the gate in `dir` was created and never opened.
+/// Returns whether the gate in `dir` was created and never opened. It must have been created since the last boot.
 pub fn is_closed(dir: &Path) -> bool {
     dir.join(SOCKET).exists()
+}
+
+/// Returns whether a container was started behind the gate in `dir`, and certainly never got past it.
+pub fn has_held_back(dir: &Path, found: &ContainerInspectResponse) -> bool {
+    found.config.as_ref().is_some_and(|config| config.entrypoint == Some(entrypoint())) && dir.join(MARKER).exists()
+}
+
+fn entrypoint() -> Vec<String> {
+    vec![format!("{MOUNT_POINT}/gate")]
 }
 
 /// The agent's side of a closed gate.
@@ -67,6 +81,7 @@ impl Gate {
         let create = || -> io::Result<Self> {
             fs::create_dir(dir)?;
             fs::write(dir.join("gate"), PROGRAM)?;
+            File::create(dir.join(MARKER))?;
             // The full path may be too long for a socket address.
             let opened = File::open(dir)?;
             let listener = UnixListener::bind(safe_fs::fd_path(&opened).join(SOCKET))?;
@@ -80,7 +95,7 @@ impl Gate {
 
     /// Puts the gate before the command that Docker would run for `body` and its image.
     pub fn wrap(&self, body: &mut ContainerCreateBody, image: ImageConfig) {
-        let parts = match body.entrypoint.replace(vec![format!("{MOUNT_POINT}/gate")]) {
+        let parts = match body.entrypoint.replace(entrypoint()) {
             None => [image.entrypoint, body.cmd.take().or(image.cmd)],
             given => [given, body.cmd.take()],
         };
@@ -101,6 +116,16 @@ impl Gate {
 
     /// Lets the command run. Fails only if it is certain that the command has not run.
     pub async fn open(self, mut stream: UnixStream) -> Result<(), Error> {
+        let dir = self.dir.clone();
+        blocking(move || {
+            let removed = fs::remove_file(dir.join(MARKER));
+            removed.and_then(|()| File::open(&dir)?.sync_all()).map_err(failed("open", &dir))
+        })
+        .await?;
+        // From here on, a killed gate looks like one that has executed the command.
+        if nix::unistd::read(&stream, &mut [0]) != Err(Errno::EAGAIN) {
+            return Err(Error::InvalidResponse("the container exited at its gate".into()));
+        }
         fs::remove_file(self.dir.join(SOCKET)).map_err(failed("open", &self.dir))?;
         stream.shutdown().await.ok();
         match timeout(STEP_TIMEOUT, stream.read_u8()).await {
@@ -124,6 +149,17 @@ mod tests {
             gate.wrap(&mut body, ImageConfig { entrypoint: given("E"), cmd: given("C"), ..Default::default() });
             assert_eq!(body.cmd.unwrap().join(" "), expected);
         }
+    }
+
+    #[tokio::test]
+    async fn the_gate_stays_closed_for_a_container_that_was_killed() {
+        let dir = tempfile::tempdir().unwrap();
+        let path = dir.path().join("gate");
+        let gate = Gate::create(&path).unwrap();
+        assert!(path.join(MARKER).exists());
+        let (stream, mut container) = UnixStream::pair().unwrap();
+        container.shutdown().await.unwrap();
+        assert!(gate.open(stream).await.is_err() && is_closed(&path));
     }
 
     #[test]

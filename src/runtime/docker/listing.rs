@@ -82,7 +82,8 @@ impl Engine {
                 if is_owner {
                     self.pin_network(&pod, &container);
                 }
-                let is_at_gate = is_owner && gate::is_closed(&self.dir(pod.uid).gate());
+                let dir = self.dir(pod.uid).gate();
+                let is_at_gate = is_owner && gate::is_closed(&dir) || gate::has_held_back(&dir, &container);
                 entry.containers.extend(self.listed(&pod, &container, is_at_gate).await);
             }
         }

@@ -5,62 +5,47 @@
 
 use std::pin::Pin;
 use std::sync::Arc;
-use std::sync::atomic::{AtomicBool, Ordering};
-use std::task::{Context, Poll, Wake, Waker};
+use std::task::{Context, Poll};
 
 use futures_util::task::AtomicWaker;
+
+use skein_io::WakeFlag;
 
 /// Maximum number of polls in a row, so that a future that means to yield still does.
 const MAX_POLLS: usize = 3;
 
 /// Wraps `future`.
 pub fn repoll<F>(future: Pin<&mut F>) -> Repoll<'_, F> {
-    let signal = Arc::new(Signal::default());
-    Repoll { future, waker: Arc::clone(&signal).into(), signal }
+    let task = Arc::default();
+    Repoll { future, flag: WakeFlag::new(&task), task }
 }
 
 /// The future that [`repoll`] returns.
 pub struct Repoll<'a, F> {
     future: Pin<&'a mut F>,
-    signal: Arc<Signal>,
-    waker: Waker,
+    flag: WakeFlag,
+    task: Arc<AtomicWaker>,
 }
 
 impl<F: Future> Future for Repoll<'_, F> {
     type Output = F::Output;
 
     fn poll(self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<F::Output> {
-        let Self { future, signal, waker } = self.get_mut();
+        let Self { future, flag, task } = self.get_mut();
         for _ in 0..MAX_POLLS {
-            signal.task.take();
-            // A swap, to see what the wakers that set the flag have written.
-            signal.is_woken.swap(false, Ordering::AcqRel);
-            if let Poll::Ready(output) = future.as_mut().poll(&mut Context::from_waker(waker)) {
+            // A wakeup during the poll must only set the flag.
+            task.take();
+            if let Poll::Ready(output) = future.as_mut().poll(&mut flag.reset()) {
                 return Poll::Ready(output);
             }
             // Registered before the check, so that no wakeup falls between the two.
-            signal.task.register(cx.waker());
-            if !signal.is_woken.load(Ordering::Acquire) {
+            task.register(cx.waker());
+            if !flag.is_set() {
                 return Poll::Pending;
             }
         }
         cx.waker().wake_by_ref();
         Poll::Pending
-    }
-}
-
-/// The waker that the future gets.
-#[derive(Default)]
-struct Signal {
-    is_woken: AtomicBool,
-    /// Empty during a poll.
-    task: AtomicWaker,
-}
-
-impl Wake for Signal {
-    fn wake(self: Arc<Self>) {
-        self.is_woken.swap(true, Ordering::AcqRel);
-        self.task.wake();
     }
 }
 
@@ -82,9 +67,9 @@ mod tests {
                 }
                 Poll::<()>::Pending
             }));
-            let task = Arc::new(Signal::default());
-            assert!(pin!(repoll(future)).poll(&mut Context::from_waker(&Arc::clone(&task).into())).is_pending());
-            assert_eq!((wakeups, task.is_woken.load(Ordering::Acquire)), (0, yields));
+            let task = WakeFlag::new(&Arc::default());
+            assert!(pin!(repoll(future)).poll(&mut task.reset()).is_pending());
+            assert_eq!((wakeups, task.is_set()), (0, yields));
         }
     }
 

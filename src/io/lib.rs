@@ -16,6 +16,7 @@ mod call;
 mod logs;
 mod session;
 mod usage;
+mod wake_flag;
 
 pub use call::{Call, Calls, Duplex, Stream, VolumeOp};
 pub use logs::{LogOptions, LogStream, Logs};
@@ -23,6 +24,7 @@ pub use session::{
     Frame, MAX_CHUNK_BYTES, Session, SessionChannel, SessionEnd, Sessions, Streams, channel, session_pair,
 };
 pub use usage::{ContainerUsage, Meters, PodFilter, PodHistory, ResourceUsage, Usage, UsagePoint};
+pub use wake_flag::WakeFlag;
 
 /// Access to the logs, sessions and resource usage of containers on any node.
 pub trait Containers: Logs + Sessions + Meters {}

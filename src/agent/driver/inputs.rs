@@ -9,6 +9,7 @@ use futures_util::{FutureExt as _, Stream, StreamExt as _};
 use tokio::sync::watch;
 use tokio_util::sync::CancellationToken;
 
+use skein_io::WakeFlag;
 use skein_node::Input;
 use skein_node::input_order::{Backlog, InputOrder, Source};
 use skein_node::message::Message;
@@ -17,7 +18,6 @@ use crate::agent::host::{address, clock};
 use crate::disk::{DiskReport, WalJob};
 
 use super::callers::Callers;
-use super::wake_flag::WakeFlag;
 use super::{Driver, ShutdownSignals, stats};
 
 /// The state that reading inputs needs in addition to the channels of the [`Driver`].
@@ -149,7 +149,7 @@ impl Driver {
 }
 
 /// Returns the item of a channel that has one. A closed channel is treated like an empty one.
-pub(super) fn ready<T>(poll: Poll<Option<T>>) -> Option<T> {
+fn ready<T>(poll: Poll<Option<T>>) -> Option<T> {
     if let Poll::Ready(item) = poll { item } else { None }
 }
 

@@ -11,8 +11,8 @@ pub(crate) mod graceful_shutdown;
 pub mod grant_file;
 mod inputs;
 pub mod mesh_thread;
+pub mod relay;
 pub mod stats;
-mod wake_flag;
 pub(crate) mod watchdog;
 
 use std::collections::BTreeMap;

@@ -6,32 +6,19 @@
 use std::future::poll_fn;
 use std::pin::pin;
 use std::sync::Arc;
-use std::sync::atomic::{AtomicBool, Ordering};
-use std::task::{Context, Poll, Wake, Waker};
+use std::task::Poll;
+
+use skein_io::WakeFlag;
 
 /// Awaits `future`, but polls it again only after its own wake-ups.
 pub(super) async fn when_woken<F: Future>(future: F) -> F::Output {
-    let (mut future, mut last) = (pin!(future), None::<Arc<Flag>>);
+    let (mut future, task) = (pin!(future), Arc::default());
+    let flag = WakeFlag::new(&task);
     poll_fn(|cx| {
-        if last.as_ref().is_some_and(|flag| !flag.is_woken.load(Ordering::Acquire) && flag.task.will_wake(cx.waker())) {
-            return Poll::Pending;
-        }
-        let flag = last.insert(Arc::new(Flag { is_woken: AtomicBool::new(false), task: cx.waker().clone() }));
-        future.as_mut().poll(&mut Context::from_waker(&Arc::clone(flag).into()))
+        task.register(cx.waker());
+        if flag.is_set() { future.as_mut().poll(&mut flag.reset()) } else { Poll::Pending }
     })
     .await
-}
-
-struct Flag {
-    is_woken: AtomicBool,
-    task: Waker,
-}
-
-impl Wake for Flag {
-    fn wake(self: Arc<Self>) {
-        self.is_woken.store(true, Ordering::Release);
-        self.task.wake_by_ref();
-    }
 }
 
 #[cfg(test)]

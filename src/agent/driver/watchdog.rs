@@ -13,11 +13,11 @@ use std::time::Duration;
 use sd_notify::NotifyState;
 use tokio_util::sync::CancellationToken;
 
-/// Interval between checks of the counter.
-const CHECK_INTERVAL: Duration = Duration::from_secs(1);
-/// Number of consecutive checks without progress that counts as a stall. A slow disk or a long merge can take ten.
-/// Counts checks instead of time, which also passes during suspend.
-const MAX_STALLED_CHECKS: u32 = 45;
+/// Interval between checks of the counter, unless systemd needs its pings more often.
+const CHECK_INTERVAL: Duration = Duration::from_secs(5);
+/// Time without progress that counts as a stall. A slow disk or a long merge can take ten seconds. It is counted in
+/// checks, because a clock also runs during suspend.
+const STALL_TIMEOUT: Duration = Duration::from_secs(45);
 /// systemd's watchdog timeout if the unit sets none. Longer than this module's limit, so that the agent can log the
 /// reason first.
 const SYSTEMD_WATCHDOG_TIMEOUT: Duration = Duration::from_secs(60);
@@ -48,19 +48,16 @@ fn run(iterations: &AtomicU64, shutdown: &CancellationToken) {
         notify(NotifyState::WatchdogUsec(u32::try_from(SYSTEMD_WATCHDOG_TIMEOUT.as_micros()).unwrap_or(u32::MAX)));
         SYSTEMD_WATCHDOG_TIMEOUT
     });
-    let mut detector = StallDetector { ping_every: checks_in(period / 4), ..StallDetector::default() };
+    let interval = (period / 4).clamp(Duration::from_secs(1), CHECK_INTERVAL);
+    let mut detector = StallDetector::new(interval, period / 4);
     while !shutdown.is_cancelled() {
         match detector.check(iterations.load(Ordering::Relaxed)) {
             CheckOutcome::Ping => notify(NotifyState::Watchdog),
             CheckOutcome::Wait => {}
             CheckOutcome::Stuck => restart(),
         }
-        std::thread::sleep(CHECK_INTERVAL);
+        std::thread::sleep(interval);
     }
-}
-
-fn checks_in(time: Duration) -> u32 {
-    u32::try_from(time.as_secs() / CHECK_INTERVAL.as_secs()).unwrap_or(u32::MAX)
 }
 
 fn notify(state: NotifyState<'_>) {
@@ -70,7 +67,7 @@ fn notify(state: NotifyState<'_>) {
 
 /// Re-executes the agent with the same arguments. The process id stays the same, so the parent notices nothing.
 fn restart() {
-    let seconds = MAX_STALLED_CHECKS * u32::try_from(CHECK_INTERVAL.as_secs()).unwrap_or(1);
+    let seconds = STALL_TIMEOUT.as_secs();
     tracing::error!("the event loop has stalled for {seconds} s; restarting the agent; pods keep running");
     let mut arguments = std::env::args_os();
     let name = arguments.next().unwrap_or_else(|| "agent".into());
@@ -94,25 +91,30 @@ enum CheckOutcome {
 /// The state of the watchdog thread.
 #[derive(Default)]
 struct StallDetector {
-    /// Number of checks between systemd pings.
-    ping_every: u32,
-    since_ping: u32,
+    check_interval: Duration,
+    ping_interval: Duration,
+    since_ping: Duration,
     iterations: u64,
-    stalled_checks: u32,
+    /// An upper bound of the time since the last iteration.
+    stalled_for: Duration,
 }
 
 impl StallDetector {
+    fn new(check_interval: Duration, ping_interval: Duration) -> Self {
+        Self { check_interval, ping_interval, ..Self::default() }
+    }
+
     fn check(&mut self, iterations: u64) -> CheckOutcome {
-        self.since_ping += 1;
+        self.since_ping += self.check_interval;
         if iterations == self.iterations {
-            self.stalled_checks += 1;
-            return if self.stalled_checks >= MAX_STALLED_CHECKS { CheckOutcome::Stuck } else { CheckOutcome::Wait };
+            self.stalled_for += self.check_interval;
+            return if self.stalled_for >= STALL_TIMEOUT { CheckOutcome::Stuck } else { CheckOutcome::Wait };
         }
-        (self.iterations, self.stalled_checks) = (iterations, 0);
-        if self.since_ping < self.ping_every {
+        (self.iterations, self.stalled_for) = (iterations, self.check_interval);
+        if self.since_ping < self.ping_interval {
             return CheckOutcome::Wait;
         }
-        self.since_ping = 0;
+        self.since_ping = Duration::ZERO;
         CheckOutcome::Ping
     }
 }
@@ -123,15 +125,15 @@ mod tests {
 
     #[test]
     fn tolerates_ten_second_stall_but_not_a_minute() {
-        let mut detector = StallDetector { ping_every: 15, ..StallDetector::default() };
+        let mut detector = StallDetector::new(CHECK_INTERVAL, Duration::from_secs(15));
         let pings = |detector: &mut StallDetector, iterations: u64| {
-            (0..60).filter(|n| detector.check(iterations + n) == CheckOutcome::Ping).count()
+            (0..12).filter(|n| detector.check(iterations + n) == CheckOutcome::Ping).count()
         };
         assert_eq!(pings(&mut detector, 1), 4);
-        assert!((0..10).all(|_| detector.check(60) == CheckOutcome::Wait), "no ping while the loop is stalled");
-        assert_eq!(pings(&mut detector, 61), 4);
-        let stuck = (1..=60).find(|_| detector.check(120) == CheckOutcome::Stuck);
-        assert_eq!(stuck, Some(MAX_STALLED_CHECKS));
+        assert!((0..2).all(|_| detector.check(12) == CheckOutcome::Wait), "no ping while the loop is stalled");
+        assert_eq!(pings(&mut detector, 13), 4);
+        let stuck = (1..=12).find(|_| detector.check(24) == CheckOutcome::Stuck);
+        assert_eq!(stuck, Some(8), "40 to 45 s after the last iteration");
     }
 
     #[test]

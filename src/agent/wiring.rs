@@ -140,8 +140,14 @@ pub async fn start(startup: &StartupContext<'_>, listener: TcpListener) -> anyho
     let node_name = startup.config.node_name.clone();
     startup.until_shutdown(super::traffic::sites::run(handle.clone(), node_name, mesh.surroundings()));
     let images = startup.start_images(&handle, Arc::clone(&calls));
-    let (runtime, local, volume_manager) =
-        startup.start_runtime(observer, &handle, Arc::clone(&calls), Arc::clone(&feed), Arc::clone(&images));
+    let (runtime, local, volume_manager) = startup.start_runtime(
+        &mesh_thread,
+        observer,
+        &handle,
+        Arc::clone(&calls),
+        Arc::clone(&feed),
+        Arc::clone(&images),
+    );
     let containers = ClusterContainers {
         node: startup.config.node_name.clone(),
         local: Arc::clone(&local),
@@ -222,11 +228,11 @@ pub async fn start(startup: &StartupContext<'_>, listener: TcpListener) -> anyho
 
     let (reporter, reports) = mpsc::channel(REPORT_QUEUE_CAPACITY);
     let vote_reporter = reporter.clone();
-    // Sending only fails at shutdown, when nothing waits for the report.
-    let wal_writer = WalWriter::spawn(log, move |report| drop(reporter.blocking_send(report)));
+    let wal_writer = WalWriter::spawn(log, super::driver::relay::relay(reporter)?);
     let (vote, registers) = (startup.boot.vote.clone(), startup.boot.registers.clone());
     let (files, vote_unsaved) = (startup.files()?, startup.boot.vote_unsaved);
     let vote_writer = VoteWriter::spawn(files, vote, registers, vote_unsaved, move |report| {
+        // Sending only fails at shutdown, when nothing waits for the report.
         drop(vote_reporter.blocking_send(report));
     });
     let (address, directory) = (watched.address.subscribe(), watched.directory.clone());
@@ -342,6 +348,7 @@ impl StartupContext<'_> {
     /// Starts the container runtime and the volume manager.
     fn start_runtime(
         &self,
+        mesh_thread: &MeshThread,
         observer: mpsc::Sender<Observation>,
         handle: &Handle,
         calls: Arc<dyn Calls>,
@@ -356,6 +363,7 @@ impl StartupContext<'_> {
         let config = component_config::docker_config(self.config, self.boot);
         let docker = Arc::new(Docker::new(config, observer, self.shutdown.clone()));
         docker.set_traffic(feed);
+        docker.set_probe_executor(mesh_thread.runtime.clone());
         docker.share_images(images);
         docker.set_registry_files(component_config::registry_files(self.config));
         self.tasks.spawn(Arc::clone(&docker).run());
@@ -546,7 +554,7 @@ impl StartupContext<'_> {
         }
         let admin = certificates.admin.subscribe();
         let (book, address) = (watched.address_book.subscribe(), watched.address.subscribe());
-        self.tasks.spawn(kubeconfig_writer.run(admin, book, handle.snapshots(), self.shutdown.clone()));
+        self.tasks.spawn(kubeconfig_writer.run(admin, book, self.shutdown.clone()));
         self.tasks.spawn(certificates.run(address, handle.trust_states(), name_changes, self.shutdown.clone()));
         Ok(())
     }

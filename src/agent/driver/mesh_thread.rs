@@ -1,4 +1,4 @@
-//! The thread that runs the mesh, and the event loop while that is idle.
+//! The thread that runs the mesh, the light probes of pods, and the event loop while that is idle.
 //!
 //! A heartbeat and its answer pass through five tasks. On the worker pool such a chain wakes other threads, which costs
 //! more than the work itself. Here it takes one wakeup.

@@ -95,7 +95,6 @@ impl KubeconfigWriter {
         self,
         mut admin: watch::Receiver<Option<(CertKeyPair, String)>>,
         mut address: watch::Receiver<AddressBook>,
-        mut snapshots: watch::Receiver<Snapshot>,
         shutdown: CancellationToken,
     ) {
         let (mut written, mut trust_states) = (None, self.handle.trust_states());
@@ -103,8 +102,9 @@ impl KubeconfigWriter {
             loop {
                 let pair = admin.borrow_and_update().clone();
                 let host_address = address.borrow_and_update().api_host();
-                let view = snapshots.borrow_and_update().clone();
-                let (contexts, mut seen) = (self.contexts(&view, host_address), Some(view.last_change(&kinds::NODE)));
+                let view = self.handle.snapshot();
+                let contexts = self.contexts(&view, host_address);
+                let (revision, mut seen) = (view.revision(), Some(view.last_change(&kinds::NODE)));
                 drop(view);
                 if let Some(pair) = pair
                     && written.as_ref() != Some(&(pair.clone(), contexts.clone()))
@@ -117,18 +117,15 @@ impl KubeconfigWriter {
                         }
                     }
                 }
-                let nodes_changed = async {
-                    // After a failed write, any change is an occasion to retry.
-                    snapshots.changed().await?;
-                    self.handle.wait_until(|view| Some(view.last_change(&kinds::NODE)) != seen).await;
-                    Ok(())
-                };
+                // After a failed write, any change is an occasion to retry.
+                let is_new =
+                    |view: &Snapshot| view.revision() != revision && Some(view.last_change(&kinds::NODE)) != seen;
                 sleep(WRITE_INTERVAL).await;
                 let changed = tokio::select! {
                     changed = admin.changed() => changed,
                     changed = address.changed() => changed,
                     changed = trust_states.changed() => changed,
-                    changed = nodes_changed => changed,
+                    Some(_) = self.handle.wait_until(is_new) => Ok(()),
                 };
                 if changed.is_err() {
                     return;

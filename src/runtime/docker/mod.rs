@@ -145,6 +145,7 @@ impl Docker {
             shutdown,
             tasks: TaskTracker::new(),
             executor: tokio::runtime::Handle::current(),
+            probe_executor: OnceLock::new(),
             client: Mutex::new(Err(waiting)),
             pods: Mutex::default(),
             starts: Semaphore::new(MAX_CONCURRENT_STARTS),
@@ -196,6 +197,11 @@ impl Docker {
     /// Makes container starts and stops wait until `traffic` has settled.
     pub fn set_traffic(&self, traffic: Arc<dyn Traffic>) {
         self.engine.traffic.get_or_init(|| traffic);
+    }
+
+    /// Runs TCP and plain HTTP probes on `runtime`. On the thread that asks for them, they wake no other thread.
+    pub fn set_probe_executor(&self, runtime: tokio::runtime::Handle) {
+        self.engine.probe_executor.get_or_init(|| probe::Executor::new(runtime));
     }
 
     /// Reports the host's available resources every few seconds until the shutdown token is cancelled.
@@ -269,6 +275,7 @@ struct Engine {
     shutdown: CancellationToken,
     tasks: TaskTracker,
     executor: tokio::runtime::Handle,
+    probe_executor: OnceLock<probe::Executor>,
     /// The daemon connection, or the reason that there is none.
     client: Mutex<Result<Client, String>>,
     pods: Mutex<BTreeMap<Uid, PodState>>,

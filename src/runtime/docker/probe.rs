@@ -4,6 +4,8 @@ use std::sync::Arc;
 use std::sync::atomic::Ordering;
 use std::time::Duration;
 
+use tokio::runtime::Handle;
+use tokio::sync::{OwnedSemaphorePermit, Semaphore};
 use tokio::time::{Instant, timeout};
 
 use skein_kubelet::action::{Observation, PodEvent, PodRef, ProbeHandler, ProbeKind, ProbeSpec};
@@ -14,25 +16,64 @@ use super::{Engine, lock, options, probe_grpc, probe_http};
 
 /// Maximum output kept from an exec probe, as in the kubelet (pkg/probe/exec).
 const OUTPUT_LIMIT: usize = 10 * 1024;
+/// Maximum number of probes in flight on an [`Executor`]. A longer burst would delay the heartbeats on its thread.
+const MAX_LIGHT_PROBES: usize = 32;
 
-/// Tries a probe once and reports.
-pub async fn run(engine: Arc<Engine>, pod: PodRef, spec: ProbeSpec) {
-    if spec.handler == ProbeHandler::ImageHealthcheck {
-        return look_up_healthcheck(&engine, pod, spec).await;
+/// A runtime that takes a few light probes. All others run on the worker pool.
+pub struct Executor {
+    runtime: Handle,
+    slots: Arc<Semaphore>,
+}
+
+impl Executor {
+    pub fn new(runtime: Handle) -> Self {
+        Self { runtime, slots: Arc::new(Semaphore::new(MAX_LIGHT_PROBES)) }
     }
-    let hook = matches!(spec.id.probe, ProbeKind::PostStart | ProbeKind::PreStop);
-    let may_freeze = || engine.dir(pod.uid).persistent().exists();
-    if (hook || engine.freeze_lock.try_read().is_err()) && may_freeze() {
+
+    fn admit(&self, kind: ProbeKind, handler: &ProbeHandler) -> Option<(&Handle, OwnedSemaphorePermit)> {
+        let is_light = matches!(handler, ProbeHandler::Tcp { .. } | ProbeHandler::Http { https: false, .. });
+        if !is_light || is_hook(kind) {
+            return None;
+        }
+        Some((&self.runtime, Arc::clone(&self.slots).try_acquire_owned().ok()?))
+    }
+}
+
+fn is_hook(kind: ProbeKind) -> bool {
+    matches!(kind, ProbeKind::PostStart | ProbeKind::PreStop)
+}
+
+/// Starts a task that tries a probe once and reports.
+pub fn start(engine: &Arc<Engine>, pod: PodRef, spec: ProbeSpec) {
+    let (runtime, slot) =
+        engine.probe_executor.get().and_then(|light| light.admit(spec.id.probe, &spec.handler)).unzip();
+    let shared = Arc::clone(engine);
+    let task = async move {
+        shared.shutdown.run_until_cancelled(run(&shared, pod, spec)).await;
+        drop(slot);
+    };
+    engine.tasks.spawn_on(task, runtime.unwrap_or(&engine.executor));
+}
+
+async fn run(engine: &Arc<Engine>, pod: PodRef, spec: ProbeSpec) {
+    if spec.handler == ProbeHandler::ImageHealthcheck {
+        // The rare futures are boxed, because each probe allocates and copies the largest.
+        return Box::pin(look_up_healthcheck(engine, pod, spec)).await;
+    }
+    let hook = is_hook(spec.id.probe);
+    // The disk may hang, and the thread of an `Executor` must not.
+    let may_freeze = async || tokio::fs::try_exists(engine.dir(pod.uid).persistent()).await.unwrap_or(false);
+    if (hook || engine.freeze_lock.try_read().is_err()) && may_freeze().await {
         engine.wait_for_thaw().await;
     }
     let freezes = engine.freezes.load(Ordering::Relaxed);
     let mut started = Instant::now();
-    let mut tried = try_once(&engine, &spec).await;
+    let mut tried = try_once(engine, &spec).await;
     // Retry a failure that a concurrent freeze may have caused.
-    if tried.is_err() && !hook && engine.freezes.load(Ordering::Relaxed) != freezes && may_freeze() {
+    if tried.is_err() && !hook && engine.freezes.load(Ordering::Relaxed) != freezes && may_freeze().await {
         engine.wait_for_thaw().await;
         started = Instant::now();
-        tried = try_once(&engine, &spec).await;
+        tried = try_once(engine, &spec).await;
     }
     let (ok, message) = match tried {
         Ok(message) => (true, message),
@@ -72,16 +113,17 @@ async fn try_once(engine: &Engine, spec: &ProbeSpec) -> Result<String, Failure> 
     let result = match &spec.handler {
         ProbeHandler::Http { https, host, port, path, headers } => {
             let url = probe_http::Url { https: *https, host: host.clone(), port: *port, path: path.clone() };
-            let hook = matches!(spec.id.probe, ProbeKind::PostStart | ProbeKind::PreStop);
-            if hook {
+            if is_hook(spec.id.probe) {
                 probe_http::call_hook(url, headers, spec.timeout).await
             } else {
                 probe_http::get(url, headers, spec.timeout).await
             }
         }
         ProbeHandler::Tcp { host, port } => tcp(host, *port, spec.timeout).await,
-        ProbeHandler::Grpc { host, port, service } => probe_grpc::check(host, *port, service, spec.timeout).await,
-        ProbeHandler::Exec { command } => return exec(engine, &spec.container, command, spec.timeout).await,
+        ProbeHandler::Grpc { host, port, service } => {
+            Box::pin(probe_grpc::check(host, *port, service, spec.timeout)).await
+        }
+        ProbeHandler::Exec { command } => return Box::pin(exec(engine, &spec.container, command, spec.timeout)).await,
         ProbeHandler::ImageHealthcheck => Err("a lookup is not a probe".into()),
     };
     result.map_err(Failure::Container)
@@ -156,7 +198,7 @@ mod tests {
         let mut try_it = async |probe, handler| {
             let id = ProbeId { container: "web".into(), attempt: 0, probe };
             let spec = ProbeSpec { id, container: "c1".into(), handler, timeout: TIMEOUT };
-            run(docker.engine.clone(), pod.clone(), spec).await;
+            run(&docker.engine, pod.clone(), spec).await;
             match observations.try_recv().ok()? {
                 Observation::Pod { event: PodEvent::Probed { ok, .. }, .. } => Some(ok),
                 other => panic!("{other:?}"),
@@ -169,5 +211,16 @@ mod tests {
         assert_eq!(try_it(ProbeKind::PreStop, exec).await, Some(false), "a hook is not tried again");
         drop(listener);
         assert_eq!(try_it(ProbeKind::Readiness, tcp).await, Some(false));
+    }
+
+    #[tokio::test]
+    async fn executor_takes_a_bounded_number_of_light_probes() {
+        let (executor, tcp) = (Executor::new(Handle::current()), ProbeHandler::Tcp { host: String::new(), port: 80 });
+        assert!(executor.admit(ProbeKind::PreStop, &tcp).is_none());
+        assert!(executor.admit(ProbeKind::Liveness, &ProbeHandler::Exec { command: Vec::new() }).is_none());
+        for _ in 0..2 {
+            let burst: Vec<_> = (0..100).map(|_| executor.admit(ProbeKind::Liveness, &tcp)).collect();
+            assert_eq!(burst.iter().flatten().count(), MAX_LIGHT_PROBES);
+        }
     }
 }

@@ -143,7 +143,8 @@ async fn get_once(url: &Url, headers: &[(String, String)]) -> Result<ProbeRespon
     }
     let name = ServerName::try_from(url.host.clone()).map_err(|e| e.to_string())?;
     let connector = tokio_rustls::TlsConnector::from(insecure_client_config());
-    send(connector.connect(name, stream).await.map_err(|e| e.to_string())?, request).await
+    // Boxed, so that a plain probe does not carry the state of TLS.
+    Box::pin(async { send(connector.connect(name, stream).await.map_err(|e| e.to_string())?, request).await }).await
 }
 
 async fn send<S>(stream: S, request: Request<Empty<Bytes>>) -> Result<ProbeResponse, String>

@@ -56,9 +56,7 @@ pub fn act(engine: &Arc<Engine>, action: Action) {
     }
     let Action { pod, step } = action;
     if let PodStep::Probe(spec) = step {
-        let task = probe::run(engine.clone(), pod, spec);
-        spawn(engine, task);
-        return;
+        return probe::start(engine, pod, spec);
     }
     let uid = pod.uid;
     let start = engine.with_pod(uid, |pod_state| {

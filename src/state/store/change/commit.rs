@@ -9,7 +9,7 @@ use skein_object::kinds;
 
 use crate::store::class::{self, Class};
 use crate::store::conflicts::materialize;
-use crate::store::document::{Chunk, Document, Hash, Leaves, LocalChange, leaves};
+use crate::store::document::{Chunk, Document, Hash, Leaves, LocalChange, MAX_PARENTS, leaves};
 use crate::store::epoch::Serial;
 use crate::store::parts::{
     Birth, DeletionMark, Object, Register, Slot, Stamp, StoredChange, observation, render, to_json,
@@ -64,7 +64,10 @@ impl Store {
         let planned = self.plan(author, term, fresh, change)?;
         match &planned {
             Planned::Same(key, uid) => self.override_conditions(key, *uid, overrides),
-            Planned::Do(plan) => self.override_conditions(&plan.key, plan.uid, overrides),
+            Planned::Do(plan) => {
+                self.check_history(plan)?;
+                self.override_conditions(&plan.key, plan.uid, overrides);
+            }
         }
         match planned {
             Planned::Same(key, uid) => Ok(self.unchanged(&key, uid)),
@@ -108,7 +111,7 @@ impl Store {
         let node = self.record_writer.node;
         let draft_observation =
             plan.observed.map(|value| Register::draft(Stamp { major: 0, minor: 0, author: node }, value));
-        let seen = self.objects.get(&plan.uid).and_then(observation);
+        let seen = self.object(plan.uid).and_then(observation);
         let value = render(plan.uid, &plan.after, draft_observation.as_ref().or(seen));
         let value = self.reachability.project(&plan.key, self.decrypted(&plan.after, value));
         let entry = match old {
@@ -126,6 +129,27 @@ impl Store {
             // The matching state is not durable yet, so the response must wait for it.
             _ => self.respond_when_durable(key, uid),
         }
+    }
+
+    /// Rejects a plan whose change would have to name more concurrent changes than a record may.
+    pub(in crate::store) fn check_history(&mut self, plan: &Plan) -> Result<(), Rejected> {
+        // An epoch's base is one more change.
+        let is_short = |changes: usize| changes + 1 < MAX_PARENTS;
+        if plan.after.gone || self.objects.get(&plan.uid).is_none_or(|object| is_short(object.changes.len())) {
+            return Ok(());
+        }
+        for write in &plan.writes {
+            let Write::Intent { leaves, .. } = write else { continue };
+            let document = self.document(plan.uid);
+            let can_write = document.can_write(leaves);
+            self.documents.put(plan.uid, document);
+            if !can_write {
+                let message = "has too many concurrent edits to merge: delete it and create it again".into();
+                let (key, value) = (plan.key.clone(), plan.key.name.to_string());
+                return Err(Rejected::Invalid { key, field: "metadata".into(), value, message });
+            }
+        }
+        Ok(())
     }
 
     pub(super) fn perform(&mut self, plan: Plan) -> Receipt {
@@ -233,7 +257,8 @@ impl Store {
             Write::Decide(slot, stamp, value) => {
                 let record = self.record_writer.write(Draft::Register(uid, slot, (stamp.major, stamp.minor), &value));
                 let at = value_range(&record);
-                Arc::make_mut(&mut after.registers).insert(slot, Register::signed(stamp, Arc::clone(&record), at));
+                let packed = self.packer.pack_register(after.birth.key.kind, &record);
+                Arc::make_mut(&mut after.registers).insert(slot, Register::signed(stamp, packed, at));
                 self.save_and_announce(record);
             }
             Write::ClientStatus(stamp, fields) => {
@@ -297,7 +322,7 @@ impl Store {
             return false;
         };
         let (mut document, key) = (self.document(uid), &parts.birth.key);
-        if !document.is_forked() {
+        if !document.is_forked() || !document.can_write(document.leaves()) {
             return false;
         }
         let written = document.write_empty(&self.actor());

@@ -14,10 +14,11 @@ use crate::store::parts::{
     ClientField, Object, Register, Slot, Stamp, StatusLayer, added_parts, by_part, from_parts, observation, render,
     to_json,
 };
-use crate::store::record::{Body, MAX_FIELDS, Record};
+use crate::store::record::{Body, Record};
 use crate::store::state::Store;
 
 use super::author::Author;
+use super::limits::split_fields;
 use super::plan::{Plan, Planned, Write, check_size, sized_json};
 use super::request::{Precondition, Rejected};
 use super::shared_status::{check_job_counts, without_client_conditions};
@@ -206,7 +207,7 @@ impl Store {
             client_status.insert(part.clone(), ClientField { stamp, value: value.clone(), record: None });
         }
         let fields: Vec<_> = fields.into_iter().collect();
-        plan.writes.extend(fields.chunks(MAX_FIELDS).map(|some| Write::ClientStatus(stamp, some.to_vec())));
+        plan.writes.extend(split_fields(&fields).map(|some| Write::ClientStatus(stamp, some.to_vec())));
         true
     }
 

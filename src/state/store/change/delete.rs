@@ -10,7 +10,7 @@ use crate::store::class;
 use crate::store::parts::{DeletionMark, Object, Parts, observation, phase, to_json};
 use crate::store::state::Store;
 
-use super::plan::{Plan, Planned, Write, is_finished};
+use super::plan::{Plan, Planned, Write, check_finalizers, is_finished};
 use super::request::{DeleteOptions, Propagation, Rejected};
 
 /// The finalizer that keeps an owner until its dependents are deleted.
@@ -51,6 +51,8 @@ impl Store {
             plan.delete();
             return Ok(());
         }
+        // A merge can leave more finalizers than a write may.
+        check_finalizers(&plan.key, &json!({"metadata": {"finalizers": finalizers}}))?;
         let seconds = self.now.wall.0.div_euclid(1_000_000);
         plan.after.mark = Some(Arc::new(DeletionMark {
             at: seconds.saturating_add(grace),

@@ -9,7 +9,7 @@
 //! dry run and a commit always agree. `decide` does the same for status and bindings, `delete` for deletions, and
 //! `quorum` for objects stored in quorum registers. `shared_status` handles status that both a controller and clients
 //! write. `uid` derives uids, and `allocate` assigns ClusterIPs and NodePorts. `commit` executes a plan.
-//! `author` names the originator of a change.
+//! `author` names the originator of a change, and `limits` keeps its records acceptable to the intake.
 //!
 //! Invariants:
 //! - A rejected change has no effect.
@@ -21,6 +21,7 @@ mod author;
 mod commit;
 mod decide;
 mod delete;
+mod limits;
 mod plan;
 mod quorum;
 mod request;
@@ -29,6 +30,7 @@ pub(super) mod uid;
 
 pub(super) use allocate::Allocations;
 pub use author::Author;
+pub(super) use limits::check_name;
 pub use plan::MAX_OBJECT_BYTES;
 pub(super) use plan::check_size;
 pub(super) use quorum::QuorumObjects;

@@ -15,6 +15,7 @@ use crate::store::record::{MAX_FINALIZERS, MAX_RECORD_BYTES};
 use crate::store::state::Store;
 
 use super::author::Author;
+use super::limits::check_name;
 use super::request::{Change, Precondition, Rejected};
 use super::uid;
 
@@ -132,6 +133,7 @@ impl Store {
         if self.holder(&key).is_some() || self.decided.has(&key) {
             return Err(Rejected::AlreadyExists { key });
         }
+        check_name(&key)?;
         check_size(&key, &object)?;
         let status = class::keeps_status_on_create(key.kind, author).then(|| object["status"].clone());
         let generation = object["metadata"].get("generation").filter(|_| !class::has_generation(key.kind)).cloned();
@@ -196,7 +198,7 @@ impl Store {
         let mut plan = Plan::of(key.clone(), uid, found);
         if class::has_decided_spec(key.kind) {
             let spec = to_json(&intent.remove("spec").unwrap_or(Value::Null)).to_vec();
-            if found.working.registers.get(&Slot::Spec).map_or(b"null".as_slice(), Register::value) != spec {
+            if found.working.registers.get(&Slot::Spec).map_or(b"null".into(), Register::value) != spec {
                 self.decide(&mut plan, Slot::Spec, term, spec)?;
             }
         }

@@ -71,6 +71,11 @@ impl Loaded {
         guarded(|| paths.into_iter().filter_map(all).flatten().collect()).unwrap_or_default()
     }
 
+    /// Returns the actor of each concurrent value of a leaf.
+    pub fn authors(&self, path: &str) -> Vec<Actor> {
+        self.doc.get_all(ROOT, path).into_iter().flatten().filter_map(|(_, id)| actor_of(&id)).collect()
+    }
+
     /// Returns the actor that wrote a leaf's current value.
     pub fn author(&self, path: &str) -> Option<Actor> {
         let (_, id) = guarded(|| self.doc.get(ROOT, path)).ok()?.ok()??;

@@ -1,12 +1,18 @@
 //! A document that is loaded into Automerge only once its history stops being linear.
 
 use std::borrow::Cow;
+use std::collections::BTreeSet;
 
 use super::chunk::{Actor, Chunk, DocumentError, LocalChange, MAX_COST};
 use super::hash::Hash;
-use super::leaves::{Delta, Leaves};
+use super::leaves::{self, Delta, Leaf, Leaves, leaf_size};
 use super::linear::Linear;
 use super::live::Loaded;
+use super::scan::{MAX_ACTORS, MAX_PARENTS};
+
+/// Maximum total [`leaf_size`] of a local change. It is more than any new object has, and leaves a quarter of a record
+/// for the rest.
+const MAX_CHANGE_BYTES: usize = 3 << 20;
 
 /// An object's document. Both forms write the same bytes and hold the same leaves.
 #[derive(Clone, Debug)]
@@ -97,17 +103,28 @@ impl Document {
         matches!(self, Self::Loaded(loaded) if loaded.is_forked())
     }
 
-    /// Returns how many leading entries of `delta` fit into one change without exceeding the cost that peers accept.
-    /// The result is at least one.
+    /// Returns whether peers would accept the changes that lead to `target`. Splitting helps neither with too many heads
+    /// nor with too many concurrent values of one leaf.
+    pub fn can_write(&self, target: &Leaves) -> bool {
+        let Self::Loaded(loaded) = self else { return true };
+        // The actor's previous change is a parent too.
+        loaded.doc.get_heads().len() < MAX_PARENTS
+            && leaves::diff(loaded.leaves(), target).iter().all(|(path, _)| loaded.authors(path).len() <= MAX_ACTORS)
+    }
+
+    /// Returns how many leading entries of `delta` fit into one change, whose cost, actors and size peers limit. The
+    /// result is at least one.
     pub fn affordable(&self, delta: &Delta) -> usize {
-        let replaced = |path: &str| match self {
-            Self::Linear(linear) => usize::from(linear.leaves.contains_key(path)),
-            Self::Loaded(loaded) => loaded.count_values(path),
-        };
-        let mut cost = 0;
-        let within = delta.iter().take_while(|(path, _)| {
-            cost += 1 + 5 * replaced(path);
-            cost <= MAX_COST
+        let (mut cost, mut bytes, mut actors) = (0, 0, BTreeSet::new());
+        let within = delta.iter().take_while(|(path, leaf)| {
+            let overwritten = match self {
+                Self::Linear(linear) => Vec::from_iter(linear.author(path)),
+                Self::Loaded(loaded) => loaded.authors(path),
+            };
+            cost += 1 + 5 * overwritten.len();
+            bytes += leaf_size(path, leaf.as_ref().unwrap_or(&Leaf::Null));
+            actors.extend(overwritten);
+            cost <= MAX_COST && bytes <= MAX_CHANGE_BYTES && actors.len() <= MAX_ACTORS
         });
         within.count().max(1)
     }
@@ -146,7 +163,6 @@ impl Document {
 mod tests {
     use skein_base::ids::NodeId;
 
-    use super::super::leaves::Leaf;
     use super::*;
 
     fn actor(n: u8) -> Actor {
@@ -233,6 +249,18 @@ mod tests {
         let compressed = automerge::Change::try_from(&chunk[..]).unwrap().bytes().into_owned();
         assert_ne!(compressed, chunk);
         assert!(Chunk::read(&compressed).is_err());
+    }
+
+    #[test]
+    fn a_leaf_with_too_many_concurrent_values_cannot_be_overwritten() {
+        let (mut chunks, run) = (Vec::new(), |n| Actor::new(NodeId([1; 32]), n));
+        let read = |written: LocalChange| Chunk::read(&written.chunk).unwrap();
+        chunks.extend((0..=MAX_ACTORS as u64).map(|n| read(Document::default().write_once(&run(n), put("/x", "1")))));
+        // Joining some of the heads keeps all values.
+        chunks.push(read(Document::of(&chunks[..10]).write_empty(&actor(2))));
+        let mut document = Document::of(&chunks);
+        assert!(document.can_write(document.leaves()) && !document.can_write(&Leaves::new()));
+        assert!(Chunk::of_peer(&document.write_once(&actor(2), vec![("/x".into(), None)]).chunk).is_err());
     }
 
     #[test]

@@ -39,6 +39,11 @@ impl Linear {
         self.hashes.contains(&hash)
     }
 
+    /// Returns the actor that wrote a leaf.
+    pub fn author(&self, path: &str) -> Option<Actor> {
+        self.writers.get(path).map(|(_, actor)| Actor(actor.as_slice().into()))
+    }
+
     /// Appends a change if [`Linear::write`] could have written it. Otherwise returns `None` and changes nothing.
     pub fn append(&mut self, chunk: &Chunk) -> Option<()> {
         let given = scanned(chunk.bytes()).ok().filter(|_| chunk.is_canonical())?;

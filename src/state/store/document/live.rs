@@ -145,11 +145,6 @@ impl Loaded {
         self.doc.get_change_meta_by_hash(&ChangeHash(hash)).is_some()
     }
 
-    /// Returns the number of concurrent values of a leaf.
-    pub fn count_values(&self, path: &str) -> usize {
-        self.doc.get_all(ROOT, path).map_or(0, |values| values.len())
-    }
-
     /// Writes `delta`, which may be empty, as one local change.
     pub fn write(&mut self, actor: &Actor, delta: Delta) -> LocalChange {
         self.doc.set_actor(actor.0.clone());

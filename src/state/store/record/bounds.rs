@@ -62,7 +62,7 @@ fn check_birth(birth: &Birth) -> Result<(), &'static str> {
 }
 
 /// Checks only that a name is a valid URL path segment. Further naming rules differ by kind.
-fn check_key(namespace: &str, name: &str, namespaced: bool) -> Result<(), &'static str> {
+pub fn check_key(namespace: &str, name: &str, namespaced: bool) -> Result<(), &'static str> {
     let segment =
         |text: &str| !text.contains(|c: char| c == '/' || c == '%' || c.is_control()) && text != "." && text != "..";
     if name.is_empty() || name.len() > MAX_NAME_BYTES || !segment(name) {

@@ -25,6 +25,9 @@ use super::wire;
 /// Maximum size of a record, in bytes.
 pub const MAX_RECORD_BYTES: usize = 4 << 20;
 
+/// Room for the signing context, the envelope and the signature around a body.
+const OVERHEAD_BYTES: usize = 192;
+
 const VERSION: u8 = 1;
 /// The epoch number in every record that does not belong to a later epoch of a document.
 const FIRST_EPOCH: u64 = 1;
@@ -336,10 +339,11 @@ impl RecordWriter {
     }
 
     fn sign(&self, envelope: &Envelope<'_>) -> Arc<[u8]> {
-        let mut bytes = to_cbor(envelope);
-        let signature = self.key.sign(&signed(&bytes));
-        bytes.extend(signature.to_bytes());
-        bytes.into()
+        let mut bytes = Vec::with_capacity(envelope.body.len() + OVERHEAD_BYTES);
+        bytes.extend_from_slice(CONTEXT);
+        minicbor::encode(envelope, &mut bytes).expect("writing to a Vec cannot fail");
+        bytes.extend(self.key.sign(&bytes).to_bytes());
+        bytes[CONTEXT.len()..].into()
     }
 }
 

@@ -18,6 +18,7 @@ mod history;
 mod hostile;
 mod intent;
 mod leaves;
+mod limits;
 mod merge;
 mod news;
 mod reach;

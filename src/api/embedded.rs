@@ -152,6 +152,7 @@ impl Api {
             .add(caller.relay.iter().map(|relay| ("skein.dev/relayed-by", relay.worker.clone())).collect());
         let uri = uri[..uri.floor_char_boundary(MAX_URI_BYTES)].to_owned();
         let http = HttpInfo { received: now(), uri, agent: USER_AGENT.into(), from: caller.from };
-        audit.record(&http, &trace, if trace.allowed { 200 } else { 403 }, now());
+        let code = if trace.allowed { 200 } else { 403 };
+        audit.record(http, trace, code, now());
     }
 }

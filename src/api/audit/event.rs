@@ -86,6 +86,11 @@ impl HttpInfo {
             from,
         }
     }
+
+    /// Returns whether the path and query were too long to log.
+    pub fn is_truncated(&self) -> bool {
+        self.uri.len() > MAX_PATH
+    }
 }
 
 /// Truncates `text` to `max` bytes and appends `...` if it was longer.

@@ -1,6 +1,6 @@
 //! The audit log: one JSON line per request, in `audit.k8s.io/v1` format at the `Metadata` level.
 //!
-//! A dedicated thread buffers lines and writes them every few seconds without `fsync`, so a crash may lose the last
+//! A dedicated thread formats the events and writes them every few seconds without `fsync`, so a crash may lose the last
 //! ones. Two files of bounded size are kept. A failing disk stops the log, not the API. Denied unauthenticated requests
 //! are aggregated ([`refused`]), and requests that need no permissions are rate-limited ([`unprivileged`]).
 
@@ -19,7 +19,7 @@ use std::thread::JoinHandle;
 use std::time::Duration;
 
 use serde::Serialize;
-use serde_json::json;
+use serde_json::{Value, json};
 
 use skein_auth::trust::User;
 use skein_base::time::Wall;
@@ -70,10 +70,13 @@ pub(super) fn shortened(value: &str) -> String {
     value[..value.floor_char_boundary(MAX_ANNOTATION_BYTES)].to_owned()
 }
 
+/// A line that the writer formats, so that no response waits for it.
+type LazyLine = Box<dyn FnOnce() -> String + Send>;
+
 /// Handle to the audit log. Dropping it flushes the buffered lines.
 #[derive(Debug)]
 pub struct Audit {
-    lines: Option<SyncSender<String>>,
+    lines: Option<SyncSender<LazyLine>>,
     refused: Arc<Mutex<Refused>>,
     unprivileged: Arc<Mutex<Unprivileged>>,
     /// Number of lines queued so far.
@@ -114,33 +117,33 @@ impl Audit {
     }
 
     /// Records a request and its response code.
-    pub(super) fn record(&self, http: &HttpInfo, trace: &Trace, code: u16, now: Wall) {
-        let event = || event(http, trace, code, now);
+    pub(super) fn record(&self, http: HttpInfo, trace: Trace, code: u16, now: Wall) {
+        let value = || json!(event(&http, &trace, code, now));
         let is_unauthenticated = trace.user.as_ref().is_none_or(User::is_anonymous);
         let to_write = if is_unauthenticated && !trace.allowed {
-            lock(&self.refused).count(http.from, now, || json!(event()))
-        } else if let Some(bucket) = unprivileged::bucket(trace) {
-            lock(&self.unprivileged).count(bucket, now, || json!(event()))
+            lock(&self.refused).count(http.from, now, value)
+        } else if let Some(bucket) = unprivileged::bucket(&trace) {
+            lock(&self.unprivileged).count(bucket, now, value)
+        } else if http.is_truncated() {
+            // The trace has the names at their full length, which the queue must not hold.
+            Some(value())
         } else {
-            return self.write(&event());
+            return self.enqueue(move |lost| line_after_gap(&event(&http, &trace, code, now), lost));
         };
         if let Some(event) = to_write {
-            self.write(&event);
+            self.write(event);
         }
     }
 
-    /// Queues an event for the writer, or counts it as lost.
-    fn write(&self, event: &impl Serialize) {
+    fn write(&self, event: Value) {
+        self.enqueue(move |lost| line_after_gap(&event, lost));
+    }
+
+    /// Queues an event for the writer, or counts it as lost. `format` gets the number of events lost before it.
+    fn enqueue(&self, format: impl FnOnce(u64) -> String + Send + 'static) {
         let Some(lines) = &self.lines else { return };
         let lost = self.lost.swap(0, Ordering::Relaxed);
-        let text = if lost == 0 {
-            line(event)
-        } else {
-            let mut event = json!(event);
-            event["annotations"][LOST] = lost.to_string().into();
-            line(&event)
-        };
-        if lines.try_send(text).is_err() {
+        if lines.try_send(Box::new(move || format(lost))).is_err() {
             self.lost.fetch_add(lost + 1, Ordering::Relaxed);
             if !self.warned.swap(true, Ordering::Relaxed) {
                 tracing::warn!("audit log queue is full because the disk cannot keep up; dropping events");
@@ -151,6 +154,15 @@ impl Audit {
             writer.thread().unpark();
         }
     }
+}
+
+fn line_after_gap(event: &impl Serialize, lost: u64) -> String {
+    if lost == 0 {
+        return line(event);
+    }
+    let mut event = json!(event);
+    event["annotations"][LOST] = lost.to_string().into();
+    line(&event)
 }
 
 impl Drop for Audit {
@@ -190,8 +202,8 @@ impl<'a> Pending<'a> {
 
 impl Drop for Pending<'_> {
     fn drop(&mut self) {
-        if let (Some((audit, http)), Some(_)) = (&self.log, &self.trace.info) {
-            audit.record(http, &self.trace, self.code, now());
+        if let (Some((audit, http)), Some(_)) = (self.log.take(), &self.trace.info) {
+            audit.record(http, std::mem::take(&mut self.trace), self.code, now());
         }
     }
 }
@@ -211,11 +223,11 @@ struct Writer {
 }
 
 impl Writer {
-    fn run(mut self, lines: &Receiver<String>) {
+    fn run(mut self, lines: &Receiver<LazyLine>) {
         loop {
             match lines.try_recv() {
                 Ok(line) => {
-                    self.append_line(&line);
+                    self.append_line(&line());
                     if self.buffer.len() >= FLUSH_BYTES {
                         self.flush_with_summaries();
                     }
@@ -289,7 +301,6 @@ impl Writer {
 #[cfg(test)]
 mod tests {
     use axum::http::HeaderMap;
-    use serde_json::Value;
 
     use crate::request_info::RequestInfo;
 
@@ -305,7 +316,7 @@ mod tests {
         for run in 0..2 {
             let audit = Audit::open(dir.path(), 200_000).unwrap();
             for n in 0..300 {
-                audit.lines.as_ref().unwrap().send(line(run * 300 + n)).unwrap();
+                audit.lines.as_ref().unwrap().send(Box::new(move || line(run * 300 + n))).unwrap();
             }
             drop(audit);
         }
@@ -325,7 +336,7 @@ mod tests {
         let (dir, started) = (tempfile::tempdir().unwrap(), std::time::Instant::now());
         let audit = Audit::open(dir.path(), 100_000).unwrap();
         for batches in 1..=3 {
-            (0..BATCH_LINES).for_each(|_| audit.write(&0));
+            (0..BATCH_LINES).for_each(|_| audit.write(0.into()));
             while fs::metadata(dir.path().join(FILE)).map_or(0, |file| file.len()) < 2 * BATCH_LINES * batches {
                 assert!(started.elapsed() < FLUSH_INTERVAL);
                 std::thread::sleep(Duration::from_millis(5));
@@ -337,7 +348,7 @@ mod tests {
     fn missing_directory_stops_only_the_log() {
         let dir = tempfile::tempdir().unwrap();
         let audit = Audit::open(&dir.path().join("none"), 1_000).unwrap();
-        audit.write(&Value::Null);
+        audit.write(Value::Null);
         drop(audit);
     }
 
@@ -356,8 +367,8 @@ mod tests {
         };
         let mut counts = Vec::new();
         for events in [4, 1, 1] {
-            (0..events).for_each(|_| audit.write(&Value::Null));
-            counts.push(serde_json::from_str::<Value>(&lines.recv().unwrap()).unwrap()["annotations"][LOST].clone());
+            (0..events).for_each(|_| audit.write(Value::Null));
+            counts.push(serde_json::from_str::<Value>(&lines.recv().unwrap()()).unwrap()["annotations"][LOST].clone());
         }
         assert_eq!(counts, [Value::Null, "3".into(), Value::Null]);
     }
@@ -383,8 +394,8 @@ mod tests {
         let jane = User { name: "jane".into(), ..User::default() };
         for (user, times) in [(Some(jane), 1), (Some(User::anonymous()), 4_000), (None, 4_000)] {
             let code = if user.is_none() { 401 } else { 403 };
-            let trace = Trace { info: Some(info.clone()), user, ..Trace::default() };
-            (0..times).for_each(|_| audit.record(&http_info("/api/v1/pods"), &trace, code, now()));
+            let trace = || Trace { info: Some(info.clone()), user: user.clone(), ..Trace::default() };
+            (0..times).for_each(|_| audit.record(http_info("/api/v1/pods"), trace(), code, now()));
         }
         drop(audit);
         let (text, events) = read(dir.path());
@@ -402,7 +413,7 @@ mod tests {
         let audit = Audit::open(dir.path(), 100_000).unwrap();
         let info = RequestInfo { resource: "pods", name: name.into(), ..RequestInfo::default() };
         let trace = Trace { info: Some(info), allowed: true, ..Trace::default() };
-        audit.record(&http_info("/api/v1/pods"), &trace, 200, now());
+        audit.record(http_info("/api/v1/pods"), trace, 200, now());
         drop(audit);
         let (text, events) = read(dir.path());
         assert_eq!(events.len(), 1);

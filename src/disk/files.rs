@@ -1,7 +1,8 @@
 //! The file abstraction under the WAL and the checksummed files. It is minimal, so that tests can inject faults.
 
 use std::fs::{self, File, OpenOptions};
-use std::io::{self, Write};
+use std::io::{self, Seek, SeekFrom, Write};
+use std::os::unix::fs::{FileExt, OpenOptionsExt};
 use std::path::PathBuf;
 
 /// The files of one directory, by name. Contents are durable only after [`Files::sync`], and names only after
@@ -24,6 +25,12 @@ pub trait Files: Send {
     /// # Errors
     /// Returns any I/O error. Any part of `bytes` may have been written then.
     fn append(&mut self, name: &str, bytes: &[u8]) -> io::Result<()>;
+
+    /// Writes at `offset`, creating or extending the file if needed.
+    ///
+    /// # Errors
+    /// Same as [`Files::append`].
+    fn write_at(&mut self, name: &str, offset: u64, bytes: &[u8]) -> io::Result<()>;
 
     /// Makes a file's contents durable.
     ///
@@ -65,7 +72,7 @@ pub fn remove_if_exists(files: &mut (impl Files + ?Sized), name: &str) -> io::Re
 #[derive(Debug)]
 pub struct DirFiles {
     path: PathBuf,
-    /// The file last appended to, kept open.
+    /// The file last written to, kept open.
     open: Option<(String, File)>,
 }
 
@@ -84,9 +91,9 @@ impl DirFiles {
     }
 
     fn file(&mut self, name: &str) -> io::Result<&mut File> {
-        use std::os::unix::fs::OpenOptionsExt;
         if self.open.as_ref().is_none_or(|(n, _)| n != name) {
-            let file = OpenOptions::new().create(true).append(true).mode(0o600).open(self.path.join(name))?;
+            let file =
+                OpenOptions::new().create(true).write(true).truncate(false).mode(0o600).open(self.path.join(name))?;
             self.open = Some((name.to_owned(), file));
         }
         Ok(&mut self.open.as_mut().expect("opened above").1)
@@ -117,7 +124,13 @@ impl Files for DirFiles {
     }
 
     fn append(&mut self, name: &str, bytes: &[u8]) -> io::Result<()> {
-        self.file(name)?.write_all(bytes)
+        let file = self.file(name)?;
+        file.seek(SeekFrom::End(0))?;
+        file.write_all(bytes)
+    }
+
+    fn write_at(&mut self, name: &str, offset: u64, bytes: &[u8]) -> io::Result<()> {
+        self.file(name)?.write_all_at(bytes, offset)
     }
 
     fn sync(&mut self, name: &str) -> io::Result<()> {

@@ -13,6 +13,9 @@
 //! or damage to durable data, which must be reported. Two markers tell them apart. [`SYNC_MARKER`] starts the first
 //! frame appended after a sync, so everything before it was durable and any gap there is damage. A gap after the last
 //! such frame could be either, and is judged by its shape (see `looks_torn`).
+//!
+//! [`END_MARK`] and preallocated zeros may follow the last frame. Releases that do not preallocate take them for a torn
+//! write.
 
 /// The first bytes of every segment. The last character is the format version.
 pub(super) const SEGMENT_MAGIC: &[u8; 8] = b"SKEINLG1";
@@ -20,9 +23,12 @@ pub(super) const SEGMENT_MAGIC: &[u8; 8] = b"SKEINLG1";
 const FRAME_MARKER: [u8; 4] = [0xf1, b'S', b'K', 0x1f];
 /// Starts the first frame appended after a sync.
 const SYNC_MARKER: [u8; 4] = [0xf1, b'S', b'K', 0x1e];
+/// Follows the last frame, so that a record that ends in zeros does not look truncated. Both markers start with this
+/// byte, so the next frame overwrites it with itself.
+pub(super) const END_MARK: u8 = FRAME_MARKER[0];
 const HEADER_BYTES: usize = 12;
 /// The unit in which a disk writes atomically.
-const SECTOR_BYTES: usize = 512;
+pub(super) const SECTOR_BYTES: usize = 512;
 /// Minimum run of zeros that counts as never written.
 const MIN_HOLE_BYTES: usize = 16;
 /// Starts the payload of a [`SegmentHeader`]. No record starts with these bytes.
@@ -90,6 +96,13 @@ pub(super) struct SegmentScan {
     pub synced_end: u64,
 }
 
+impl SegmentScan {
+    /// Returns whether the segment replaces all earlier ones.
+    pub fn is_compacted(&self) -> bool {
+        self.header.as_ref().is_some_and(|header| header.compacted)
+    }
+}
+
 /// An unreadable byte range of a segment.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(super) struct Gap {
@@ -108,7 +121,7 @@ pub(super) fn read(bytes: &[u8]) -> SegmentScan {
     if bytes.get(..at) != Some(SEGMENT_MAGIC.as_slice()) {
         at = 0;
     }
-    let mut marked = false;
+    let (mut marked, written) = (false, without_preallocation(bytes));
     while at < bytes.len() {
         if let Some((payload, first)) = read_frame(&bytes[at..]) {
             if first {
@@ -126,13 +139,16 @@ pub(super) fn read(bytes: &[u8]) -> SegmentScan {
             scan.end = at as u64;
             continue;
         }
-        let next = (at + 1..bytes.len()).find(|i| read_frame(&bytes[*i..]).is_some());
-        let to = next.unwrap_or(bytes.len());
-        let torn = looks_torn(bytes, at, to);
+        if written.get(at..) == Some(&[END_MARK]) && !scan.is_compacted() {
+            break;
+        }
+        let next = (at + 1..written.len()).find(|i| read_frame(&bytes[*i..]).is_some());
+        let to = next.unwrap_or(if at < written.len() { written.len() } else { bytes.len() });
+        let torn = at >= written.len() || looks_torn(written, at, to);
         scan.gaps.push(Gap { from: at as u64, to: to as u64, torn, bytes: bytes[at..to].to_vec() });
-        at = to;
+        at = next.unwrap_or(bytes.len());
     }
-    if scan.header.as_ref().is_some_and(|header| header.compacted) {
+    if scan.is_compacted() {
         // A compacted segment is fully synced before it is renamed into place.
         scan.synced_end = u64::MAX;
     } else if !marked && !is_unwritten(bytes) {
@@ -140,6 +156,20 @@ pub(super) fn read(bytes: &[u8]) -> SegmentScan {
         scan.synced_end = scan.end;
     }
     scan
+}
+
+/// Strips the trailing zeros of a preallocated segment, which consists of whole sectors.
+fn without_preallocation(bytes: &[u8]) -> &[u8] {
+    if !bytes.len().is_multiple_of(SECTOR_BYTES) {
+        return bytes;
+    }
+    let mut end = bytes.len();
+    for step in [SECTOR_BYTES, 64, 8, 1] {
+        while bytes[..end].ends_with(&[0; SECTOR_BYTES][..step]) {
+            end -= step;
+        }
+    }
+    &bytes[..end]
 }
 
 /// Returns whether the start of a segment never reached the disk.
@@ -176,7 +206,7 @@ fn looks_torn(bytes: &[u8], from: usize, to: usize) -> bool {
         return is_unwritten(bytes) || at_eof && SEGMENT_MAGIC.starts_with(gap);
     }
     let mark = &gap[..gap.len().min(4)];
-    if mark.iter().all(|byte| *byte == 0) || has_hole(gap, from) {
+    if is_zero(mark) || starts_unwritten(gap, from) || has_hole(gap, from) {
         return true;
     }
     if !FRAME_MARKER.starts_with(mark) && !SYNC_MARKER.starts_with(mark) {
@@ -187,15 +217,28 @@ fn looks_torn(bytes: &[u8], from: usize, to: usize) -> bool {
     }
     let Some(length) = length(gap) else { return false };
     let payload = &gap[HEADER_BYTES..];
-    let real = u32::try_from(payload.len()).unwrap_or(u32::MAX).to_le_bytes();
-    let length_is_wrong = checksum(real, payload) == u32::from_le_bytes(word(gap, 8));
+    let is_complete = |payload: &[u8]| {
+        let real = u32::try_from(payload.len()).unwrap_or(u32::MAX).to_le_bytes();
+        checksum(real, payload) == u32::from_le_bytes(word(gap, 8))
+    };
+    let length_is_wrong = is_complete(payload) || payload.strip_suffix(&[END_MARK]).is_some_and(is_complete);
     at_eof && payload.len() < length && !length_is_wrong
+}
+
+/// Returns whether the gap's first sector still has the [`END_MARK`] and zeros in place of a marker.
+fn starts_unwritten(gap: &[u8], from: usize) -> bool {
+    let in_sector = gap.len().min(FRAME_MARKER.len()).min(SECTOR_BYTES - from % SECTOR_BYTES);
+    matches!(&gap[..in_sector], [END_MARK, 0, rest @ ..] if is_zero(rest))
+}
+
+fn is_zero(bytes: &[u8]) -> bool {
+    bytes.iter().all(|byte| *byte == 0)
 }
 
 /// Returns whether the gap's part of any sector is all zeros, and so was never written.
 fn has_hole(gap: &[u8], from: usize) -> bool {
     let first = SECTOR_BYTES - from % SECTOR_BYTES;
     let (head, rest) = gap.split_at(first.min(gap.len()));
-    let unwritten = |sector: &[u8]| sector.len() >= MIN_HOLE_BYTES && sector.iter().all(|byte| *byte == 0);
+    let unwritten = |sector: &[u8]| sector.len() >= MIN_HOLE_BYTES && is_zero(sector);
     unwritten(head) || rest.chunks(SECTOR_BYTES).any(unwritten)
 }

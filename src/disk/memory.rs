@@ -6,6 +6,7 @@
 
 use std::collections::BTreeMap;
 use std::io;
+use std::ops::Range;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
 use super::files::Files;
@@ -35,7 +36,7 @@ struct Disk {
     dies_at: Option<u64>,
     /// Number of operations so far.
     operations: u64,
-    /// Number of bytes appended so far.
+    /// Number of bytes written so far.
     written: u64,
 }
 
@@ -45,6 +46,8 @@ struct Contents {
     live: Vec<u8>,
     /// The contents after a crash.
     synced: Vec<u8>,
+    /// The unsynced tail: the range of `live` that was written since the last sync.
+    dirty: Option<Range<usize>>,
 }
 
 /// A change to a directory entry.
@@ -60,8 +63,8 @@ enum NameChange {
 pub enum Tail {
     /// Only this many leading bytes survive.
     Kept(usize),
-    /// Everything survives except this many leading bytes, which are zeros: later blocks reached the disk before
-    /// earlier ones.
+    /// Everything survives except this many leading bytes, which stay as they were or are zeros: later blocks reached
+    /// the disk before earlier ones.
     Hole(usize),
 }
 
@@ -92,7 +95,7 @@ impl MemoryFiles {
         self.disk().operations
     }
 
-    /// Returns the total number of bytes appended.
+    /// Returns the total number of bytes written.
     pub fn written(&self) -> u64 {
         self.disk().written
     }
@@ -109,7 +112,7 @@ impl MemoryFiles {
 
     /// Returns the length of the longest tail that is not durable.
     pub fn longest_tail(&self) -> usize {
-        self.disk().files.values().map(|c| c.live.len().saturating_sub(c.synced.len())).max().unwrap_or_default()
+        self.disk().files.values().filter_map(|c| c.dirty.as_ref()).map(Range::len).max().unwrap_or_default()
     }
 
     /// Simulates a power cut. Unsynced data is lost, except for the first `torn` bytes of each file's unsynced tail.
@@ -158,7 +161,7 @@ impl MemoryFiles {
         let Some(inode) = disk.live.get(name).copied() else { return false };
         let Some(contents) = disk.files.get_mut(&inode) else { return false };
         let changed = edit(&mut contents.live);
-        contents.synced = contents.live.clone();
+        (contents.synced, contents.dirty) = (contents.live.clone(), None);
         changed
     }
 
@@ -168,18 +171,33 @@ impl MemoryFiles {
 }
 
 impl Contents {
+    fn write_at(&mut self, offset: usize, bytes: &[u8]) {
+        overwrite(&mut self.live, offset, bytes);
+        let dirty = self.dirty.take().unwrap_or(offset..offset);
+        self.dirty = Some(dirty.start.min(offset)..dirty.end.max(offset + bytes.len()));
+    }
+
+    /// Makes a part of the unsynced tail durable. The rest never reaches the disk.
+    fn write_back(&mut self, tail: Tail) {
+        let Some(dirty) = self.dirty.take() else { return };
+        let kept = match tail {
+            Tail::Kept(torn) => dirty.start..dirty.start + torn.min(dirty.len()),
+            Tail::Hole(hole) => dirty.start + hole.min(dirty.len())..dirty.end,
+        };
+        overwrite(&mut self.synced, kept.start, &self.live[kept]);
+    }
+
     fn crash(&mut self, tail: Tail) {
-        let unsynced = self.live.get(self.synced.len()..).unwrap_or_default();
-        match tail {
-            Tail::Kept(torn) => self.synced.extend_from_slice(&unsynced[..torn.min(unsynced.len())]),
-            Tail::Hole(hole) => {
-                let hole = hole.min(unsynced.len());
-                self.synced.resize(self.synced.len() + hole, 0);
-                self.synced.extend_from_slice(&unsynced[hole..]);
-            }
-        }
+        self.write_back(tail);
         self.live = self.synced.clone();
     }
+}
+
+fn overwrite(file: &mut Vec<u8>, offset: usize, bytes: &[u8]) {
+    file.resize(file.len().max(offset), 0);
+    let (within, beyond) = bytes.split_at(bytes.len().min(file.len() - offset));
+    file[offset..][..within.len()].copy_from_slice(within);
+    file.extend_from_slice(beyond);
 }
 
 impl NameChange {
@@ -240,6 +258,11 @@ impl Files for MemoryFiles {
     }
 
     fn append(&mut self, name: &str, bytes: &[u8]) -> io::Result<()> {
+        let end = self.disk().contents_mut(name).map_or(0, |contents| contents.live.len());
+        self.write_at(name, end as u64, bytes)
+    }
+
+    fn write_at(&mut self, name: &str, offset: u64, bytes: &[u8]) -> io::Result<()> {
         let mut disk = self.disk();
         let (result, has_effect) = disk.count_operation();
         if !has_effect {
@@ -253,7 +276,7 @@ impl Files for MemoryFiles {
         }
         let written = if result.is_ok() { bytes } else { &bytes[..bytes.len() / 2] };
         disk.written += written.len() as u64;
-        disk.contents_mut(name)?.live.extend_from_slice(written);
+        disk.contents_mut(name)?.write_at(offset as usize, written);
         result
     }
 
@@ -263,12 +286,9 @@ impl Files for MemoryFiles {
         let contents = disk.contents_mut(name)?;
         match (&result, has_effect) {
             (_, false) => {}
-            (Ok(()), true) => {
-                let from = contents.synced.len();
-                contents.synced.extend_from_slice(&contents.live[from..]);
-            }
+            (Ok(()), true) => contents.write_back(Tail::Kept(usize::MAX)),
             // The kernel marks the pages clean, so they never reach the disk.
-            (Err(_), true) => contents.synced.resize(contents.live.len(), 0),
+            (Err(_), true) => contents.write_back(Tail::Hole(usize::MAX)),
         }
         result
     }

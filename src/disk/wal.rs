@@ -2,7 +2,7 @@
 //!
 //! A write-ahead log makes in-memory state survive crashes. Each change is appended ([`Wal::append`]) and flushed to
 //! disk ([`Wal::sync`]) *before* it is shown or acknowledged, and at startup [`Wal::open`] returns all records so that
-//! the state can be rebuilt. Appending never overwrites durable data, so a crash can only tear the tail, which no
+//! the state can be rebuilt. Appending never overwrites a record, so a crash can only tear the tail, which no
 //! client was told about. The WAL is the only copy of the state on disk: there is no separate snapshot file.
 //!
 //! # Segments
@@ -11,6 +11,12 @@
 //! after a failed write, and by each new process. Every segment begins with a `SegmentHeader` that lists the earlier
 //! segments and their durable lengths, so recovery notices one that is missing or truncated. Nothing vouches for the
 //! tail of the newest segment; the `frame` module tells a torn write from damage there.
+//!
+//! # Preallocation
+//!
+//! Syncing a file that has grown also writes its inode, and commits the file system's journal. An append that nears the
+//! end of the file therefore adds zeros, which the next appends overwrite. `fallocate` would not do: the first write to
+//! each of its blocks changes metadata too.
 //!
 //! # Failed syncs
 //!
@@ -27,10 +33,14 @@ use std::io;
 
 use super::files::{Files, remove_if_exists};
 pub use super::frame::MAX_RECORD_BYTES;
-use super::frame::{self, SEGMENT_MAGIC, SegmentHeader, SegmentScan};
+use super::frame::{self, END_MARK, SECTOR_BYTES, SEGMENT_MAGIC, SegmentHeader, SegmentScan};
 
 /// Size beyond which a new segment is started.
 pub const SEGMENT_BYTES: u64 = 4 << 20;
+/// A segment doubles in size until it grows by this much at a time, so a short run leaves a small file.
+const MAX_PREALLOCATION_BYTES: u64 = 64 << 10;
+/// Minimum number of zeros at the end of a segment. Releases report damage unless they include a whole sector.
+const MIN_PREALLOCATION_BYTES: u64 = 2 * SECTOR_BYTES as u64;
 /// Number of bytes that [`Wal::probe`] must be able to write for the disk to count as writable.
 const PROBE_BYTES: usize = 1 << 18;
 /// The amount that a compaction buffers before it writes.
@@ -47,6 +57,8 @@ pub struct Wal<F> {
     /// The bytes written to `current`, and how many of them are durable.
     written: u64,
     durable: u64,
+    /// The size of the file of `current`, including the preallocated zeros.
+    allocated: u64,
     /// Whether the directory entry of `current` is durable.
     name_synced: bool,
     /// Size beyond which a new segment is started.
@@ -104,7 +116,18 @@ impl<F: Files> Wal<F> {
         let segment_bytes = SEGMENT_BYTES;
         let (written, durable, name_synced, rewritten) = (0, 0, false, false);
         Ok((
-            Self { files, old, current, written, durable, name_synced, segment_bytes, unconfirmed, rewritten },
+            Self {
+                files,
+                old,
+                current,
+                written,
+                durable,
+                allocated: 0,
+                name_synced,
+                segment_bytes,
+                unconfirmed,
+                rewritten,
+            },
             recovered,
         ))
     }
@@ -137,12 +160,15 @@ impl<F: Files> Wal<F> {
         for record in records {
             frame::write(record, std::mem::take(&mut first), &mut bytes);
         }
-        if let Err(error) = self.files.append(&segment_name(self.current), &bytes) {
-            self.abandon();
-            return Err(error);
+        let end = self.written + bytes.len() as u64;
+        bytes.push(END_MARK);
+        if end + MIN_PREALLOCATION_BYTES > self.allocated {
+            let zeros = MIN_PREALLOCATION_BYTES + self.written.min(MAX_PREALLOCATION_BYTES);
+            self.allocated = (end + zeros).next_multiple_of(SECTOR_BYTES as u64);
+            bytes.resize((self.allocated - self.written) as usize, 0);
         }
-        self.written += bytes.len() as u64;
-        self.rewritten = true;
+        self.files.write_at(&segment_name(self.current), self.written, &bytes).inspect_err(|_| self.abandon())?;
+        (self.written, self.rewritten) = (end, true);
         Ok(())
     }
 
@@ -245,7 +271,7 @@ impl<F: Files> Wal<F> {
             return self.next_segment();
         }
         match remove_if_exists(&mut self.files, &segment_name(self.current)) {
-            Ok(()) => (self.written, self.durable) = (0, 0),
+            Ok(()) => self.begin(self.current),
             // The file stays, but no later segment header lists it.
             Err(_) => self.begin(self.current + 1),
         }
@@ -258,7 +284,7 @@ impl<F: Files> Wal<F> {
 
     fn begin(&mut self, number: u64) {
         self.current = number;
-        (self.written, self.durable, self.name_synced) = (0, 0, false);
+        (self.written, self.durable, self.allocated, self.name_synced) = (0, 0, 0, false);
     }
 }
 
@@ -271,7 +297,7 @@ fn unless_read_only(synced: io::Result<()>) -> io::Result<()> {
 fn recover(segments: &mut [(u64, SegmentScan)]) -> Recovered {
     let mut recovered = Recovered::default();
     // Segments that a compaction replaced do not count as missing.
-    let compacted = segments.first().filter(|(_, scan)| scan.header.as_ref().is_some_and(|header| header.compacted));
+    let compacted = segments.first().filter(|(_, scan)| scan.is_compacted());
     let first = compacted.map_or(0, |(number, _)| *number);
     let listed_before =
         segments.iter().filter_map(|(_, scan)| scan.header.as_ref()).flat_map(|p| p.earlier.iter().copied());
@@ -334,6 +360,8 @@ pub fn read_concurrently(files: &(impl Files + ?Sized)) -> io::Result<Recovered>
     for _ in 1..MAX_ATTEMPTS {
         match &result {
             Err(error) if error.kind() == io::ErrorKind::NotFound => result = read_all(files),
+            // A read that the writer overtakes sees zeros and then newer frames, which looks like damage.
+            Ok(recovered) if !recovered.damage.is_empty() => result = read_all(files),
             _ => break,
         }
     }
@@ -353,8 +381,7 @@ fn read_segments(files: &(impl Files + ?Sized)) -> io::Result<Vec<(u64, SegmentS
 
 /// Removes the segments that a compaction has replaced from `segments`, and returns their numbers.
 fn take_superseded(segments: &mut Vec<(u64, SegmentScan)>) -> Vec<u64> {
-    let is_compacted = |scan: &SegmentScan| scan.header.as_ref().is_some_and(|header| header.compacted);
-    let first = segments.iter().rposition(|(_, scan)| is_compacted(scan)).unwrap_or_default();
+    let first = segments.iter().rposition(|(_, scan)| scan.is_compacted()).unwrap_or_default();
     segments.drain(..first).map(|(number, _)| number).collect()
 }
 

@@ -111,9 +111,10 @@ class Host:
     def flip(self, random_source):
         """Flips a byte of the log; says where."""
         segments = [path for path in sorted((self.data / "log").glob("*.log")) if path.stat().st_size]
-        sizes = [path.stat().st_size for path in segments]
+        # The preallocated zeros and the mark before them hold no data.
+        sizes = [len(path.read_bytes().rstrip(b"\0")) - 1 for path in segments]
         path = random_source.choices(segments, sizes)[0]
-        offset = random_source.randrange(path.stat().st_size)
+        offset = random_source.randrange(sizes[segments.index(path)])
         with open(path, "r+b") as file:
             file.seek(offset)
             byte = file.read(1)[0]

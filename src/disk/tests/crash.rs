@@ -21,7 +21,8 @@ fn record(n: u64) -> Vec<u8> {
 /// Returns the surviving tails to try: nothing, single bytes, sectors, everything, and tails with the first block
 /// missing.
 fn tails(longest: usize, thorough: bool) -> Vec<Tail> {
-    let kept = [0, 1, 4, 11, 12, 13, 100, 511, 512, 513, longest.saturating_sub(1), longest].map(Tail::Kept);
+    let kept = [0, 1, 4, 11, 12, 13, 100, 511, 512, 513, longest.saturating_sub(2), longest.saturating_sub(1), longest]
+        .map(Tail::Kept);
     let holes = [16, 64, 512, 1024].map(Tail::Hole);
     let mut tails: Vec<_> = kept.into_iter().chain(holes).collect();
     if thorough {

@@ -39,8 +39,9 @@ fn segments(files: &MemoryFiles) -> Vec<(String, usize)> {
 
 /// Asserts that no record is invented and that any loss is reported. Returns the number of lost records.
 fn assert_sound(found: &Recovered, all: usize, what: &str) -> usize {
-    assert!(found.records.iter().all(|r| (0..all).any(|n| record(n) == *r)), "{what}: an invented record");
-    let lost = (0..all).filter(|n| !found.records.contains(&record(*n))).count();
+    let written: Vec<_> = (0..all).map(record).collect();
+    assert!(found.records.iter().all(|r| written.contains(r)), "{what}: an invented record");
+    let lost = written.iter().filter(|r| !found.records.contains(r)).count();
     assert!(lost == 0 || !found.damage.is_empty(), "{what}: {lost} records are lost but no damage is reported");
     lost
 }

@@ -1,0 +1,64 @@
+//! Preallocated zeros neither hide damage nor turn a torn write into damage.
+
+use crate::disk::frame::SECTOR_BYTES;
+use crate::disk::memory::MemoryFiles;
+use crate::disk::wal::{Recovered, Wal, read_concurrently};
+use crate::disk::{DirFiles, Files};
+
+const SEGMENT: &str = "000000000001.log";
+
+/// Returns the segment after each of these records was synced.
+fn states<const N: usize>(records: [&Vec<u8>; N]) -> [Vec<u8>; N] {
+    let files = MemoryFiles::default();
+    let (mut log, _) = Wal::open(files.clone()).unwrap();
+    records.map(|record| log.append([record]).and_then(|()| log.sync()).and_then(|()| files.read(SEGMENT)).unwrap())
+}
+
+fn recover(segment: &[u8]) -> Recovered {
+    let mut files = MemoryFiles::default();
+    files.append(SEGMENT, segment).unwrap();
+    Wal::open(files).unwrap().1
+}
+
+#[test]
+fn few_appends_change_the_size_of_the_file() {
+    let dir = tempfile::tempdir().unwrap();
+    let files = || DirFiles::open(dir.path().into()).unwrap();
+    let (mut log, _) = Wal::open(files()).unwrap();
+    let (records, mut sizes) = (Vec::from_iter((0..=255).map(|n| vec![n; 600])), Vec::new());
+    for record in &records {
+        log.append([record]).unwrap();
+        sizes.push(dir.path().join(SEGMENT).metadata().unwrap().len());
+    }
+    sizes.dedup();
+    assert!(sizes.len() <= 10, "{sizes:?}");
+    assert_eq!(read_concurrently(&files()).unwrap(), Recovered { records, ..Recovered::default() });
+}
+
+#[test]
+fn any_subset_of_a_writes_sectors_is_a_torn_write() {
+    for length in 1..=SECTOR_BYTES {
+        let (first, second) = (vec![1; length], vec![2; 600]);
+        let [before, after] = states([&first, &second]);
+        for sectors in 0..16 {
+            let mut torn = before.clone();
+            for (n, (old, new)) in torn.chunks_mut(SECTOR_BYTES).zip(after.chunks(SECTOR_BYTES)).enumerate() {
+                if sectors >> n & 1 == 1 {
+                    old.copy_from_slice(new);
+                }
+            }
+            let found = recover(&torn);
+            assert_eq!((&found.records[0], found.damage), (&first, vec![]), "{length} bytes, sectors {sectors:b}");
+        }
+    }
+}
+
+#[test]
+fn damage_to_a_last_record_that_ends_in_zeros_is_reported() {
+    let [_, segment] = states([&vec![1; 20], &vec![2, 2, 0, 0]]);
+    for offset in 0..segment.iter().rposition(|byte| *byte != 0).unwrap() {
+        let mut damaged = segment.clone();
+        damaged[offset] ^= 0xff;
+        assert_ne!(recover(&damaged).damage, [], "offset {offset}");
+    }
+}

@@ -24,18 +24,20 @@ pub(super) const CHANGE_COST: usize = 3;
 pub(super) struct Slice {
     size: usize,
     left: usize,
+    /// Whether the controllers wait for the next iteration, so that a client gets its answer first.
+    pub defers_reconciles: bool,
 }
 
 impl Default for Slice {
     fn default() -> Self {
-        Self { size: INITIAL_BUDGET, left: INITIAL_BUDGET }
+        Self { size: INITIAL_BUDGET, left: INITIAL_BUDGET, defers_reconciles: false }
     }
 }
 
 impl Slice {
     /// Starts an iteration.
     pub fn begin(&mut self) {
-        self.left = self.size;
+        (self.left, self.defers_reconciles) = (self.size, false);
     }
 
     /// Returns the budget left in this iteration.

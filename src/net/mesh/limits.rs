@@ -14,6 +14,8 @@ pub const BULK_QUEUE_FRAMES: usize = 64;
 pub const BULK_QUEUE_BYTES: usize = 16 * 1024 * 1024;
 /// Approximate size of the writes into which small frames are batched.
 pub const WRITE_BUFFER_BYTES: usize = 64 * 1024;
+/// Size up to which the muxer's writes share a TLS record.
+pub const SMALL_WRITE_BYTES: usize = 1024;
 /// Size of a connection's read buffer.
 pub const READ_BUFFER_BYTES: usize = 64 * 1024;
 /// Size up to which the allocator keeps freed blocks for the next frame. It keeps twice as much free memory in total.
@@ -85,6 +87,8 @@ pub const DIAL_QUEUE_CAPACITY: usize = 16;
 
 /// Time for which a disconnected member is dialed only directly, so that a working LAN never uses a relay.
 pub const DIRECT_HEAD_START: Duration = Duration::from_millis(400);
+/// Replaces [`DIRECT_HEAD_START`] until a member's address is known. A new member starts only after its admission.
+pub const NEW_MEMBER_HEAD_START: Duration = Duration::from_secs(2);
 /// First interval between dials through relays.
 pub const RELAY_RETRY_INTERVAL: Duration = Duration::from_millis(200);
 /// Maximum number of relays that one dial tries.
@@ -114,7 +118,7 @@ pub const REPLY_WINDOW: Duration = Duration::from_millis(500);
 pub const PING_DELAY: Duration = Duration::from_millis(500);
 /// Timeout for a ping on a LAN.
 pub const MIN_ANSWER_TIMEOUT: Duration = Duration::from_millis(1_400);
-/// Timeout for a ping on the slowest path.
+/// Timeout for a ping on the slowest path, and on an overloaded node.
 pub const MAX_ANSWER_TIMEOUT: Duration = Duration::from_secs(10);
 /// The part of a ping's timeout that does not depend on the round-trip time.
 pub const RETRANSMISSION_BASE: Duration = Duration::from_millis(800);

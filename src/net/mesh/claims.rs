@@ -1,7 +1,8 @@
-//! Lets one member at a time be dialed at an address from the listening port.
+//! Lets one member at a time be dialed at a seed, or at any address from the listening port.
 //!
-//! A new node tries its token's addresses for every member. Only one of those dials can have the pair of ports, and
-//! the others would fail.
+//! A member whose address is unknown is listed at all of this node's seeds, and a new node knows no address. One dial
+//! shows who is at a seed; one for each member would flood it with handshakes. From the listening port, only one dial
+//! can have the pair of ports.
 
 use std::collections::BTreeMap;
 use std::net::SocketAddr;
@@ -25,8 +26,8 @@ impl Claims {
         is_free
     }
 
-    /// Gives `address` to `node`, such as after it has answered there.
-    pub(super) fn assign(&mut self, now: Instant, address: SocketAddr, node: NodeId) {
-        self.0.insert(address, (node, now));
+    /// Gives `address` to `node`, such as after it has answered there. Returns whether another member had it.
+    pub(super) fn assign(&mut self, now: Instant, address: SocketAddr, node: NodeId) -> bool {
+        self.0.insert(address, (node, now)).is_some_and(|(former, _)| former != node)
     }
 }

@@ -3,6 +3,9 @@
 //! A member without a connection is dialed directly every second, and after a short head start also through relays. A
 //! member with a relayed connection is dialed directly with exponential backoff, and gets a spare circuit now and then,
 //! over which hole punching starts again.
+//!
+//! An overloaded node waits longer before it repeats a handshake or turns to relays. Dials that fail earlier cost
+//! little and keep their interval, so it notices a refusal or a healed partition as soon as any other node.
 
 use std::collections::{BTreeMap, VecDeque};
 use std::net::{SocketAddr, SocketAddrV4};
@@ -41,6 +44,8 @@ pub(super) struct Dialer {
     relays: Vec<NodeId>,
     /// Whether the cluster runs at the slow pace.
     pub(super) is_slow: bool,
+    /// Whether this node is short of CPU time.
+    pub(super) is_overloaded: bool,
 }
 
 #[derive(Default)]
@@ -48,12 +53,16 @@ struct DialState {
     path: Option<Path>,
     /// The time at which `path` last changed.
     since: Option<Instant>,
+    /// Whether its listed addresses look like this node's seeds.
+    is_seeded: bool,
     was_direct: bool,
     was_relayed: bool,
     /// Whether its own addresses lead to it from here. Unknown before the first connection.
     is_at_own_address: Option<bool>,
     /// The dials in a row that failed in their handshake, as they do when both ends dial from their listening ports.
     collisions: u8,
+    /// Whether the last direct dial failed in its handshake.
+    has_failed_handshake: bool,
     punch: Retry,
     direct: Retry,
     relayed: Retry,
@@ -84,8 +93,13 @@ impl Dialer {
     /// Sets the members' addresses. Members whose addresses changed become due immediately.
     pub(super) fn set_directory(&mut self, directory: Arc<Directory>) {
         self.states.retain(|id, _| directory.contains_key(id));
+        let mut listings = BTreeMap::<_, usize>::new();
+        directory.values().for_each(|peer| *listings.entry(&peer.addresses).or_default() += 1);
         for (id, peer) in directory.iter() {
             let state = self.states.entry(*id).or_default();
+            // A member publishes one address. It may share that with members behind other routers, or with a former holder.
+            let is_shared = listings[&peer.addresses] > 2 && peer.observed.is_empty() && !state.was_direct;
+            state.is_seeded = peer.addresses.len() > 1 || is_shared;
             if self.directory.get(id) != Some(peer) {
                 if self.directory.get(id).is_some_and(|before| before.addresses != peer.addresses) {
                     (state.is_at_own_address, state.was_direct) = (None, false);
@@ -156,10 +170,12 @@ impl Dialer {
                 state.new_relays.truncate(limits::MAX_RELAYS_PER_DIAL * limits::NEW_RELAY_ATTEMPTS);
             }
             if state.path != Some(Path::Direct) {
-                let has_room = circuits < limits::MAX_RELAYED_DIALS;
-                let relayed = has_room.then(|| state.relay(now, lasted, &self.relays)).flatten();
+                let may_relay =
+                    circuits < limits::MAX_RELAYED_DIALS && lasted >= state.head_start(peer, self.is_overloaded);
+                let relayed = may_relay.then(|| state.relay(now, &self.relays)).flatten();
                 circuits += usize::from(relayed.is_some());
-                let attempts = [state.lookup(now, peer), state.dial(now, peer, self.is_slow), relayed];
+                let attempts =
+                    [state.lookup(now, peer), state.dial(now, peer, self.is_slow, self.is_overloaded), relayed];
                 due.extend(attempts.into_iter().flatten().map(|attempt| (*id, attempt)));
             }
         }
@@ -208,10 +224,22 @@ impl Dialer {
         self.directory.get(&node).and_then(|peer| peer.addresses.get(1..)).unwrap_or_default()
     }
 
+    /// Returns whether `node` is listed at `address` only because its own is unknown.
+    pub(super) fn is_seed(&self, node: NodeId, address: SocketAddr) -> bool {
+        let listed = self.directory.get(&node).map_or(&[][..], |peer| &peer.addresses);
+        self.states.get(&node).is_some_and(|state| state.is_seeded) && listed.iter().any(|at| address == (*at).into())
+    }
+
+    /// Returns whether `node` has neither a connection nor a direct dial in progress.
+    pub(super) fn is_waiting(&self, node: NodeId) -> bool {
+        self.states.get(&node).is_some_and(|state| state.path.is_none() && state.direct.dialling.is_none())
+    }
+
     /// Records whether a direct dial has failed in its handshake.
     pub(super) fn failed(&mut self, node: NodeId, is_in_handshake: bool) {
         if let Some(state) = self.states.get_mut(&node) {
             state.collisions = if is_in_handshake { (state.collisions + 1) % 3 } else { 0 };
+            state.has_failed_handshake = is_in_handshake;
         }
     }
 
@@ -219,6 +247,7 @@ impl Dialer {
     pub(super) fn connected_at(&mut self, node: NodeId, is_own_address: bool) {
         if let Some(state) = self.states.get_mut(&node) {
             (state.is_at_own_address, state.collisions) = (Some(is_own_address), 0);
+            (state.has_failed_handshake, state.is_seeded) = (false, false);
         }
     }
 
@@ -307,13 +336,14 @@ impl DialState {
         Some(Attempt::Resolve(peer.advertised.clone()))
     }
 
-    fn dial(&mut self, now: Instant, peer: &Peer, is_slow: bool) -> Option<Attempt> {
+    fn dial(&mut self, now: Instant, peer: &Peer, is_slow: bool, is_overloaded: bool) -> Option<Attempt> {
         let is_behind_nat = self.is_at_own_address == Some(false) && !peer.observed.is_empty();
         let is_closed = is_behind_nat && !peer.is_forwarded() && peer.mapped.is_none();
         let interval = match self.path {
             Some(_) if is_closed => self.direct.upgrade_backoff(limits::REDIAL_INTERVAL, is_slow),
             Some(_) => self.direct.backoff(limits::REDIAL_INTERVAL),
             None if is_closed && is_slow => limits::MAX_BACKOFF,
+            None if is_overloaded && self.has_failed_handshake => limits::HANDSHAKE_TIMEOUT,
             None => limits::REDIAL_INTERVAL,
         };
         if !self.direct.is_due(now, if self.wrong.is_empty() { interval } else { Duration::ZERO }) {
@@ -341,12 +371,22 @@ impl DialState {
         Some(Attempt::Direct(addresses))
     }
 
-    fn relay(&mut self, now: Instant, lasted: Duration, relays: &[NodeId]) -> Option<Attempt> {
-        let has_waited = lasted >= limits::DIRECT_HEAD_START
-            || self.was_relayed && !self.was_direct
-            || self.is_at_own_address == Some(false);
+    /// Returns the time for which the member is dialed only directly.
+    fn head_start(&self, peer: &Peer, is_overloaded: bool) -> Duration {
+        if self.was_relayed && !self.was_direct || self.is_at_own_address == Some(false) {
+            Duration::ZERO
+        } else if is_overloaded {
+            limits::HANDSHAKE_TIMEOUT
+        } else if !self.is_seeded && !peer.addresses.is_empty() || !peer.advertised.is_empty() || self.was_direct {
+            limits::DIRECT_HEAD_START
+        } else {
+            limits::NEW_MEMBER_HEAD_START
+        }
+    }
+
+    fn relay(&mut self, now: Instant, relays: &[NodeId]) -> Option<Attempt> {
         let is_due = self.relayed.is_due(now, self.relayed.backoff(limits::RELAY_RETRY_INTERVAL));
-        if self.path.is_some() || relays.is_empty() || !has_waited || self.relayed.dialling.is_some() {
+        if self.path.is_some() || relays.is_empty() || self.relayed.dialling.is_some() {
             return None;
         }
         if !is_due {

@@ -41,6 +41,8 @@ pub(super) type DialReply = oneshot::Sender<Result<Arc<Link>, String>>;
 pub(super) struct Gate {
     me: NodeId,
     members: Members,
+    /// The members that may have more than one connection.
+    with_spare_links: Members,
     events: mpsc::Sender<Event>,
     tasks: TaskTracker,
     shutdown: CancellationToken,
@@ -67,6 +69,7 @@ impl Gate {
         Self {
             me,
             members: Members::new(),
+            with_spare_links: Members::new(),
             events,
             tasks,
             shutdown,
@@ -113,27 +116,29 @@ impl Gate {
     }
 
     /// Closes dead and needless connections. Returns the members whose only connection has just become overdue.
-    pub(super) fn check_timeouts(&mut self, now: Instant, is_slow: bool) -> Vec<NodeId> {
+    pub(super) fn check_timeouts(&mut self, now: Instant, is_slow: bool, is_overloaded: bool) -> Vec<NodeId> {
         let stalled = now.duration_since(self.last_check) > limits::STALL_THRESHOLD;
         self.last_check = now;
-        let mut overdue = Vec::new();
-        for link in self.links().iter().filter(|link| !link.ended.is_cancelled()) {
+        let (mut overdue, mut expired) = (Vec::new(), Vec::new());
+        for link in self.links.values() {
             if stalled {
                 link.record_activity();
                 link.health().suspect();
-            } else if let Some(member) = link.member.load_full() {
-                match link.check(is_slow) {
+            } else if let Some(member) = &*link.member.load() {
+                match link.check(now, is_slow, is_overloaded).filter(|_| !link.ended.is_cancelled()) {
                     Some(Verdict::Ping) => link.probe.ping(),
-                    Some(Verdict::Overdue) if member.links().len() == 1 => overdue.push(link.node),
-                    Some(Verdict::Dead) => self.close(link, "silent for too long"),
+                    Some(Verdict::Overdue) if !member.has_spare_links() => overdue.push(link.node),
+                    Some(Verdict::Dead) => expired.push((link.clone(), "silent for too long")),
                     Some(Verdict::Overdue) | None => {}
                 }
             } else if let Some(why) = expiry::of_unknown_peer(link, now) {
-                self.close(link, why);
+                expired.push((link.clone(), why));
             }
         }
-        for member in self.members.values().filter(|member| member.has_spare_links()).cloned().collect::<Vec<_>>() {
-            expiry::spare(&member, self.me < member.id, now).iter().for_each(|link| self.close(link, "not needed"));
+        expired.iter().for_each(|(link, why)| self.close(link, why));
+        self.with_spare_links.retain(|_, member| member.has_spare_links());
+        for member in self.with_spare_links.clone().values() {
+            expiry::spare(member, self.me < member.id, now).iter().for_each(|link| self.close(link, "not needed"));
         }
         if !overdue.is_empty() {
             self.suspect_all();
@@ -213,6 +218,7 @@ impl Gate {
         link.record_activity();
         link.member.store(Some(member.clone()));
         member.attach(link, link.dialled == (self.me < member.id));
+        self.with_spare_links.insert(member.id, member.clone());
         let link = link.clone();
         self.tasks.spawn(async move { probe::run(&link).await });
     }

@@ -38,6 +38,8 @@ pub(super) struct Traffic {
     pub(super) is_on_lan: bool,
     /// Whether the cluster runs at the slow pace.
     pub(super) is_slow: bool,
+    /// Whether this node is short of CPU time.
+    pub(super) is_overloaded: bool,
 }
 
 /// The next step for a connection.
@@ -89,7 +91,16 @@ impl Health {
             self.pinged = (is_suspect || now >= self.next_ping(traffic, rtt)).then_some(now);
             return self.pinged.map(|_| Verdict::Ping);
         };
-        let timeout = if is_slow { limits::SLOW_ANSWER_TIMEOUT } else { rtt.answer_timeout() };
+        let timeout = if is_slow {
+            limits::SLOW_ANSWER_TIMEOUT
+        } else if traffic.is_overloaded {
+            limits::MAX_ANSWER_TIMEOUT
+        } else if traffic.is_on_lan && traffic.rtt.is_none() && now < limits::OPEN_TIMEOUT {
+            // The handshake has just proved the path. A member that has started may be busy with many more.
+            return None;
+        } else {
+            rtt.answer_timeout()
+        };
         if now >= pinged + timeout && now >= last_received + limits::SILENCE_TIMEOUT {
             return Some(Verdict::Dead);
         }

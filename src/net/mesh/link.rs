@@ -204,15 +204,15 @@ impl Link {
     }
 
     /// Runs the connection's timers.
-    pub(super) fn check(&self, is_slow: bool) -> Option<Verdict> {
+    pub(super) fn check(&self, now: Instant, is_slow: bool, is_overloaded: bool) -> Option<Verdict> {
         if self.blocked_readers.load(Ordering::Relaxed) > 0 {
             self.record_activity();
         }
         let [last_received, sent] =
             [&self.last_activity, &self.unanswered].map(|at| Duration::from_micros(at.load(Ordering::Relaxed)));
         let unanswered = (sent > last_received).then_some(sent);
-        let (now, rtt, is_on_lan) = (self.since.elapsed(), self.probe.rtt(), self.kind.is_on_lan);
-        self.health().check(&Traffic { now, last_received, unanswered, rtt, is_on_lan, is_slow })
+        let (now, rtt, is_on_lan) = (now.duration_since(self.since), self.probe.rtt(), self.kind.is_on_lan);
+        self.health().check(&Traffic { now, last_received, unanswered, rtt, is_on_lan, is_slow, is_overloaded })
     }
 
     /// Returns this node's address as the peer sees it.

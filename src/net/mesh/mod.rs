@@ -7,6 +7,7 @@
 //! A connection that does not answer is closed ([`health`]), and disconnected members are redialed every second. TCP
 //! alone takes tens of seconds to notice that a link is back. Members that cannot dial each other connect through a
 //! [`relay`], and then try to [`punch`] a hole. Beyond the LAN, a [`window`] paces everything but the control lane.
+//! A node under [`overload`] keeps its connections for longer, and opens fewer.
 //!
 //! ```text
 //!   send ──> Outbox ──> lane ──┐                                 ┌──> lane ──> deliver ──> Event::Frame
@@ -43,6 +44,7 @@ mod lanes;
 pub mod limits;
 mod link;
 mod member;
+mod overload;
 mod probe;
 mod punch;
 mod queue;

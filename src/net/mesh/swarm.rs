@@ -9,6 +9,7 @@ use std::time::Instant;
 use futures_util::StreamExt;
 use futures_util::future::BoxFuture;
 use futures_util::stream::FuturesUnordered;
+use libp2p::core::Endpoint;
 use libp2p::core::upgrade::Version;
 use libp2p::swarm::behaviour::toggle::Toggle;
 use libp2p::swarm::dial_opts::{DialOpts, PeerCondition};
@@ -29,6 +30,7 @@ use super::gate::{DialReply, Gate, Members};
 use super::interfaces::{self, Interfaces};
 use super::link::Link;
 use super::member::Member;
+use super::overload::Lag;
 use super::relay::{self, Reservations};
 use super::surroundings::{self, Surroundings};
 use super::{
@@ -72,6 +74,7 @@ pub(super) struct SwarmTask {
     /// The time until which there is nothing to dial, unless the swarm reports an event.
     settled_until: Option<Instant>,
     alarm: Alarm,
+    lag: Lag,
     events: mpsc::Sender<Event>,
     tasks: TaskTracker,
     shutdown: CancellationToken,
@@ -136,6 +139,7 @@ impl SwarmTask {
             starting_until,
             candidates,
             settled_until: None,
+            lag: Lag::default(),
             alarm: Alarm::new().map_err(|e| failed(e.to_string()))?,
             events,
             tasks,
@@ -165,6 +169,9 @@ impl SwarmTask {
                 }
                 event = self.swarm.select_next_some() => self.handle_event(event),
                 now = poll_fn(|cx| self.alarm.poll_at(cx, next_tick)) => {
+                    if next_tick != Mono::default() {
+                        self.lag.record(now.since(next_tick));
+                    }
                     next_tick = now + limits::TICK_INTERVAL;
                     self.tick();
                 }
@@ -183,6 +190,7 @@ impl SwarmTask {
         for member in gone.iter().filter_map(|id| self.members.remove(id)) {
             member.removed.cancel();
         }
+        let new: Vec<_> = others.keys().filter(|id| !self.members.contains_key(id)).copied().collect();
         for id in others.keys() {
             self.members.entry(*id).or_insert_with(|| {
                 let member = Member::new(*id, self.events.clone(), self.shutdown.child_token());
@@ -195,17 +203,33 @@ impl SwarmTask {
         self.swarm.behaviour_mut().gate.set_members(self.members.clone());
         self.directory = Arc::new(others);
         self.dialer.set_directory(self.directory.clone());
+        new.into_iter().for_each(|node| self.recall_discovered(node));
         self.redial();
+    }
+
+    /// Passes on the addresses that mDNS found before `node` was known as a member. It reports each only once.
+    fn recall_discovered(&mut self, node: NodeId) {
+        let (mdns, no_dial) = (&mut self.swarm.behaviour_mut().mdns, ConnectionId::new_unchecked(0));
+        let found = mdns.handle_pending_outbound_connection(no_dial, identity::peer_of(node), &[], Endpoint::Dialer);
+        for address in found.unwrap_or_default() {
+            if let Some(SocketAddr::V4(at)) = identity::socket_address(&address) {
+                self.dialer.add_discovered(node, at);
+            }
+        }
     }
 
     fn tick(&mut self) {
         let (now, is_slow) = (Instant::now(), self.shared.slow.load(std::sync::atomic::Ordering::Relaxed));
-        self.dialer.is_slow = is_slow;
-        let overdue = self.swarm.behaviour_mut().gate.check_timeouts(now, is_slow);
+        let is_overloaded = self.lag.is_overloaded();
+        if is_overloaded != self.dialer.is_overloaded {
+            debug!(is_overloaded, "the load on this node has changed");
+        }
+        (self.dialer.is_slow, self.dialer.is_overloaded) = (is_slow, is_overloaded);
+        let overdue = self.swarm.behaviour_mut().gate.check_timeouts(now, is_slow, is_overloaded);
         if !overdue.is_empty() || self.settled_until.is_none_or(|until| now >= until) {
             self.redial();
         }
-        for node in overdue {
+        for node in overdue.into_iter().filter(|_| !is_overloaded) {
             self.dialer.spare_circuit(node).into_iter().for_each(|attempt| self.start(node, attempt));
         }
     }
@@ -313,8 +337,15 @@ impl SwarmTask {
                 let is_guess = |at: &SocketAddr| guesses.iter().any(|guess| *at == (*guess).into());
                 let reuses = self.dialer.may_use_listening_port(now, node)
                     && all.iter().filter(is_announced).any(|at| is_outside(at) && !is_guess(at));
-                all.retain(|at| !reuses || !is_outside(at) || !is_guess(at) && self.claims.take(now, *at, node));
-                if reuses && all.is_empty() {
+                let had_addresses = !all.is_empty();
+                all.retain(|at| {
+                    if reuses && is_outside(at) {
+                        !is_guess(at) && self.claims.take(now, *at, node)
+                    } else {
+                        !self.dialer.is_seed(node, *at) || self.claims.take(now, *at, node)
+                    }
+                });
+                if had_addresses && all.is_empty() {
                     return;
                 }
                 let options = options.addresses(all.into_iter().map(identity::multiaddr).collect());
@@ -352,8 +383,7 @@ impl SwarmTask {
         if let DialError::WrongPeerId { obtained, .. } = error
             && let (Some(address), Some(owner)) = (dial_error::wrong_address(error), identity::node_of(obtained))
         {
-            self.claims.assign(Instant::now(), address, owner);
-            self.dialer.has_answered(owner);
+            self.found_at(owner, address);
         }
         let is_follow_up = self.dialer.is_follow_up(dial);
         let Some((peer, path)) = self.dialer.ended(dial, dial_error::wrong_address(error)) else { return };
@@ -372,7 +402,25 @@ impl SwarmTask {
         }
     }
 
+    /// Handles a node that has answered a dial for another.
+    fn found_at(&mut self, node: NodeId, address: SocketAddr) {
+        let was_held_back = self.claims.assign(Instant::now(), address, node);
+        self.dialer.has_answered(node);
+        // Beyond the LAN, the failed dial may still occupy the pair of ports until the next tick.
+        if was_held_back
+            && self.dialer.is_waiting(node)
+            && self.swarm.behaviour().gate.interfaces.is_on_lan(address.ip())
+        {
+            self.start(node, Attempt::Direct(vec![address]));
+        }
+    }
+
     fn dial_address(&mut self, request: DialRequest) {
+        let taken = request.expected.map(|node| self.remove_taken(node, &mut vec![request.address]));
+        if taken.is_some_and(|reason| !reason.is_empty()) {
+            let _ = request.reply.send(Err("another member is connected there".into()));
+            return;
+        }
         let address = identity::multiaddr(request.address);
         let options = match request.expected.map(identity::peer_of) {
             None => DialOpts::unknown_peer_id().address(address).allocate_new_port().build(),

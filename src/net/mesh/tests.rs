@@ -10,4 +10,5 @@ mod older;
 mod pacing;
 mod punching;
 mod relays;
+mod seeds;
 mod unknown_peers;

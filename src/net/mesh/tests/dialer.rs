@@ -153,3 +153,26 @@ fn seeds_that_never_answered_are_dialed_only_from_a_new_port() {
     assert_eq!(it.0.guesses(id(2)), [address(2)]);
     assert!(it.0.may_use_listening_port(it.1, id(2)) && !it.0.may_use_listening_port(later, id(2)));
 }
+
+#[test]
+fn overload_delays_only_dials_that_cost_a_handshake() {
+    for (is_overloaded, is_in_handshake, count) in [(false, true, 10), (true, false, 10), (true, true, 2)] {
+        let mut it = Fixture::new();
+        it.0.is_overloaded = is_overloaded;
+        it.0.failed(id(2), is_in_handshake);
+        assert_eq!((0..10).flat_map(|second| it.due(second * 1_000, &[], None)).count(), count);
+    }
+}
+
+#[test]
+fn relays_wait_under_overload_and_for_the_address_of_a_new_member() {
+    for (is_overloaded, address, millis) in
+        [(false, Some(address(1)), 400), (false, None, 2_000), (true, Some(address(1)), 5_000)]
+    {
+        let mut it = Fixture::new();
+        it.0.is_overloaded = is_overloaded;
+        it.0.set_directory(directory(&[(2, address)]).into());
+        let first = (0..9_000).step_by(100).find(|at| it.due(*at, &[3], None).contains(&Attempt::Relayed(vec![id(3)])));
+        assert_eq!(first, Some(millis));
+    }
+}

@@ -73,6 +73,30 @@ fn slow_pace_pings_only_for_the_router() {
     assert_eq!(it.millis_until_dead(), 60_000);
 }
 
+#[test]
+fn overloaded_node_waits_longer_but_only_while_it_is_overloaded() {
+    let busy = || {
+        let mut it = Connection::new(0);
+        it.1.is_overloaded = true;
+        it.run(1);
+        it
+    };
+    assert_eq!(busy().millis_until_dead(), 10_500);
+    let mut it = busy();
+    assert!((0..20).all(|_| it.tick() != Some(Verdict::Dead)));
+    it.1.is_overloaded = false;
+    assert_eq!(it.tick(), Some(Verdict::Dead));
+}
+
+#[test]
+fn new_neighbour_has_five_seconds_for_its_first_answer() {
+    for (rtt, seconds) in [(None, 5), (Connection::new(0).1.rtt, 2)] {
+        let mut it = Connection(Health::default(), Traffic { rtt, is_on_lan: true, ..Traffic::default() });
+        (0..100).find(|_| it.tick() == Some(Verdict::Dead));
+        assert_eq!(it.1.now, Duration::from_secs(seconds));
+    }
+}
+
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn idle_neighbours_stay_connected() {
     let two = Node::start(2, free(), directory(&[(1, None)])).await;

@@ -271,6 +271,11 @@ impl Membership {
         slow.map(|(id, peer)| (*id, peer.rto * self.slowdown, peer.is_remote))
     }
 
+    /// Returns whether the cluster is large enough for SWIM.
+    pub fn uses_swim(&self) -> bool {
+        self.swim.members().next().is_some()
+    }
+
     /// Returns a member's state. An unknown node is lost.
     pub fn state(&self, peer: &NodeId) -> State {
         let direct = self.peers.get(peer).map(|peer| peer.state);

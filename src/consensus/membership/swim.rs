@@ -48,6 +48,8 @@ pub(super) struct Swim {
     health_score: u32,
     local_health: bool,
     records: BTreeMap<NodeId, MemberRecord>,
+    /// Whether no record has a timeout or a rumor, so that ticks and probes need not visit them.
+    is_quiet: bool,
     workers: BTreeSet<NodeId>,
     /// Members to probe out of turn, oldest first, because an untrusted rumor contradicts their record.
     priority_probes: VecDeque<NodeId>,
@@ -79,6 +81,7 @@ impl Swim {
             health_score: 0,
             local_health,
             records: BTreeMap::new(),
+            is_quiet: false,
             workers: BTreeSet::new(),
             priority_probes: VecDeque::new(),
             order: Vec::new(),
@@ -96,6 +99,7 @@ impl Swim {
         self.probes.retain(|probe| self.records.contains_key(&probe.peer));
         self.priority_probes.retain(|peer| self.records.contains_key(peer));
         self.order.clear();
+        self.is_quiet = false;
     }
 
     /// Sets which members are workers.
@@ -139,10 +143,21 @@ impl Swim {
                 self.probe(now, peer, number(), &mut out);
             }
         }
+        if self.is_quiet {
+            debug_assert!(self.has_no_news(now));
+            return out;
+        }
         for (id, record) in &mut self.records {
             out.extend(record.update_state(now, config).map(|state| Output::Changed { peer: *id, state }));
         }
+        self.is_quiet = self.has_no_news(now);
         out
+    }
+
+    fn has_no_news(&self, now: Mono) -> bool {
+        self.records
+            .values()
+            .all(|record| record.state == State::Alive && record.gossip_time(now, PIGGYBACK_TTL).is_none())
     }
 
     fn probe(&mut self, now: Mono, peer: NodeId, number: u64, out: &mut Vec<Output>) {
@@ -219,6 +234,7 @@ impl Swim {
 
     fn accuse(&mut self, now: Mono, peer: NodeId, out: &mut Vec<Output>) {
         let me = self.me;
+        self.is_quiet = false;
         if self.records.get_mut(&peer).is_some_and(|record| record.accuse(now, me)) {
             self.gossip(peer, &[], out);
         }
@@ -268,6 +284,7 @@ impl Swim {
     /// Handles a member's rumors about others and about this node. Replies to stale suspicions with the newer record.
     pub fn on_rumours(&mut self, now: Mono, from: NodeId, rumours: Vec<Rumour>, config: &Config) -> Vec<Output> {
         let (mut out, mut stale) = (Vec::new(), Vec::new());
+        self.is_quiet = false;
         for rumour in rumours {
             let about = rumour.about;
             let (is_accusation, is_from_worker) = (!rumour.accusers.is_empty(), self.workers.contains(&from));
@@ -356,7 +373,7 @@ impl Swim {
     /// Returns the rumors to piggyback on a probe or an ack, if there are any: those about the recipient first, then
     /// the newest.
     pub fn piggyback_for(&self, now: Mono, to: NodeId) -> Option<Output> {
-        let records = self.records.iter();
+        let records = (!self.is_quiet).then_some(&self.records).into_iter().flatten();
         let mut updates: Vec<_> =
             records.filter_map(|(id, s)| s.gossip_time(now, PIGGYBACK_TTL).map(|at| (at, *id, s))).collect();
         updates.sort_by_key(|(at, id, _)| (self.local_health && *id != to, std::cmp::Reverse(*at), *id));

@@ -306,7 +306,10 @@ impl NodeCertManager {
     }
 
     fn publish(&self, certs: &NodeCerts) -> Result<(), String> {
-        self.api.set(&certs.server.certificate, &certs.server.key).map_err(|e| e.to_string())?;
+        // Loading a key takes milliseconds, and every join leads here. Both certificates are always renewed together.
+        if self.admin.borrow().as_ref().is_none_or(|(published, _)| *published != certs.admin) {
+            self.api.set(&certs.server.certificate, &certs.server.key).map_err(|e| e.to_string())?;
+        }
         let new = Some((certs.admin.clone(), self.ca_provider.ca_bundle().trusted_pem(clock::now().wall)));
         self.admin.send_if_modified(|admin| std::mem::replace(admin, new.clone()) != new);
         Ok(())

@@ -81,6 +81,27 @@ pub enum BadMember {
     Signature(NodeId, NodeId),
 }
 
+/// A membership record or a removal with valid signatures. Its signer may not be a member.
+#[derive(Clone, Debug)]
+pub struct VerifiedMember {
+    member: Member,
+    record: SignedMember,
+    removal: Option<Removal>,
+}
+
+impl VerifiedMember {
+    /// Decodes a register's value and verifies its signatures.
+    pub fn read(raw: &[u8]) -> Option<Self> {
+        let (removal, record) = Removal::read(raw).map_or((None, raw), |(removal, record)| (Some(removal), record));
+        Some(Self { member: Member::read(record).ok()?, record: record.to_vec(), removal })
+    }
+
+    /// Returns the signer of the removal, or else of the record.
+    pub fn signer(&self) -> NodeId {
+        self.removal.map_or(self.member.by, |removal| removal.by)
+    }
+}
+
 /// The verified table of current and removed members.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Members {
@@ -92,13 +113,16 @@ impl Members {
     /// Builds the table from signed records, in any order. Records without a chain to the founder of `cluster` are
     /// ignored. If a member has several valid records, the oldest wins.
     pub fn of<'a>(cluster: ClusterId, records: impl IntoIterator<Item = &'a [u8]>) -> Self {
+        Self::of_verified(cluster, &records.into_iter().filter_map(VerifiedMember::read).collect::<Vec<_>>())
+    }
+
+    /// Like [`Members::of`], for records whose signatures have been verified.
+    pub fn of_verified<'a>(cluster: ClusterId, records: impl IntoIterator<Item = &'a VerifiedMember>) -> Self {
         let (mut waiting, mut removals) = (Vec::new(), Vec::new());
-        for raw in records {
-            let (removal, raw) = Removal::read(raw).map_or((None, raw), |(removal, record)| (Some(removal), record));
-            if let Some(member) = Member::read(raw).ok().filter(|member| member.cluster == cluster) {
-                removals.extend(removal.map(|removal| (member.id, removal)));
-                waiting.push((member, raw));
-            }
+        for VerifiedMember { member, record, removal } in records.into_iter().filter(|it| it.member.cluster == cluster)
+        {
+            removals.extend(removal.map(|removal| (member.id, removal)));
+            waiting.push((member.clone(), record));
         }
         waiting.sort_by(|(a, a_raw), (b, b_raw)| (a.joined, a_raw).cmp(&(b.joined, b_raw)));
         let mut table = Self::default();
@@ -227,11 +251,6 @@ impl Member {
     /// Returns the membership record in a register's value, which is either the record itself or a removal.
     pub fn record_in(raw: &[u8]) -> &[u8] {
         Removal::read(raw).map_or(raw, |(_, record)| record)
-    }
-
-    /// Returns the signer of a register's value, which is either a record or a removal.
-    pub fn signer_of(raw: &[u8]) -> Option<NodeId> {
-        Removal::read(raw).map(|(removal, _)| removal.by).or_else(|| Some(Self::read(raw).ok()?.by))
     }
 
     fn of_wire(bytes: &[u8]) -> Result<Self, BadMember> {

@@ -34,7 +34,7 @@ pub use ca::{Ca, CaBundle};
 pub use credential::Credential;
 pub use invitation::{Invitation, Presented};
 pub use kubeconfig::{Context, Kubeconfig};
-pub use member::{BadMember, ClusterSettings, Member, Members, SignedMember};
+pub use member::{BadMember, ClusterSettings, Member, Members, SignedMember, VerifiedMember};
 pub use recovery::Recovery;
 pub use removal::Removal;
 pub use ring::KeyRing;

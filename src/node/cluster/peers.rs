@@ -4,7 +4,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::net::SocketAddrV4;
 
 use skein_auth::trust::member::MAX_MEMBER_BYTES;
-use skein_auth::trust::{Member, Members, SignedMember, advertised};
+use skein_auth::trust::{Member, Members, SignedMember, VerifiedMember, advertised};
 use skein_base::ids::{ClusterId, NodeId, PersistId};
 use skein_base::time::{Mono, Now, ScaledClock};
 use skein_consensus::membership::{self, Membership, Output, State};
@@ -37,6 +37,8 @@ pub(crate) struct Peers {
     pub members: Members,
     /// Membership records received from peers that the local registers do not hold yet.
     gossiped: BTreeSet<SignedMember>,
+    /// The valid ones of the committed and gossiped records, so that a join verifies only the new one.
+    verified: BTreeMap<SignedMember, VerifiedMember>,
     pub(super) membership: Membership,
     /// The known sites of the members, including this node's.
     pub(super) sites: BTreeMap<NodeId, String>,
@@ -60,6 +62,8 @@ struct Contact {
     connected: Option<Mono>,
     /// Whether the member has sent a membership message since this agent started.
     heard: bool,
+    /// Whether the member table goes with the next probe of the member.
+    needs_members: bool,
     /// Start time of the last anti-entropy session whose records are all visible.
     exchanged: Option<Mono>,
     /// A session whose records become visible when this batch is durable, with its start time.
@@ -82,6 +86,7 @@ impl Peers {
             advertised_seeds,
             members: Members::default(),
             gossiped: BTreeSet::new(),
+            verified: BTreeMap::new(),
             membership: Membership::new(me, membership::Config::default(), seed),
             sites: BTreeMap::new(),
             pace: Pace::default(),
@@ -231,22 +236,31 @@ impl Peers {
         }
         is_new
     }
+
+    /// Returns whether all members are reachable, and none has a timer running.
+    pub fn is_steady(&self) -> bool {
+        let is_settled = |contact: &Contact| contact.connected.is_none() && contact.pending_session.is_none();
+        !self.any_unreachable() && !self.limiter.has_bans() && self.contacts.values().all(is_settled)
+    }
 }
 
 impl Cluster {
     /// Rebuilds the member table from the registers. Returns whether it has changed.
     pub fn read_members(&mut self) -> bool {
         let committed: BTreeSet<&SignedMember> = self.leadership.member_records().collect();
-        self.peers.gossiped.retain(|raw| !committed.contains(raw));
-        let mut members = Members::of(self.peers.cluster, committed.iter().map(|raw| raw.as_slice()));
+        let Peers { cluster, gossiped, verified, .. } = &mut self.peers;
+        gossiped.retain(|raw| !committed.contains(raw));
+        let mut known = std::mem::take(verified);
+        let verify =
+            |raw: &SignedMember| known.remove_entry(raw).or_else(|| Some((raw.clone(), VerifiedMember::read(raw)?)));
+        verified.extend(committed.iter().copied().chain(&*gossiped).filter_map(verify));
+        let mut members = Members::of_verified(*cluster, committed.iter().filter_map(|raw| verified.get(*raw)));
         // Members admitted by a node before its removal are in the same registers as the removal. Any other record with
         // its signature was signed later.
-        let is_void =
-            |raw: &SignedMember| Member::signer_of(raw).is_none_or(|signer| members.removal(&signer).is_some());
-        self.peers.gossiped.retain(|raw| !is_void(raw));
-        if !self.peers.gossiped.is_empty() {
-            members =
-                Members::of(self.peers.cluster, committed.into_iter().chain(&self.peers.gossiped).map(Vec::as_slice));
+        gossiped.retain(|raw| verified.get(raw).is_some_and(|record| members.removal(&record.signer()).is_none()));
+        if !gossiped.is_empty() {
+            let all = committed.into_iter().chain(&*gossiped);
+            members = Members::of_verified(*cluster, all.filter_map(|raw| verified.get(raw)));
         }
         let changed = members != self.peers.members;
         self.peers.members = members;
@@ -261,7 +275,7 @@ impl Cluster {
         let capacity = MAX_GOSSIPED_MEMBERS.saturating_sub(self.peers.gossiped.len());
         let new: Vec<_> =
             records.into_iter().filter(|raw| raw.len() <= MAX_MEMBER_BYTES && is_new(raw)).take(capacity).collect();
-        // Every member sends its table after a join, and reading ours again verifies every signature in it.
+        // Every member sends its table after a join.
         if new.is_empty() {
             return false;
         }
@@ -284,7 +298,13 @@ impl Cluster {
                 .or_insert_with(|| Contact { reachable_since: now.mono, ..Contact::default() });
         }
         for id in others.iter().filter(|id| self.peers.is_alive(id)).copied().collect::<Vec<_>>() {
-            self.leadership.send_members(&mut ledger.out, id);
+            // In a large cluster, a message from each member to each other would be most of the cost of a join. Some
+            // member probes each one about every 100 ms.
+            if self.peers.membership.uses_swim() {
+                self.peers.contacts.entry(id).and_modify(|contact| contact.needs_members = true);
+            } else {
+                self.leadership.send_members(&mut ledger.out, id);
+            }
         }
         self.clock.retain(&others);
         self.dissemination.retain(&others);
@@ -302,6 +322,11 @@ impl Cluster {
         for output in self.peers.membership.handle(slowed, input) {
             match output {
                 Output::Send { to, message } => {
+                    if matches!(message, membership::Message::Probe(_))
+                        && self.peers.contacts.get_mut(&to).is_some_and(|it| std::mem::take(&mut it.needs_members))
+                    {
+                        self.leadership.send_members(&mut ledger.out, to);
+                    }
                     let numbers = self.dissemination.numbers_for(slowed, to);
                     ledger.out.send(to, Message::Membership(message, numbers));
                     ledger.out.send(to, Message::Level(self.levels.own));

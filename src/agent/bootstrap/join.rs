@@ -27,6 +27,8 @@ use super::preflight;
 
 /// Total time to keep retrying members before giving up.
 const JOIN_TIMEOUT: Duration = Duration::from_secs(30);
+/// Limit up to which [`JOIN_TIMEOUT`] starts again whenever a member is busy with other machines.
+const BUSY_JOIN_TIMEOUT: Duration = Duration::from_secs(120);
 /// Timeout for dialing one member.
 const DIAL_TIMEOUT: Duration = Duration::from_secs(5);
 /// Timeout for one member to answer the join request.
@@ -151,26 +153,29 @@ async fn try_members(
         sleep(delay).await;
         (index, try_member(mesh, client, &targets[index], &is_member[index], applying, check_settings).await)
     };
-    let (mut attempts, mut refusal) = (FuturesUnordered::new(), None);
+    let (mut attempts, mut refusal, mut time_limit) = (FuturesUnordered::new(), None, JOIN_TIMEOUT);
     for (index, rank) in (0..targets.len()).zip(0_u32..) {
         attempts.push(attempt(index, DIAL_STAGGER * rank));
     }
     while let Some((index, result)) = attempts.next().await {
+        if matches!(result, Err(JoinError::Busy(_))) {
+            time_limit = (started.elapsed() + JOIN_TIMEOUT).min(BUSY_JOIN_TIMEOUT);
+        }
         match result {
             Ok(admitted) => return Ok((admitted, index)),
             // The source address depends on the path, so another path may still satisfy the token's range.
             Err(JoinError::Permanent(reason)) if client.invitation.token.from.is_some() => refusal = Some(reason),
             Err(JoinError::Permanent(reason)) => bail!(reason),
-            Err(JoinError::Transient(reason)) => {
+            Err(JoinError::Transient(reason) | JoinError::Busy(reason)) => {
                 if failures.insert(targets[index].clone(), reason.clone()).as_ref() != Some(&reason) {
                     tracing::info!(address = %targets[index], reason, "not admitted yet");
                 }
             }
         }
-        if refusal.is_none() && started.elapsed() < JOIN_TIMEOUT {
+        if refusal.is_none() && started.elapsed() < time_limit {
             // Machines behind one address share two connections to a member, so jitter lets each get a chance.
             let delay = RETRY_INTERVAL.max(started.elapsed() / 8).mul_f64(rand::random_range(0.5..1.5));
-            attempts.push(attempt(index, delay.min(JOIN_TIMEOUT.saturating_sub(started.elapsed()))));
+            attempts.push(attempt(index, delay.min(time_limit.saturating_sub(started.elapsed()))));
         }
     }
     if let Some(reason) = refusal {
@@ -182,7 +187,7 @@ async fn try_members(
     } else {
         "If these addresses are out of date, create another token"
     };
-    let (seconds, failures) = (JOIN_TIMEOUT.as_secs(), format_failures(&failures));
+    let (seconds, failures) = (time_limit.as_secs(), format_failures(&failures));
     bail!("no member admitted this machine within {seconds} s: {failures}. {remedy}")
 }
 

@@ -179,13 +179,19 @@ impl JoinServer {
 pub enum JoinError {
     /// Another member, or the same one later, may succeed.
     Transient(String),
+    /// An agent answered and then hung up, as it does while too many machines are joining.
+    Busy(String),
     /// Retrying cannot help.
     Permanent(String),
 }
 
 impl From<io::Error> for JoinError {
     fn from(error: io::Error) -> Self {
-        Self::Transient(error.to_string())
+        if error.kind() == io::ErrorKind::UnexpectedEof {
+            Self::Busy(error.to_string())
+        } else {
+            Self::Transient(error.to_string())
+        }
     }
 }
 
@@ -209,7 +215,9 @@ impl JoinClient<'_> {
         match read_hello(json_codec::read(stream).await?, self.invitation.token.cluster, member) {
             hello if self.invitation.accepts(&member) => hello,
             Ok(_) => Err(JoinError::Transient("it is not one of the members that the token names".into())),
-            Err(JoinError::Transient(reason) | JoinError::Permanent(reason)) => Err(JoinError::Transient(reason)),
+            Err(JoinError::Transient(reason) | JoinError::Busy(reason) | JoinError::Permanent(reason)) => {
+                Err(JoinError::Transient(reason))
+            }
         }
     }
 

@@ -149,3 +149,11 @@ fn version_mismatch_is_reported_despite_unknown_fields() {
     assert!(matches!(why, JoinError::Permanent(text) if text.contains("version 7") && text.contains("version 1")));
     assert!(matches!(read_hello(serde_json::json!([]), ClusterId([0; 32]), id(1)), Err(JoinError::Transient(_))));
 }
+
+#[tokio::test]
+async fn member_that_hangs_up_counts_as_busy() {
+    let invitation = Invitation::parse(&token().text(&key(1))).unwrap();
+    let client = JoinClient { invitation: &invitation, id: id(9), name: "n2" };
+    let (stream, _) = tokio::io::duplex(1);
+    assert!(matches!(client.handshake(id(1), Box::new(stream), |_| Ok(())).await, Err(JoinError::Busy(_))));
+}

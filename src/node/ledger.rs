@@ -15,11 +15,13 @@ use super::guard::ForwardedWrites;
 use super::leader::Work;
 use super::message::Message;
 use super::notes::Recorder;
+use super::sleep::Sleep;
 
 /// The store, the callers that wait for its changes, and the pending outputs.
 pub(super) struct Ledger {
     pub store: Store,
     pub out: Outbox,
+    pub sleep: Sleep,
     /// This node's name in the cluster.
     pub name: String,
     /// The newest known term. Stamps this node's decisions while it is the leader.
@@ -52,6 +54,7 @@ impl Ledger {
         Self {
             store,
             out: Outbox::default(),
+            sleep: Sleep::default(),
             name,
             term,
             round: 0,
@@ -85,6 +88,7 @@ impl Ledger {
         change: Change,
         waiter: Waiter,
     ) -> Result<Option<(Waiter, Committed)>, Rejected> {
+        self.sleep.wake();
         if let Some(forwarded_writes) =
             self.forwarded_writes.as_mut().filter(|_| !ForwardedWrites::is_own(author, &change))
         {

@@ -41,6 +41,7 @@ mod notes;
 mod requests;
 mod run_leases;
 mod service_accounts;
+mod sleep;
 mod slice;
 mod stats;
 mod ticks;
@@ -222,11 +223,13 @@ impl Node {
     pub fn handle(&mut self, now: Now, input: Input) -> Vec<Effect> {
         let now = self.agreed_time(now);
         self.slice.begin();
+        self.ledger.sleep.begin(now, &input);
         match input {
             Input::Request { id, request } => self.handle_request(now, id, request),
             Input::Persisted(id) => {
                 for (ticket, committed) in self.ledger.store.persisted(id) {
                     if let Some(waiter) = self.ledger.take_waiter(ticket) {
+                        self.slice.defers_reconciles |= matches!(waiter, ledger::Waiter::Request(_));
                         self.notify_committed(now, waiter, committed);
                     }
                 }
@@ -267,6 +270,16 @@ impl Node {
             Input::CallDenied { worker, what } => self.cluster.on_denied_call(now, &mut self.ledger, worker, what),
             Input::Continue => {}
         }
+        if self.is_asleep() {
+            return self.finish_asleep(now);
+        }
+        let effects = self.finish(now);
+        self.try_to_sleep(now);
+        effects
+    }
+
+    /// Ends an iteration: lets all parts react to its input, and collects the effects.
+    fn finish(&mut self, now: Now) -> Vec<Effect> {
         self.merge_received(now);
         self.settle(now);
         self.outputs(now)
@@ -278,11 +291,23 @@ impl Node {
     }
 
     fn tick(&mut self, now: Now) {
+        self.ledger.sleep.on_tick();
         self.ledger.store.tick(now);
-        // An anti-entropy session that brought no records has no batch whose completion would finish it.
-        self.finish_exchanges(now);
+        if !self.is_asleep() {
+            // An anti-entropy session that brought no records has no batch whose completion would finish it.
+            self.finish_exchanges(now);
+        }
         self.elect(now, election::Input::Tick);
         self.drive_membership(now, membership::Input::Tick);
+        self.count_heartbeat(now);
+        if !self.is_asleep() {
+            self.poll_parts(now);
+        }
+        self.host.wake(now, &mut self.ledger, kubelet::Input::Tick);
+    }
+
+    /// Runs the timed work of the parts that can [`sleep`]. Each step needs a term in the `deadline` of its part.
+    fn poll_parts(&mut self, now: Now) {
         self.cluster.gossip(now, &mut self.ledger, gossip::Input::Tick);
         self.cluster.expire_joins(now, &mut self.ledger.out);
         self.expire_reviews(now);
@@ -303,7 +328,6 @@ impl Node {
         self.request_run_leases(now);
         self.run_maintenance(now);
         self.host.follow_unsaved_deletions(now, &mut self.ledger);
-        self.host.wake(now, &mut self.ledger, kubelet::Input::Tick);
     }
 
     /// Lets the modules react to visible changes, and to each other, until nothing changes any more.
@@ -315,7 +339,9 @@ impl Node {
             self.has_backlog = false;
             if let Some(acting_as) = self.may_act(now) {
                 self.leader_tasks.place_pods(now, &mut self.ledger, &mut self.cluster, &mut self.slice, acting_as);
-                self.run_work(now, acting_as);
+                if !self.slice.defers_reconciles {
+                    self.run_work(now, acting_as);
+                }
                 self.has_backlog = self.leader_tasks.is_due(now);
             }
             self.ledger.report_lost_edits(now);
@@ -379,6 +405,7 @@ impl Node {
         if view.revision() == self.dispatched {
             return Vec::new();
         }
+        self.ledger.sleep.wake();
         let mut events = Vec::new();
         for kind in view.kinds_changed_since(self.dispatched) {
             match view.events_since(kind, self.dispatched) {

@@ -4,11 +4,11 @@ use std::collections::{BTreeMap, VecDeque};
 use std::time::Duration;
 
 use skein_base::transport::Lane;
-use skein_node::Input;
 use skein_node::input_order::{Backlog, InputOrder, Source};
 use skein_node::io::TICK;
+use skein_node::{Input, Node};
 
-use crate::world::{Bug, SimEvent, World};
+use crate::world::{Bug, SimConfig, SimEvent, World};
 
 /// The state of one run of an agent's event loop.
 #[derive(Default)]
@@ -116,4 +116,32 @@ fn idle_followers_tick_with_the_heartbeat_instead_of_their_timer() {
     }
     fired.sort_unstable();
     assert!(fired[1] <= 15 && fired[2] >= 45, "of 50 ticks, the timers brought {fired:?}");
+}
+
+#[test]
+fn idle_nodes_sleep_most_of_the_time() {
+    let (mut world, mut asleep) = (crate::quiet::with_pods(1, 3), [0; 3]);
+    crate::quiet::pass(&mut world, 60_000);
+    for _ in 0..1_000 {
+        crate::quiet::pass(&mut world, 97);
+        for (host, count) in world.hosts.iter().zip(&mut asleep) {
+            *count += usize::from(host.node.as_ref().is_some_and(Node::is_asleep));
+        }
+    }
+    println!("asleep in {asleep:?} of 1,000 samples");
+    assert!(asleep.iter().all(|count| *count >= 800));
+}
+
+/// The audit sees only effects. This also finds a timer that slips, or a state that changes late.
+#[test]
+fn sleep_does_not_change_a_run() {
+    let [sleeping, audited] = [false, true].map(|is_audited| {
+        let mut world = World::new(2, SimConfig { nodes: Some(3), ..SimConfig::default() });
+        (world.max_fault_interval_ms, world.max_request_interval_ms, world.audits_sleep) = (30_000, 20_000, is_audited);
+        world.hosts.iter_mut().filter_map(|host| host.node.as_mut()).filter(|_| is_audited).for_each(Node::audit_sleep);
+        world.run().expect("invariants hold");
+        crate::quiet::pass(&mut world, 120_000);
+        (world.sequence, world.trace())
+    });
+    assert_eq!(sleeping, audited);
 }

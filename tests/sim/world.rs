@@ -130,6 +130,8 @@ pub struct World {
     pub trace: Trace,
     pub rare: Rare,
     pub faults_enabled: bool,
+    /// Whether agents start with [`Node::audit_sleep`]. Odd seeds do, and the others run as in production.
+    pub audits_sleep: bool,
     fault_phase_end: Duration,
     /// Maximum interval between two faults, in milliseconds.
     pub max_fault_interval_ms: u64,
@@ -192,6 +194,7 @@ impl World {
             pending_creates: std::collections::BTreeSet::new(),
             trace: Trace::new(config.print),
             rare: Rare::default(),
+            audits_sleep: seed % 2 == 1,
             faults_enabled: true,
             fault_phase_end: if count == 1 { SINGLE_NODE_FAULT_PHASE } else { FAULT_PHASE },
             max_fault_interval_ms: if seed % 4 == 3 { 1_500 } else { 5_000 },
@@ -481,6 +484,9 @@ impl World {
         assert!(self.config.bug.is_some() || report.refused.is_empty(), "{:?}", report.refused);
         if let Some(envelope) = &host.disk.grant {
             node.load_grant(now, envelope);
+        }
+        if self.audits_sleep {
+            node.audit_sleep();
         }
         let effects = node.start(now);
         host.view = node.snapshot().clone();

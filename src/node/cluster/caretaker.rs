@@ -35,6 +35,7 @@ use skein_state::store::{Author, Change, Entry, WatchEvent};
 use crate::Node;
 use crate::ledger::Ledger;
 use crate::message::Heartbeat;
+use crate::sleep::Deadline;
 
 use super::Cluster;
 use super::leadership::project_role_lease;
@@ -163,6 +164,11 @@ impl CaretakerState {
             self.last_heartbeat = now;
         }
     }
+
+    /// Returns the time before which the leader cannot count as gone.
+    pub fn deadline(&self) -> Deadline {
+        Deadline(self.last_heartbeat + self.pace.scale(LEADER_TIMEOUT))
+    }
 }
 
 /// Annotates a new pod as created by a caretaker.
@@ -250,14 +256,18 @@ impl Node {
         self.poll_caretaker(now);
     }
 
-    /// Increments the heartbeat on the leader. On other nodes, takes up or gives up the caretaker role.
-    pub(crate) fn poll_caretaker(&mut self, now: Now) {
+    /// Advances the leader's heartbeat counter, and the clock by which other nodes miss it.
+    pub(crate) fn count_heartbeat(&mut self, now: Now) {
         self.cluster.caretaker.discount_stall(now.mono);
         if let Some(term) = self.leads() {
             let Heartbeat { term: last, count } = self.cluster.caretaker.newest;
             let count = if last == term { count + 1 } else { 1 };
             self.cluster.caretaker.record_heartbeat(Heartbeat { term, count }, now.mono);
         }
+    }
+
+    /// Increments the heartbeat on the leader. On other nodes, takes up or gives up the caretaker role.
+    pub(crate) fn poll_caretaker(&mut self, now: Now) {
         let has_leader = self.cluster.caretaker.has_leader(now.mono);
         let caretaker = (!has_leader && self.may_use(Feature::Caretakers))
             .then(|| self.cluster.peers.lowest_reachable(&self.ledger.store))

@@ -12,6 +12,7 @@ use skein_state::store::{Index, PARTS, Range, RecordId, Store, Sum, Verified};
 
 use crate::ledger::Ledger;
 use crate::message::Message;
+use crate::sleep::Deadline;
 
 use super::Cluster;
 use super::shadow::Shadow;
@@ -136,6 +137,11 @@ impl Dissemination {
     /// Drops the state of all peers not in `peers`.
     pub fn retain(&mut self, peers: &BTreeSet<NodeId>) {
         self.sent.retain(|peer, _| peers.contains(peer));
+    }
+
+    /// Returns the time at which gossip needs its next tick.
+    pub fn deadline(&self) -> Deadline {
+        self.gossip.idle_until().map_or(Deadline::NOW, Deadline)
     }
 }
 

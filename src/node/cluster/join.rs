@@ -89,6 +89,11 @@ impl JoinQueue {
     pub fn is_idle(&self) -> bool {
         self.queue.is_empty()
     }
+
+    /// Returns whether a forwarded request has no response yet.
+    pub fn awaits_leader(&self) -> bool {
+        !self.forwarded.is_empty()
+    }
 }
 
 impl Cluster {

@@ -42,6 +42,7 @@ use skein_state::store::{Store, WatchEvent};
 
 use super::ledger::{Ledger, Outbox};
 use super::message::Message;
+use super::sleep::Deadline;
 use super::stats::Stats;
 use super::{Config, Effect, Node};
 
@@ -163,6 +164,19 @@ impl Cluster {
     pub fn expire_joins(&mut self, now: Now, out: &mut Outbox) {
         self.joins.expire(now.mono, out);
     }
+
+    /// Returns the time of the next timed work, other than that of the election and the failure detector.
+    pub fn deadline(&self) -> Deadline {
+        let is_steady = self.peers.is_steady() && !self.is_anyone_returning() && !self.rejoin_barrier.is_paused() && self.partitions.is_idle() && self.removal_review.is_idle() && self.joins.is_idle() && !self.joins.awaits_leader()
+// Below this node's level, any frame may report the level that allows a raise.
+&& self.leadership.level() >= self.levels.own;
+        self.leases
+            .deadline(self.leadership.is_leader())
+            .min(self.dissemination.deadline())
+            .min(self.caretaker.deadline())
+            .min(self.watermarks.deadline())
+            .or_now_if(!is_steady)
+    }
 }
 
 /// Forwards the outputs of the election and the failure detector, which concern every part of the node.
@@ -217,7 +231,7 @@ impl Node {
                 Message::Membership(message, numbers) => {
                     self.cluster.peers.mark_heard(&from);
                     self.drive_membership(now, membership::Input::Received { from, message });
-                    if self.cluster.watermarks.shadow.is_none() {
+                    if !numbers.is_empty() && self.cluster.watermarks.shadow.is_none() {
                         self.cluster.gossip(now, &mut self.ledger, gossip::Input::PeerVersions { from, numbers });
                     }
                 }
@@ -258,6 +272,9 @@ impl Node {
                 Message::Vouched { term, at } => self.on_vouched(now, from, term, at),
             }
         }
+        if !is_trusted && self.cluster.peers.limiter.is_over_limit(now.mono, &from) {
+            self.ledger.sleep.wake();
+        }
         if has_heartbeat && self.cluster.leadership.leader(self.ledger.store.node_id()) == Some(from) {
             self.drive_membership(now, membership::Input::Confirmed(from));
             if self.ticks.on_heartbeat(now.mono) {
@@ -283,6 +300,9 @@ impl Node {
 
     /// Merges as many received records as fit into one iteration.
     pub(super) fn merge_received(&mut self, now: Now) {
+        if self.cluster.is_busy() {
+            self.ledger.sleep.wake();
+        }
         let state_replaced = self.cluster.merge_received(now, &mut self.ledger, &mut self.host.health);
         if state_replaced && self.cluster.leadership.is_leader() {
             self.leader_tasks.resync();
@@ -301,11 +321,12 @@ impl Node {
         let is_message = matches!(input, membership::Input::Received { .. });
         let changed = self.cluster.drive_membership(now, &mut self.ledger, input);
         if changed {
+            self.ledger.sleep.wake();
             self.update_electorate(now);
             self.cluster.refresh_reaches(now, &mut self.ledger);
         }
         // This visits every member, so a probe that changes nothing leaves it to the next tick.
-        if (changed || !is_message) && self.cluster.acting_as().is_some() {
+        if (changed || !is_message) && !self.is_asleep() && self.cluster.acting_as().is_some() {
             self.cluster.request_exchanges(now, &mut self.ledger);
         }
     }
@@ -343,6 +364,9 @@ impl Node {
     pub(super) fn elect(&mut self, now: Now, input: election::Input) {
         let voters = self.cluster.leadership.voters().id();
         for output in self.cluster.leadership.handle(now.mono, input) {
+            if !matches!(output, Output::Send { .. }) {
+                self.ledger.sleep.wake();
+            }
             match output {
                 Output::Send { to, message } => {
                     if matches!(message, election::Message::KeepAlive { .. }) {

@@ -265,6 +265,11 @@ impl PartitionHistory {
         let ongoing = self.open.as_ref().filter(|open| open.is_reportable()).map(OpenPartition::report);
         Some(self.past.iter().cloned().chain(ongoing).collect())
     }
+
+    /// Returns whether no partition is open and the history is published.
+    pub fn is_idle(&self) -> bool {
+        self.open.is_none() && !self.changed
+    }
 }
 
 impl OpenPartition {

@@ -38,6 +38,13 @@ pub(super) struct RemovalReview {
     found_at: Option<Mono>,
 }
 
+impl RemovalReview {
+    /// Returns whether no records wait to be discarded.
+    pub fn is_idle(&self) -> bool {
+        self.found_at.is_none()
+    }
+}
+
 /// Returns the reason if a removal voids `record`. `manifest` looks up the record IDs that a manifest lists.
 pub(super) fn void_reason<'a>(
     members: &Members,

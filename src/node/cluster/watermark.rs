@@ -21,6 +21,7 @@ use skein_state::store::{Store, Watermark, WatermarkProgress};
 use crate::Effect;
 use crate::ledger::Ledger;
 use crate::message::{Message, ProgressReport};
+use crate::sleep::Deadline;
 
 use super::pace::Pace;
 use super::shadow::Shadow;
@@ -115,9 +116,7 @@ impl Watermarks {
     /// Broadcasts this node's progress if it has changed or is due to be sent again.
     pub fn broadcast_progress(&mut self, now: Now, ledger: &mut Ledger, force: bool) {
         let report = self.own_report(&ledger.store);
-        let (before, at) = self.sent;
-        let interval = self.pace.scale(RESEND_INTERVAL) * (1 << self.resend_doublings);
-        let due = report.progress != WatermarkProgress::default() && now.mono.since(at) >= interval;
+        let (before, due) = (self.sent.0, now.mono >= self.resend_deadline().0);
         if !force && report == before && !due {
             return;
         }
@@ -187,6 +186,18 @@ impl Watermarks {
             ledger.out.send(from, Message::Progress { report: self.own_report(&ledger.store), ask: true });
         }
         accepts
+    }
+
+    /// Returns the time of the next progress report.
+    pub fn deadline(&self) -> Deadline {
+        self.resend_deadline().or_now_if(self.shadow.is_some() || self.needs_reload)
+    }
+
+    /// Returns the time at which an unchanged report is sent again.
+    fn resend_deadline(&self) -> Deadline {
+        let (report, at) = self.sent;
+        let interval = self.pace.scale(RESEND_INTERVAL) * (1 << self.resend_doublings);
+        Deadline(at + interval).only_if(report.progress != WatermarkProgress::default())
     }
 }
 

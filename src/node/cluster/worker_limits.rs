@@ -49,6 +49,16 @@ impl WorkerLimiter {
     pub fn is_banned(&self, member: &NodeId) -> bool {
         self.banned.contains_key(member)
     }
+
+    /// Returns whether any worker is banned.
+    pub fn has_bans(&self) -> bool {
+        !self.banned.is_empty()
+    }
+
+    /// Returns whether `worker` is about to be banned.
+    pub fn is_over_limit(&self, now: Mono, worker: &NodeId) -> bool {
+        self.repaid_at.get(worker).is_some_and(|repaid_at| repaid_at.since(now) > MAX_DEBT)
+    }
 }
 
 /// The result of validating a record signed by a worker.

@@ -9,6 +9,7 @@ use skein_base::time::{Mono, Now};
 use skein_consensus::election::{self, ProposalError, ProposalId};
 
 use crate::Node;
+use crate::sleep::Deadline;
 
 use super::forward::{OrderRequester, no_leader};
 use super::granting::Granting;
@@ -60,6 +61,12 @@ impl OrderExecutor {
         }
         self.queue.push_back((requester, order));
         Ok(())
+    }
+
+    /// Returns the time of the next reconciliation.
+    pub fn deadline(&self, now: Mono) -> Deadline {
+        let is_busy = !self.is_idle() || !self.queue.is_empty() || self.workers_stale || now < self.backoff_until;
+        Deadline(self.next_reconcile).or_now_if(is_busy)
     }
 }
 

@@ -42,6 +42,11 @@ impl OrderForwarder {
         self.last_id = self.last_id.wrapping_add(1);
         self.last_id
     }
+
+    /// Returns whether no order waits for the leader.
+    pub fn is_idle(&self) -> bool {
+        self.pending.is_empty()
+    }
 }
 
 impl Node {

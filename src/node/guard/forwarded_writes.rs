@@ -81,6 +81,11 @@ impl ForwardedWrites {
         self.0.insert(key, PendingWrite { forwarded_write, waiter, before, since: now, sent: None, accepted_at: None });
         Ok(())
     }
+
+    /// Returns whether no write is pending.
+    pub fn is_idle(&self) -> bool {
+        self.0.is_empty()
+    }
 }
 
 /// Returns the JSON merge patch that turns `from` into `to`.

@@ -153,6 +153,11 @@ impl Granting {
     pub fn take_changed(&mut self) -> bool {
         std::mem::take(&mut self.changed)
     }
+
+    /// Returns whether the poll at `now` had nothing to do, and every worker has stored its grant.
+    pub fn is_idle(&self, now: Mono) -> bool {
+        self.workers.values().all(|worker| worker.polled < now && worker.stored.as_ref() == Some(&worker.digest))
+    }
 }
 
 impl Worker {

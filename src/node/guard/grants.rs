@@ -11,6 +11,7 @@ use skein_base::time::{Mono, Now};
 use skein_state::store::{Author, Change};
 
 use crate::message::Message;
+use crate::sleep::Deadline;
 use crate::{Effect, Node};
 
 use super::grant_log;
@@ -36,6 +37,13 @@ pub(super) struct OwnGrant {
     stored: Option<String>,
     /// The leader that `stored` was last reported to, and when.
     reported: Option<((NodeId, Term), Mono)>,
+}
+
+impl OwnGrant {
+    /// Returns the time of the next report.
+    pub fn deadline(&self) -> Deadline {
+        self.reported.map_or(Deadline::NOW, |(_, at)| Deadline(at + REPORT_INTERVAL)).or_now_if(self.unsaved.is_some())
+    }
 }
 
 impl Node {

@@ -49,6 +49,7 @@ use skein_base::time::Now;
 use skein_consensus::election::Registers;
 use skein_state::store::SecretKeys;
 
+use super::sleep::Deadline;
 use super::{Effect, Node};
 
 use execute::OrderExecutor;
@@ -218,5 +219,19 @@ impl Node {
         self.send_forwarded_writes(now);
         self.poll_own_grant(now);
         self.execute_next(now);
+    }
+
+    /// Returns the time at which [`Node::poll_guard`] has work.
+    pub(super) fn guard_deadline(&self, now: Now) -> Deadline {
+        let Guard { forwarder, executor, rotation, granting, own_grant, ring, .. } = &self.guard;
+        let of_role = if self.cluster.leadership.is_leader() {
+            let rotation = ring.as_ref().map_or(Deadline::NOW, |ring| rotation.deadline(now, ring));
+            executor.deadline(now.mono).min(rotation).or_now_if(!granting.is_idle(now.mono))
+        } else if let Some(writes) = &self.ledger.forwarded_writes {
+            own_grant.deadline().or_now_if(!writes.is_idle())
+        } else {
+            Deadline::NEVER
+        };
+        of_role.or_now_if(!forwarder.is_idle())
     }
 }

@@ -18,6 +18,7 @@ use skein_base::time::{Mono, Now};
 use skein_state::store::SecretTask;
 
 use crate::Node;
+use crate::sleep::Deadline;
 
 use super::Guard;
 
@@ -57,6 +58,15 @@ impl KeyRotation {
     fn id_of(&mut self, newest: &EncryptionKey) -> &KeyId {
         self.newest.take_if(|(key, _)| key != newest);
         &self.newest.get_or_insert_with(|| (*newest, newest.id())).1
+    }
+
+    /// Returns the time of the next pass, or at which the key or a former CA expires.
+    pub fn deadline(&self, now: Now, ring: &KeyRing) -> Deadline {
+        let former = ring.ca.iter().flat_map(|(ca_bundle, _)| &ca_bundle.former);
+        let expiry = former.map(|(_, until)| *until).fold(ring.since + KEY_LIFETIME, Ord::min);
+        let is_rotating =
+            ring.secret_keys.len() != 1 || ring.current.as_ref() != self.newest.as_ref().map(|(_, id)| id);
+        Deadline(self.next.min(now.mono + expiry.since(now.wall))).or_now_if(is_rotating || self.pass.is_some())
     }
 }
 

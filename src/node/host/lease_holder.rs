@@ -15,6 +15,7 @@ use skein_object::hold::Slot;
 use crate::Effect;
 use crate::ledger::Ledger;
 use crate::run_leases::{RunLease, SlotReport};
+use crate::sleep::Deadline;
 
 use super::Host;
 
@@ -180,6 +181,15 @@ impl Host {
             self.run_leases.published = deadlines.clone();
             Effect::Deadlines(deadlines)
         })
+    }
+
+    /// Returns the time of the next timed work, other than the kubelet's.
+    pub fn deadline(&self, ledger: &Ledger) -> Deadline {
+        let is_healthy =
+            self.health.is_writable() && self.health.is_complete() && !ledger.store.snapshot().has_unsaved();
+        // The pod fencer has to follow every step of a pod with a run-lease.
+        let is_busy = !is_healthy || !self.run_leases.published.is_empty();
+        Deadline(self.run_leases.next).only_if(self.run_leases.enforced && self.kubelet.is_synced()).or_now_if(is_busy)
     }
 }
 

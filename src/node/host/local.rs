@@ -4,6 +4,7 @@ use serde_json::Value;
 
 use skein_base::ids::Uid;
 use skein_base::time::Now;
+use skein_kubelet::action::{Action, PodStep};
 use skein_kubelet::{Input, Output};
 use skein_object::{Key, kinds};
 use skein_state::storage;
@@ -42,8 +43,14 @@ impl Host {
         let view = self.retired.as_ref().unwrap_or(ledger.store.snapshot());
         // Only this input makes the kubelet read its pods again.
         let unsaved = matches!(input, Input::Changed).then(|| view.with_unsaved()).flatten();
+        if matches!(input, Input::Changed) {
+            ledger.sleep.wake();
+        }
         let outputs = self.kubelet.handle(now, unsaved.as_ref().unwrap_or(view), input);
         for output in outputs {
+            if !matches!(output, Output::Act(Action { step: PodStep::Probe(_), .. })) {
+                ledger.sleep.wake();
+            }
             match output {
                 Output::Act(action) => ledger.out.push(Effect::Act(Box::new(action))),
                 Output::Host(action) => ledger.out.push(Effect::HostAction(action)),

@@ -89,6 +89,11 @@ impl Reviews {
         };
         self.matchers.iter().any(matches)
     }
+
+    /// Returns whether no review is pending.
+    pub fn is_idle(&self) -> bool {
+        self.pending.is_empty()
+    }
 }
 
 /// Returns whether a LimitRange or a quota may apply to a new object.

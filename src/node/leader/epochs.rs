@@ -5,10 +5,11 @@ use std::time::Duration;
 
 use skein_base::features::Feature;
 use skein_base::time::{Mono, Now};
-use skein_state::store::CompactionCandidate;
+use skein_state::store::{CompactionCandidate, Store};
 
 use crate::cluster::Cluster;
 use crate::ledger::Ledger;
+use crate::sleep::Deadline;
 
 /// Interval between scans for long histories.
 const SCAN_INTERVAL: Duration = Duration::from_secs(60);
@@ -112,5 +113,10 @@ impl Epochs {
             }
         }
         self.candidates = Some(candidates);
+    }
+
+    /// Returns the time of the next scan.
+    pub fn deadline(&self, store: &Store) -> Deadline {
+        Deadline(self.next).or_now_if(store.large_records() != self.last_scan.1)
     }
 }

@@ -10,6 +10,7 @@ use skein_consensus::election::{self, ProposalError, ProposalId};
 use skein_state::store::{RecordId, Store, Watermark, WatermarkProgress};
 
 use crate::cluster::{Cluster, WATERMARK};
+use crate::sleep::Deadline;
 
 use super::LeaderTasks;
 
@@ -120,6 +121,11 @@ impl TombstoneGc {
             // The leader holds the batch that it closed.
             acks.into_iter().for_each(|number| store.ack(number));
         }
+    }
+
+    /// Returns the time of the next check.
+    pub fn deadline(&self) -> Deadline {
+        Deadline(self.next_check)
     }
 }
 

@@ -32,6 +32,7 @@ use crate::host::RUN_LEASE;
 use crate::ledger::Outbox;
 use crate::message::Message;
 use crate::run_leases::{RunLease, SlotReport};
+use crate::sleep::Deadline;
 
 /// Interval at which voters are asked to vouch while any node requests leases.
 const VOUCH_INTERVAL: Duration = Duration::from_secs(1);
@@ -193,8 +194,7 @@ impl LeaseGranter {
 
     /// Asks the voters to vouch while any node requests leases.
     fn request_vouches(&mut self, now: Mono, me: NodeId, term: Term, voters: &Voters, out: &mut Outbox) {
-        let has_requests = self.reports.values().any(|(_, report)| !report.slots.is_empty());
-        if !has_requests || now < self.next {
+        if !self.has_requests() || now < self.next {
             return;
         }
         self.next = now + VOUCH_INTERVAL;
@@ -215,6 +215,16 @@ impl LeaseGranter {
             (gone && self.is_free(now, cluster, view, &slot)).then_some(slot)
         });
         slots.collect()
+    }
+
+    /// Returns the time of the next vouch request or cleanup.
+    pub fn deadline(&self) -> Deadline {
+        Deadline(self.next).only_if(self.has_requests()).min(Deadline(self.next_cleanup))
+    }
+
+    /// Returns whether any node asks for a run-lease.
+    fn has_requests(&self) -> bool {
+        self.reports.values().any(|(_, report)| !report.slots.is_empty())
     }
 }
 

@@ -29,10 +29,11 @@ mod upkeep;
 mod work;
 
 use skein_base::time::Now;
-use skein_state::store::{Snapshot, WatchEvent};
+use skein_state::store::{Snapshot, Store, WatchEvent};
 
 use super::cluster::Cluster;
 use super::ledger::Ledger;
+use super::sleep::Deadline;
 use super::{Config, Node};
 
 use admission::Reviews;
@@ -130,6 +131,27 @@ impl LeaderTasks {
     pub fn on_binding_visible(&mut self) {
         self.placement.on_binding_visible();
         self.self_check.reset();
+    }
+
+    /// Returns the time of the next timed work.
+    pub fn deadline(&self, store: &Store, is_leader: bool) -> Deadline {
+        let on_any_node = self
+            .self_check
+            .deadline()
+            .min(self.upkeep.deadline())
+            .min(self.scaling.deadline())
+            .min(self.rebalancing.deadline())
+            .min(self.epochs.deadline(store))
+            .or_now_if(!self.reviews.is_idle());
+        if !is_leader {
+            return on_any_node;
+        }
+        on_any_node
+            .min(self.work.deadline())
+            .min(self.placement.deadline())
+            .min(self.lease_granter.deadline())
+            .min(self.gc.deadline())
+            .or_now_if(!self.relocation.is_idle() || store.unresolved_since().is_some())
     }
 }
 

@@ -20,6 +20,7 @@ use skein_state::store::{Change, Entry, Precondition, Snapshot, WatchEvent};
 
 use crate::cluster::{ActingAs, Cluster};
 use crate::ledger::{Ledger, Waiter};
+use crate::sleep::Deadline;
 use crate::slice::Slice;
 
 use super::LeaderTasks;
@@ -241,6 +242,11 @@ impl Placement {
         }
         self.reason_updates.1 += 1;
         self.reason_updates.1 <= MAX_UPDATES_PER_SEC
+    }
+
+    /// Returns the time of the next attempt to schedule a pod.
+    pub fn deadline(&self) -> Deadline {
+        Deadline(self.next_retry).or_now_if(self.has_more() || self.needs_retry || !self.deferred.0.is_empty())
     }
 }
 

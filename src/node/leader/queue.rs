@@ -8,6 +8,8 @@ use std::sync::Arc;
 
 use skein_base::time::Mono;
 
+use crate::sleep::Deadline;
+
 use super::work::Work;
 
 /// The queued keys. Each is in `times`, and in either `later` or `ready`.
@@ -77,6 +79,11 @@ impl Queue {
     /// Removes all keys.
     pub fn clear(&mut self) {
         *self = Self::default();
+    }
+
+    /// Returns the time at which the first key is due.
+    pub fn deadline(&self) -> Deadline {
+        self.later.first().map_or(Deadline::NEVER, |(at, _)| Deadline(*at)).or_now_if(!self.ready.is_empty())
     }
 }
 

@@ -14,6 +14,7 @@ use skein_state::store::{Author, Change, DeleteOptions, Entry, Precondition, Wat
 
 use crate::Node;
 use crate::cluster::ActingAs;
+use crate::sleep::Deadline;
 
 use super::placement::note;
 
@@ -50,6 +51,11 @@ impl Rebalancing {
             _ => return,
         };
         (self.next, self.cursor, self.arrived) = (now + STABLE_PERIOD, None, None);
+    }
+
+    /// Returns the time of the next move.
+    pub fn deadline(&self) -> Deadline {
+        Deadline(self.next).only_if(!self.returned.is_empty())
     }
 }
 

@@ -25,6 +25,11 @@ impl Relocation {
             self.0.insert(pod.key.clone());
         }
     }
+
+    /// Returns whether no pod waits to be examined.
+    pub fn is_idle(&self) -> bool {
+        self.0.is_empty()
+    }
 }
 
 impl Node {

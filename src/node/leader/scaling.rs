@@ -17,6 +17,7 @@ use skein_state::store::Snapshot;
 use crate::Node;
 use crate::cluster::ActingAs;
 use crate::io::Effect;
+use crate::sleep::Deadline;
 
 /// Interval between metrics collections.
 const MEASURE_INTERVAL: Duration = Duration::from_secs(10);
@@ -41,6 +42,11 @@ impl Scaling {
             }
             None => Plan::default(),
         }
+    }
+
+    /// Returns the time of the next measurement.
+    pub fn deadline(&self) -> Deadline {
+        Deadline(self.next)
     }
 }
 

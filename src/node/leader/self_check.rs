@@ -16,6 +16,7 @@ use skein_object::{Key, kinds};
 use skein_state::store::Store;
 
 use crate::Node;
+use crate::sleep::Deadline;
 
 use super::LeaderTasks;
 
@@ -69,6 +70,11 @@ impl SelfCheck {
         // If no voter takes over, try again after the same timeout.
         self.unscheduled = Some((key.clone(), if is_overdue { now } else { since }));
         is_overdue.then_some(key)
+    }
+
+    /// Returns the time of the next check.
+    pub fn deadline(&self) -> Deadline {
+        Deadline(self.next).or_now_if(self.leaving)
     }
 }
 

@@ -17,6 +17,7 @@ use skein_state::store::{Author, Change, Precondition, Store};
 use crate::cluster::{Cluster, MESH_ADDRESS};
 use crate::host::Machine;
 use crate::ledger::Ledger;
+use crate::sleep::Deadline;
 
 use super::pod_security::PodSecurityState;
 
@@ -100,6 +101,11 @@ impl Upkeep {
         for member in cluster.peers.reachable(ledger.store.node_id()) {
             renew_lease(now, &mut ledger.store, &member.name);
         }
+    }
+
+    /// Returns the time of the next upkeep.
+    pub fn deadline(&self) -> Deadline {
+        Deadline(self.next)
     }
 }
 

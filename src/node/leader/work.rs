@@ -12,6 +12,7 @@ use skein_state::store::{Change, Rejected, Snapshot, Store};
 use crate::cluster::{ActingAs, mark_caretaker_pod};
 use crate::io::{Effect, TICK};
 use crate::ledger::Ledger;
+use crate::sleep::Deadline;
 use crate::{Node, slice};
 
 use super::first_status::PostponedStatuses;
@@ -148,6 +149,11 @@ impl WorkQueue {
 
     fn failed(&mut self, work: &Work, now: Mono) -> Mono {
         now + self.failures.entry(work.clone()).or_insert(RETRY_BACKOFF).fail(now)
+    }
+
+    /// Returns the time of the next reconcile.
+    pub fn deadline(&self) -> Deadline {
+        self.due.deadline().or_now_if(self.sweep.is_some() || !self.parked.is_empty())
     }
 }
 

@@ -331,6 +331,13 @@ impl AntiEntropy {
             self.peers.retain(|_, state| state.connected);
         }
     }
+
+    /// Returns the time of the next periodic session, if none is running or requested.
+    pub fn idle_until(&self) -> Option<Mono> {
+        let is_busy =
+            self.peers.values().any(|peer| peer.session.is_some() || peer.connected && peer.request.is_some());
+        self.next.filter(|_| !is_busy)
+    }
 }
 
 /// Returns a random duration below `max`.

@@ -220,6 +220,11 @@ impl BatchLog {
         self.pulled = Some((now, missing.last().copied().unwrap_or(0)));
         Some(GapRepair::Pull(peer, missing))
     }
+
+    /// Returns whether the last search for a repair found a batch missing.
+    pub fn has_gap(&self) -> bool {
+        self.missing_since.is_some()
+    }
 }
 
 /// Returns the size of a batch in bytes.

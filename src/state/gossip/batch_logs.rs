@@ -277,6 +277,11 @@ impl BatchLogs {
             self.numbers.remove(&oldest);
         }
     }
+
+    /// Returns whether the last search for repairs found a batch missing.
+    pub fn has_gap(&self) -> bool {
+        self.logs.values().any(BatchLog::has_gap)
+    }
 }
 
 #[cfg(test)]

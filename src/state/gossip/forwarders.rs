@@ -112,4 +112,9 @@ impl Forwarders {
     pub fn clear(&mut self) {
         self.unconfirmed.clear();
     }
+
+    /// Returns whether no batch waits for a confirmation.
+    pub fn is_idle(&self) -> bool {
+        self.unconfirmed.is_empty()
+    }
 }

@@ -448,6 +448,12 @@ impl Gossip {
             self.settling.push_back((now, self.logs.numbers().clone()));
         }
     }
+
+    /// After a tick, returns the time until which further ticks do nothing unless another input comes.
+    pub fn idle_until(&self) -> Option<Mono> {
+        let is_settled = self.settling.is_empty() && self.settled == *self.logs.numbers();
+        self.exchanges.idle_until().filter(|_| is_settled && self.forwarders.is_idle() && !self.logs.has_gap())
+    }
 }
 
 /// Sends a batch to the given members.

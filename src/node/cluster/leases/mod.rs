@@ -35,6 +35,7 @@ use crate::Node;
 use crate::cluster::Cluster;
 use crate::ledger::{Ledger, Waiter};
 use crate::message::Message;
+use crate::sleep::Deadline;
 
 use propose::LeaseRequester;
 use record::{LeaseWrite, MAX_LEASE_BYTES, Record, Refusal, Version, register_of};
@@ -85,6 +86,11 @@ impl Leases {
     /// Creates the state for the agent run numbered `incarnation`.
     pub fn new(incarnation: u64) -> Self {
         Self { last_id: incarnation << 32, is_starting: true, ..Self::default() }
+    }
+
+    /// Returns the time of the next maintenance.
+    pub fn deadline(&self, is_leader: bool) -> Deadline {
+        Deadline(self.next_check).only_if(is_leader).or_now_if(self.is_starting || !self.pending.is_empty())
     }
 }
 

@@ -110,6 +110,7 @@ def lint() -> list[Job]:
         Job("lint", "rustdoc", ("cargo", "doc", "--quiet", "--no-deps", "--lib"), env=rustdoc),
         Job("lint", "ruff and shellcheck", ("tests/lint/run",)),
         Job("lint", "cargo install --git", ("tests/lint/installable",)),
+        Job("lint", "function order", ("tests/lint/layout",)),
     ]
 
 

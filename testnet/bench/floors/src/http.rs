@@ -1,6 +1,7 @@
 //! A minimal reverse proxy on hyper, with one event loop per core.
 //!
 //! It sets the same forwarding headers as the gateway, but has no routes, checks, retries, timeouts, metrics or log.
+//! Each backend connection has its own task, which costs two task switches per request that the gateway avoids.
 
 use std::cell::RefCell;
 use std::net::SocketAddr;

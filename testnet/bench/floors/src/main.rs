@@ -1,4 +1,4 @@
-//! The least work that a proxy can do with the agent's libraries.
+//! Minimal proxies on the agent's libraries. They estimate a proxy's least cost, but are not strict bounds.
 
 mod http;
 mod relay;

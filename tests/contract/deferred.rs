@@ -128,7 +128,7 @@ fn survives_a_reboot_at_the_gate(driver: &mut DockerDriver) {
     let (id, _) = pod.start("web", 0, &SERVE);
     pod.driver.kill(&id);
     pod.exited(&id);
-    let uid = pod.listed().expect("it has a sandbox").pod.uid;
+    let uid = pod.plan.pod.uid;
     let dir = pod.driver.dir.join(format!("agent/pods/{uid}"));
     let record = fs::read_to_string(dir.join("sandbox.json")).expect("the sandbox is deferred");
     fs::write(dir.join("sandbox.json"), record.replace(r#""boot_id":""#, r#""boot_id":"former-"#)).expect("written");
@@ -141,6 +141,7 @@ fn survives_a_reboot_at_the_gate(driver: &mut DockerDriver) {
     // The marker stays, and says nothing about the next container.
     sandbox(&mut pod, true);
     pod.start("web", 0, &SERVE);
+    pod.driver.restart_agent();
     let listed = pod.listed().expect("it runs").containers;
     assert!(matches!(&listed[..], [only] if matches!(only.state, ContainerState::Running { .. })), "{listed:?}");
     pod.remove();

@@ -297,10 +297,12 @@ impl Cluster {
                 .entry(*id)
                 .or_insert_with(|| Contact { reachable_since: now.mono, ..Contact::default() });
         }
+        // In a large cluster, a message from each member to each other would be most of the cost of a join. Some
+        // member probes each one about every 100 ms. But a worker's table is ignored, so a trusted minority cannot wait.
+        let members = &self.peers.members;
+        let is_in_trusted_minority = members.is_trusted(&me) && 2 * members.workers().count() > members.iter().count();
         for id in others.iter().filter(|id| self.peers.is_alive(id)).copied().collect::<Vec<_>>() {
-            // In a large cluster, a message from each member to each other would be most of the cost of a join. Some
-            // member probes each one about every 100 ms.
-            if self.peers.membership.uses_swim() {
+            if self.peers.membership.uses_swim() && !is_in_trusted_minority {
                 self.peers.contacts.entry(id).and_modify(|contact| contact.needs_members = true);
             } else {
                 self.leadership.send_members(&mut ledger.out, id);

@@ -5,7 +5,7 @@
 //! over which hole punching starts again.
 //!
 //! An overloaded node waits longer before it repeats a handshake or turns to relays. Dials that fail earlier cost
-//! little and keep their interval, so it notices a refusal or a healed partition as soon as any other node.
+//! little and keep their interval, so it notices a refusal as soon as any other node.
 
 use std::collections::{BTreeMap, VecDeque};
 use std::net::{SocketAddr, SocketAddrV4};

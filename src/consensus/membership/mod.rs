@@ -55,7 +55,8 @@
 //! # Local health
 //! A node that was itself stalled (suspended or starved of CPU) does not count the missed time against any member. A
 //! node whose helpers are silent too, or that had to refute a suspicion, gives others more time. A lone accuser is
-//! believed late, and the suspect is the first to be notified.
+//! believed late, and the suspect is the first to be notified. While most acks in a large cluster are late, a node
+//! probes less often and waits longer (see `congestion`).
 //!
 //! # Modules
 //! `peer` tracks a member of a small cluster and `suspicion` one of a large cluster. `swim` is the state machine for
@@ -63,6 +64,7 @@
 //! defines the wire format.
 
 mod alert_budget;
+mod congestion;
 mod message;
 mod peer;
 mod relays;
@@ -357,7 +359,7 @@ impl Membership {
             return vec![reply];
         }
         let Some(peer) = self.peers.get_mut(&from) else {
-            self.swim.on_ack(from, number);
+            self.swim.on_ack(now, from, number);
             return Vec::new();
         };
         peer.on_ack(now, number, self.slowdown);
@@ -463,7 +465,8 @@ impl Membership {
     }
 }
 
-/// Returns increasing probe numbers. They also increase across restarts while the machine stays up.
+/// Returns increasing probe numbers. They also increase across restarts while the machine stays up. A number is
+/// the time in microseconds, which gives SWIM the round trip even of a probe that has timed out.
 fn next_number(last: &mut u64, now: Mono) -> u64 {
     *last = u64::try_from(now.0.as_micros()).unwrap_or(0).max(*last + 1);
     *last

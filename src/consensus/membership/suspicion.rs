@@ -128,14 +128,14 @@ impl MemberRecord {
         new
     }
 
-    /// Applies the timeouts. Returns the new state if it has changed.
-    pub fn update_state(&mut self, now: Mono, config: &Config) -> Option<State> {
+    /// Applies the timeouts, with `slack` more time to refute. Returns the new state if it has changed.
+    pub fn update_state(&mut self, now: Mono, slack: Duration, config: &Config) -> Option<State> {
         let count = if config.local_health { self.accusers.len().min(MAX_ACCUSERS) } else { MAX_ACCUSERS };
         let refuses = self.refused.is_some_and(|at| now.since(at) < REFUSAL_TTL);
         // If connections are refused, there is no agent that could refute.
         let late = self
             .suspected_at
-            .is_some_and(|since| refuses || now.since(since) >= SUSPICION_TIMEOUTS[count.saturating_sub(1)]);
+            .is_some_and(|since| refuses || now.since(since) >= SUSPICION_TIMEOUTS[count.saturating_sub(1)] + slack);
         if late {
             self.unreachable_since.get_or_insert(now);
         }

@@ -13,12 +13,15 @@ use rand::seq::{IteratorRandom, SliceRandom};
 use skein_base::ids::NodeId;
 use skein_base::time::Mono;
 
+use super::congestion::Congestion;
 use super::message::{MAX_RUMOURS, Message, Rumour};
 use super::suspicion::MemberRecord;
 use super::{Config, Output, State};
 
 /// Interval between probes (SWIM's protocol period).
 const PROBE_INTERVAL: Duration = Duration::from_millis(100);
+/// Limits that interval under congestion.
+const MAX_PROBE_INTERVAL: Duration = Duration::from_millis(500);
 /// Maximum number of probes sent at once after a pause of the event loop.
 const MAX_PROBE_BURST: u32 = 4;
 /// Timeout of a direct probe. The indirect probes then have [`INDIRECT_TIMEOUT`]. Both are scaled by the local health
@@ -47,6 +50,7 @@ pub(super) struct Swim {
     /// Lifeguard's local health score. 0 is healthy, and a higher score lengthens this node's probe timeouts.
     health_score: u32,
     local_health: bool,
+    congestion: Congestion,
     records: BTreeMap<NodeId, MemberRecord>,
     /// Whether no record has a timeout or a rumor, so that ticks and probes need not visit them.
     is_quiet: bool,
@@ -80,6 +84,7 @@ impl Swim {
             refuted: None,
             health_score: 0,
             local_health,
+            congestion: Congestion::default(),
             records: BTreeMap::new(),
             is_quiet: false,
             workers: BTreeSet::new(),
@@ -125,10 +130,11 @@ impl Swim {
     /// Sends the due direct and indirect probes, and applies the suspicion timeouts. `number` allocates probe numbers.
     pub fn tick(&mut self, now: Mono, config: &Config, mut number: impl FnMut() -> u64) -> Vec<Output> {
         let mut out = Vec::new();
-        self.expire_probes(now, &mut out);
+        let slack = self.congestion.slack(now);
+        self.expire_probes(now, slack, &mut out);
         self.next = self.next.max(now - PROBE_INTERVAL * (MAX_PROBE_BURST - 1));
         while self.next <= now {
-            self.next = self.next + PROBE_INTERVAL;
+            self.next = self.next + (PROBE_INTERVAL + slack / 4).min(MAX_PROBE_INTERVAL);
             let Some(peer) = self.next_peer() else { break };
             self.probe(now, peer, number(), &mut out);
         }
@@ -148,7 +154,7 @@ impl Swim {
             return out;
         }
         for (id, record) in &mut self.records {
-            out.extend(record.update_state(now, config).map(|state| Output::Changed { peer: *id, state }));
+            out.extend(record.update_state(now, slack, config).map(|state| Output::Changed { peer: *id, state }));
         }
         self.is_quiet = self.has_no_news(now);
         out
@@ -182,12 +188,12 @@ impl Swim {
         None
     }
 
-    fn expire_probes(&mut self, now: Mono, out: &mut Vec<Output>) {
+    fn expire_probes(&mut self, now: Mono, slack: Duration, out: &mut Vec<Output>) {
         let multiplier = 1 + self.health_score;
         let (mut failed, mut helpers_were_silent) = (Vec::new(), false);
         for mut probe in std::mem::take(&mut self.probes) {
             match probe.indirect_sent {
-                None if now.since(probe.sent) >= ACK_TIMEOUT * multiplier => {
+                None if now.since(probe.sent) >= ACK_TIMEOUT * multiplier + slack => {
                     probe.helpers = self.sample_unsuspected(&[probe.peer], HELPERS).into_iter().collect();
                     probe.indirect_sent = Some(now);
                     let message = Message::IndirectProbe { number: probe.number, about: probe.peer };
@@ -241,7 +247,11 @@ impl Swim {
     }
 
     /// Handles an ack. Returns whether it matches a probe from this node.
-    pub fn on_ack(&mut self, from: NodeId, number: u64) -> bool {
+    pub fn on_ack(&mut self, now: Mono, from: NodeId, number: u64) -> bool {
+        // A worker could answer late on purpose.
+        if self.local_health && self.records.contains_key(&from) && !self.is_worker(&from) {
+            self.congestion.record(now, from, now.0.saturating_sub(Duration::from_micros(number)));
+        }
         let answered = self.probes.iter().any(|probe| probe.number == number && probe.peer == from);
         if answered {
             // Earlier probes to this member that were lost no longer matter.
@@ -263,7 +273,7 @@ impl Swim {
     pub fn refused(&mut self, now: Mono, peer: NodeId, config: &Config) -> Option<Output> {
         let record = self.records.get_mut(&peer)?;
         record.refused(now);
-        record.update_state(now, config).map(|state| Output::Changed { peer, state })
+        record.update_state(now, self.congestion.slack(now), config).map(|state| Output::Changed { peer, state })
     }
 
     /// Handles a helper's result of an indirect probe.
@@ -285,6 +295,7 @@ impl Swim {
     pub fn on_rumours(&mut self, now: Mono, from: NodeId, rumours: Vec<Rumour>, config: &Config) -> Vec<Output> {
         let (mut out, mut stale) = (Vec::new(), Vec::new());
         self.is_quiet = false;
+        let slack = self.congestion.slack(now);
         for rumour in rumours {
             let about = rumour.about;
             let (is_accusation, is_from_worker) = (!rumour.accusers.is_empty(), self.workers.contains(&from));
@@ -309,7 +320,7 @@ impl Swim {
             }
             let was_unsuspected = record.is_unsuspected();
             if is_believed && record.merge(now, &rumour) {
-                out.extend(record.update_state(now, config).map(|state| Output::Changed { peer: about, state }));
+                out.extend(record.update_state(now, slack, config).map(|state| Output::Changed { peer: about, state }));
                 // A worker can raise its own incarnation at will, and must not flood the cluster that way.
                 let is_redundant = is_from_worker && was_unsuspected;
                 if !is_redundant && !self.workers.contains(&self.me) {

@@ -4,6 +4,7 @@ use super::*;
 
 const TICK: Duration = Duration::from_millis(100);
 
+mod congestion;
 mod rings;
 mod seeds;
 mod sim;

@@ -14,6 +14,8 @@ use super::ledger::Ledger;
 
 /// Number of recent distinct notes remembered for aggregation.
 const MAX_CACHED_NOTES: usize = 4_096;
+/// Maximum length of an Event's name. The store refuses a longer one.
+const MAX_NAME_BYTES: usize = 253;
 
 /// Maps recent notes to the Events that record them.
 #[derive(Default)]
@@ -100,13 +102,19 @@ impl Ledger {
     fn create_event(&mut self, now: Now, note: &Note, fingerprint: Uid) -> Change {
         self.recorder.counter += 1;
         let namespace = if note.regarding.namespace.is_empty() { "default" } else { &note.regarding.namespace };
-        // Named as upstream does: the object's name plus a unique number.
         let number = now.wall.0.unsigned_abs().wrapping_mul(1_000).wrapping_add(self.recorder.counter % 1_000);
-        let key = Key::new(&kinds::EVENT, namespace, format!("{}.{number:016x}", note.regarding.name));
+        let key = Key::new(&kinds::EVENT, namespace, event_name(&note.regarding.name, number));
         let object = event(&key, note, &self.name, now);
         self.recorder.remember(fingerprint, key.clone());
         Change::Create { key, object }
     }
+}
+
+/// Names an Event as upstream does: the object's name plus a unique number. A long name is truncated to fit.
+fn event_name(object: &str, number: u64) -> String {
+    let suffix = format!(".{number:016x}");
+    let prefix = &object[..object.floor_char_boundary(MAX_NAME_BYTES - suffix.len())];
+    format!("{}{suffix}", prefix.trim_end_matches(['-', '.']))
 }
 
 /// Returns the fingerprint shared by all identical notes about the same object.
@@ -148,4 +156,16 @@ fn increment_count(mut event: Value, now: Now) -> Value {
     event["count"] = count.saturating_add(1).min(i32::MAX.into()).into();
     event["lastTimestamp"] = now.wall.to_string().into();
     event
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn an_object_with_a_long_name_gets_a_valid_event_name() {
+        assert_eq!(event_name("web", 1), "web.0000000000000001");
+        assert_eq!(event_name(&"x".repeat(253), 1).len(), 253);
+        assert!(event_name(&"x-".repeat(126), 1).ends_with("x.0000000000000001"));
+    }
 }

@@ -144,14 +144,12 @@ impl Api {
     }
 
     fn record(&self, caller: &Caller, uri: &str, mut trace: Trace) {
-        const MAX_URI_BYTES: usize = 1_024;
         let Some(audit) = &self.audit else { return };
         trace.user = Some(caller.user.clone());
         trace
             .annotations
             .add(caller.relay.iter().map(|relay| ("skein.dev/relayed-by", relay.worker.clone())).collect());
-        let uri = uri[..uri.floor_char_boundary(MAX_URI_BYTES)].to_owned();
-        let http = HttpInfo { received: now(), uri, agent: USER_AGENT.into(), from: caller.from };
+        let http = HttpInfo::new(uri, USER_AGENT, caller.from, now());
         let code = if trace.allowed { 200 } else { 403 };
         audit.record(http, trace, code, now());
     }

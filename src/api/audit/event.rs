@@ -79,17 +79,18 @@ impl HttpInfo {
     pub fn of(uri: &axum::http::Uri, headers: &HeaderMap, from: Option<SocketAddr>, received: Wall) -> Self {
         let agent = headers.get(header::USER_AGENT).map(|v| String::from_utf8_lossy(v.as_bytes()));
         let uri = uri.path_and_query().map_or("/", |path| path.as_str());
-        Self {
-            received,
-            uri: truncate(uri, MAX_PATH).into(),
-            agent: truncate(&agent.unwrap_or_default(), MAX_TEXT).into(),
-            from,
-        }
+        Self::new(uri, &agent.unwrap_or_default(), from, received)
+    }
+
+    /// Like [`HttpInfo::of`], for a path and a user agent that are given as text.
+    pub fn new(uri: &str, agent: &str, from: Option<SocketAddr>, received: Wall) -> Self {
+        Self { received, uri: truncate(uri, MAX_PATH).into(), agent: truncate(agent, MAX_TEXT).into(), from }
     }
 
     /// Returns whether the path and query were too long to log.
     pub fn is_truncated(&self) -> bool {
-        self.uri.len() > MAX_PATH
+        // A cut within a four-byte character leaves exactly the maximum.
+        self.uri.len() >= MAX_PATH
     }
 }
 
@@ -217,6 +218,13 @@ mod tests {
             "sourceIPs": [], "userAgent": "", "responseStatus": {"metadata": {}, "code": 401},
             "requestReceivedTimestamp": "1970-01-01T00:00:00.000001Z", "stageTimestamp": "1970-01-01T00:00:00.000002Z"});
         assert_eq!(line(&event), expected.to_string());
+    }
+
+    #[test]
+    fn a_long_path_counts_as_truncated_wherever_it_is_cut() {
+        let is_truncated = |path: &str| HttpInfo::new(path, "", None, Wall(1)).is_truncated();
+        assert!(!is_truncated("/api"));
+        assert!((0..4).all(|n| is_truncated(&["/".repeat(n), "\u{10000}".repeat(MAX_PATH)].concat())));
     }
 
     #[test]

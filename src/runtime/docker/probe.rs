@@ -18,6 +18,8 @@ use super::{Engine, lock, options, probe_grpc, probe_http};
 const OUTPUT_LIMIT: usize = 10 * 1024;
 /// Maximum number of probes in flight on an [`Executor`]. A longer burst would delay the heartbeats on its thread.
 const MAX_LIGHT_PROBES: usize = 32;
+/// Maximum size of the path and headers of a light probe.
+const MAX_LIGHT_REQUEST_BYTES: usize = 1024;
 
 /// A runtime that takes a few light probes. All others run on the worker pool.
 pub struct Executor {
@@ -31,7 +33,14 @@ impl Executor {
     }
 
     fn admit(&self, kind: ProbeKind, handler: &ProbeHandler) -> Option<(&Handle, OwnedSemaphorePermit)> {
-        let is_light = matches!(handler, ProbeHandler::Tcp { .. } | ProbeHandler::Http { https: false, .. });
+        let is_light = match handler {
+            ProbeHandler::Tcp { .. } => true,
+            ProbeHandler::Http { https: false, path, headers, .. } => {
+                let header_bytes: usize = headers.iter().map(|(name, value)| name.len() + value.len()).sum();
+                path.len() + header_bytes <= MAX_LIGHT_REQUEST_BYTES
+            }
+            _ => false,
+        };
         if !is_light || is_hook(kind) {
             return None;
         }
@@ -218,6 +227,10 @@ mod tests {
         let (executor, tcp) = (Executor::new(Handle::current()), ProbeHandler::Tcp { host: String::new(), port: 80 });
         assert!(executor.admit(ProbeKind::PreStop, &tcp).is_none());
         assert!(executor.admit(ProbeKind::Liveness, &ProbeHandler::Exec { command: Vec::new() }).is_none());
+        for (path, is_light) in [("/".into(), true), ("/".repeat(2_000), false)] {
+            let http = ProbeHandler::Http { https: false, host: String::new(), port: 80, path, headers: Vec::new() };
+            assert_eq!(executor.admit(ProbeKind::Liveness, &http).is_some(), is_light);
+        }
         for _ in 0..2 {
             let burst: Vec<_> = (0..100).map(|_| executor.admit(ProbeKind::Liveness, &tcp)).collect();
             assert_eq!(burst.iter().flatten().count(), MAX_LIGHT_PROBES);

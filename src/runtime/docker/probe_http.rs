@@ -4,6 +4,7 @@ use std::fmt;
 use std::time::Duration;
 
 use bytes::Bytes;
+use futures_util::StreamExt as _;
 use http_body_util::{BodyExt as _, Empty};
 use hyper::body::Incoming;
 use hyper::header::{
@@ -12,7 +13,8 @@ use hyper::header::{
 use hyper::{Request, StatusCode};
 use hyper_util::rt::TokioIo;
 use rustls_pki_types::ServerName;
-use tokio::io::{AsyncRead, AsyncWrite};
+use tokio::io::{AsyncRead, AsyncReadExt as _, AsyncWrite};
+use tokio_util::io::{ReaderStream, StreamReader};
 
 use skein_io::tls::insecure_client_config;
 
@@ -22,6 +24,14 @@ use super::probe_dial::{dial, join_host_port};
 const MAX_REDIRECTS: usize = 10;
 /// Maximum number of body bytes read, as in the kubelet.
 const BODY_LIMIT: usize = 10 * 1024;
+/// Maximum number of bytes read from a connection. It exceeds hyper's limit for a response head plus [`BODY_LIMIT`].
+const MAX_RESPONSE_BYTES: u64 = 512 * 1024;
+/// Maximum length of a redirect target, which is parsed without yielding.
+const MAX_LOCATION_BYTES: usize = 16 * 1024;
+/// Maximum size of one read.
+const READ_BYTES: usize = 2 * 1024;
+/// A usual response takes one read for its head and one for its body.
+const READS_BEFORE_YIELD: usize = 2;
 pub const AGENT: &str = "kube-probe/1.37";
 
 /// The target of an HTTP probe.
@@ -60,6 +70,9 @@ impl Url {
     /// # Errors
     /// Fails if `location` is invalid or has an unsupported scheme.
     fn follow(&self, location: &str) -> Result<Option<Self>, String> {
+        if location.len() > MAX_LOCATION_BYTES {
+            return Err(format!("Location header is longer than {MAX_LOCATION_BYTES} bytes"));
+        }
         let broken = |why: &dyn fmt::Display| format!("failed to parse Location header {location:?}: {why}");
         let here = url::Url::parse(&self.to_string()).map_err(|e| broken(&e))?;
         let next = here.join(location).map_err(|e| broken(&e))?;
@@ -137,7 +150,8 @@ struct ProbeResponse {
 
 async fn get_once(url: &Url, headers: &[(String, String)]) -> Result<ProbeResponse, String> {
     let request = request(url, headers)?;
-    let stream = dial(&url.host, url.port).await?;
+    let (reader, writer) = tokio::io::split(dial(&url.host, url.port).await?);
+    let stream = tokio::io::join(throttle(reader), writer);
     if !url.https {
         return send(stream, request).await;
     }
@@ -145,6 +159,19 @@ async fn get_once(url: &Url, headers: &[(String, String)]) -> Result<ProbeRespon
     let connector = tokio_rustls::TlsConnector::from(insecure_client_config());
     // Boxed, so that a plain probe does not carry the state of TLS.
     Box::pin(async { send(connector.connect(name, stream).await.map_err(|e| e.to_string())?, request).await }).await
+}
+
+/// Limits the input and yields between small reads, because a probe may share its thread with the heartbeats. hyper
+/// skips any number of 1xx responses, and would parse tens of megabytes of them in one poll.
+fn throttle(reader: impl AsyncRead + Send + 'static) -> impl AsyncRead + Unpin + Send {
+    let chunks = ReaderStream::with_capacity(reader.take(MAX_RESPONSE_BYTES), READ_BYTES);
+    let chunks = chunks.enumerate().then(|(index, chunk)| async move {
+        if index >= READS_BEFORE_YIELD {
+            tokio::task::yield_now().await;
+        }
+        chunk
+    });
+    StreamReader::new(chunks.boxed())
 }
 
 async fn send<S>(stream: S, request: Request<Empty<Bytes>>) -> Result<ProbeResponse, String>
@@ -287,6 +314,23 @@ mod tests {
         let bad = [("X Y".to_string(), "z".to_string())];
         let outcome = get(url(port, "/"), &bad, TIMEOUT).await;
         assert!(outcome.is_err_and(|e| e.contains("invalid header field name")));
+    }
+
+    #[tokio::test]
+    async fn endless_input_yields_early_and_ends() {
+        let (mut reader, mut read) = (throttle(tokio::io::repeat(0)), Vec::new());
+        assert!(futures_util::FutureExt::now_or_never(reader.read_to_end(&mut read)).is_none());
+        assert!(read.len() <= 4 * READ_BYTES, "{} bytes in one poll", read.len());
+        reader.read_to_end(&mut read).await.unwrap();
+        assert_eq!(u64::try_from(read.len()), Ok(MAX_RESPONSE_BYTES));
+    }
+
+    #[tokio::test]
+    async fn long_header_is_accepted_unless_it_is_a_redirect_target() {
+        let header = format!("Location: /{}\r\n", "x".repeat(MAX_LOCATION_BYTES));
+        let (port, _) = serve(vec![status(200, &header), status(302, &header)]).await;
+        assert_eq!(get(url(port, "/"), &[], TIMEOUT).await, Ok(String::new()));
+        assert!(get(url(port, "/"), &[], TIMEOUT).await.is_err_and(|e| e.contains("is longer than")));
     }
 
     #[test]

@@ -266,7 +266,7 @@ impl Node {
         }
     }
 
-    /// Increments the heartbeat on the leader. On other nodes, takes up or gives up the caretaker role.
+    /// Takes up or gives up the caretaker role.
     pub(crate) fn poll_caretaker(&mut self, now: Now) {
         let has_leader = self.cluster.caretaker.has_leader(now.mono);
         let caretaker = (!has_leader && self.may_use(Feature::Caretakers))

@@ -167,9 +167,16 @@ impl Cluster {
 
     /// Returns the time of the next timed work, other than that of the election and the failure detector.
     pub fn deadline(&self) -> Deadline {
-        let is_steady = self.peers.is_steady() && !self.is_anyone_returning() && !self.rejoin_barrier.is_paused() && self.partitions.is_idle() && self.removal_review.is_idle() && self.joins.is_idle() && !self.joins.awaits_leader()
-// Below this node's level, any frame may report the level that allows a raise.
-&& self.leadership.level() >= self.levels.own;
+        // Below this node's level, any frame may report the level that allows a raise.
+        let may_raise_level = self.leadership.level() < self.levels.own;
+        let is_steady = self.peers.is_steady()
+            && !self.is_anyone_returning()
+            && !self.rejoin_barrier.is_paused()
+            && self.partitions.is_idle()
+            && self.removal_review.is_idle()
+            && self.joins.is_idle()
+            && !self.joins.awaits_leader()
+            && !may_raise_level;
         self.leases
             .deadline(self.leadership.is_leader())
             .min(self.dissemination.deadline())

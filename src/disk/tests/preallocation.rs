@@ -62,3 +62,12 @@ fn damage_to_a_last_record_that_ends_in_zeros_is_reported() {
         assert_ne!(recover(&damaged).damage, [], "offset {offset}");
     }
 }
+
+#[test]
+fn the_stored_tail_is_one_mark_and_zeros() {
+    let [segment] = states([&b"record".to_vec()]);
+    let end = segment.windows(6).position(|bytes| bytes == b"record").unwrap() + 6;
+    assert_eq!(segment[end..], [vec![0xf1], vec![0; 1535 - end]].concat());
+    let whole = Recovered { records: vec![b"record".to_vec()], ..Recovered::default() };
+    assert_eq!([&recover(&segment), &recover(&segment[..end])], [&whole; 2]);
+}

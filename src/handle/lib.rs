@@ -8,6 +8,7 @@ use std::time::Duration;
 
 use serde_json::Value;
 use tokio::sync::{mpsc, oneshot, watch};
+use tokio::time::Instant;
 
 use skein_auth::trust::{Declined, TrustState};
 use skein_base::ids::NodeId;
@@ -124,10 +125,12 @@ impl Handle {
             if let Some(current) = Some(receiver.borrow_and_update().clone()).filter(&mut predicate) {
                 return Some(current);
             }
-            if std::mem::replace(&mut was_woken, true) {
-                tokio::time::sleep(RECHECK_DELAY).await;
-            }
+            let next_check = Instant::now() + RECHECK_DELAY;
             receiver.changed().await.ok()?;
+            // Starting a timer costs a system call, so a lone write starts none.
+            if std::mem::replace(&mut was_woken, true) && Instant::now() < next_check {
+                tokio::time::sleep_until(next_check).await;
+            }
         }
     }
 

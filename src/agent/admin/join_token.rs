@@ -18,8 +18,8 @@ use crate::disk::{DirFiles, Identity, checksummed, registry};
 
 use super::token_addresses::TokenAddresses;
 
-/// Maximum wait for a new cluster to store its feature level.
-const LEVEL_TIMEOUT: Duration = Duration::from_secs(2);
+/// Time for the agent of a new cluster to store its addresses, and its feature level.
+const STARTUP_TIMEOUT: Duration = Duration::from_secs(2);
 
 /// Creates a token that is valid for `ttl`, optionally restricted to machines in the range `from` and to the node name
 /// `name`.
@@ -33,9 +33,9 @@ pub fn create(
     from: Option<ipnet::IpNet>,
     name: Option<&str>,
 ) -> anyhow::Result<String> {
-    let (identity, address_book) = (identity(dir)?, AddressBook::read(dir));
+    let identity = identity(dir)?;
     ensure_not_worker(&identity)?;
-    let Some(address_book) = address_book else { bail!(no_agent_message(dir)) };
+    let address_book = wait_for_address_book(dir).with_context(|| no_agent_message(dir))?;
     let members = members(dir)?;
     let key = node_identity::key_of(&identity.key)?;
     let issuer = NodeId(key.verifying_key().to_bytes());
@@ -61,8 +61,8 @@ pub fn create(
     };
     // A cluster that was just created stores its level a moment later, and only then can a token hold hints.
     let (may_be_new, started) = (!hints.is_empty() && members.iter().count() == 1, Instant::now());
-    while may_be_new && level(dir)? == FIRST_LEVEL && started.elapsed() < LEVEL_TIMEOUT {
-        std::thread::sleep(LEVEL_TIMEOUT / 40);
+    while may_be_new && level(dir)? == FIRST_LEVEL && started.elapsed() < STARTUP_TIMEOUT {
+        std::thread::sleep(STARTUP_TIMEOUT / 40);
     }
     if !Feature::JoinProofs.is_enabled(level(dir)?) {
         let needed = Feature::JoinProofs.level();
@@ -82,6 +82,15 @@ pub fn create(
     let mut pinned: Vec<NodeId> = members.trusted().map(|member| member.id).collect();
     pinned.sort_by_cached_key(|id| owners.iter().position(|owner| owner == id).unwrap_or(usize::MAX));
     Ok(Invitation::issue_with_hints(&token, name, &pinned, &hints, &key))
+}
+
+/// An agent that starts for the first time writes its addresses a moment after its kubeconfig, which scripts wait for.
+fn wait_for_address_book(dir: &Path) -> Option<AddressBook> {
+    let started = Instant::now();
+    while AddressBook::read(dir).is_none() && started.elapsed() < STARTUP_TIMEOUT {
+        std::thread::sleep(STARTUP_TIMEOUT / 40);
+    }
+    AddressBook::read(dir)
 }
 
 /// Reads the cluster's members from a data directory.
@@ -186,6 +195,17 @@ mod tests {
                 .to_string()
                 .contains("no agent has started")
         );
+    }
+
+    #[test]
+    fn waits_for_the_addresses_of_a_starting_agent() {
+        let dir = tempfile::tempdir().unwrap();
+        let path = dir.path().join("addresses");
+        std::thread::spawn(move || {
+            std::thread::sleep(Duration::from_millis(50));
+            std::fs::write(path, r#"{"own": "192.0.2.1:7443", "others": []}"#)
+        });
+        assert_eq!(wait_for_address_book(dir.path()).unwrap().own.port(), 7443);
     }
 
     #[test]

@@ -2,38 +2,55 @@
 //!
 //! When many nodes are short of CPU time, their timeouts cause indirect probes, suspicions and refutations, which make
 //! the next acks later still. A dead or partitioned member sends no ack at all, so it is not taken for congestion.
+//! Neither is a distant member, whose round trip is long but steady and causes no timeout.
 
-use std::collections::VecDeque;
+use std::collections::{BTreeMap, VecDeque};
 use std::time::Duration;
 
 use skein_base::ids::NodeId;
 use skein_base::time::Mono;
 
-/// Number of members whose last round trip is kept. Most of them must be slow.
+use super::swim::ACK_TIMEOUT;
+
+/// Number of members whose last ack counts. Most of them must be slow.
 const SAMPLES: usize = 7;
 const SAMPLE_TTL: Duration = Duration::from_secs(10);
-/// The longest round trip that is not late.
+/// The longest round trip that is never late.
 const NORMAL_ROUND_TRIP: Duration = Duration::from_millis(100);
+/// The largest difference between a member's consecutive round trips that counts as steady.
+const MAX_JITTER: Duration = Duration::from_millis(100);
 /// Limits the time that is added to a timeout.
 const MAX_SLACK: Duration = Duration::from_secs(5);
 
-/// The latest round trips, each with its member and the time of its ack.
+/// The lateness of recent acks.
 #[derive(Debug, Default)]
-pub(super) struct Congestion(VecDeque<(NodeId, Mono, Duration)>);
+pub(super) struct Congestion {
+    /// The latest acks, each with its member, its time and its lateness.
+    samples: VecDeque<(NodeId, Mono, Duration)>,
+    last_round_trips: BTreeMap<NodeId, Duration>,
+}
 
 impl Congestion {
     pub fn record(&mut self, now: Mono, from: NodeId, round_trip: Duration) {
-        self.0.retain(|(peer, ..)| *peer != from);
-        self.0.truncate(SAMPLES - 1);
-        self.0.push_front((from, now, round_trip));
+        let previous = self.last_round_trips.insert(from, round_trip).unwrap_or(round_trip);
+        let is_healthy = round_trip < ACK_TIMEOUT && round_trip.abs_diff(previous) <= MAX_JITTER;
+        let lateness = if is_healthy { Duration::ZERO } else { round_trip.saturating_sub(NORMAL_ROUND_TRIP) };
+        self.samples.retain(|(peer, ..)| *peer != from);
+        self.samples.truncate(SAMPLES - 1);
+        self.samples.push_front((from, now, lateness));
+    }
+
+    /// Drops the round trips of former members.
+    pub fn retain(&mut self, is_member: impl Fn(&NodeId) -> bool) {
+        self.last_round_trips.retain(|id, _| is_member(id));
     }
 
     /// Returns the time to add to timeouts: a multiple of the median lateness, since round trips vary widely under load.
     pub fn slack(&self, now: Mono) -> Duration {
-        let mut round_trips = [Duration::ZERO; SAMPLES];
-        let recent = self.0.iter().filter(|(_, at, _)| now.since(*at) < SAMPLE_TTL);
-        round_trips.iter_mut().zip(recent).for_each(|(slot, (.., round_trip))| *slot = *round_trip);
-        round_trips.sort_unstable();
-        (round_trips[SAMPLES / 2].saturating_sub(NORMAL_ROUND_TRIP) * 8).min(MAX_SLACK)
+        let mut lateness = [Duration::ZERO; SAMPLES];
+        let recent = self.samples.iter().filter(|(_, at, _)| now.since(*at) < SAMPLE_TTL);
+        lateness.iter_mut().zip(recent).for_each(|(slot, (.., late))| *slot = *late);
+        lateness.sort_unstable();
+        (lateness[SAMPLES / 2] * 8).min(MAX_SLACK)
     }
 }

@@ -26,7 +26,7 @@ const MAX_PROBE_INTERVAL: Duration = Duration::from_millis(500);
 const MAX_PROBE_BURST: u32 = 4;
 /// Timeout of a direct probe. The indirect probes then have [`INDIRECT_TIMEOUT`]. Both are scaled by the local health
 /// multiplier.
-const ACK_TIMEOUT: Duration = Duration::from_millis(300);
+pub(super) const ACK_TIMEOUT: Duration = Duration::from_millis(300);
 const INDIRECT_TIMEOUT: Duration = Duration::from_millis(600);
 /// Number of helpers for an indirect probe.
 const HELPERS: usize = 3;
@@ -103,6 +103,7 @@ impl Swim {
         }
         self.probes.retain(|probe| self.records.contains_key(&probe.peer));
         self.priority_probes.retain(|peer| self.records.contains_key(peer));
+        self.congestion.retain(|peer| self.records.contains_key(peer));
         self.order.clear();
         self.is_quiet = false;
     }

@@ -8,14 +8,13 @@ use serde_json::{Value, json};
 use skein_base::ids::Uid;
 use skein_base::time::Now;
 use skein_object::{Key, Note, NoteType, kinds};
+use skein_state::store::record::MAX_NAME_BYTES;
 use skein_state::store::{Author, Change, Precondition, WatchEvent};
 
 use super::ledger::Ledger;
 
 /// Number of recent distinct notes remembered for aggregation.
 const MAX_CACHED_NOTES: usize = 4_096;
-/// Maximum length of an Event's name. The store refuses a longer one.
-const MAX_NAME_BYTES: usize = 253;
 
 /// Maps recent notes to the Events that record them.
 #[derive(Default)]

@@ -57,8 +57,12 @@ impl WorkerLimiter {
 
     /// Returns whether `worker` is about to be banned.
     pub fn is_over_limit(&self, now: Mono, worker: &NodeId) -> bool {
-        self.repaid_at.get(worker).is_some_and(|repaid_at| repaid_at.since(now) > MAX_DEBT)
+        self.repaid_at.get(worker).is_some_and(|repaid_at| exceeds_max_debt(now, *repaid_at))
     }
+}
+
+fn exceeds_max_debt(now: Mono, repaid_at: Mono) -> bool {
+    repaid_at.since(now) > MAX_DEBT
 }
 
 /// The result of validating a record signed by a worker.
@@ -223,7 +227,7 @@ impl Node {
     pub(crate) fn update_bans(&mut self, now: Now) {
         let WorkerLimiter { repaid_at, banned } = &mut self.cluster.peers.limiter;
         let over_limit: Vec<_> =
-            repaid_at.extract_if(.., |_, repaid_at| repaid_at.since(now.mono) > MAX_DEBT).map(|(id, _)| id).collect();
+            repaid_at.extract_if(.., |_, repaid_at| exceeds_max_debt(now.mono, *repaid_at)).map(|(id, _)| id).collect();
         let unbanned = banned.extract_if(.., |_, until| *until <= now.mono).count();
         banned.extend(over_limit.iter().map(|id| (*id, now.mono + BAN_DURATION)));
         for member in &over_limit {

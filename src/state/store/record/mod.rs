@@ -19,6 +19,7 @@ mod outbox;
 mod wire;
 
 pub use attribution::Attribution;
+pub use bounds::MAX_NAME_BYTES;
 pub(super) use bounds::{MAX_FIELDS, MAX_FINALIZERS};
 pub use envelope::{Body, Draft, MAX_RECORD_BYTES, Record, RecordError, RecordWriter, Verified};
 pub(super) use envelope::{CONTEXT, of_cbor, to_cbor};

@@ -52,7 +52,7 @@ impl Store {
             return Ok(());
         }
         // A merge can leave more finalizers than a write may.
-        check_finalizers(&plan.key, &json!({"metadata": {"finalizers": finalizers}}))?;
+        check_finalizers(&plan.key, &finalizers)?;
         let seconds = self.now.wall.0.div_euclid(1_000_000);
         plan.after.mark = Some(Arc::new(DeletionMark {
             at: seconds.saturating_add(grace),

@@ -274,7 +274,7 @@ impl Store {
             return Err(Rejected::Invalid { key: key.clone(), field, value, message });
         }
         check_paths(key, &leaves)?;
-        check_finalizers(key, intent)?;
+        check_finalizers(key, finalizers_of(intent))?;
         Ok(leaves)
     }
 
@@ -339,13 +339,18 @@ fn check_paths(key: &Key, leaves: &Leaves) -> Result<(), Rejected> {
 }
 
 /// Rejects an object with more finalizers than a deletion mark can hold.
-pub(super) fn check_finalizers(key: &Key, intent: &Value) -> Result<(), Rejected> {
-    let count = intent["metadata"]["finalizers"].as_array().map_or(0, Vec::len);
+pub(super) fn check_finalizers<T>(key: &Key, finalizers: &[T]) -> Result<(), Rejected> {
+    let count = finalizers.len();
     if count <= MAX_FINALIZERS {
         return Ok(());
     }
     let message = format!("must have at most {MAX_FINALIZERS} items");
     Err(Rejected::Invalid { key: key.clone(), field: "metadata.finalizers".into(), value: count.to_string(), message })
+}
+
+/// Returns an object's `metadata.finalizers`.
+pub(super) fn finalizers_of(object: &Value) -> &[Value] {
+    object["metadata"]["finalizers"].as_array().map_or(&[], Vec::as_slice)
 }
 
 fn too_large(key: &Key, size: usize, limit: usize) -> Rejected {

@@ -18,7 +18,7 @@ use crate::store::state::{Store, entry_of, without_revision};
 use crate::store::view::Entry;
 
 use super::delete::with_propagation;
-use super::plan::{check_finalizers, check_size};
+use super::plan::{check_finalizers, check_size, finalizers_of};
 use super::request::{Change, Committed, DeleteOptions, Precondition, Rejected};
 
 /// The objects held in quorum registers, as JSON. Only [`Store::publish_decided`] modifies them.
@@ -241,7 +241,7 @@ fn normalize(key: &Key, object: &mut Value) {
 
 fn check(key: &Key, object: &Value) -> Result<(), Rejected> {
     check_size(key, object)?;
-    check_finalizers(key, object)
+    check_finalizers(key, finalizers_of(object))
 }
 
 fn finalizers(object: &Value) -> Vec<String> {

@@ -60,11 +60,9 @@ pub fn create(
         from: from.filter(|from| from.prefix_len() > 0).map(|from| from.trunc()),
     };
     // A cluster that was just created stores its level a moment later, and only then can a token hold hints.
-    let (may_be_new, started) = (!hints.is_empty() && members.iter().count() == 1, Instant::now());
-    while may_be_new && level(dir)? == FIRST_LEVEL && started.elapsed() < STARTUP_TIMEOUT {
-        std::thread::sleep(STARTUP_TIMEOUT / 40);
-    }
-    if !Feature::JoinProofs.is_enabled(level(dir)?) {
+    let may_be_new = !hints.is_empty() && members.iter().count() == 1;
+    let level = poll_while(|| level(dir), |level| may_be_new && matches!(level, Ok(FIRST_LEVEL)))?;
+    if !Feature::JoinProofs.is_enabled(level) {
         let needed = Feature::JoinProofs.level();
         anyhow::ensure!(name.is_none(), "--name needs feature level {needed}: upgrade all members first");
         let needs_ipv6 = token.addresses.is_empty() || token.from.is_some_and(|from| from.addr().is_ipv6());
@@ -86,11 +84,19 @@ pub fn create(
 
 /// An agent that starts for the first time writes its addresses a moment after its kubeconfig, which scripts wait for.
 fn wait_for_address_book(dir: &Path) -> Option<AddressBook> {
+    poll_while(|| AddressBook::read(dir), Option::is_none)
+}
+
+/// Repeats `read` while its result is pending, for at most [`STARTUP_TIMEOUT`]. Returns the last result.
+fn poll_while<T>(read: impl Fn() -> T, is_pending: impl Fn(&T) -> bool) -> T {
     let started = Instant::now();
-    while AddressBook::read(dir).is_none() && started.elapsed() < STARTUP_TIMEOUT {
+    loop {
+        let result = read();
+        if !is_pending(&result) || started.elapsed() >= STARTUP_TIMEOUT {
+            return result;
+        }
         std::thread::sleep(STARTUP_TIMEOUT / 40);
     }
-    AddressBook::read(dir)
 }
 
 /// Reads the cluster's members from a data directory.

@@ -137,6 +137,17 @@ mod tests {
     }
 
     #[test]
+    fn restarts_after_the_same_stall_however_long_it_sleeps_between_checks() {
+        for interval in (1..=CHECK_INTERVAL.as_secs()).map(Duration::from_secs) {
+            let mut detector = StallDetector::new(interval, interval);
+            assert_eq!(detector.check(1), CheckOutcome::Ping);
+            let checks = (1..60).find(|_| detector.check(1) == CheckOutcome::Stuck).unwrap();
+            let stall = interval * checks;
+            assert!(stall < STALL_TIMEOUT && stall + interval >= STALL_TIMEOUT, "{stall:?} at {interval:?}");
+        }
+    }
+
+    #[test]
     fn stops_at_shutdown() {
         let shutdown = CancellationToken::new();
         shutdown.cancel();

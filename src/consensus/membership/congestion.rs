@@ -32,8 +32,9 @@ pub(super) struct Congestion {
 
 impl Congestion {
     pub fn record(&mut self, now: Mono, from: NodeId, round_trip: Duration) {
-        let previous = self.last_round_trips.insert(from, round_trip).unwrap_or(round_trip);
-        let is_healthy = round_trip < ACK_TIMEOUT && round_trip.abs_diff(previous) <= MAX_JITTER;
+        let previous = self.last_round_trips.insert(from, round_trip);
+        let is_steady = previous.is_some_and(|previous| round_trip.abs_diff(previous) <= MAX_JITTER);
+        let is_healthy = is_steady && round_trip < ACK_TIMEOUT;
         let lateness = if is_healthy { Duration::ZERO } else { round_trip.saturating_sub(NORMAL_ROUND_TRIP) };
         self.samples.retain(|(peer, ..)| *peer != from);
         self.samples.truncate(SAMPLES - 1);

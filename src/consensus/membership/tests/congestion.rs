@@ -43,7 +43,7 @@ fn slack_after<const N: usize>(round_trips: [u64; N]) -> [u128; N] {
 
 #[test]
 fn steady_wan_round_trips_add_no_slack() {
-    assert_eq!(slack_after([250, 180, 270, 290]), [0; 4]);
+    assert_eq!(slack_after([250, 180, 270, 290]), [1_200, 0, 0, 0], "a first ack is not known to be steady");
     assert_eq!(slack_after([10, 250, 250]), [0, 1_200, 0], "a change to a slower uplink counts once");
     assert_eq!(traffic(BTreeSet::new(), |_, _| 200), (200, 0));
     assert_eq!(traffic(BTreeSet::new(), |from, _| if from <= id(3) { 600 } else { 200 }).0, 200);
@@ -52,7 +52,7 @@ fn steady_wan_round_trips_add_no_slack() {
 #[test]
 fn overload_adds_slack_from_the_first_ack_and_on_a_wan() {
     assert_eq!(slack_after([2_000, 2_000]), [5_000; 2]);
-    assert_eq!(slack_after([250, 400, 400, 2_000, 250, 120]), [0, 2_400, 2_400, 5_000, 1_200, 160]);
+    assert_eq!(slack_after([250, 400, 400, 2_000, 250, 120]), [1_200, 2_400, 2_400, 5_000, 1_200, 160]);
 }
 
 #[test]

@@ -1,10 +1,11 @@
-//! A minimal reverse proxy on hyper, with one event loop per core.
+//! A minimal reverse proxy on hyper and rustls, with one event loop per core.
 //!
 //! It sets the same forwarding headers as the gateway, but has no routes, checks, retries, timeouts, metrics or log.
 //! Each backend connection has its own task, which costs two task switches per request that the gateway avoids.
 
 use std::cell::RefCell;
 use std::net::SocketAddr;
+use std::sync::Arc;
 
 use hyper::body::Incoming;
 use hyper::client::conn::http1::{self as client, SendRequest};
@@ -14,6 +15,12 @@ use hyper::service::service_fn;
 use hyper::{Request, Response};
 use hyper_util::rt::TokioIo;
 use tokio::net::{TcpSocket, TcpStream};
+use tokio_rustls::TlsAcceptor;
+use tokio_rustls::rustls::ServerConfig;
+use tokio_rustls::rustls::crypto::CryptoProvider;
+use tokio_rustls::rustls::crypto::ring::{Ticketer, default_provider, kx_group};
+use tokio_rustls::rustls::pki_types::pem::PemObject;
+use tokio_rustls::rustls::pki_types::{CertificateDer, PrivateKeyDer};
 
 use crate::Result;
 
@@ -21,16 +28,29 @@ thread_local! {
     static POOL: RefCell<Vec<SendRequest<Incoming>>> = const { RefCell::new(Vec::new()) };
 }
 
-pub fn run(listen: SocketAddr, backend: SocketAddr) -> Result<()> {
-    let event_loop =
-        move || tokio::runtime::Builder::new_current_thread().enable_io().build()?.block_on(serve(listen, backend));
+pub fn acceptor(certificate: &str, key: &str) -> Result<TlsAcceptor> {
+    let (chain, key) = (vec![CertificateDer::from_pem_file(certificate)?], PrivateKeyDer::from_pem_file(key)?);
+    let provider = CryptoProvider { kx_groups: vec![kx_group::X25519], ..default_provider() };
+    let builder = ServerConfig::builder_with_provider(provider.into());
+    let mut config =
+        builder.with_safe_default_protocol_versions()?.with_no_client_auth().with_single_cert(chain, key)?;
+    config.ticketer = Ticketer::new()?;
+    config.send_tls13_tickets = 1;
+    Ok(Arc::new(config).into())
+}
+
+pub fn run(listen: SocketAddr, backend: SocketAddr, tls: Option<TlsAcceptor>) -> Result<()> {
+    let event_loop = move || {
+        tokio::runtime::Builder::new_current_thread().enable_io().build()?.block_on(serve(listen, backend, tls))
+    };
     for _ in 1..std::thread::available_parallelism()?.get() {
+        let event_loop = event_loop.clone();
         std::thread::spawn(move || event_loop().expect("failed to serve"));
     }
     event_loop()
 }
 
-async fn serve(listen: SocketAddr, backend: SocketAddr) -> Result<()> {
+async fn serve(listen: SocketAddr, backend: SocketAddr, tls: Option<TlsAcceptor>) -> Result<()> {
     let socket = TcpSocket::new_v4()?;
     socket.set_reuseport(true)?;
     socket.set_nodelay(true)?;
@@ -40,7 +60,16 @@ async fn serve(listen: SocketAddr, backend: SocketAddr) -> Result<()> {
         let (stream, from) = listener.accept().await?;
         let (client, port) = (HeaderValue::try_from(from.ip().to_string())?, port.clone());
         let service = service_fn(move |request| forward(with_headers(request, &client, &port), backend));
-        tokio::spawn(server::Builder::new().writev(false).serve_connection(TokioIo::new(stream), service));
+        let mut builder = server::Builder::new();
+        builder.writev(false);
+        if let Some(tls) = &tls {
+            let handshake = tls.accept(stream);
+            tokio::spawn(
+                async move { builder.serve_connection(TokioIo::new(handshake.await.ok()?), service).await.ok() },
+            );
+        } else {
+            tokio::spawn(builder.serve_connection(TokioIo::new(stream), service));
+        }
     }
 }
 

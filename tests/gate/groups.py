@@ -129,6 +129,7 @@ def long() -> list[Job]:
     return [
         Job("long", "long_ tests", (*cargo, "--release", "--lib", "--tests", "--", "--ignored", "long_"), Format.LIBTEST),
         Job("long", "3000 seeds", (*cargo, "--test", "sim"), Format.LIBTEST, env={"SKEIN_SEEDS": "3000"}),
+        Job("long", "function order on armv7", ("tests/lint/layout-armv7",)),
         Job("long", "quotas and NFS", ("tests/kernel/run",), env={"SKEIN_PROFILE": "release"}),
         *(end_to_end("long", f"e2e/{name}") for name in ("upgrade", "upgrade_level", "mixed_builds", "slow_disk", "machine")),
         *(end_to_end("long", f"e2e/{name}", SKEIN_LONG="1") for name in ("hosts", "volume_faults", "trash", "fencing", "certificates")),

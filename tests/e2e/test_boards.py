@@ -25,7 +25,7 @@ def word(*secret):
 
 
 class Boards(unittest.TestCase):
-    def board(self, host, number, emulator, elf):
+    def board(self, host, number, emulator, cpu, elf):
         """Makes a host whose kernel hands programs for the machine `elf` to an emulator. Returns how a command runs there."""
         function("make_host", host, number)
         script = ("mount -t tmpfs run /run; mount -t binfmt_misc none /proc/sys/fs/binfmt_misc; "
@@ -37,6 +37,8 @@ class Boards(unittest.TestCase):
         first, address = sh("pgrep", "-P", holder.pid).strip(), function("address", host)
         sh("ip", "-n", f"{NAME}-{host}", "link", "set", "eth0", "netns", first)
         inside = ["nsenter", "-t", first, "-U", "-m", "-n", "-p", "--preserve-credentials", "env", "SKEIN_CONFIG=/dev/null", f"SKEIN_DATA={RUN / host}/data"]
+        # QEMU's default CPU has instructions that a Raspberry Pi lacks.
+        inside.append(f"QEMU_CPU={cpu}")
         for words in ("link set lo up", f"addr add {address}/24 dev eth0", "link set eth0 up", "route add default dev eth0"):
             sh(*inside, "ip", *words.split())
         return inside
@@ -64,10 +66,10 @@ class Boards(unittest.TestCase):
         sh(*agent, "leave")
 
     def test_arm64(self):
-        self.is_a_member("x1", self.board("x1", 201, "qemu-aarch64", 183), "arm64")
+        self.is_a_member("x1", self.board("x1", 201, "qemu-aarch64", "cortex-a53", 183), "arm64")
 
     def test_armv7(self):
-        self.is_a_member("x2", self.board("x2", 202, "qemu-arm", 40), "armv7")
+        self.is_a_member("x2", self.board("x2", 202, "qemu-arm", "cortex-a7", 40), "armv7")
 
 
 if __name__ == "__main__":

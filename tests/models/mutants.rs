@@ -2,14 +2,14 @@
 
 #![allow(clippy::disallowed_methods, reason = "measures how soon a violation is found")]
 
-use std::time::{Duration, Instant};
+use std::time::Instant;
 
 use stateright::{Checker, HasDiscoveries, Model};
 
 use crate::rules::{Broken, Rules};
 
-/// Time limit for finding a violation.
-const SEARCH_TIMEOUT: Duration = Duration::from_secs(60);
+/// Number of generated states after which a search gives up. A time limit would fail on a busy machine.
+const MAX_STATES: usize = 20_000_000;
 
 /// Mutants that are caught at once.
 const QUICK: [Broken; 5] =
@@ -21,7 +21,8 @@ const EXPENSIVE: [Broken; 4] =
 /// Disables a rule. Returns the violated invariant and the length of the counterexample.
 fn find_violation(broken: Broken) -> Option<(&'static str, usize)> {
     let rules = Rules { servers: 4, terms: 4, versions: 4, earlier: false, broken };
-    let checker = rules.checker().finish_when(HasDiscoveries::AnyFailures).timeout(SEARCH_TIMEOUT).spawn_bfs().join();
+    let checker =
+        rules.checker().finish_when(HasDiscoveries::AnyFailures).target_state_count(MAX_STATES).spawn_bfs().join();
     let found = checker.discoveries();
     let names = ["one leader per term", "one voter set per configuration ID"];
     let (name, path) = names.into_iter().find_map(|name| Some((name, found.get(name)?)))?;

@@ -85,7 +85,8 @@ async fn stalled_watch_is_closed_and_buffers_nothing() {
     // Write more than the sockets and buffers hold, so that the watch stalls.
     let started = Instant::now();
     let (mut round, mut peak) = (0, 0);
-    while started.elapsed() < Duration::from_secs(30) && !watcher.is_ended() {
+    // A busy machine may need longer to write that much.
+    while (round < 2_000 || started.elapsed() < Duration::from_secs(30)) && !watcher.is_ended() {
         cluster.large_map("a", round).await;
         (round, peak) = (round + 1, peak.max(watcher.pending_len()));
     }

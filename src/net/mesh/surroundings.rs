@@ -74,10 +74,11 @@ fn observations(links: &[Arc<Link>]) -> impl Iterator<Item = (&Arc<Link>, Socket
 
 #[cfg(test)]
 mod tests {
-    use std::time::{Duration, Instant};
+    use std::time::Duration;
 
     use libp2p::PeerId;
     use libp2p::swarm::ConnectionId;
+    use nix::time::{ClockId, clock_gettime};
     use tokio_util::sync::CancellationToken;
 
     use crate::mesh::link::{Kind, Origin};
@@ -92,9 +93,10 @@ mod tests {
         let (connection, peer) = (ConnectionId::new_unchecked(1), PeerId::from_bytes(&[0, 1, 1]).unwrap());
         let (link, _) = Link::new(connection, peer, NodeId([1; 32]), origin, CancellationToken::new());
         link.probe.hello.set(Hello { observed: Some(outside), punched: false }).ok();
-        let (links, started) = (vec![link; 100_000], Instant::now());
+        let cpu_time = || Duration::from(clock_gettime(ClockId::CLOCK_THREAD_CPUTIME_ID).unwrap());
+        let (links, started) = (vec![link; 100_000], cpu_time());
         assert_eq!(Surroundings::of(&links, &Directory::new(), &Interfaces::default(), 7443).observed, [outside]);
         assert_eq!(punch_candidates(&links, 7443), [outside]);
-        assert!(started.elapsed() < Duration::from_secs(10));
+        assert!(cpu_time() - started < Duration::from_secs(10));
     }
 }

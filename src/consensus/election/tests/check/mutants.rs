@@ -3,7 +3,7 @@
 
 #![allow(clippy::disallowed_methods, reason = "measures how soon a violation is found")]
 
-use std::time::{Duration, Instant};
+use std::time::Instant;
 
 use stateright::{Checker, HasDiscoveries, Model};
 
@@ -12,8 +12,8 @@ use crate::election::rule::Rule;
 use super::cluster::{Bounds, Cluster, INVARIANTS};
 use super::{SHRINKING, STEADY};
 
-/// Time limit for finding a violation.
-const SEARCH_TIMEOUT: Duration = Duration::from_secs(60);
+/// Number of generated states after which a search gives up. A time limit would fail on a busy machine.
+const MAX_STATES: usize = 50_000_000;
 
 const TWO_ELECTIONS: Bounds = Bounds { elections: 2, ..STEADY };
 const SLOW_DISK: Bounds = Bounds { slow_disk: true, crashes: 1, ..STEADY };
@@ -42,7 +42,7 @@ const EXPENSIVE: [Row; 5] = [
 /// Disables a rule. Returns the violated invariant and the length of the counterexample.
 fn find_violation(rule: Rule, bounds: Bounds) -> Option<(&'static str, usize)> {
     let cluster = Cluster::new(Bounds { disabled_rule: Some(rule), ..bounds });
-    let checker = cluster.checker().finish_when(HasDiscoveries::AnyFailures).timeout(SEARCH_TIMEOUT);
+    let checker = cluster.checker().finish_when(HasDiscoveries::AnyFailures).target_state_count(MAX_STATES);
     let found = checker.spawn_bfs().join().discoveries();
     let (name, path) = INVARIANTS.into_iter().find_map(|(name, _)| Some((name, found.get(name)?)))?;
     Some((name, path.clone().into_actions().len()))

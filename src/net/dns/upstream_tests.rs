@@ -7,7 +7,8 @@ use tokio::net::TcpListener;
 
 use super::*;
 
-const UPSTREAM_TIMEOUT: Duration = Duration::from_millis(300);
+/// Long enough for a server that does answer, even on a busy machine.
+const UPSTREAM_TIMEOUT: Duration = Duration::from_secs(2);
 
 fn question() -> Query {
     Query::query(Name::from_ascii("Example.com.").expect("a name"), RecordType::A)
@@ -87,11 +88,14 @@ async fn next_server_is_tried_on_timeout_or_failure() {
 
 #[tokio::test]
 async fn last_successful_server_is_tried_first() {
-    let forwarder = forwarder(vec![server(silent).await, server(honest).await]);
+    let unresponsive = std::net::UdpSocket::bind("127.0.0.1:0").expect("a socket");
+    unresponsive.set_nonblocking(true).expect("the option is set");
+    let take_queries = || std::iter::from_fn(|| unresponsive.recv(&mut [0; 512]).ok()).count();
+    let forwarder = forwarder(vec![unresponsive.local_addr().expect("an address"), server(honest).await]);
     forwarder.forward(&packet(), &question(), false).await.expect("an answer");
-    let start = Instant::now();
+    assert!(take_queries() > 0);
     forwarder.forward(&packet(), &question(), false).await.expect("an answer");
-    assert!(start.elapsed() < UPSTREAM_TIMEOUT, "the unresponsive server should not be tried first");
+    assert_eq!(take_queries(), 0, "the unresponsive server should not be tried first");
 }
 
 #[tokio::test]

@@ -61,7 +61,8 @@ async fn thousand_concurrent_calls_each_get_their_own_echo() {
             stream
         });
     }
-    let open = timeout(TEST_TIMEOUT, calls.join_all()).await.expect("all are answered in time");
+    // This only detects a hang: the calls are bound by the CPU.
+    let open = timeout(12 * TEST_TIMEOUT, calls.join_all()).await.expect("all are answered in time");
     assert_eq!(open.len(), 1_000);
 }
 

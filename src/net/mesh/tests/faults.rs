@@ -1,15 +1,30 @@
 //! Tests of restarts, dead links and simultaneous dials.
 
+use std::net::SocketAddrV4;
 use std::time::{Duration, Instant};
 
 use bytes::Bytes;
+use tokio::net::TcpStream;
 use tokio::time::timeout;
 
 use skein_base::transport::Lane;
 
 use crate::mesh::{Event, limits};
 
-use super::fixtures::{FlakyLink, Node, directory, free, id, name, ordered, pair};
+use super::fixtures::{FlakyLink, Node, TEST_TIMEOUT, directory, free, id, name, ordered, pair};
+
+/// Waits until a dropped node has released its port, which it does in the background.
+async fn until_closed(address: SocketAddrV4) {
+    let closed = async {
+        loop {
+            tokio::time::sleep(Duration::from_millis(100)).await;
+            if TcpStream::connect(address).await.is_err() {
+                break;
+            }
+        }
+    };
+    timeout(TEST_TIMEOUT, closed).await.expect("the port is released");
+}
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_restarted_peer_is_gone_by_reset_and_back_within_two_seconds() {
@@ -19,7 +34,7 @@ async fn a_restarted_peer_is_gone_by_reset_and_back_within_two_seconds() {
     drop(two);
     assert!(one.gone(peer).await);
     assert!(start.elapsed() < Duration::from_millis(500), "{:?}", start.elapsed());
-    tokio::time::sleep(Duration::from_millis(100)).await;
+    until_closed(address).await;
     // The second node has no address for the first, which must therefore dial.
     let mut two = Node::start(2, address, directory(&[(1, None)])).await;
     let start = Instant::now();

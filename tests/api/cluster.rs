@@ -7,7 +7,7 @@ use std::time::Duration;
 
 use axum::body::Body;
 use axum::http::{Method, Request, Response};
-use futures_util::future::BoxFuture;
+use futures_util::future::{BoxFuture, join};
 use http_body_util::BodyExt as _;
 use serde_json::{Value, json};
 use tokio::sync::oneshot;
@@ -29,8 +29,10 @@ pub use crate::watchers::{NoLogs, admin, version};
 
 /// Virtual time that passes per real millisecond.
 const TIME_STEP: Duration = Duration::from_millis(50);
-/// Timeout for a test's wait on a condition.
+/// Real time that must pass before a wait on a condition fails.
 const WAIT_TIMEOUT: Duration = Duration::from_secs(30);
+/// Virtual time that must pass too, since it slows down on a busy machine.
+const VIRTUAL_WAIT_TIMEOUT: Duration = Duration::from_secs(600);
 
 /// A cluster of one node and its API.
 pub struct Cluster {
@@ -66,7 +68,7 @@ impl Cluster {
                 tokio::time::sleep(Duration::from_millis(5)).await;
             }
         };
-        tokio::time::timeout(WAIT_TIMEOUT, accepted).await.expect("the cluster's level rises");
+        assert!(cluster.finishes(accepted).await, "the cluster's level rises");
         cluster
     }
 
@@ -137,6 +139,25 @@ impl Cluster {
         created
     }
 
+    /// Waits until at least `time` of virtual time has passed.
+    pub async fn sleep(&self, time: Duration) {
+        let now = || self.machine().clock().mono;
+        let end = now() + time;
+        while now() < end {
+            assert!(!self.driver.is_finished(), "the event loop has stopped");
+            tokio::time::sleep(Duration::from_millis(5)).await;
+        }
+    }
+
+    /// Returns whether `work` finishes before both [`WAIT_TIMEOUT`] and [`VIRTUAL_WAIT_TIMEOUT`] have passed.
+    async fn finishes(&self, work: impl Future<Output = ()>) -> bool {
+        tokio::select! {
+            biased;
+            () = work => true,
+            _ = join(tokio::time::sleep(WAIT_TIMEOUT), self.sleep(VIRTUAL_WAIT_TIMEOUT)) => false,
+        }
+    }
+
     /// Polls `path` until `predicate` holds, and returns the last response.
     pub async fn until(&self, path: &str, predicate: impl Fn(&Value) -> bool) -> Value {
         let mut last = Value::Null;
@@ -149,8 +170,8 @@ impl Cluster {
                 tokio::time::sleep(Duration::from_millis(5)).await;
             }
         };
-        let found = tokio::time::timeout(WAIT_TIMEOUT, found).await;
-        assert!(found.is_ok(), "{path} never met the condition: {last}");
+        let found = self.finishes(found).await;
+        assert!(found, "{path} never met the condition: {last}");
         last
     }
 

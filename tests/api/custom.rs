@@ -435,7 +435,7 @@ async fn custom_objects_are_deleted_with_their_owner_or_namespace() {
     let owned = json!({"metadata": {"name": "owned", "ownerReferences": [reference]}, "data": {"a": "b"}});
     let map = "/api/v1/namespaces/shop/configmaps/owned";
     cluster.create("/api/v1/namespaces/shop/configmaps", &owned).await;
-    tokio::time::sleep(Duration::from_millis(50)).await;
+    cluster.sleep(Duration::from_secs(3)).await;
     assert_eq!(cluster.get(map).await.0, 200, "its owner is there");
     cluster.delete(&format!("{shop}/first")).await;
     cluster.until_gone(map).await;
@@ -466,7 +466,7 @@ async fn of_two_definitions_with_one_name_the_older_is_served() {
     other["metadata"]["name"] = json!("wodgets.example.com");
     other["spec"]["names"] = json!({"plural": "wodgets", "kind": "Wodget", "shortNames": ["wd"]});
     // Let virtual time pass, so that the second CRD is at least a second younger.
-    tokio::time::sleep(Duration::from_millis(100)).await;
+    cluster.sleep(Duration::from_secs(5)).await;
     cluster.create(DEFINITIONS, &other).await;
     let path = format!("{DEFINITIONS}/wodgets.example.com");
     let crd = cluster.until(&path, |crd| condition(crd, "NamesAccepted") == "False").await;

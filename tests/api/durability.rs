@@ -87,7 +87,7 @@ async fn pods_keep_running_through_an_agent_crash() {
     cluster.until(&web, |d| d["status"]["readyReplicas"] == 3).await;
     cluster.until(PODS, |list| pod_states(list) == before).await;
     // Still unchanged ten virtual seconds later.
-    tokio::time::sleep(std::time::Duration::from_millis(200)).await;
+    cluster.sleep(std::time::Duration::from_secs(10)).await;
     assert_eq!(pod_states(&cluster.get(PODS).await.1), before);
     assert_eq!(cluster.machine().docker.starts().len(), starts);
 }

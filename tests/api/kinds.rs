@@ -237,7 +237,7 @@ async fn settled(cluster: &Cluster, path: &str) -> Value {
     let mut stable_polls = 0;
     let mut last = cluster.get(path).await.1;
     while stable_polls < 10 {
-        tokio::time::sleep(std::time::Duration::from_millis(5)).await;
+        cluster.sleep(std::time::Duration::from_millis(200)).await;
         let now = cluster.get(path).await.1;
         // An autoscaler gets its status only after the first metrics collection.
         let lacks_status = now["kind"] == "HorizontalPodAutoscaler" && !now.to_string().contains("AbleToScale");

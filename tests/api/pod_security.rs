@@ -164,12 +164,12 @@ async fn an_agent_raises_the_default_and_never_lowers_it() {
         let is = |system: &Value| system["metadata"]["labels"]["skein.dev/default-pod-security"] == expected;
         cluster.until(SYSTEM, is).await;
         // In virtual time this is long enough for a wrong write to happen.
-        tokio::time::sleep(Duration::from_millis(500)).await;
+        cluster.sleep(Duration::from_secs(25)).await;
         assert!(is(&cluster.get(SYSTEM).await.1), "{started_with}");
     }
     let none = json!({"metadata": {"labels": {"skein.dev/default-pod-security": null}}});
     assert_eq!(cluster.patch("merge", SYSTEM, &none).await.0, 200);
-    tokio::time::sleep(Duration::from_millis(500)).await;
+    cluster.sleep(Duration::from_secs(25)).await;
     assert_eq!(
         cluster.post("/api/v1/namespaces/default/pods", &on_host("a")).await.0,
         201,

@@ -181,8 +181,7 @@ async fn unschedulable_condition_coexists_with_other_conditions() {
     let gate = json!({"type": "example.com/gate", "status": "True", "lastTransitionTime": "2020-01-01T00:00:00Z"});
     let patch = json!({"status": {"conditions": [gate]}});
     assert_eq!(cluster.patch("strategic-merge", &format!("{big}/status"), &patch).await.0, 200);
-    // A few seconds of virtual time.
-    tokio::time::sleep(std::time::Duration::from_millis(100)).await;
+    cluster.sleep(std::time::Duration::from_secs(5)).await;
     cordon(false).await;
     let after = cluster.until(&big, |pod| about(pod, "Insufficient cpu")).await;
     let since = |pod: &Value| find_condition(pod, "PodScheduled")["lastTransitionTime"].clone();

@@ -123,8 +123,18 @@ fn resident() -> u64 {
     line.split_whitespace().nth(1).and_then(|kb| kb.parse().ok()).expect("a number")
 }
 
+#[test]
+fn expensive_bodies_are_rejected_cheaply() {
+    // The memory of other tests must not count.
+    let mut command = std::process::Command::new(std::env::current_exe().unwrap());
+    let output = command.args(["refused::expensive_bodies_child", "--exact", "--ignored"]).output().unwrap();
+    let (out, err) = (String::from_utf8_lossy(&output.stdout), String::from_utf8_lossy(&output.stderr));
+    assert!(output.status.success() && out.contains(" 1 passed"), "{out}{err}");
+}
+
 #[tokio::test]
-async fn expensive_bodies_are_rejected_cheaply() {
+#[ignore = "run by another test in a separate process"]
+async fn expensive_bodies_child() {
     const MAPS: &str = "/api/v1/namespaces/default/configmaps";
     let (json, yaml) = ("application/json", "application/yaml");
     let map = |data: Value| {

@@ -14,7 +14,9 @@ use skein_net::dns::{Config, Server, Upstreams};
 use skein_routing::Routes;
 use skein_routing::routes::{Backends, Endpoint, Name};
 
-use crate::lab::{Pod, Server as Web, TEST_TIMEOUT, Traffic, eventually, is_refused, machine, run, tcp, try_run, vip};
+use crate::lab::{
+    Pod, Server as Web, TEST_TIMEOUT, Traffic, eventually, is_refused, machine, run, tcp, try_run, uninterrupted, vip,
+};
 
 const DNS: Ipv4Addr = Ipv4Addr::new(10, 96, 0, 10);
 const RESOLV_CONF: &str = "nameserver 10.96.0.10\n\
@@ -232,7 +234,7 @@ fn one_pod_cannot_exhaust_capacity() {
             for _ in 0..9 {
                 socket.send_to(b"id\x01\0\0\x01\0\0\0\0\0\0\x04slow\0\0\x01\0\x01", at).expect("send succeeds");
             }
-            socket.recv(&mut [0; 512]).expect("the flooding client gets an error response");
+            uninterrupted(|| socket.recv(&mut [0; 512])).expect("the flooding client gets an error response");
             [(); 9].map(|()| std::net::TcpStream::connect(at).expect("a connection"))
         });
         for question in ["known.test", "+tcp dns-version.cluster.local TXT"] {

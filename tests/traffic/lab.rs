@@ -225,7 +225,7 @@ pub fn call(address: SocketAddrV4) -> std::io::Result<(TcpStream, String)> {
     let mut stream = TcpStream::connect_timeout(&SocketAddr::V4(address), TEST_TIMEOUT)?;
     stream.set_read_timeout(Some(TEST_TIMEOUT))?;
     let mut buffer = [0; 64];
-    let length = stream.read(&mut buffer)?;
+    let length = uninterrupted(|| stream.read(&mut buffer))?;
     Ok((stream, String::from_utf8_lossy(&buffer[..length]).into_owned()))
 }
 
@@ -240,10 +240,17 @@ fn udp_request_within(timeout: Duration, address: SocketAddrV4, text: &str) -> s
     socket.connect(address)?;
     socket.send(text.as_bytes())?;
     let mut buffer = [0; 65_536];
+    let length = uninterrupted(|| socket.recv(&mut buffer))?;
+    Ok(String::from_utf8_lossy(&buffer[..length]).into_owned())
+}
+
+/// Repeats `read` after `EINTR`. The kernel never restarts a read from a socket with a timeout, and the `SIGCHLD` of
+/// another test's command may reach any thread.
+pub fn uninterrupted<T>(mut read: impl FnMut() -> std::io::Result<T>) -> std::io::Result<T> {
     loop {
-        match socket.recv(&mut buffer) {
+        match read() {
             Err(e) if e.kind() == ErrorKind::Interrupted => {}
-            received => return received.map(|n| String::from_utf8_lossy(&buffer[..n]).into_owned()),
+            result => return result,
         }
     }
 }

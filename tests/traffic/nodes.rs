@@ -13,7 +13,7 @@ use skein_routing::Routes;
 
 use crate::lab::{
     Mesh, Pod, TEST_TIMEOUT, Traffic, assert_round_trip, call, endpoint, eventually, fetch, greet, greet_and_echo,
-    machine, mirror, remote_pod, tcp, udp, udp_request, vip,
+    machine, mirror, remote_pod, tcp, udp, udp_request, uninterrupted, vip,
 };
 
 const NO_DELAY: Duration = Duration::ZERO;
@@ -149,11 +149,11 @@ fn half_close_and_reset_propagate_both_ways() {
                 stream.write_all(b"x").expect("send succeeds");
                 stream.set_read_timeout(Some(TEST_TIMEOUT)).expect("socket option is set");
                 let mut buffer = [0; 64];
-                let length = stream.read(&mut buffer).expect("half an answer");
+                let length = uninterrupted(|| stream.read(&mut buffer)).expect("half an answer");
                 (stream, buffer[..length].to_vec())
             };
             assert_eq!(half, b"half an answer");
-            let error = stream.read(&mut [0]).expect_err("a reset must not look like end of stream");
+            let error = uninterrupted(|| stream.read(&mut [0])).expect_err("a reset must not look like end of stream");
             assert_eq!(error.kind(), ErrorKind::ConnectionReset);
 
             // The client resets.
@@ -184,7 +184,7 @@ fn aborted_stream_resets_connection() {
         let (mut stream, name) = blocking(|| call(vip(1, 80))).expect("a connection");
         assert_eq!(name, "10.240.0.5");
         abort.cancel();
-        let error = blocking(|| stream.read(&mut [0; 9])).expect_err("the connection is reset");
+        let error = blocking(|| uninterrupted(|| stream.read(&mut [0; 9]))).expect_err("the connection is reset");
         assert_eq!(error.kind(), ErrorKind::ConnectionReset);
     });
 }
@@ -228,7 +228,7 @@ fn udp_crosses_nodes_and_fails_over() {
             socket.connect(vip(1, 53)).expect("connected");
             let exchange = || {
                 socket.send(&[b'x'; 40_000]).expect("send succeeds");
-                socket.recv(&mut vec![0; 65_536]).expect("an answer")
+                uninterrupted(|| socket.recv(&mut vec![0; 65_536])).expect("an answer")
             };
             assert_eq!(exchange(), 40_000 + "10.240.0.5 ".len());
             let before = calls.load(Ordering::SeqCst);

@@ -16,7 +16,7 @@ use skein_routing::routes::{Backends, Endpoint, Listen};
 
 use crate::lab::{
     GATEWAY, Pod, Server, TEST_TIMEOUT, Traffic, assert_refused, assert_round_trip, call, eventually, fetch, greet,
-    greet_and_echo, machine, mirror, namespace_config, run, tcp, try_run, vip,
+    greet_and_echo, machine, mirror, namespace_config, run, tcp, try_run, uninterrupted, vip,
 };
 
 fn at(pod: &Pod) -> SocketAddrV4 {
@@ -290,7 +290,7 @@ fn half_close_and_reset_propagate() {
             let mut stream = TcpStream::connect(vip(1, 81)).expect("a connection");
             stream.write_all(b"x").expect("send succeeds");
             stream.set_read_timeout(Some(TEST_TIMEOUT)).expect("socket option is set");
-            let error = stream.read(&mut [0]).expect_err("a reset must not look like end of stream");
+            let error = uninterrupted(|| stream.read(&mut [0])).expect_err("a reset must not look like end of stream");
             assert_eq!(error.kind(), ErrorKind::ConnectionReset);
         });
     });
@@ -321,11 +321,11 @@ fn clients_beyond_limit_wait() {
             let _second = call(vip(1, 80)).expect("two");
             let mut third = TcpStream::connect(vip(1, 80)).expect("the kernel's backlog accepts it");
             third.set_read_timeout(Some(Duration::from_millis(300))).expect("socket option is set");
-            let error = third.read(&mut [0; 64]).expect_err("the third client should wait");
+            let error = uninterrupted(|| third.read(&mut [0; 64])).expect_err("the third client should wait");
             assert_eq!(error.kind(), ErrorKind::WouldBlock);
             drop(first);
             third.set_read_timeout(Some(TEST_TIMEOUT)).expect("socket option is set");
-            assert!(third.read(&mut [0; 64]).expect("the third client is served") > 0);
+            assert!(uninterrupted(|| third.read(&mut [0; 64])).expect("the third client is served") > 0);
         });
     });
 }
@@ -384,11 +384,11 @@ fn shutdown_drains_then_aborts_connections() {
         });
         blocking(|| {
             stream.write_all(b"bye").expect("send succeeds");
-            assert_eq!(stream.read(&mut [0; 64]).expect("the data is echoed"), 3);
+            assert_eq!(uninterrupted(|| stream.read(&mut [0; 64])).expect("the data is echoed"), 3);
         });
         traffic.running.await.expect("the proxy ends");
         assert!(start.elapsed() >= drain);
-        let end = blocking(|| stream.read(&mut [0; 64])).expect_err("the connection is reset");
+        let end = blocking(|| uninterrupted(|| stream.read(&mut [0; 64]))).expect_err("the connection is reset");
         assert_eq!(end.kind(), ErrorKind::ConnectionReset);
     });
 }

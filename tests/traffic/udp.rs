@@ -10,7 +10,8 @@ use skein_net::proxy::Config;
 use skein_routing::routes::Listen;
 
 use crate::lab::{
-    GATEWAY, Pod, TEST_TIMEOUT, Traffic, assert_refused, eventually, is_refused, machine, udp, udp_request, vip,
+    GATEWAY, Pod, TEST_TIMEOUT, Traffic, assert_refused, eventually, is_refused, machine, udp, udp_request,
+    uninterrupted, vip,
 };
 
 fn at(pod: &Pod) -> SocketAddrV4 {
@@ -41,7 +42,7 @@ fn virtual_address_serves_host_and_pods_despite_host_listener() {
         blocking(|| assert_refused(|| udp_request(vip(1, 54), "?")));
         b.within(|| assert_refused(|| udp_request(vip(2, 53), "?")));
         host.set_nonblocking(true).expect("socket option is set");
-        assert!(host.recv(&mut [0; 9]).is_err(), "the host's own socket saw nothing of it");
+        assert!(uninterrupted(|| host.recv(&mut [0; 9])).is_err(), "the host's own socket saw nothing of it");
     });
 }
 
@@ -61,7 +62,7 @@ fn client_keeps_endpoint_until_it_is_removed() {
             let exchange = || {
                 socket.send(b"").expect("send succeeds");
                 let mut buffer = [0; 64];
-                let length = socket.recv(&mut buffer).expect("an answer");
+                let length = uninterrupted(|| socket.recv(&mut buffer)).expect("an answer");
                 String::from_utf8_lossy(&buffer[..length]).trim().to_owned()
             };
             let first = exchange();
@@ -92,11 +93,11 @@ fn unreachable_endpoint_is_skipped() {
             socket.set_read_timeout(Some(Duration::from_millis(300))).expect("socket option is set");
             eventually("answered", || {
                 let _ = socket.send_to(b"?", vip(1, 53));
-                socket.recv(&mut [0; 64]).is_ok()
+                uninterrupted(|| socket.recv(&mut [0; 64])).is_ok()
             });
             let lost = (0..50).filter(|_| {
                 socket.send_to(b"?", vip(1, 53)).expect("send succeeds");
-                socket.recv(&mut [0; 64]).is_err()
+                uninterrupted(|| socket.recv(&mut [0; 64])).is_err()
             });
             assert_eq!(lost.count(), 0, "a client that found its endpoint keeps it");
         });
@@ -120,7 +121,7 @@ fn flows_are_bounded_and_oldest_is_evicted() {
             let clients: Vec<_> = std::iter::repeat_with(socket).take(12).collect();
             for client in &clients {
                 client.send_to(b"?", vip(1, 53)).expect("send succeeds");
-                client.recv(&mut [0; 64]).expect("every new client is answered");
+                uninterrupted(|| client.recv(&mut [0; 64])).expect("every new client is answered");
             }
         });
     });
@@ -134,7 +135,7 @@ fn flood_evicts_no_other_client_and_spares_other_services() {
         let socket = server.within(move || UdpSocket::bind(to).expect("the pod's port is free"));
         // The server replies with the source address, whose port differs for every flow.
         std::thread::spawn(move || {
-            while let Ok((_, flow)) = socket.recv_from(&mut [0; 64]) {
+            while let Ok((_, flow)) = uninterrupted(|| socket.recv_from(&mut [0; 64])) {
                 socket.send_to(flow.to_string().as_bytes(), flow).ok();
             }
         });
@@ -145,7 +146,7 @@ fn flood_evicts_no_other_client_and_spares_other_services() {
         quiet.set_read_timeout(Some(TEST_TIMEOUT)).expect("socket option is set");
         let seen_as = || {
             let mut answer = [0; 64];
-            quiet.send_to(b"?", vip(1, 53)).and_then(|_| quiet.recv(&mut answer)).expect("an answer");
+            quiet.send_to(b"?", vip(1, 53)).and_then(|_| uninterrupted(|| quiet.recv(&mut answer))).expect("an answer");
             answer
         };
         let before = blocking(seen_as);
@@ -171,7 +172,7 @@ fn idle_flows_expire_and_large_datagrams_are_intact() {
             socket.set_read_timeout(Some(Duration::from_millis(50)))?;
             socket.send_to(&[b'x'; 40_000], vip(2, 53))?;
             let mut buffer = vec![0; 65_536];
-            socket.recv(&mut buffer)
+            uninterrupted(|| socket.recv(&mut buffer))
         };
         eventually("the flow slot is free again", || {
             send_large().is_ok_and(|length| length == 40_000 + "10.240.0.5 ".len())

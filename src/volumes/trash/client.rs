@@ -22,6 +22,8 @@ pub fn request(socket: &Path, node: &str, request: &Request) -> io::Result<Vec<I
         // A timeout of zero is an error too.
         let timed = stream.set_read_timeout(Some(limit.saturating_sub(started.elapsed())));
         match timed.and_then(|()| stream.read(&mut chunk)) {
+            // With a timeout, the kernel does not restart the read, not even after Ctrl-Z and `fg`.
+            Err(error) if error.kind() == io::ErrorKind::Interrupted => {}
             Ok(0) | Err(_) => return Err(Error::other(format!("node {node} does not answer"))),
             Ok(length) => line.extend(&chunk[..length]),
         }

@@ -95,10 +95,9 @@ fn containers_get_a_hostname_and_many_open_files(driver: &mut DockerDriver) {
     let (id, _) = pod.start("web", 0, &Behaviour::Run);
     // The daemon was started with a soft limit of 1,024.
     let limit = getrlimit(Resource::RLIMIT_NOFILE).expect("a limit").1.min(1 << 20);
-    assert_eq!(
-        output(&mut pod, &id, "cat /etc/hostname; ulimit -Sn; ulimit -Hn"),
-        format!("named\n{limit}\n{limit}\n")
-    );
+    // In runc before 1.1.13, setting the limits of an exec is racy.
+    let script = "cat /etc/hostname; set -- $(busybox grep 'open files' /proc/1/limits); echo $4; echo $5";
+    assert_eq!(output(&mut pod, &id, script), format!("named\n{limit}\n{limit}\n"));
     let labels = pod.driver.inspect(&id).config.and_then(|config| config.labels).expect("labels");
     assert_eq!(labels["com.centurylinklabs.watchtower.enable"], "false");
     pod.remove();

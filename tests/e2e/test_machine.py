@@ -1,7 +1,6 @@
 """A Debian with its own systemd joins two nodes: from the package, beside firewalls and network managers, and away again. Podman too."""
 
 import shutil
-import subprocess
 import sys
 import time
 import unittest
@@ -9,10 +8,10 @@ from pathlib import Path
 
 sys.path.insert(0, str(Path(__file__).resolve().parents[1] / "lib"))
 from commands import eventually, said, sh  # noqa: E402
+from machine import DISK, entered, inside, load_sample_image, power_on  # noqa: E402
 from testnet import (AGENT, NAME, ROOT, RUN, address, boot, create, fetch, function, get, identity, is_ready, kubectl, on, pods,  # noqa: E402
                      ready_nodes, started, testnet)
 
-DISK = RUN / "x1/machine"
 # All by which Skein could be told on a machine.
 TRACES = """set +e; find /etc /usr/local /var/lib /run /sys/fs/cgroup -iname '*skein*' -o -name kubelet -o -path /usr/local/bin/agent
 ip -br link | grep ^sk; ip rule | grep ^2500; nft list ruleset | grep -E 'skein|sk[bvt]'; pgrep -a 'agent|skein|exe'
@@ -25,22 +24,7 @@ def setUpModule():
     power_on()
     sh("strip", "-o", DISK / "srv/agent", AGENT)
     shutil.copy(sh("env", "DEB_COMPRESSION=none", ROOT / "packaging/deb", DISK / "srv/agent", RUN).strip(), DISK / "srv/skein.deb")
-    sh("tar", "-C", RUN / "images/web-1", "-cf", DISK / "srv/web.tar", ".")
-    inside("docker import -c 'CMD [\"/bin/start\"]' -c 'ENV PATH=/bin' /srv/web.tar web:1")
-
-
-def power_on():
-    subprocess.Popen([ROOT / "testnet/machine", "x1"], stdout=subprocess.DEVNULL, stderr=subprocess.DEVNULL)
-    eventually("the machine to boot", lambda: inside("systemctl is-system-running") == "running\n", 600, despite=[OSError, IndexError])
-
-
-def entered(script):
-    init = sh("pgrep", "-P", (RUN / "x1/machine.pid").read_text().strip()).split()[0]
-    return "nsenter", "-a", "-t", init, "env", "-i", "PATH=/usr/local/bin:/usr/sbin:/usr/bin", "HOME=/root", "sh", "-ec", script
-
-
-def inside(script):
-    return sh(*entered(script))
+    load_sample_image()
 
 
 def token():

@@ -11,7 +11,7 @@ from pathlib import Path
 
 sys.path.insert(0, str(Path(__file__).resolve().parents[1] / "lib"))
 from commands import eventually, sh  # noqa: E402
-from testnet import NAME, ROOT, RUN, boot, fetch, function, get, kubectl, on, settled  # noqa: E402
+from testnet import AGENT, NAME, ROOT, RUN, boot, fetch, function, get, kubectl, on, settled  # noqa: E402
 
 DIST = Path(os.environ.get("SKEIN_DIST") or ROOT / "dist")
 
@@ -53,7 +53,7 @@ class Boards(unittest.TestCase):
             eventually("its API", lambda: kubectl(there, "get", "node", host), 60)
             eventually("the app by its NodePort", lambda: fetch("n1", f"http://{address}:30080/")[0] == 0)
 
-        start("join", on("n1", "agent", "token", "create").strip())
+        start("join", on("n1", AGENT, "token", "create").strip())
         self.assertEqual(get("node", host)["metadata"]["labels"]["kubernetes.io/arch"], machine.removesuffix("v7"))
         kubectl("create", "secret", "generic", f"to-{host}", "--from-literal=word=down")
         kubectl(there, "create", "secret", "generic", f"from-{host}", "--from-literal=word=up")

@@ -1,16 +1,69 @@
-# A tag vVERSION becomes a generic package of the project.
-# Needs the protected variables SKEIN_RELEASE_KEY and SKEIN_SIGNING_KEY: see packaging/sign.
-release:
+# A push runs the gate. A pipeline schedule, which you create in the project for each night, runs the parts of `long`.
+# A tag vVERSION becomes a generic package of the project. That needs the protected variables SKEIN_RELEASE_KEY and
+# SKEIN_SIGNING_KEY (see packaging/sign), and a privileged runner with Linux 6.7 or newer.
+include: tests/ci/gitlab.yml
+
+default:
   image: rust:1.95-bookworm
-  timeout: 3h
+
+gate:
+  extends: .tests
+  interruptible: true
+  rules:
+    - if: $CI_PIPELINE_SOURCE == "push" && $CI_COMMIT_BRANCH
+
+.nightly:
+  rules:
+    - if: $CI_PIPELINE_SOURCE == "schedule" || $CI_PIPELINE_SOURCE == "web"
+
+parts:
+  extends: .nightly
+  stage: build
+  image: python:3.11-bookworm
+  script:
+    - tests/ci/gitlab-parts >parts.yml
+  artifacts:
+    paths: [parts.yml]
+
+long:
+  extends: .nightly
+  needs: [parts]
+  trigger:
+    include:
+      - {artifact: parts.yml, job: parts}
+    strategy: depend
+
+.release:
   rules:
     - if: $CI_COMMIT_TAG =~ /^v/
   variables:
     SKEIN_RELEASES: $CI_API_V4_URL/projects/$CI_PROJECT_ID/packages/generic/skein
+
+build:
+  extends: .release
+  stage: build
+  timeout: 3h
   script:
     - grep -Fx "version = \"${CI_COMMIT_TAG#v}\"" Cargo.toml
     - test -n "$SKEIN_SIGNING_KEY"
     - packaging/build
+  artifacts:
+    paths: [dist]
+    expire_in: 1 week
+
+start:
+  extends: .release
+  needs: [build]
+  script:
+    - unset SKEIN_SIGNING_KEY SKEIN_SIGNING_PASSWORD SKEIN_RELEASES
+    - tests/ci/prepare
+    - tini -s -- tests/package/start dist
+
+publish:
+  extends: .release
+  stage: deploy
+  needs: [build, start]
+  script:
     - |
       for file in dist/*; do
         curl -fsS --header "JOB-TOKEN: $CI_JOB_TOKEN" --upload-file "$file" "$SKEIN_RELEASES/$CI_COMMIT_TAG/${file#dist/}"

@@ -4,7 +4,7 @@ on:
   push:
     tags: ["v*"]
 permissions:
-  contents: write
+  contents: read
 jobs:
   build:
     runs-on: ubuntu-latest
@@ -24,8 +24,23 @@ jobs:
           SKEIN_SIGNING_PASSWORD: ${{ secrets.SKEIN_SIGNING_PASSWORD }}
       - uses: actions/upload-artifact@v4
         with: {name: dist, path: dist}
-  publish:
+  start:
     needs: build
+    runs-on: ubuntu-latest
+    timeout-minutes: 45
+    container:
+      image: rust:1.95-bookworm
+      options: --privileged --init
+    steps:
+      - uses: actions/checkout@v4
+      - uses: actions/download-artifact@v4
+        with: {name: dist, path: dist}
+      - run: tests/ci/prepare
+      - run: tests/package/start dist
+  publish:
+    needs: start
+    permissions:
+      contents: write
     runs-on: ubuntu-latest
     steps:
       - uses: actions/download-artifact@v4

@@ -1,0 +1,26 @@
+# The job that runs the gate, or the part of `long` that PART names. It needs a privileged runner.
+.tests:
+  image: rust:1.95-bookworm
+  timeout: 3h
+  variables:
+    # The upgrade tests build earlier releases from the history.
+    GIT_DEPTH: "0"
+    CARGO_INCREMENTAL: "0"
+    # GitLab caches only paths in the checkout.
+    XDG_CACHE_HOME: $CI_PROJECT_DIR/.cache
+  cache:
+    key:
+      prefix: tests-$PART
+      files: [Cargo.lock, Cargo.toml]
+    paths: [.cache/skein/target, .cache/skein/released/*/agent]
+    when: always
+  script:
+    # Protected branches get the release variables too, and neither build scripts nor agents under test may see them.
+    - unset SKEIN_SIGNING_KEY SKEIN_SIGNING_PASSWORD SKEIN_RELEASE_KEY
+    - tests/ci/prepare
+    # Docker's overlay driver does not work on the container's own overlay.
+    - mkdir -p .cache/tmp && chmod 1777 .cache/tmp && mount --bind .cache/tmp /tmp
+    # Tests wait for killed agents to be reaped.
+    - tini -s -- ./tests/run $PART
+  after_script:
+    - tests/ci/trim-cache

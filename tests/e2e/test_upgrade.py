@@ -1,31 +1,39 @@
-"""Three nodes of the last release become today's, one after the other."""
+"""Three nodes of a release (SKEIN_UPGRADE_FROM) become today's by hand, one after the other."""
 
 import base64
 import json
-import os
 import sys
 import time
 import unittest
-import unittest.mock
 from pathlib import Path
 
 sys.path.insert(0, str(Path(__file__).resolve().parents[1] / "lib"))
+import upgrade_data  # noqa: E402
 from commands import eventually, sh  # noqa: E402
-from testnet import NODES, ROOT, RUN, address, all_ready, at, boot, create, fetch, function, get, identity, kubectl, settled, testnet  # noqa: E402
+from releases import LEVEL, released, using  # noqa: E402
+from testnet import NODES, ROOT, RUN, address, all_ready, at, boot, create, fetch, function, get, identity, is_ready, kubectl, settled, testnet  # noqa: E402
 from volumes import claim, inside, pod  # noqa: E402
 
 KEPT = "deployments,services,configmaps,secrets,serviceaccounts,roles,rolebindings"
+# What the release has written besides objects.
+data = []
 
 
 def setUpModule():
-    with unittest.mock.patch.dict(os.environ, SKEIN_AGENT=testnet("released", timeout=3000).strip()):
+    with using(released()):
         boot()
     sh(ROOT / "testnet/manifests/databases", timeout=600)
+    if LEVEL >= 9:
+        data.extend(kind(released()) for kind in upgrade_data.KINDS)
 
 
 def stored(node):
     return {(item["kind"], item["metadata"]["name"]): (item["metadata"]["uid"], item.get("spec"), item.get("data"), item.get("rules"))
             for item in get(*at(node), KEPT)["items"]}
+
+
+def running():
+    return identity({found["metadata"]["name"]: found for found in get("pods", "-A")["items"] if is_ready(found)})
 
 
 class Story(unittest.TestCase):
@@ -39,7 +47,8 @@ class Story(unittest.TestCase):
         claim("waiting", annotations={"skein.dev/copies": "1"})
         create(**pod("waiting"))
         (RUN / "former.kubeconfig").write_text((RUN / "kubeconfig").read_text())
-        objects, pods = stored("n1"), identity(settled())
+        settled()
+        objects, pods = stored("n1"), running()
         for node in NODES:
             function("end_process", RUN / node / "agent.pid", "10")
             testnet("start", node)
@@ -50,7 +59,8 @@ class Story(unittest.TestCase):
                 self.assertLessEqual(objects.items(), stored(other).items())
                 eventually(f"the app at {other}", lambda: all(fetch(other, f"http://{address(other)}:30080/")[0] == 0 for _ in range(10)))
         time.sleep(5)
-        self.assertEqual(identity(settled()), pods)
+        settled()
+        self.assertEqual({name: state for name, state in running().items() if name in pods}, pods)
 
     def test_2_a_claim_that_waited_gets_its_volume(self):
         self.assertEqual(inside("waiting", "echo here >/data/note; cat /data/note"), "here")
@@ -70,6 +80,13 @@ class Story(unittest.TestCase):
             return [file for file in files if any(word in file.read_bytes() for word in words)]
 
         eventually("no file to have it", lambda: not clear(), 60, despite=[FileNotFoundError])
+
+    @unittest.skipIf(LEVEL < 9, "the release has none of these")
+    def test_5_the_data_of_levels_8_and_9_is_still_usable(self):
+        # The tokens come last, since they add members.
+        for written in reversed(data):
+            with self.subTest(type(written).__name__):
+                written.check(self)
 
 
 if __name__ == "__main__":

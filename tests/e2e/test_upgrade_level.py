@@ -1,20 +1,19 @@
-"""`agent upgrade` from release e6667c2 (feature level 7) to this build: three voters, a worker, Secrets and a replicated volume."""
+"""`agent upgrade` from a release (SKEIN_UPGRADE_FROM) to this build: three voters, a worker, Secrets and a replicated volume."""
 
 import base64
 import json
-import os
 import re
 import shutil
 import subprocess
 import sys
 import time
 import unittest
-import unittest.mock
 from pathlib import Path
 
 sys.path.insert(0, str(Path(__file__).resolve().parents[1] / "lib"))
 import agents
 from commands import eventually, sh
+from releases import LEVEL, RELEASE, released, using
 from testnet import (AGENT, NODES, ROOT, RUN, Prober, address, at, boot, create, function, get, identity, is_ready, kubectl, on, ready_nodes,
                      settled, started, testnet)
 from traffic import apply, ingress, lan, served
@@ -37,7 +36,7 @@ def agent(node, *args, **options):
 
 
 def start(node):
-    with unittest.mock.patch.dict(os.environ, SKEIN_AGENT=str(program(node))):
+    with using(program(node)):
         testnet("start", node)
 
 
@@ -47,17 +46,17 @@ def wait_until_ready():
 
 
 def setUpModule():
-    released = testnet("released", "e6667c2", timeout=3000).strip()
-    with unittest.mock.patch.dict(os.environ, SKEIN_AGENT=released):
+    assert LEVEL >= 7, f"{RELEASE} has no `agent upgrade`"
+    with using(released()):
         boot()
     function("make_host", WORKER)
     function("make_host", "x1", 201)
-    (RUN / WORKER / "token").write_text(on("n1", released, "token", "create", "--role", "worker"))
+    (RUN / WORKER / "token").write_text(on("n1", released(), "token", "create", "--role", "worker"))
     (RUN / "n1/config.yaml").write_text(json.dumps({"lan-addresses": [f"{lan(240)}-{lan(243)}"]}))
     for node in ALL:
         function("end_process", RUN / node / "agent.pid", "10")
         program(node).parent.mkdir()
-        shutil.copy(released, program(node))
+        shutil.copy(released(), program(node))
         start(node)
     wait_until_ready()
     sh(ROOT / "testnet/sample/build", "1", RUN / "images/web-1")
@@ -128,15 +127,17 @@ class Upgrade(unittest.TestCase):
         for kind in WORKLOADS:
             create(**workload(kind, zeros=True))
         settled(len(WORKLOADS), "app=zeros")
-        self.assertIs(get("deployment", "zeros-deployment")["spec"]["template"]["spec"]["hostNetwork"], False)
+        if LEVEL == 7:
+            # Later releases drop the zeros when they store an object.
+            self.assertIs(get("deployment", "zeros-deployment")["spec"]["template"]["spec"]["hostNetwork"], False)
         (RUN / "x1/token").write_text(agent("n1", "token", "create", "--role", "witness"))
-        self.assertRegex(agent("n1", "status"), r"(?m)^Level +7$")
+        self.assertRegex(agent("n1", "status"), rf"(?m)^Level +{LEVEL}$")
         objects, pods = stored("n1"), all_pods()
 
         prober = Prober("x1", [f"{address(node)}:30080" for node in NODES], interval=20, timeout=3000)
         output = agent("n3", "upgrade", RUN / "new", timeout=600)
         level = sh(RUN / "new", "feature-level").strip()
-        self.assertGreater(int(level), 7)
+        self.assertGreaterEqual(int(level), max(LEVEL, 9))
         for node in NODES:
             eventually(f"level {level} at {node}", lambda node=node: re.search(rf"(?m)^Level +{level}$", agent(node, "status")), 60)
         wait_until_ready()
@@ -189,7 +190,7 @@ class Upgrade(unittest.TestCase):
         witness = started("x1", AGENT, "join", token, "--data", RUN / "x1/data", "--node-name", "x1", stderr=subprocess.DEVNULL)
         self.addCleanup(witness.kill)
         eventually("the witness to be Ready", lambda: "x1" in ready_nodes("n1"), 60)
-        eventually("it to leave", lambda: "has left its cluster" in on("x1", "agent", "leave"))
+        eventually("it to leave", lambda: "has left its cluster" in on("x1", AGENT, "leave"))
         witness.wait(30)
 
     def test_5_the_replica_takes_over_from_the_stolen_worker(self):

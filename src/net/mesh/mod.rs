@@ -29,6 +29,7 @@
 #![allow(clippy::disallowed_methods, clippy::disallowed_types)]
 
 mod calls;
+mod certificate;
 mod claims;
 mod coalesce;
 pub mod counters;

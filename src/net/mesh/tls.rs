@@ -1,7 +1,7 @@
 //! TLS 1.3 between members, as specified by libp2p: each side presents one certificate signed by its node key.
 //!
 //! libp2p's own upgrade always picks ChaCha20. Most machines have AES instructions, which make bulk transfers a third
-//! faster, so this upgrade picks the cipher by CPU. Certificates are still verified by libp2p's code.
+//! faster, so this upgrade picks the cipher by CPU.
 
 use std::io;
 use std::net::Ipv4Addr;
@@ -11,21 +11,21 @@ use futures_rustls::{TlsAcceptor, TlsConnector, TlsStream};
 use libp2p::PeerId;
 use libp2p::futures::{AsyncRead, AsyncWrite};
 use libp2p::identity::Keypair;
-use libp2p::tls::certificate;
 use rustls::client::Resumption;
 use rustls::client::danger::{HandshakeSignatureValid, ServerCertVerified, ServerCertVerifier};
-use rustls::crypto::ring;
 use rustls::crypto::ring::cipher_suite::{
     TLS13_AES_128_GCM_SHA256, TLS13_AES_256_GCM_SHA384, TLS13_CHACHA20_POLY1305_SHA256,
 };
+use rustls::crypto::{ring, verify_tls13_signature_with_raw_key};
 use rustls::server::danger::{ClientCertVerified, ClientCertVerifier};
 use rustls::sign::{CertifiedKey, SingleCertAndKey};
 use rustls::version::TLS13;
 use rustls::{
-    CertificateError, ClientConfig, DigitallySignedStruct, DistinguishedName, Error, ServerConfig, SignatureScheme,
-    SupportedCipherSuite,
+    ClientConfig, DigitallySignedStruct, DistinguishedName, Error, ServerConfig, SignatureScheme, SupportedCipherSuite,
 };
-use rustls_pki_types::{CertificateDer, ServerName, UnixTime};
+use rustls_pki_types::{CertificateDer, PrivateKeyDer, ServerName, UnixTime};
+
+use super::certificate;
 
 /// The protocol name that libp2p negotiates.
 pub(super) const PROTOCOL: &str = "/tls/1.0.0";
@@ -45,7 +45,11 @@ impl Tls {
     /// # Errors
     /// Fails if a certificate cannot be generated for the key.
     pub(super) fn new(key: &Keypair) -> io::Result<Self> {
-        let (certificate, secret) = certificate::generate(key).map_err(io::Error::other)?;
+        let (certificate, secret) = certificate::generate(key)?;
+        Self::with_certificate(certificate, secret)
+    }
+
+    fn with_certificate(certificate: CertificateDer<'static>, secret: PrivateKeyDer<'static>) -> io::Result<Self> {
         let mut provider = ring::default_provider();
         provider.cipher_suites = ciphers();
         let provider = Arc::new(provider);
@@ -90,7 +94,7 @@ fn with_peer_id<C>(stream: TlsStream<C>) -> io::Result<(PeerId, TlsStream<C>)> {
 }
 
 pub(super) fn peer_of(certificate: &CertificateDer<'_>) -> Result<PeerId, Error> {
-    Ok(certificate::parse(certificate).map_err(|_| CertificateError::BadEncoding)?.peer_id())
+    Ok(certificate::verify(certificate)?.peer)
 }
 
 /// Returns the cipher suites, fastest on this machine first. The dialer's order decides.
@@ -134,9 +138,8 @@ impl PeerCertVerifier {
         certificate: &CertificateDer<'_>,
         signed: &DigitallySignedStruct,
     ) -> Result<HandshakeSignatureValid, Error> {
-        let certificate = certificate::parse(certificate).map_err(|_| CertificateError::BadEncoding)?;
-        let valid = certificate.verify_signature(signed.scheme, message, signed.signature());
-        valid.map(|()| HandshakeSignatureValid::assertion()).map_err(|_| CertificateError::BadSignature.into())
+        let algorithms = ring::default_provider().signature_verification_algorithms;
+        verify_tls13_signature_with_raw_key(message, &certificate::verify(certificate)?.key, signed, &algorithms)
     }
 
     fn schemes() -> Vec<SignatureScheme> {
@@ -213,5 +216,31 @@ impl ClientCertVerifier for PeerCertVerifier {
 
     fn supported_verify_schemes(&self) -> Vec<SignatureScheme> {
         Self::schemes()
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use tokio_util::compat::TokioAsyncReadCompatExt;
+
+    use super::*;
+
+    /// Returns the peers that the dialer and the listener have authenticated.
+    async fn handshake(dialer: &Tls, listener: &Tls) -> [Option<PeerId>; 2] {
+        let (near, far) = tokio::io::duplex(1 << 16);
+        let (dialed, accepted) =
+            tokio::join!(dialer.clone().connect(near.compat()), listener.clone().accept(far.compat()));
+        [dialed, accepted].map(|result| result.ok().map(|(peer, _)| peer))
+    }
+
+    #[tokio::test]
+    async fn a_certificate_without_its_secret_key_authenticates_nobody() {
+        let keys = [1, 2].map(|seed| Keypair::ed25519_from_bytes([seed; 32]).unwrap());
+        let [a, b] = keys.each_ref().map(|key| Tls::new(key).unwrap());
+        assert_eq!(handshake(&b, &a).await, keys.each_ref().map(|key| Some(key.public().to_peer_id())));
+        let [(_, other_secret), (copied, _)] = keys.each_ref().map(|key| certificate::generate(key).unwrap());
+        let impostor = Tls::with_certificate(copied, other_secret).unwrap();
+        assert_eq!(handshake(&a, &impostor).await[0], None);
+        assert_eq!(handshake(&impostor, &a).await[1], None);
     }
 }

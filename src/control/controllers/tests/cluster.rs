@@ -4,6 +4,7 @@
 //! The queue follows the node's rule: a key is reconciled again only on a snapshot that reflects every change of its
 //! previous plan, including rejected ones.
 
+use std::cell::Cell;
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::sync::Arc;
 use std::time::Duration;
@@ -47,6 +48,8 @@ pub struct Cluster {
     rng: StdRng,
     queue: BTreeSet<(Controller, Key)>,
     later: BTreeMap<(Controller, Key), Mono>,
+    /// The revision at which the default roles were last found converged.
+    roles_checked: Cell<Option<Revision>>,
     pub(super) revision: u64,
     pub(super) uids: u64,
 }
@@ -77,6 +80,7 @@ impl Cluster {
             rng: StdRng::seed_from_u64(seed),
             queue: BTreeSet::new(),
             later: BTreeMap::new(),
+            roles_checked: Cell::new(None),
             revision: 0,
             uids: 0,
         };
@@ -216,7 +220,13 @@ impl Cluster {
     }
 
     pub fn assert_converged(&self) {
+        // Roles are most of the objects, and their controller ignores the time.
+        let revision = Some(self.view.revision());
+        let is_unchanged = self.roles_checked.replace(revision) == revision;
         for (controller, key) in all(&self.view) {
+            if is_unchanged && controller == Controller::ClusterRole {
+                continue;
+            }
             let plan = reconcile(controller, &self.view, &key, self.now);
             assert!(plan.changes.is_empty(), "{controller:?} {key} was not triggered for {:#?}", plan.changes);
             // As upstream, these controllers repeat their Events on every reconcile.

@@ -215,9 +215,11 @@ class Story(unittest.TestCase):
 
         eventually("a first measurement", lambda: "0%/50%" in kubectl(*HERE, "get", "hpa", "busy"), seconds=40)
         began = time.monotonic()
-        kubectl(*HERE, "exec", "deployment/busy", "--", "sh", "-c", "(timeout 40 sh -c 'while :; do :; done' >/dev/null 2>&1 &)")
+        [loaded] = pods("app=busy", "workloads")
+        kubectl(*HERE, "exec", loaded, "--", "sh", "-c", "(timeout 40 sh -c 'until [ -e /tmp/rest ]; do :; done' >/dev/null 2>&1 &)")
         eventually("more pods under load", lambda: running() == 4, seconds=40)
         say(f"from load to four pods that are ready: {time.monotonic() - began:.1f} s")
+        kubectl(*HERE, "exec", loaded, "--", "touch", "/tmp/rest")
         self.assertIn("SuccessfulRescale", kubectl(*HERE, "get", "events"))
         eventually("one pod at rest", lambda: running() == 1, seconds=90)
 

@@ -35,10 +35,11 @@ def listening(*command):
         process.communicate()
 
 
-def eventually(what, probe, seconds=30, every=0.2, despite=()):
+def eventually(what, probe, seconds=30, every=None, despite=()):
     """Calls `probe` until it returns something true, which is returned. `despite`: errors that it may raise until then, besides
-    those that are an answer which is not the right one yet."""
-    end = time.monotonic() + seconds
+    those that are an answer which is not the right one yet. Without `every`, the pause is a tenth of the wait so far, from 0.2 to 1 s."""
+    began = time.monotonic()
+    end = began + seconds
     last = None
     while time.monotonic() < end:
         try:
@@ -47,7 +48,7 @@ def eventually(what, probe, seconds=30, every=0.2, despite=()):
                 return last
         except (AssertionError, KeyError, subprocess.TimeoutExpired, *despite) as error:
             last = error
-        time.sleep(every)
+        time.sleep(min(max((time.monotonic() - began) / 10, 0.2), 1) if every is None else every)
     raise AssertionError(f"waited {seconds} s in vain: {what}; last seen: {last}")
 
 

@@ -8,6 +8,7 @@ import time
 import unittest
 from pathlib import Path
 
+import endpoint
 from commands import eventually, said, sh
 
 ROOT = Path(__file__).resolve().parents[2]
@@ -18,6 +19,8 @@ CACHE = Path(os.environ.get("XDG_CACHE_HOME") or Path.home() / ".cache") / "skei
 TARGET = Path(os.environ.get("CARGO_TARGET_DIR") or CACHE / "target")
 AGENT = Path(os.environ.get("SKEIN_AGENT") or TARGET / (os.environ.get("SKEIN_PROFILE") or "dev").replace("dev", "debug") / "agent")
 KUBECTL = (str(RUN / "bin/kubectl"), f"--kubeconfig={RUN}/kubeconfig")
+# kubectl caches discovery by address, which the next testnet uses again with other kinds.
+os.environ["KUBECACHEDIR"] = str(RUN / "kube-cache")
 # The hosts of a testnet of three.
 NODES = ("n1", "n2", "n3")
 
@@ -85,7 +88,9 @@ def config_map(name, **data):
 
 
 def get(*args):
-    return json.loads(kubectl("get", *args, "-o", "json"))
+    # Callers poll, some without a pause of their own.
+    time.sleep(0.05)
+    return endpoint.get(KUBECTL[0], RUN / "kubeconfig", args) or json.loads(kubectl("get", *args, "-o", "json"))
 
 
 def address(name="n1", node="n1"):
@@ -138,8 +143,8 @@ def identity(found):
 
 def ready_nodes(node, own=False):
     """The names of the nodes that are Ready as one node sees it; `own`: asked on that host, which may be cut off."""
-    text = on(node, "kubectl", "get", "nodes", "-o", "json") if own else kubectl(*at(node), "get", "nodes", "-o", "json")
-    return {n["metadata"]["name"] for n in json.loads(text)["items"] if is_ready(n)}
+    found = json.loads(on(node, "kubectl", "get", "nodes", "-o", "json")) if own else get(*at(node), "nodes")
+    return {n["metadata"]["name"] for n in found["items"] if is_ready(n)}
 
 
 def all_ready(nodes=NODES, seconds=30):
@@ -168,6 +173,7 @@ def next_leader(nodes, former, seconds=20):
             found = leader(node)
             if found and found != former:
                 return found
+        time.sleep(0.05)
     raise AssertionError(f"no leader after {former} within {seconds} s")
 
 

@@ -34,6 +34,16 @@ install() {
   apt-get update -qq >/dev/null && apt-get install -y -qq --no-install-recommends "$@" >/dev/null
 }
 
+# Checkouts share the target directory, and with it the built dependencies. Cargo compares only modification times, so it would take
+# another checkout's newer build of our own crates for this one's.
+claim_target() {
+  local owner=$CARGO_TARGET_DIR/checkout
+  [ "$(cat "$owner" 2>/dev/null)" != "$root" ] || return 0
+  touch "$root"/src/lib.rs "$root"/src/*/lib.rs
+  mkdir -p "$CARGO_TARGET_DIR"
+  echo "$root" >"$owner"
+}
+
 # The third number of the switch's /24, chosen when the testnet is made.
 subnet() { cat "$run/subnet"; }
 ns() { echo "$net-$1"; }

@@ -30,17 +30,14 @@ JAVASCRIPT_CLIENT_LIST = HERE / "javascript/package-lock.json"
 PYTHON_CLIENT, SCHEMATHESIS, JAVASCRIPT_CLIENT = map(place, (PYTHON_CLIENT_LIST, SCHEMATHESIS_LIST, JAVASCRIPT_CLIENT_LIST))
 SHOP = HERE.parent / "kubectl/fixtures/shop.yaml"
 WIDGETS = HERE.parent / "kubectl/fixtures/widgets.yaml"
+long = unittest.skipUnless(os.environ.get("SKEIN_LONG"), "part of `long`")
 
 
 def setUpModule():
     boot("--nodes", "3")
     testnet("tools", "--all")
     install(pip, PYTHON_CLIENT_LIST)
-    install(pip, SCHEMATHESIS_LIST)
     install(npm, JAVASCRIPT_CLIENT_LIST)
-    if not os.environ.get("SKEIN_NO_BUILD"):
-        sh("cargo", "build", "--quiet", "--locked", "--example", "operator", "--manifest-path",
-           str(HERE / "operator/Cargo.toml"), timeout=900)
 
 
 def namespace(name):
@@ -298,11 +295,14 @@ class JavaScript(unittest.TestCase):
                    "node", "--test", str(HERE / "javascript.mjs"), timeout=120)
 
 
+@long
 class KubeRs(unittest.TestCase):
     """The Rust client, and a controller that is written with it."""
 
     @classmethod
     def setUpClass(cls):
+        sh("cargo", "build", "--quiet", "--locked", "--example=operator", "--manifest-path", HERE / "operator/Cargo.toml",
+           "--target-dir", TARGET, timeout=1800)
         namespace("rust")
         open_shop("rust")
 
@@ -585,10 +585,12 @@ class RudeClients(unittest.TestCase):
         self.assertEqual(ready_nodes("n2"), set(NODES))
 
 
+@long
 class StrangeRequests(unittest.TestCase):
     """Last of all, since what is made up may delete anything."""
 
     def test_none_fails_the_server(self):
+        install(pip, SCHEMATHESIS_LIST)
         config = json.loads(kubectl("config", "view", "--raw", "--minify", *at("n1"), "-o", "json"))
         for group in strange.GROUPS:
             with self.subTest(group=group), tempfile.TemporaryDirectory() as folder:
@@ -644,6 +646,7 @@ class Helm:
         self.assertEqual(self.get("deployments,services,configmaps", "-l", "app.kubernetes.io/instance=shop")["items"], [])
 
 
+@long
 class Helm3(Helm, unittest.TestCase):
     binary, node = "helm3", "n3"
 

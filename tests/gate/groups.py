@@ -1,150 +1,151 @@
-"""The test groups, and the jobs of each."""
+"""The groups of the gate and the parts of `long`, with the jobs of each."""
 
-import json
 import os
-import subprocess
+import random
+import re
 import sys
 from dataclasses import replace
-from pathlib import Path
 
-from job import ROOT, Format, Job
+from job import ROOT, Format, Job, Lane
 
-# Rust integration tests: the group, which is also the name of the test target, and whether it runs in real time.
-INTEGRATION = {
-    "sim": False, "models": False, "hostile": False, "scenarios": False, "formats": False, "imports": False,
-    "api": True, "contract": True, "traffic": True,
-}
-# End-to-end modules by group, the longest first so that the testnets finish together.
-END_TO_END = {
-    "kubectl": ["kubectl/kubectl", "e2e/workloads"],
-    "clients": ["clients/clients"],
-    "compose": [
-        "e2e/compose", "e2e/container_options", "e2e/compose_networks", "e2e/images", "e2e/image_push", "e2e/compose_adopt",
-        "e2e/compose_routes",
-    ],
-    "differential": ["differential/replay", "nginx/nginx"],
-    "e2e": [
-        "e2e/three_nodes", "e2e/one_node", "e2e/traffic", "e2e/volumes", "e2e/pods", "e2e/hosts", "e2e/access", "e2e/ui",
-        "e2e/certificates", "e2e/sites", "e2e/sites_paths", "e2e/zones", "e2e/publishing", "e2e/costs",
-        "e2e/rollback", "e2e/fencing", "e2e/volume_faults", "e2e/trash", "e2e/examples", "e2e/k3s",
-        "e2e/backup", "e2e/scheduled_backups", "e2e/restore", "e2e/recover", "e2e/damage", "e2e/aggregation",
-        "e2e/monitoring", "e2e/node_metrics", "e2e/doctor", "e2e/notifications", "e2e/why", "e2e/what_if",
-        "e2e/host_access", "e2e/image_updates", "e2e/updates",
-    ],
-}
-GATE = [*END_TO_END, *INTEGRATION, "unit", "lint"]
-QUICK = ["seeds", "scenarios", "unit", "lint"]
-QUICK_SEEDS = 20
-# The parts of `long` that can also be run alone: other Docker engines, and whole machines in QEMU.
-MACHINES = ["docker-trixie", "docker-sid", "cgroup2", "arm64"]
-LONG = ["long", *MACHINES]
-KNOWN = [*GATE, "seeds", *LONG]
-
+CRATES = ["skein", *sorted(f"skein_{manifest.parent.name}" for manifest in ROOT.glob("src/*/Cargo.toml"))]
 # Crates whose unit tests use sockets, files or timers.
 IO_CRATES = {"skein"} | {f"skein_{name}" for name in "api backup certificates handle images io net runtime volumes web".split()}
 
-# Test binaries by target name, each with the directory of its package.
-Binaries = dict[str, tuple[str, Path]]
+AGENT = "testnet/build"
+# An unoptimised agent cannot keep up with its heartbeats under emulation.
+OPTIMISED_AGENT = "SKEIN_PROFILE=release testnet/build"
+PACKAGES = {machine: f"tests/machines/package {machine}" for machine in ("x86_64", "arm64", "armv7")}
+RELEASES = ["0579a29", "e6667c2", "85a69058"]
+
+FIXED_SEED = 1
+DRAWN_SEED = int(os.environ.get("SKEIN_LONG_SEED") or random.randrange(1_000, 1_000_000_000))
+PROPERTY_ROUNDS = 3
 
 
-def build(groups: list[str]) -> Binaries | None:
-    """Builds what the groups run, in one call so that all cores are used. Returns None if the build fails."""
-    tests = {"sim" if group == "seeds" else group for group in groups} & INTEGRATION.keys()
-    targets = ["--lib"] * ("unit" in groups) + [f"--test={name}" for name in sorted(tests)]
-    binaries = {}
-    if targets:
-        command = ["cargo", "test", "--quiet", "--locked", "--no-run", "--message-format=json-render-diagnostics"]
-        built = subprocess.run(command + targets, cwd=ROOT, stdout=subprocess.PIPE, text=True)
-        if built.returncode != 0:
-            return None
-        for message in map(json.loads, built.stdout.splitlines()):
-            if message.get("executable") and message["profile"]["test"]:
-                binaries[message["target"]["name"]] = (message["executable"], Path(message["manifest_path"]).parent)
-    more = []
-    if END_TO_END.keys() & groups:
-        more.append(["testnet/build"])
-    if "clients" in groups:
-        manifest = "--manifest-path=tests/clients/operator/Cargo.toml"
-        more.append(["cargo", "build", "--quiet", "--locked", "--example=operator", manifest])
-    return binaries if all(subprocess.run(command, cwd=ROOT).returncode == 0 for command in more) else None
-
-
-def jobs(group: str, binaries: Binaries) -> list[Job]:
-    if group in END_TO_END:
-        return [end_to_end(group, module, SKEIN_NO_BUILD="1") for module in END_TO_END[group]]
-    if group in INTEGRATION:
-        return [rust(group, group, binaries, INTEGRATION[group])]
-    if group == "unit":
-        return [rust(group, name, binaries, name in IO_CRATES) for name in sorted(binaries) if name not in INTEGRATION]
-    if group == "seeds":
-        job = rust(group, "sim", binaries, False)
-        only = ("--exact", "invariants_hold_for_every_seed")
-        return [replace(job, command=job.command + only, env=job.env | {"SKEIN_SEEDS": str(QUICK_SEEDS)})]
-    if group in MACHINES:
-        return machines(group)
-    return lint() if group == "lint" else long()
-
-
-def rust(group: str, target: str, binaries: Binaries, real_time: bool) -> Job:
+def rust(target: str, *arguments: str, lane: Lane = Lane.COMPUTE, name: str = "", profile: str = "dev", **env: object) -> Job:
     """Runs a test binary directly, since `cargo test` would wait while clippy holds the target directory."""
-    binary, package = binaries[target]
-    # libtest reports the time of each test only with an unstable flag. The variable affects no build.
-    command = (binary, "-Zunstable-options", "--report-time")
-    return Job(group, target, command, Format.LIBTEST, real_time, package, {"RUSTC_BOOTSTRAP": "1"})
+    # libtest reports the time of each test only with an unstable flag. RUSTC_BOOTSTRAP affects no build.
+    command = ("-Zunstable-options", "--report-time", *arguments)
+    # proptest prefers these variables to the configuration of a test.
+    env = {"RUSTC_BOOTSTRAP": 1, "PROPTEST_RNG_SEED": FIXED_SEED, "PROPTEST_DISABLE_FAILURE_PERSISTENCE": 1} | env
+    return Job(name or target, command, Format.LIBTEST, lane, {key: str(value) for key, value in env.items()}, target, profile)
 
 
-def end_to_end(group: str, module: str, **env: str) -> Job:
-    directory, name = module.split("/")
+def python(module: str, *tests: str, lane: Lane = Lane.REAL_TIME, builds: tuple[str, ...] = (AGENT,), **env: str) -> Job:
+    """Runs tests/DIRECTORY/test_NAME.py, given as DIRECTORY/NAME, or as NAME for the directory `e2e`."""
+    directory, _, name = module.rpartition("/")
     # The gate counts the results that unittest lists with `-v`.
-    command = (sys.executable, "-u", "-W", "ignore", f"tests/{directory}/test_{name}.py", "-v")
-    # Each module has a testnet of its own. Link names keep only the first 11 characters of its name.
-    number = [*(other for modules in END_TO_END.values() for other in modules), module].index(module)
-    return Job(group, name, command, Format.UNITTEST, True, env={"SKEIN_TESTNET": f"e{number}-{os.getpid()}"} | env)
+    command = (sys.executable, "-u", "-W", "ignore", f"tests/{directory or 'e2e'}/test_{name}.py", "-v", *tests)
+    # With Go's default, kubectl spends a sixth of its CPU time on garbage collection.
+    return Job(name, command, Format.UNITTEST, lane, {"SKEIN_NO_BUILD": "1", "GOGC": "400"} | env, builds=builds)
 
 
-def lint() -> list[Job]:
-    rustdoc = {"RUSTDOCFLAGS": "-D warnings -A rustdoc::private_intra_doc_links"}
-    return [
-        Job("lint", "format", ("cargo", "fmt", "--all", "--check")),
-        Job("lint", "clippy", ("cargo", "clippy", "--quiet", "--all-targets", "--", "-D", "warnings")),
-        Job("lint", "rustdoc", ("cargo", "doc", "--quiet", "--no-deps", "--lib"), env=rustdoc),
-        Job("lint", "ruff and shellcheck", ("tests/lint/run",)),
-        Job("lint", "cargo install --git", ("tests/lint/installable",)),
-        Job("lint", "function order", ("tests/lint/layout",)),
-    ]
+def modules(names: str, **options) -> list[Job]:
+    return [python(name, **options) for name in names.split()]
 
 
-def machines(group: str) -> list[Job]:
-    if not group.startswith("docker-"):
-        # An unoptimised agent cannot keep up with its heartbeats under emulation.
-        return [end_to_end(group, f"machines/{group}", SKEIN_PROFILE="release")]
-    suite = group.removeprefix("docker-")
+def whole_modules(names: str) -> list[Job]:
+    """Includes the tests that the gate skips."""
+    return modules(names, SKEIN_LONG="1")
+
+
+def script(path: str) -> Job:
+    return Job(path.rpartition("/")[2], (path,))
+
+
+def long_rust(targets: str, *arguments: str) -> list[Job]:
+    """Runs the tests named `long_*`, optimised."""
+    return [rust(it, "--ignored", "long_", *arguments, lane=Lane.ALONE, profile="release", PROPTEST_RNG_SEED=DRAWN_SEED) for it in targets.split()]
+
+
+def properties(crate: str) -> list[Job]:
+    """Runs a crate's property tests on new seeds."""
+    files = ROOT.glob(f"src/{crate.removeprefix('skein_')}/**/*.rs")
+    names = [name for file in files for name in re.findall(r"fn (\w+)\([^{]* in ", file.read_text().partition("proptest! {")[2])]
+    return [rust(crate, *names, name=f"{crate}-{n}", PROPTEST_RNG_SEED=DRAWN_SEED + n) for n in range(PROPERTY_ROUNDS) if names]
+
+
+def upgrades(module: str, releases: list[str]) -> list[Job]:
+    return [replace(python(module, builds=(AGENT, f"testnet/released {it}"), SKEIN_UPGRADE_FROM=it), name=f"{module}-{it}") for it in releases]
+
+
+def engine(suite: str) -> list[Job]:
     contract = ("testnet/engine", suite, "cargo", "test", "--quiet", "--locked", "--test=contract")
-    modules = [end_to_end(group, f"e2e/{name}", SKEIN_ENGINE=suite) for name in ("pods", "images")]
-    return [Job(group, "contract", contract, Format.LIBTEST), *modules]
+    return [Job("contract", contract, Format.LIBTEST, Lane.ALONE), *modules("pods images", SKEIN_ENGINE=suite)]
 
 
-def long() -> list[Job]:
-    cargo = ("cargo", "test", "--no-fail-fast")
-    return [
-        Job("long", "long_ tests", (*cargo, "--release", "--lib", "--tests", "--", "--ignored", "long_"), Format.LIBTEST),
-        Job("long", "3000 seeds", (*cargo, "--test", "sim"), Format.LIBTEST, env={"SKEIN_SEEDS": "3000"}),
-        Job("long", "function order on armv7", ("tests/lint/layout-armv7",)),
-        Job("long", "quotas and NFS", ("tests/kernel/run",), env={"SKEIN_PROFILE": "release"}),
-        *(end_to_end("long", f"e2e/{name}") for name in ("upgrade", "upgrade_level", "mixed_builds", "slow_disk", "machine")),
-        *(end_to_end("long", f"e2e/{name}", SKEIN_LONG="1") for name in ("hosts", "volume_faults", "trash", "fencing", "certificates")),
-        *(end_to_end("long", f"e2e/{name}", SKEIN_LONG="1") for name in ("sites", "sites_paths", "sites_faults")),
-        *(end_to_end("long", f"e2e/{name}", SKEIN_LONG="1") for name in ("zones", "addresses", "publishing", "rollback")),
-        end_to_end("long", "e2e/image_updates", SKEIN_LONG="1"),
-        end_to_end("long", "differential/live"),
-        end_to_end("long", "clients/tools"),
-        end_to_end("long", "e2e/compose_storage"),
-        end_to_end("long", "e2e/restore", SKEIN_LONG="1"),
-        end_to_end("long", "e2e/updates", SKEIN_LONG="1"),
-        end_to_end("long", "e2e/scheduled_backups", SKEIN_LONG="1"),
-        end_to_end("long", "e2e/checkpoints"),
-        end_to_end("long", "compose/compose_config"),
-        end_to_end("long", "e2e/monitoring", SKEIN_LONG="1"),
-        end_to_end("long", "e2e/damage", SKEIN_DAMAGE="20"),
-        *(job for group in MACHINES for job in machines(group)),
-    ]
+# Jobs start in this order. The longest come first, so that the lanes finish together.
+GATE = {
+    "kubectl": modules("kubectl/kubectl workloads"),
+    "clients": modules("clients/clients"),
+    "compose": modules("compose container_options compose_networks images image_push compose_adopt compose_routes"),
+    "differential": modules("differential/replay nginx/nginx"),
+    "e2e": modules("""
+        three_nodes one_node traffic volumes pods hosts access ui certificates sites sites_paths zones publishing costs
+        rollback fencing volume_faults trash examples k3s backup scheduled_backups restore recover damage aggregation
+        monitoring node_metrics doctor notifications why what_if host_access image_updates updates
+    """),
+    **{name: [rust(name)] for name in ("sim", "models", "hostile", "scenarios", "formats", "imports")},
+    **{name: [rust(name, lane=Lane.REAL_TIME)] for name in ("api", "contract", "traffic")},
+    "lint": [
+        Job("rustfmt", ("cargo", "fmt", "--all", "--check")),
+        Job("clippy", ("cargo", "clippy", "--quiet", "--locked", "--all-targets", "--", "-D", "warnings")),
+        Job("scripts", ("tests/lint/run",)),
+        *(script(f"tests/lint/{name}") for name in ("rustdoc", "installable", "layout")),
+        *modules("gate/runner gate/groups", lane=Lane.COMPUTE, builds=()),
+    ],
+    "unit": [rust(crate, lane=Lane.REAL_TIME if crate in IO_CRATES else Lane.COMPUTE) for crate in CRATES],
+}
+
+LONG = {
+    "data": whole_modules("rollback restore scheduled_backups updates image_updates trash checkpoints compose_storage"),
+    "faults": [*whole_modules("volume_faults fencing"), python("damage", SKEIN_DAMAGE="20"), python("slow_disk", lane=Lane.ALONE)],
+    "upgrade": [*upgrades("mixed_builds", RELEASES), *upgrades("upgrade", RELEASES), *upgrades("upgrade_level", RELEASES[1:]), *whole_modules("hosts")],
+    "sites": whole_modules("sites_faults sites_paths zones publishing sites addresses sites_sample"),
+    "upstream": [
+        *whole_modules("differential/live clients/tools compose/compose_config monitoring certificates"),
+        python("kubectl/kubectl", "Kubectl133", SKEIN_LONG="1"),
+        python("clients/clients", lane=Lane.ALONE, SKEIN_LONG="1"),
+    ],
+    "random": [
+        rust("sim", "invariants_hold_for_every_seed", name="seeds", SKEIN_FIRST_SEED=DRAWN_SEED, SKEIN_SEEDS=300),
+        rust("sim", "hostile_worker_changes_only", "key_rotation_loses_no_secret", "heal_creates_no_extra_pod", "never_two_holders",
+             "drain_partitioned", "by_a_superseded_volume", name="scenarios", SKEIN_FIRST_SEED=DRAWN_SEED, SKEIN_SEEDS=24),
+        *(job for crate in CRATES for job in properties(crate)),
+    ],
+    "soak": long_rust("sim"),
+    "exhaustive": long_rust("models skein_consensus skein_state"),
+    "stress": [
+        # Some of these measure the memory of their process.
+        *long_rust("api skein_api", "--test-threads=1"),
+        *long_rust("hostile scenarios skein skein_backup skein_volumes"),
+        # Only a debug build counts visits.
+        rust("scenarios", "--ignored", "visits::long_", name="visits"),
+    ],
+    "package": [script("tests/lint/deny"), script("tests/lint/workflows"), python("package/package", builds=(PACKAGES["x86_64"],))],
+    "docker-trixie": engine("trixie"),
+    "docker-sid": engine("sid"),
+    "machines": [python("machine"), Job("kernel", ("tests/kernel/run",), lane=Lane.ALONE, env={"SKEIN_PROFILE": "release"}, builds=(OPTIMISED_AGENT,))],
+    "cgroup2": [python("machines/cgroup2", lane=Lane.ALONE, builds=(OPTIMISED_AGENT,), SKEIN_PROFILE="release")],
+    "arm64": [python("machines/arm64", lane=Lane.ALONE, builds=(OPTIMISED_AGENT, PACKAGES["arm64"]), SKEIN_PROFILE="release")],
+    "boards": [script("tests/lint/layout-armv7"), python("boards", lane=Lane.ALONE, builds=(AGENT, PACKAGES["arm64"], PACKAGES["armv7"]))],
+}
+
+GROUPS = GATE | LONG | {"seeds": [rust("sim", "--exact", "invariants_hold_for_every_seed", SKEIN_SEEDS=20)]}
+ALIASES = {"quick": ["lint:clippy", "seeds", "scenarios", "unit", "lint:rustfmt", "lint:scripts"], "long": list(LONG)}
+
+
+def select(names: list[str]) -> list[Job]:
+    """Returns the jobs for names of the form GROUP or GROUP:JOB. Raises ValueError for an unknown one."""
+    jobs = {}
+    for name in (each for given in names for each in ALIASES.get(given, [given])):
+        group, _, only = name.partition(":")
+        if group not in GROUPS:
+            raise ValueError(f"no such group: {group} (known: {' '.join([*ALIASES, *GROUPS])})")
+        found = [replace(job, group=group) for job in GROUPS[group] if only in ("", job.name)]
+        if not found:
+            raise ValueError(f"no such job: {name} ({group} has: {' '.join(job.name for job in GROUPS[group])})")
+        jobs |= {str(job): job for job in found}
+    # Each job has a testnet of its own. Link names keep only the first 11 characters of its name.
+    return [replace(job, env=job.env | {"SKEIN_TESTNET": f"e{n}-{os.getpid()}"}) for n, job in enumerate(jobs.values())]

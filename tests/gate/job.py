@@ -15,6 +15,16 @@ LIBTEST_CASE = re.compile(r"test (\S+) (?:- should panic )?\.\.\. (ok|FAILED)(?:
 UNITTEST_CASE = re.compile(r"test\w* \(\w+\.(\S+)\)")
 # A test may print figures between its name and its outcome.
 UNITTEST_OUTCOME = re.compile(r"(?:.* \.\.\. )?(ok|FAIL|ERROR)")
+# The heading of a traceback, also that of a subtest or a fixture.
+UNITTEST_FAILURE = re.compile(r"(?:FAIL|ERROR): (\w+) \(\w+(?:\.(\w+))?")
+UNITTEST_SUMMARY = re.compile(r"Ran \d+ tests? in ")
+
+# As a subreaper, tini inherits the agents, engines and containers that a job detaches, so their CPU time counts as the job's.
+SUBREAPER = ("tini", "-s", "-g", "--")
+# A kernel with autogroups shares the CPU equally among sessions, whatever the policy of their processes: see sched(7).
+IDLE_PRIORITY = ("sh", "-c", '[ ! -w /proc/self/autogroup ] || echo 19 >/proc/self/autogroup; exec chrt --idle 0 "$@"', "idle")
+
+running: set[subprocess.Popen] = set()
 
 
 class Format(enum.Enum):
@@ -25,16 +35,34 @@ class Format(enum.Enum):
     UNITTEST = enum.auto()
 
 
+class Lane(enum.Enum):
+    """The way in which a job shares the machine."""
+
+    # It only computes, on the CPU time that other jobs leave.
+    COMPUTE = enum.auto()
+    # It waits on real clocks and sockets, beside a few others.
+    REAL_TIME = enum.auto()
+    # It measures time or emulates a machine, so it runs after all others.
+    ALONE = enum.auto()
+
+
 @dataclass(frozen=True)
 class Job:
-    group: str
     name: str
     command: tuple[str, ...]
     format: Format = Format.EXIT_CODE
-    # The job waits on real clocks and sockets, so a loaded machine can make it miss a deadline.
-    real_time: bool = False
-    cwd: Path = ROOT
+    lane: Lane = Lane.COMPUTE
     env: dict[str, str] = field(default_factory=dict)
+    # The Rust test target whose binary goes before `command`, and its build profile.
+    target: str = ""
+    profile: str = "dev"
+    # The commands that build what the job needs besides. Each runs once, before any test.
+    builds: tuple[str, ...] = ()
+    group: str = ""
+    cwd: Path = ROOT
+
+    def __str__(self) -> str:
+        return f"{self.group}:{self.name}"
 
 
 @dataclass
@@ -42,24 +70,28 @@ class Result:
     job: Job
     passed: int = 0
     failed: int = 0
-    # Whether a Rust test binary ran to its end.
+    # Whether the test runner reached its end.
     has_summary: bool = False
     failed_tests: list[str] = field(default_factory=list)
+    # The tests that failed at first and were run again.
+    retried_tests: list[str] = field(default_factory=list)
     test_seconds: dict[str, float] = field(default_factory=dict)
     # The output, without the lines of Rust tests that passed.
     output: list[str] = field(default_factory=list)
     seconds: float = 0.0
+    cpu_seconds: float = 0.0
 
 
-def run(job: Job, prefix: tuple[str, ...] = ()) -> Result:
-    """Runs a job. One that exits with an error or runs no test counts as one failure at least."""
+def run(job: Job) -> Result:
+    """Runs a job. One that exits with an error, stops early or runs no test counts as one failure at least."""
     result = Result(job)
     started = test_started = time.monotonic()
     test = job.name
     with subprocess.Popen(
-        prefix + job.command, cwd=job.cwd, env=os.environ | job.env, text=True, errors="replace",
-        stdin=subprocess.DEVNULL, stdout=subprocess.PIPE, stderr=subprocess.STDOUT,
+        SUBREAPER + IDLE_PRIORITY * (job.lane is Lane.COMPUTE) + job.command, cwd=job.cwd, env=os.environ | job.env,
+        text=True, errors="replace", stdin=subprocess.DEVNULL, stdout=subprocess.PIPE, stderr=subprocess.STDOUT, start_new_session=True,
     ) as process:
+        running.add(process)
         for line in map(str.rstrip, process.stdout):
             if job.format is Format.LIBTEST and not read_libtest(line, result):
                 continue
@@ -67,16 +99,17 @@ def run(job: Job, prefix: tuple[str, ...] = ()) -> Result:
             if job.format is Format.UNITTEST:
                 if case := UNITTEST_CASE.match(line):
                     test = case[1]
-                if outcome := UNITTEST_OUTCOME.fullmatch(line):
-                    result.passed += outcome[1] == "ok"
-                    result.failed += outcome[1] != "ok"
+                if read_unittest(line, result):
                     result.test_seconds[test] = time.monotonic() - test_started
                     test_started = time.monotonic()
-    if job.format is Format.EXIT_CODE and process.returncode == 0:
-        result.passed = 1
-    if result.failed == 0 and (process.returncode != 0 or result.passed == 0):
+        running.remove(process)
+        _, status, usage = os.wait4(process.pid, 0)
+        process.returncode = os.waitstatus_to_exitcode(status)
+    if job.format is Format.EXIT_CODE:
+        result.has_summary, result.passed = True, int(process.returncode == 0)
+    if result.failed == 0 and (process.returncode != 0 or result.passed == 0 or not result.has_summary):
         result.failed = 1
-    result.seconds = time.monotonic() - started
+    result.seconds, result.cpu_seconds = time.monotonic() - started, usage.ru_utime + usage.ru_stime
     return result
 
 
@@ -92,3 +125,16 @@ def read_libtest(line: str, result: Result) -> bool:
             return False
         result.failed_tests.append(case[1])
     return bool(line) and " ... ignored" not in line and "has been running for over" not in line
+
+
+def read_unittest(line: str, result: Result) -> bool:
+    """Adds a line of `unittest -v` to `result`. Returns whether it ends a test."""
+    if failure := UNITTEST_FAILURE.match(line):
+        result.failed += 1
+        result.failed_tests.append(f"{failure[2]}.{failure[1]}" if failure[2] else failure[1])
+    elif UNITTEST_SUMMARY.match(line):
+        result.has_summary = True
+    elif outcome := UNITTEST_OUTCOME.fullmatch(line):
+        result.passed += outcome[1] == "ok"
+        return True
+    return False

@@ -1,101 +1,114 @@
-"""Schedules the jobs of the gate and reports their results. `tests/run` is the entry point."""
+"""Schedules the jobs of a run. `tests/run` is the entry point."""
 
 import os
+import signal
+import subprocess
 import sys
 import time
-from collections import Counter
-from concurrent.futures import ThreadPoolExecutor, as_completed
-from dataclasses import replace
+from concurrent.futures import Future, ThreadPoolExecutor
+from pathlib import Path
 
+import build
 import groups
-from job import Format, Job, Result, run
+import retries
+from job import ROOT, Job, Lane, Result, run, running
+from report import has_drawn_seed, show, summarize
 
 # Real-time jobs mostly wait, so several run side by side.
 REAL_TIME_JOBS = int(os.environ.get("SKEIN_JOBS", "3"))
-# The other jobs only compute. They get the CPU time that the real-time jobs leave.
 COMPUTE_JOBS = 2
-IDLE_PRIORITY = ("chrt", "--idle", "0")
-SLOWEST_TESTS = 10
 
 
 def main(arguments: list[str]) -> int:
-    selected = [group for name in arguments for group in (groups.QUICK if name == "quick" else [name])] or groups.GATE
-    if unknown := [group for group in selected if group not in groups.KNOWN]:
-        print(f"no such group: {unknown[0]} (known: quick {' '.join(groups.KNOWN)})", file=sys.stderr)
+    if arguments == ["parts"]:
+        print(*groups.LONG, sep="\n")
+        return 0
+    try:
+        jobs = groups.select(arguments or list(groups.GATE))
+    except ValueError as error:
+        print(error, file=sys.stderr)
         return 2
     started = time.monotonic()
-    print("== build", flush=True)
-    binaries = groups.build(selected)
-    if binaries is None:
-        print("FAILED: build\n0 passed, 1 failed")
-        return 1
-    build_seconds = time.monotonic() - started
-    jobs = [job for group in dict.fromkeys(selected) for job in groups.jobs(group, binaries)]
-    if any(group in groups.LONG for group in selected):
-        # Several of these measure time, so they need a quiet machine.
-        results = [show(run(job)) for job in jobs]
-    else:
-        results = [retry(result) for result in run_side_by_side(jobs)]
-    summarize(results, build_seconds, time.monotonic() - started)
+    print(f"Building and running {len(jobs)} jobs. Each prints its output when it ends.", flush=True)
+    if any(map(has_drawn_seed, jobs)):
+        print(f"New seeds: SKEIN_LONG_SEED={groups.DRAWN_SEED}", flush=True)
+    for stop in (signal.SIGTERM, signal.SIGHUP):
+        signal.signal(stop, signal.default_int_handler)
+    try:
+        results = run_all(jobs, only_changed=arguments == ["quick"])
+    except KeyboardInterrupt:
+        return 130
+    finally:
+        remove_testnets(jobs)
+    summarize(results, time.monotonic() - started)
     return int(any(result.failed for result in results))
 
 
-def run_side_by_side(jobs: list[Job]) -> list[Result]:
-    with ThreadPoolExecutor(REAL_TIME_JOBS) as real_time, ThreadPoolExecutor(COMPUTE_JOBS) as compute:
-        running = [real_time.submit(run, job) if job.real_time else compute.submit(run, job, IDLE_PRIORITY) for job in jobs]
-        try:
-            return [show(future.result()) for future in as_completed(running)]
-        finally:
-            # After Ctrl-C, start no further job.
-            for future in running:
-                future.cancel()
+def run_all(jobs: list[Job], only_changed: bool = False) -> list[Result]:
+    # Only these threads run jobs, so that the main thread can stop them when it is interrupted.
+    sizes = {Lane.REAL_TIME: REAL_TIME_JOBS, Lane.COMPUTE: COMPUTE_JOBS, Lane.ALONE: 1}
+    lanes = {lane: ThreadPoolExecutor(size) for lane, size in sizes.items()}
+
+    def start(job: Job) -> Future:
+        return lanes[job.lane].submit(run_if_changed if only_changed and job.target else run_and_show, job)
+
+    def alone(work, *arguments):
+        return lanes[Lane.ALONE].submit(work, *arguments).result()
+
+    try:
+        results = [show(alone(build.program, command)) for command in dict.fromkeys(it for job in jobs for it in job.builds)]
+        if any(result.failed for result in results):
+            return results
+        # End-to-end tests need only the agent, so the other tests are built while they wait.
+        early = [job for job in jobs if job.lane is Lane.REAL_TIME and not job.target]
+        started = [start(job) for job in early]
+        ready = {str(job): job for job in jobs if not job.target and job not in early}
+        for profile in sorted({job.profile for job in jobs if job.target}):
+            result, built = alone(build.tests, profile, [job for job in jobs if job.target and job.profile == profile])
+            results.append(show(result))
+            if result.failed:
+                return results
+            ready |= {str(job): job for job in built}
+        rest = [ready[str(job)] for job in jobs if job not in early]
+        started += [start(job) for job in rest if job.lane is not Lane.ALONE]
+        results += [future.result() for future in started]
+        results += [start(job).result() for job in rest if job.lane is Lane.ALONE]
+        return [alone(retry, result) for result in results]
+    finally:
+        for lane in lanes.values():
+            lane.shutdown(wait=False, cancel_futures=True)
+        for process in list(running):
+            os.kill(process.pid, signal.SIGTERM)
+        for lane in lanes.values():
+            lane.shutdown()
 
 
-def retry(first: Result) -> Result:
-    """Runs what failed once more, alone on the machine, and counts that outcome.
-
-    Only end-to-end modules, real-time tests and unit tests (some bound their own running time) get a second try.
-    """
-    job = first.job
-    if not first.failed or not (job.real_time or job.group == "unit"):
-        return first
-    passed_already = 0
-    if job.format is Format.LIBTEST:
-        if not first.has_summary or len(first.failed_tests) != first.failed:
-            # The binary crashed, so some tests did not run.
-            return first
-        job = replace(job, command=(*job.command, "--test-threads=1", "--exact", *first.failed_tests))
-        passed_already = first.passed
-    second = show(run(job), "second try: ")
-    if not second.failed:
-        print(f"PASSED AT THE SECOND TRY: {job.name}", *first.failed_tests, flush=True)
-    second.passed += passed_already
-    second.seconds += first.seconds
-    second.test_seconds = first.test_seconds | second.test_seconds
-    return second
+def run_and_show(job: Job) -> Result:
+    return show(run(job))
 
 
-def show(result: Result, prefix: str = "") -> Result:
-    print(f"== {prefix}{result.job.group}: {result.job.name} ({result.seconds:.0f} s)", *result.output, sep="\n", flush=True)
+def run_if_changed(job: Job) -> Result:
+    """Skips a test binary that has passed since it was last linked."""
+    binary = Path(job.command[0])
+    stamp, linked = binary.with_suffix(".passed"), str(binary.stat().st_mtime_ns)
+    if stamp.exists() and stamp.read_text() == linked:
+        return show(Result(job), "unchanged, not run: ")
+    result = run_and_show(job)
+    if not result.failed:
+        stamp.write_text(linked)
     return result
 
 
-def summarize(results: list[Result], build_seconds: float, seconds: float) -> None:
-    by_group, by_test = Counter(build=build_seconds), Counter()
-    for result in results:
-        by_group[result.job.group] += result.seconds
-        by_test.update({f"{result.job.name}: {test}": took for test, took in result.test_seconds.items()})
-    print(f"\nTime of each group. They overlap; the whole run took {seconds:.0f} s.")
-    for group, took in by_group.most_common():
-        print(f"{took:6.0f} s  {group}")
-    print("\nSlowest tests:")
-    for test, took in by_test.most_common(SLOWEST_TESTS):
-        print(f"{took:6.0f} s  {test}")
-    print()
-    for result in results:
-        if result.failed:
-            print(f"FAILED: {result.job.group}: {result.job.name}", *result.failed_tests)
-    print(f"{sum(result.passed for result in results)} passed, {sum(result.failed for result in results)} failed")
+def retry(first: Result) -> Result:
+    job = retries.second_try(first, retries.LISTED)
+    return retries.combine(first, show(run(job), "second try: ")) if job else first
+
+
+def remove_testnets(jobs: list[Job]) -> None:
+    """Takes down the testnets of jobs that were interrupted or crashed."""
+    for job in jobs:
+        if (ROOT / f"testnet/.run-{job.env['SKEIN_TESTNET']}").exists():
+            subprocess.run([ROOT / "testnet/down"], env=os.environ | job.env)
 
 
 if __name__ == "__main__":

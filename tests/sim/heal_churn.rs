@@ -15,7 +15,7 @@ use skein_state::store::{Change, Precondition};
 
 use crate::quiet::{leader, wait};
 use crate::scenarios::{pass, submit_change};
-use crate::seeds::number;
+use crate::seeds;
 use crate::users::read_value;
 use crate::world::{SimConfig, World};
 
@@ -179,9 +179,9 @@ fn heal(seed: u64) -> Cost {
 
 #[test]
 fn heal_creates_no_extra_pod_and_stops_no_wanted_pod() {
-    let seeds = number("SKEIN_SEEDS").unwrap_or(SEEDS);
+    let seeds = seeds::replayed().map_or(seeds::range(SEEDS), |seed| seed..seed + 1);
     let mut total = Cost::default();
-    for seed in number("SKEIN_SEED").map_or(0..seeds, |seed| seed..seed + 1) {
+    for seed in seeds.clone() {
         let cost = heal(seed);
         if (cost.created, cost.stopped) != (0, 0) || cost.exact > CONVERGENCE_TIMEOUT {
             println!("seed {seed}: {cost:?}");
@@ -190,7 +190,7 @@ fn heal_creates_no_extra_pod_and_stops_no_wanted_pod() {
         total.stopped += cost.stopped;
         total.exact = total.exact.max(cost.exact);
     }
-    println!("{seeds} heals: {total:?}");
+    println!("seeds {seeds:?}: {total:?}");
     assert_eq!((total.created, total.stopped), (0, 0));
     assert!(total.exact <= CONVERGENCE_TIMEOUT);
 }

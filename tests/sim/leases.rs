@@ -285,7 +285,7 @@ fn contests(seeds: std::ops::Range<u64>) {
 
 #[test]
 fn there_are_never_two_holders_of_a_lease() {
-    contests(0..SEEDS);
+    contests(crate::seeds::range(SEEDS));
 }
 
 #[test]

@@ -4,6 +4,7 @@
 //! ```text
 //! cargo test --test sim                       the default seeds
 //! SKEIN_SEEDS=1000 cargo test --test sim      more seeds
+//! SKEIN_FIRST_SEED=500 cargo test --test sim  other seeds
 //! SKEIN_SEED=42 cargo test --test sim replay -- --nocapture
 //! SKEIN_NODES=1 SKEIN_SEED=42 cargo test --test sim replay -- --nocapture
 //! ```
@@ -70,8 +71,11 @@ mod world;
 use seeds::Outcome;
 use world::{SimConfig, World};
 
+#[global_allocator]
+static ALLOCATOR: mimalloc::MiMalloc = mimalloc::MiMalloc;
+
 /// Number of seeds in a default run.
-const SEEDS: u64 = 200;
+const SEEDS: u64 = 48;
 
 #[test]
 fn invariants_hold_for_every_seed() {

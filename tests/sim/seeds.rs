@@ -2,6 +2,7 @@
 
 use std::collections::BTreeMap;
 use std::fmt::Debug;
+use std::ops::Range;
 
 /// Number of seeds within which an injected bug must be caught.
 const MAX_SEEDS_PER_BUG: u64 = 40;
@@ -16,14 +17,26 @@ pub struct Outcome {
     pub node_seconds: f64,
 }
 
-/// Runs `default_seeds` seeds, or as many as `SKEIN_SEEDS` specifies. `settings` are the variables that
+/// Returns the seeds of a test: `default_count` or `SKEIN_SEEDS` of them, from zero or `SKEIN_FIRST_SEED`.
+pub fn range(default_count: u64) -> Range<u64> {
+    let first = number("SKEIN_FIRST_SEED").unwrap_or(0);
+    first..first + number("SKEIN_SEEDS").unwrap_or(default_count)
+}
+
+/// Returns whether [`range`] has all default seeds. Other seeds need not reach the rare states.
+pub fn includes_default(default_count: u64) -> bool {
+    let seeds = range(default_count);
+    seeds.start == 0 && seeds.end >= default_count
+}
+
+/// Runs the seeds of [`range`]. `settings` are the variables that
 /// [`replay`](crate::replay) needs besides the seed. The `counted` counters must end up non-zero, since a fault that
 /// never occurs proves nothing.
 pub fn check_all_seeds(settings: &str, default_seeds: u64, counted: &[&str], mut run: impl FnMut(u64) -> Outcome) {
-    let seeds = number("SKEIN_SEEDS").unwrap_or(default_seeds);
+    let seeds = range(default_seeds);
     let mut counts: BTreeMap<&'static str, u64> = BTreeMap::new();
     let (mut simulated, before) = (0.0, cpu_seconds());
-    for seed in 0..seeds {
+    for seed in seeds.clone() {
         let outcome = run(seed);
         if let Err(broken) = outcome.result {
             panic!(
@@ -38,9 +51,8 @@ pub fn check_all_seeds(settings: &str, default_seeds: u64, counted: &[&str], mut
     }
     let took = cpu_seconds() - before;
     let speed = simulated / took;
-    println!("{seeds} seeds, {simulated:.0} node-seconds in {took:.1} CPU-seconds: {speed:.0} a second; {counts:?}");
-    // A shortened run need not reach the rare states.
-    for what in counted.iter().filter(|_| seeds >= default_seeds) {
+    println!("seeds {seeds:?}, {simulated:.0} node-seconds in {took:.1} CPU-seconds: {speed:.0} a second; {counts:?}");
+    for what in counted.iter().filter(|_| includes_default(default_seeds)) {
         assert!(counts.get(what).is_some_and(|n| *n > 0), "counter is zero: {what}");
     }
 }
@@ -59,9 +71,9 @@ pub fn planted_bugs_are_caught<B: Copy + Debug>(
 ) {
     for (bug, invariant) in planted {
         let caught = (0..MAX_SEEDS_PER_BUG)
-            .find_map(|seed| run(seed, *bug).err().filter(|broken| broken.starts_with(invariant)));
-        assert!(caught.is_some(), "{bug:?} was not caught by {invariant:?}");
-        println!("{bug:?}: {}", caught.unwrap_or_default());
+            .find_map(|seed| Some((seed, run(seed, *bug).err().filter(|broken| broken.starts_with(invariant))?)));
+        let (seed, broken) = caught.unwrap_or_else(|| panic!("{bug:?} was not caught by {invariant:?}"));
+        println!("{bug:?}, seed {seed}: {broken}");
     }
 }
 

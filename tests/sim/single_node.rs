@@ -18,7 +18,7 @@ const COUNTED: &[&str] = &[
 ];
 
 /// Number of seeds in a default run.
-const SEEDS: u64 = 60;
+const SEEDS: u64 = 12;
 
 const ALONE: SimConfig = SimConfig { nodes: Some(1), bug: None, watermark: None, tombstones: None, print: false };
 

@@ -8,7 +8,7 @@ use skein_base::features::LEVEL;
 use skein_node::keys_in;
 
 use crate::guard::*;
-use crate::seeds::number;
+use crate::seeds;
 
 fn key_ids(world: &World) -> Vec<String> {
     node(world, leader(world)).trust_state().summary.key_ids.clone()
@@ -42,7 +42,7 @@ fn worker_decrypts_only_its_pods_secrets_and_never_votes() {
 
 #[test]
 fn key_rotation_loses_no_secret_under_partitions_and_power_loss() {
-    for seed in 0..number("SKEIN_SEEDS").unwrap_or(6) {
+    for seed in seeds::range(6) {
         let mut world = world(seed);
         let (first, mut created) = (key_ids(&world), vec!["other".to_owned()]);
         for round in 0..8 {

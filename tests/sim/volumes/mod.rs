@@ -25,7 +25,7 @@ use skein_state::storage::disk::StorageNode;
 use skein_state::storage::{self, PROMOTE, VolumeBinding};
 
 use crate::scenarios::{create_object, submit_change, world};
-use crate::seeds::number;
+use crate::seeds;
 use crate::world::World;
 
 use fake_volumes::{FakeVolumes, NODES};
@@ -127,7 +127,7 @@ fn volume_pins_pod_with_or_without_leader() {
 #[test]
 fn drain_partitioned_at_any_moment_loses_nothing() {
     let mut scenario = Scenario::new("run");
-    for seed in 0..number("SKEIN_SEEDS").unwrap_or(4) {
+    for seed in seeds::range(4) {
         let (mut random, primary) = (StdRng::seed_from_u64(seed), scenario.writers()[0]);
         let (node, pod) = (Key::cluster(&kinds::NODE, NODES[primary]), Key::new(&kinds::POD, "default", "db-0"));
         scenario.edit(0, &node, &json!({"spec": {"unschedulable": true}}));

@@ -19,7 +19,7 @@ use skein_state::storage::{self, PROMOTE, Volume};
 
 use crate::datapath::{Bug, DataPaths, LAN, has_agent, linked};
 use crate::scenarios::{create_object, submit_change, world};
-use crate::seeds::{number, planted_bugs_are_caught};
+use crate::seeds::{self, planted_bugs_are_caught};
 use crate::volumes::fake_volumes::{FakeVolumes, NODES};
 use crate::world::World;
 
@@ -195,7 +195,7 @@ fn schedule(seed: u64, bug: Option<Bug>) -> Result<usize, String> {
 #[test]
 fn no_write_is_acknowledged_by_a_superseded_volume_while_its_node_is_reachable() {
     let run = |seed| schedule(seed, None).unwrap_or_else(|broken| panic!("seed {seed}: {broken}"));
-    let fenced: usize = (0..number("SKEIN_SEEDS").unwrap_or(6)).map(run).sum();
+    let fenced: usize = seeds::range(6).map(run).sum();
     assert!(fenced > 0, "no old pod was ever there to be fenced");
     let planted = [(Bug::FenceQueriesSkipped, "a superseded volume acknowledges")];
     planted_bugs_are_caught(&planted, |seed, bug| schedule(seed, Some(bug)).map(drop));

@@ -163,9 +163,9 @@ impl Scenario {
 #[test]
 fn hostile_worker_changes_only_what_it_is_granted() {
     let replayed = seeds::replayed();
-    let all = replayed.map_or(0..seeds::number("SKEIN_SEEDS").unwrap_or(SEEDS), |seed| seed..seed + 1);
+    let all = replayed.map_or(seeds::range(SEEDS), |seed| seed..seed + 1);
     let (mut honest, mut sent) = (BTreeMap::new(), BTreeSet::new());
-    for seed in all.clone() {
+    for seed in all {
         println!("seed {seed}");
         let scenario = Scenario::of(seed);
         let expected = honest.entry(scenario).or_insert_with(|| scenario.run(None, &mut sent));
@@ -175,7 +175,7 @@ fn hostile_worker_changes_only_what_it_is_granted() {
             assert!(differences.is_empty(), "seed {seed}, {when} the removal:\n{}", differences.join("\n"));
         }
     }
-    if all.count() as u64 >= SEEDS {
+    if replayed.is_none() && seeds::includes_default(SEEDS) {
         let messages = MessageKind::ALL.iter().map(|kind| format!("message {kind:?}"));
         let kinds = messages.chain(RecordKind::ALL.iter().map(|kind| format!("record {kind:?}")));
         let missing: Vec<_> = kinds.filter(|kind| !sent.contains(kind)).collect();

@@ -1,0 +1,72 @@
+"""The runner hides no failure, and counts all CPU time. The jobs here are small real programs."""
+
+import contextlib
+import io
+import sys
+import tempfile
+import unittest
+from dataclasses import replace
+from pathlib import Path
+from unittest import mock
+
+import groups
+import main
+import report
+import retries
+from job import Format, Job, Lane, Result, run
+
+MODULE = """
+import os, pathlib, unittest
+mark = pathlib.Path(__file__ + ".ran")
+is_first = not mark.exists()
+mark.touch()
+class Story(unittest.TestCase):
+    def test_1(self): pass
+    def test_2(self): {}
+    def test_3(self): {}
+unittest.main(verbosity=2)
+"""
+FLAKY = "assert not is_first"
+
+
+class Runner(unittest.TestCase):
+    def summary(self, listed="pass", unlisted="pass"):
+        file = Path(self.enterContext(tempfile.TemporaryDirectory())) / "module.py"
+        file.write_text(MODULE.format(listed, unlisted))
+        job = Job("module", (sys.executable, str(file)), Format.UNITTEST, Lane.REAL_TIME, group="e2e")
+        with mock.patch.dict(retries.LISTED, {"e2e:module": {"Story.test_2": "why"}}), contextlib.redirect_stdout(io.StringIO()) as text:
+            report.summarize(main.run_all([job]), 0)
+        return [line for line in text.getvalue().rpartition("\n\n")[2].splitlines() if not line.startswith(" ")]
+
+    def test_an_unlisted_test_has_one_try(self):
+        self.assertEqual(self.summary(unlisted=FLAKY), ["FAILED: e2e:module Story.test_3", "2 passed, 1 failed"])
+
+    def test_the_summary_names_a_second_try(self):
+        self.assertEqual(self.summary(listed=FLAKY), ["NEEDED A SECOND TRY: e2e:module Story.test_2", "3 passed, 0 failed"])
+
+    def test_a_listed_test_fails_at_its_second_try(self):
+        self.assertEqual(self.summary(listed="assert False")[-1], "2 passed, 1 failed")
+
+    def test_a_listed_test_gives_no_other_failure_a_second_try(self):
+        for other in (FLAKY, f"\n        with self.subTest(n=1): {FLAKY}", "unittest.addModuleCleanup(lambda: 1 / (not is_first))",
+                      "is_first and os._exit(1)"):
+            with self.subTest(other=other):
+                self.assertRegex(self.summary(FLAKY, other)[0], "^FAILED")
+
+    def test_an_early_exit_is_a_failure(self):
+        self.assertEqual(self.summary(listed="os._exit(0)")[-1], "1 passed, 1 failed")
+
+    def test_unit_tests_and_the_simulator_have_one_try_even_if_listed(self):
+        for job in groups.select(["unit", "sim", "random", "soak", "traffic"]):
+            first = Result(job, failed=1, failed_tests=["test"], has_summary=True)
+            self.assertEqual(bool(retries.second_try(first, {str(job): {"test": "why"}})), job.group == "traffic", job)
+            self.assertIsNone(retries.second_try(replace(first, has_summary=False), {str(job): {"test": "why"}}))
+
+    def test_the_cpu_time_of_a_detached_process_counts(self):
+        busy = "import os, time\nwhile time.process_time() < 0.5: pass\nprint(os.getpid())"
+        script = 'pid=$(setsid --fork "$0" -c "$1"); while [ -e "/proc/$pid" ]; do sleep 0.1; done'
+        self.assertGreater(run(Job("detached", ("sh", "-c", script, sys.executable, busy))).cpu_seconds, 0.45)
+
+
+if __name__ == "__main__":
+    unittest.main(verbosity=2)

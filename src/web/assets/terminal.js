@@ -2,6 +2,7 @@
 import { describe, element, post, stream } from "./client.js";
 
 const MAX_SCROLLBACK = 2000;
+const MAX_DRAW_SHARE = 0.25;
 const MAX_POST_BYTES = 32768;
 const CURSOR_KEYS = { ArrowUp: "A", ArrowDown: "B", ArrowRight: "C", ArrowLeft: "D", Home: "H", End: "F" };
 const KEYS = {
@@ -32,7 +33,7 @@ function row(runs) {
 export function mount(root, signal) {
   const [form, state, screen, scrolled, rows, input] = ["form", ".w-state", ".w-screen", ".w-scrolled", ".w-rows", "textarea"]
     .map((selector) => root.querySelector(selector));
-  let connection, id, modes = {}, queue = new Uint8Array(), isPending = false, isSending = false;
+  let connection, id, modes = {}, queue = new Uint8Array(), isPending = false, isSending = false, undrawn, nextDraw = 0;
 
   function size() {
     const probe = rows.appendChild(row([["M".repeat(20), "", null, null]]));
@@ -57,19 +58,34 @@ export function mount(root, signal) {
     isSending = false;
   }
 
-  function draw(update) {
-    const isAtEnd = screen.scrollHeight - screen.scrollTop - screen.clientHeight < 24;
+  // Updates are merged while the page rests. Drawing each of a flood would leave a slow device no time for Ctrl+C.
+  function merge(update) {
     modes = update;
+    if (!undrawn) setTimeout(draw, nextDraw - performance.now());
+    undrawn = {
+      height: update.height,
+      scrolled: [...(undrawn?.scrolled ?? []), ...update.scrolled].slice(-MAX_SCROLLBACK),
+      changed: new Map([...(undrawn?.changed ?? []), ...update.changed].filter(([n]) => n < update.height)),
+    };
+  }
+
+  function draw() {
+    if (!undrawn) return;
+    const [update, started] = [undrawn, performance.now()];
+    undrawn = null;
+    const isAtEnd = screen.scrollHeight - screen.scrollTop - screen.clientHeight < 24;
     scrolled.append(...update.scrolled.map(row));
     for (let extra = scrolled.childElementCount - MAX_SCROLLBACK; extra > 0; extra--) scrolled.firstChild.remove();
     while (rows.childElementCount > update.height) rows.lastChild.remove();
     while (rows.childElementCount < update.height) rows.append(row([]));
     for (const [n, runs] of update.changed) rows.children[n].replaceWith(row(runs));
     if (isAtEnd) screen.scrollTop = screen.scrollHeight;
+    nextDraw = started + (performance.now() - started) / MAX_DRAW_SHARE;
   }
 
   function onEvent(event) {
-    if (event.changed) return draw(event);
+    if (event.changed) return merge(event);
+    draw();
     id = event.id;
     state.textContent = event.ended ?? "Connected. Shift+Tab leaves the terminal.";
     input.disabled = !id;
@@ -79,6 +95,7 @@ export function mount(root, signal) {
   async function connect() {
     connection = new AbortController();
     [form.connect.textContent, state.textContent, queue] = ["Disconnect", "Connecting…", new Uint8Array()];
+    undrawn = null;
     scrolled.replaceChildren();
     rows.replaceChildren();
     const { pod, namespace } = root.dataset;

@@ -11,6 +11,7 @@ use rcgen::{CertificateParams, CustomExtension, DistinguishedName, KeyPair, Publ
 use rustls::CertificateError;
 use rustls_pki_types::{CertificateDer, PrivateKeyDer, SubjectPublicKeyInfoDer};
 use x509_parser::extensions::X509Extension;
+use x509_parser::oid_registry::{OID_SIG_ECDSA_WITH_SHA256, OID_SIG_ECDSA_WITH_SHA384, OID_SIG_ED25519};
 
 /// The OID of the libp2p Public Key Extension.
 const EXTENSION_OID: &[u64] = &[1, 3, 6, 1, 4, 1, 53594, 1, 1];
@@ -48,7 +49,10 @@ pub(super) fn verify<'a>(der: &'a CertificateDer<'_>) -> Result<Verified<'a>, Ce
         yasna::decode_der::<(Vec<u8>, Vec<u8>)>(extension.value).map_err(|_| CertificateError::BadEncoding)?;
     let node = PublicKey::try_decode_protobuf(&node).map_err(|_| CertificateError::BadEncoding)?;
     let key = certificate.tbs_certificate.subject_pki.raw;
-    if !node.verify(&signed_message(key), &signature) || certificate.verify_signature(None).is_err() {
+    // The parser would also accept SHA-1, which the specification forbids.
+    let is_strong = [OID_SIG_ECDSA_WITH_SHA256, OID_SIG_ECDSA_WITH_SHA384, OID_SIG_ED25519]
+        .contains(&certificate.signature_algorithm.algorithm);
+    if !is_strong || !node.verify(&signed_message(key), &signature) || certificate.verify_signature(None).is_err() {
         return Err(CertificateError::BadSignature);
     }
     Ok(Verified { peer: node.to_peer_id(), key: key.into() })

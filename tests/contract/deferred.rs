@@ -56,6 +56,8 @@ fn fails_like_any_other(driver: &mut DockerDriver) {
         let spec = ContainerSpec { command: vec!["missing".into()], ..pod.container("web", 0, &Behaviour::Run) };
         let failure = pod.fails_to_start(spec);
         if may_defer {
+            // The listing that the failure causes may come before its report.
+            pod.driver.restart_agent();
             assert_eq!(pod.listed().expect("it has a sandbox").containers, []);
         }
         pod.remove();

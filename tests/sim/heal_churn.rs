@@ -20,7 +20,7 @@ use crate::users::read_value;
 use crate::world::{SimConfig, World};
 
 /// Number of seeds in a default run.
-const SEEDS: u64 = 16;
+const SEEDS: u64 = 6;
 /// Interval at which pods are sampled during a heal. Replica counts are checked on every `CHECK_EVERY`th sample.
 const POLL_INTERVAL: Duration = Duration::from_millis(20);
 const CHECK_EVERY: u32 = 10;

@@ -31,7 +31,7 @@ fn power_cycle(seed: u64, count: usize) -> Duration {
         world.schedule(docker, SimEvent::DockerBack(host));
         world.bring_back(host).expect("invariants hold");
     }
-    wait_until_stable(&mut world, 60_000, |world| in_full_service(world, 2 * count))
+    wait_until_stable(&mut world, 60_000, 2 * count)
 }
 
 fn power_cycles(count: usize, seeds: u64) {

@@ -77,14 +77,23 @@ pub fn wait(world: &mut World, timeout_ms: u64, condition: impl Fn(&World) -> bo
     world.now - since
 }
 
-/// Returns the time until `condition` holds continuously for 30 seconds.
+/// Returns the time until [`in_full_service`] holds continuously for 30 seconds.
 ///
 /// # Panics
 /// Panics if that does not start within `timeout_ms` milliseconds.
-pub fn wait_until_stable(world: &mut World, timeout_ms: u64, condition: impl Fn(&World) -> bool) -> Duration {
+pub fn wait_until_stable(world: &mut World, timeout_ms: u64, replicas: usize) -> Duration {
     let (since, mut last) = (world.now, world.now);
+    // The check parses every pod, so it is repeated only when something that it reads has changed.
+    let inputs = |host: &crate::host::Host| {
+        (host.node.is_some(), host.view.revision(), host.routes.clone(), host.docker.running().collect::<Vec<_>>())
+    };
+    let (mut checked, mut is_serving) = (Vec::new(), false);
     while world.now < last + Duration::from_secs(30) {
-        if !condition(world) {
+        let current: Vec<_> = world.hosts.iter().map(inputs).collect();
+        if current != checked {
+            (checked, is_serving) = (current, in_full_service(world, replicas));
+        }
+        if !is_serving {
             last = world.now;
         }
         assert!(last <= since + Duration::from_millis(timeout_ms), "not within {timeout_ms} ms");

@@ -65,12 +65,14 @@ pub fn check_deterministic(seeds: u64, run: impl Fn(u64) -> String) {
 }
 
 /// Checks that the invariants are effective: for each injected bug, some seed must violate the expected invariant.
+/// An outdated first seed costs only time, and the output has the current one.
 pub fn planted_bugs_are_caught<B: Copy + Debug>(
-    planted: &[(B, &str)],
+    planted: &[(B, &str, u64)],
     mut run: impl FnMut(u64, B) -> Result<(), String>,
 ) {
-    for (bug, invariant) in planted {
-        let caught = (0..MAX_SEEDS_PER_BUG)
+    for (bug, invariant, first) in planted {
+        let caught = (*first..MAX_SEEDS_PER_BUG)
+            .chain(0..*first)
             .find_map(|seed| Some((seed, run(seed, *bug).err().filter(|broken| broken.starts_with(invariant))?)));
         let (seed, broken) = caught.unwrap_or_else(|| panic!("{bug:?} was not caught by {invariant:?}"));
         println!("{bug:?}, seed {seed}: {broken}");

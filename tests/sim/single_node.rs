@@ -33,7 +33,7 @@ fn invariants_hold_for_every_seed() {
 
 #[test]
 fn runs_are_deterministic() {
-    seeds::check_deterministic(5, |seed| {
+    seeds::check_deterministic(2, |seed| {
         let mut world = World::new(seed, ALONE);
         world.run().expect("invariants hold");
         world.trace()

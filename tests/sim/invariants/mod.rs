@@ -26,28 +26,28 @@ use crate::host::Host;
 use crate::ledger::Ledger;
 use crate::world::Bug;
 
-/// Each injected bug, with the invariant that must catch it.
-pub const PLANTED: &[(Bug, &str)] = &[
-    (Bug::IdleFencer, exclusive::NAME),
-    (Bug::ForgottenBallots, leaders::NAME),
-    (Bug::SecondScheduler, bound::NAME),
-    (Bug::DeafNode, equal::NAME),
-    (Bug::LostRemovals, replicas::NAME),
-    (Bug::WrongClock, kept::NAME),
-    (Bug::LostTombstones, deleted::NAME),
-    (Bug::OldDisk, tombstones::NAME),
-    (Bug::LyingDisk, acknowledged::NAME),
-    (Bug::DoubleStart, once::NAME),
-    (Bug::TidyUser, displaced::NAME),
+/// Each injected bug, with the invariant that must catch it and the seed to try first.
+pub const PLANTED: &[(Bug, &str, u64)] = &[
+    (Bug::IdleFencer, exclusive::NAME, 1),
+    (Bug::ForgottenBallots, leaders::NAME, 4),
+    (Bug::SecondScheduler, bound::NAME, 0),
+    (Bug::DeafNode, equal::NAME, 0),
+    (Bug::LostRemovals, replicas::NAME, 2),
+    (Bug::WrongClock, kept::NAME, 27),
+    (Bug::LostTombstones, deleted::NAME, 1),
+    (Bug::OldDisk, tombstones::NAME, 0),
+    (Bug::LyingDisk, acknowledged::NAME, 3),
+    (Bug::DoubleStart, once::NAME, 0),
+    (Bug::TidyUser, displaced::NAME, 6),
 ];
 
 /// Like [`PLANTED`], for a single-node cluster.
-pub const PLANTED_SINGLE_NODE: &[(Bug, &str)] = &[
-    (Bug::LyingDisk, acknowledged::NAME),
-    (Bug::LostTombstones, deleted::NAME),
-    (Bug::LostRemovals, replicas::NAME),
-    (Bug::DoubleStart, once::NAME),
-    (Bug::ForgottenCeiling, versions::NAME),
+pub const PLANTED_SINGLE_NODE: &[(Bug, &str, u64)] = &[
+    (Bug::LyingDisk, acknowledged::NAME, 2),
+    (Bug::LostTombstones, deleted::NAME, 0),
+    (Bug::LostRemovals, replicas::NAME, 0),
+    (Bug::DoubleStart, once::NAME, 0),
+    (Bug::ForgottenCeiling, versions::NAME, 0),
 ];
 
 /// Checks the invariants that hold after every event on a host.

@@ -66,6 +66,10 @@ def digest(file):
     return hashlib.sha256(Path(file).read_bytes()).hexdigest()
 
 
+def runs(node, build):
+    return all(subprocess.run(["cmp", "-s", build, it]).returncode == 0 for it in (program(node), f"/proc/{agents.pid_of(node)}/exe"))
+
+
 def bad_build(name, then):
     """A program that tells a feature level as an agent does, and does something else instead of its work."""
     source = f'#include <stdio.h>\n#include <unistd.h>\nint main(int n, char **word) {{ if (*word[1] == 102) return !puts("99"); {then}; }}'
@@ -171,7 +175,7 @@ class Upgrade(unittest.TestCase):
     def all_run(self, build):
         all_ready()
         for node in NODES:
-            self.assertEqual({digest(program(node)), digest(f"/proc/{agents.pid_of(node)}/exe")}, {digest(build)}, node)
+            self.assertTrue(runs(node, build), node)
             self.assertEqual(os.listdir(program(node).parent), ["agent"])
         self.assertEqual(identity(settled()), self.pods)
 
@@ -197,8 +201,9 @@ class Upgrade(unittest.TestCase):
     def test_3_a_version_is_fetched_and_no_pod_restarts_and_no_connection_fails(self):
         release = RUN / "releases/v9.9.9"
         release.mkdir(parents=True)
-        shutil.copy(RUN / "new", release / "agent-x86_64")
-        (release / "SHA256SUMS").write_text(f"{digest(RUN / 'old')}  agent-x86_64\n")
+        # A small program is refused sooner.
+        shutil.copy("/bin/false", release / "agent-x86_64")
+        (release / "SHA256SUMS").write_text(f"{digest('/bin/true')}  agent-x86_64\n")
         here = lan(253)
         sh("openssl", "req", "-x509", "-newkey", "rsa:2048", "-nodes", "-subj", "/CN=releases", "-addext", f"subjectAltName=IP:{here}",
            "-keyout", RUN / "releases.key", "-out", RUN / "releases.crt")
@@ -214,7 +219,7 @@ class Upgrade(unittest.TestCase):
         sign(binary, "skein 9.9.9 x86_64")
         self.assertIn("give --release-key", upgrade("9.9.9")[1])
         self.assertIn("does not match SHA256SUMS", upgrade("9.9.9", *key)[1])
-        (release / "SHA256SUMS").write_text(f"{digest(RUN / 'new')}  agent-x86_64\n")
+        (release / "SHA256SUMS").write_text(f"{digest(binary)}  agent-x86_64\n")
         (release / "agent-x86_64.minisig").unlink()
         self.assertIn("agent-x86_64.minisig", upgrade("9.9.9", *key)[1])
         for comment, signer, why in (("skein 9.9.9 x86_64", "other", "not signed with a release key"),
@@ -224,6 +229,8 @@ class Upgrade(unittest.TestCase):
             code, text = upgrade("9.9.9", *key)
             self.assertTrue(code == 1 and why in text, text)
         self.all_run(RUN / "old")
+        shutil.copy(RUN / "new", binary)
+        (release / "SHA256SUMS").write_text(f"{digest(binary)}  agent-x86_64\n")
         sign(binary, "skein 9.9.9 x86_64")
 
         prober = Prober("x1", [f"{address(node)}:30080" for node in NODES], interval=20, timeout=3000)
@@ -247,11 +254,11 @@ class Upgrade(unittest.TestCase):
         self.assertIn("n4: not upgraded: it accepts only signed builds", text)
         shutil.copy(RUN / "old.minisig", RUN / "new.minisig")
         self.assertIn("does not match its signature", upgrade(RUN / "new")[1])
-        self.assertEqual((digest(program("n4")), os.listdir(program("n4").parent)), (digest(RUN / "old"), ["agent"]))
+        self.assertEqual((runs("n4", RUN / "old"), os.listdir(program("n4").parent)), (True, ["agent"]))
         sign(RUN / "new", "skein 9.9.9 x86_64")
         code, text = upgrade(RUN / "new")
         self.assertEqual((code, text.count("already"), text.count("n4: upgraded")), (0, 3, 1), text)
-        self.assertEqual({digest(program("n4")), digest(f"/proc/{agents.pid_of('n4')}/exe")}, {digest(RUN / "new")})
+        self.assertTrue(runs("n4", RUN / "new"))
 
 
 if __name__ == "__main__":

@@ -5,6 +5,7 @@ import base64
 import contextlib
 import itertools
 import json
+import os
 import re
 import subprocess
 import sys
@@ -649,11 +650,11 @@ class Kubectl:
     def test_every_listable_kind_can_be_listed_and_described(self):
         kinds = self.run_("api-resources", "--verbs=list,get", "-o", "name").split()
         self.assertGreater(len(kinds), 40)
-        for kind in kinds:
-            with self.subTest(kind=kind):
-                self.run_("get", kind)
-                self.run_("get", kind, "-o", "yaml")
-                self.run_("describe", kind)
+        for some in (",".join(kinds[n::8]) for n in range(8)):
+            with self.subTest(kinds=some):
+                self.run_("get", some)
+                self.run_("get", some, "-o", "yaml")
+                self.run_("describe", some)
 
     def test_a_job_runs_to_its_end(self):
         with self.made("job", "once", "--image=web:1", "--", "echo", "done it"):

@@ -30,8 +30,10 @@ install() {
   [ $missing = 0 ] && return
   say "installing $*"
   export DEBIAN_FRONTEND=noninteractive
-  apt-get install -y -qq --no-install-recommends "$@" >/dev/null 2>&1 && return
-  apt-get update -qq >/dev/null && apt-get install -y -qq --no-install-recommends "$@" >/dev/null
+  # Testnets that start side by side would fail on apt's own locks.
+  local apt=(flock --close /run/skein-apt.lock apt-get -qq)
+  "${apt[@]}" install -y --no-install-recommends "$@" >/dev/null 2>&1 && return
+  "${apt[@]}" update >/dev/null && "${apt[@]}" install -y --no-install-recommends "$@" >/dev/null
 }
 
 # Checkouts share the target directory, and with it the built dependencies. Cargo compares only modification times, so it would take
@@ -39,7 +41,7 @@ install() {
 claim_target() {
   local owner=$CARGO_TARGET_DIR/checkout
   [ "$(cat "$owner" 2>/dev/null)" != "$root" ] || return 0
-  touch "$root"/src/lib.rs "$root"/src/*/lib.rs
+  touch "$root"/src/lib.rs "$root"/src/*/{lib,build}.rs
   mkdir -p "$CARGO_TARGET_DIR"
   echo "$root" >"$owner"
 }

@@ -18,7 +18,7 @@ import agents  # noqa: E402
 import rude  # noqa: E402
 import strange  # noqa: E402
 from api import Administrator, Api  # noqa: E402
-from commands import at_once, eventually, sh  # noqa: E402
+from commands import at_once, check_bound, eventually, sh  # noqa: E402
 from installed import install, npm, pip, place  # noqa: E402
 from testnet import (NODES, RUN, TARGET, all_ready, at, boot, fetch, get, is_ready, kubectl, kubectl_said, leader, next_leader,  # noqa: E402
                      ready_nodes, testnet)
@@ -576,7 +576,7 @@ class RudeClients(unittest.TestCase):
                 thread.join(timeout=30)
                 print(f"      {name}: others' p99 {p99:.0f} ms, {grown:.1f} MB more", flush=True)
                 self.assertEqual(len(result), 1, "it could go on to its end")
-                self.assertLess(p99, 100)
+                check_bound(self, "p99 in ms", p99, 100)
                 self.assertLess(grown, 50)
                 if name == "deep_bodies":
                     self.assertEqual(set(result[0]), {400})

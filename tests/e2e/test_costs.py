@@ -12,6 +12,7 @@ from pathlib import Path
 sys.path.insert(0, str(Path(__file__).resolve().parents[1] / "lib"))
 from agents import pid_of  # noqa: E402
 from api import Api  # noqa: E402
+from commands import check_bound  # noqa: E402
 from costs import counted  # noqa: E402
 from testnet import boot, kubectl  # noqa: E402
 from traffic import apply, data_paths, ingress, lan, served, thing  # noqa: E402
@@ -45,7 +46,7 @@ class Costs(unittest.TestCase):
     def check(self, name, counts, costs):
         print(f"{name}: {counts[0]:.1f} allocations, {counts[1]:.1f} system calls; in all {costs.system_calls.most_common(12)}")
         for unit, count, baseline in zip(["allocations", "system calls"], counts, BASELINES[name], strict=True):
-            self.assertLessEqual(count, baseline * MAX_GROWTH, f"{name}: too many {unit}")
+            check_bound(self, f"{name}: {unit}", count, baseline * MAX_GROWTH)
             self.assertGreater(count, baseline / 3, f"{name}: the baseline of {unit} is too high to guard anything")
 
     def check_each(self, name, operation, times):

@@ -15,7 +15,7 @@ from pathlib import Path
 
 sys.path.insert(0, str(Path(__file__).resolve().parents[1] / "lib"))
 import agents  # noqa: E402
-from commands import eventually, listening, said, sh  # noqa: E402
+from commands import check_bound, eventually, listening, said, sh  # noqa: E402
 from testnet import (AGENT, KUBECTL, NAME, NODES, RUN, Prober, address, all_ready, at, boot, container_of, create, docker, fetch,  # noqa: E402
                      function, get, identity, is_ready, kubectl, kubectl_said, leader, next_leader, on, on_said, pods,
                      ready_nodes, restarts, settled, started, testnet)
@@ -175,7 +175,7 @@ class Story(unittest.TestCase):
         time.sleep(3)
         reports = [prober.end() for prober in probers]
         # One second and more of it is the kernel's, which takes down the dead agent's network namespace.
-        self.assertLess(took, 3.0)
+        check_bound(self, "seconds to restart", took, 3.0)
         ended = 0
         for report in reports:
             failed = [attempt for attempt in report["failed"] if not broken_off(attempt, "n2", killed, found)]
@@ -223,7 +223,7 @@ class Story(unittest.TestCase):
             f"slow ones: {[len(r['slow']) for r in reports]}, worst {max(sum((r['slow'] for r in reports), [0]))} ms")
         for report in reports:
             self.assertLess(report["failing"], 0.5, report["failed"])
-        self.assertLess(replaced, REPLACED)
+        check_bound(self, "seconds to replace the pods", replaced, REPLACED)
         self.assertEqual(get("pod", victim["metadata"]["name"])["metadata"]["uid"], victim["metadata"]["uid"],
                          "a lost pod is not deleted")
         self.alone(victim, ip, home)
@@ -305,7 +305,7 @@ class Story(unittest.TestCase):
                 f"{time.monotonic() - began:.1f} s")
             testnet("start", former)
             eventually("the one that was killed", lambda: ready_nodes(former) == set(NODES))
-        self.assertLess(worst, 2.0)
+        check_bound(self, "seconds to elect a leader", worst, 2.0)
         kubectl("scale", "deployment/web", "--replicas=3")
         settled()
 

@@ -62,7 +62,7 @@ def long_rust(targets: str, *arguments: str) -> list[Job]:
 def properties(crate: str) -> list[Job]:
     """Runs a crate's property tests on new seeds."""
     files = ROOT.glob(f"src/{crate.removeprefix('skein_')}/**/*.rs")
-    names = [name for file in files for name in re.findall(r"fn (\w+)\([^{]* in ", file.read_text().partition("proptest! {")[2])]
+    names = [name for file in files for name in re.findall(r"fn (\w+)\((?!\))", file.read_text().partition("proptest! {")[2])]
     return [rust(crate, *names, name=f"{crate}-{n}", PROPTEST_RNG_SEED=DRAWN_SEED + n) for n in range(PROPERTY_ROUNDS) if names]
 
 

@@ -1,10 +1,15 @@
 """A job is one process of the gate. This module runs it and reads its test results."""
 
+import contextlib
 import enum
 import os
 import re
+import select
+import signal
 import subprocess
+import threading
 import time
+from collections.abc import Iterator
 from dataclasses import dataclass, field
 from pathlib import Path
 
@@ -17,6 +22,7 @@ UNITTEST_CASE = re.compile(r"test\w* \(\w+\.(\S+)\)")
 UNITTEST_OUTCOME = re.compile(r"(?:.* \.\.\. )?(ok|FAIL|ERROR)")
 # The heading of a traceback, also that of a subtest or a fixture.
 UNITTEST_FAILURE = re.compile(r"(?:FAIL|ERROR): (\w+) \(\w+(?:\.(\w+))?")
+UNITTEST_TOO_SLOW = "commands.TooSlow: "
 UNITTEST_SUMMARY = re.compile(r"Ran \d+ tests? in ")
 
 # As a subreaper, tini inherits the agents, engines and containers that a job detaches, so their CPU time counts as the job's.
@@ -24,7 +30,11 @@ SUBREAPER = ("tini", "-s", "-g", "--")
 # A kernel with autogroups shares the CPU equally among sessions, whatever the policy of their processes: see sched(7).
 IDLE_PRIORITY = ("sh", "-c", '[ ! -w /proc/self/autogroup ] || echo 19 >/proc/self/autogroup; exec chrt --idle 0 "$@"', "idle")
 
-running: set[subprocess.Popen] = set()
+# The time that a job gets to clean up after SIGTERM.
+GRACE_SECONDS = 30
+
+# While this is set, every job is stopped.
+stopping = threading.Event()
 
 
 class Format(enum.Enum):
@@ -60,6 +70,8 @@ class Job:
     builds: tuple[str, ...] = ()
     group: str = ""
     cwd: Path = ROOT
+    # The time after which a real-time job counts as hung. How long the others take depends on the CPU time that they get.
+    max_seconds: float = 30 * 60
 
     def __str__(self) -> str:
         return f"{self.group}:{self.name}"
@@ -73,6 +85,8 @@ class Result:
     # Whether the test runner reached its end.
     has_summary: bool = False
     failed_tests: list[str] = field(default_factory=list)
+    # The numbers of the failures that were missed time bounds.
+    slow_failures: set[int] = field(default_factory=set)
     # The tests that failed at first and were run again.
     retried_tests: list[str] = field(default_factory=list)
     test_seconds: dict[str, float] = field(default_factory=dict)
@@ -89,10 +103,9 @@ def run(job: Job) -> Result:
     test = job.name
     with subprocess.Popen(
         SUBREAPER + IDLE_PRIORITY * (job.lane is Lane.COMPUTE) + job.command, cwd=job.cwd, env=os.environ | job.env,
-        text=True, errors="replace", stdin=subprocess.DEVNULL, stdout=subprocess.PIPE, stderr=subprocess.STDOUT, start_new_session=True,
+        bufsize=0, stdin=subprocess.DEVNULL, stdout=subprocess.PIPE, stderr=subprocess.STDOUT, start_new_session=True,
     ) as process:
-        running.add(process)
-        for line in map(str.rstrip, process.stdout):
+        for line in lines(process, started + job.max_seconds if job.lane is Lane.REAL_TIME else float("inf")):
             if job.format is Format.LIBTEST and not read_libtest(line, result):
                 continue
             result.output.append(line)
@@ -102,7 +115,6 @@ def run(job: Job) -> Result:
                 if read_unittest(line, result):
                     result.test_seconds[test] = time.monotonic() - test_started
                     test_started = time.monotonic()
-        running.remove(process)
         _, status, usage = os.wait4(process.pid, 0)
         process.returncode = os.waitstatus_to_exitcode(status)
     if job.format is Format.EXIT_CODE:
@@ -111,6 +123,30 @@ def run(job: Job) -> Result:
         result.failed = 1
     result.seconds, result.cpu_seconds = time.monotonic() - started, usage.ru_utime + usage.ru_stime
     return result
+
+
+def lines(process: subprocess.Popen, deadline: float) -> Iterator[str]:
+    """Yields the output until the process exits, even if a daemon that it left keeps the pipe open. Stops it at the deadline."""
+    rest, stopped_at = b"", None
+    while True:
+        has_exited = os.waitid(os.P_PID, process.pid, os.WEXITED | os.WNOHANG | os.WNOWAIT)
+        if select.select([process.stdout], [], [], 0 if has_exited else 0.5)[0]:
+            # One read empties the pipe.
+            *whole, rest = (rest + process.stdout.read(1 << 20)).split(b"\n")
+            yield from (line.decode(errors="replace").rstrip() for line in whole)
+        if has_exited:
+            break
+        if stopped_at is None and (stopping.is_set() or time.monotonic() > deadline):
+            stopped_at = time.monotonic()
+            os.kill(process.pid, signal.SIGTERM)
+        elif stopped_at and time.monotonic() > stopped_at + GRACE_SECONDS:
+            for pid in subprocess.run(("pgrep", "--session", str(process.pid)), capture_output=True).stdout.split():
+                with contextlib.suppress(ProcessLookupError):
+                    os.kill(int(pid), signal.SIGKILL)
+    if rest:
+        yield rest.decode(errors="replace")
+    if stopped_at and stopped_at > deadline:
+        yield "The job was stopped, since it did not end in time."
 
 
 def read_libtest(line: str, result: Result) -> bool:
@@ -132,6 +168,8 @@ def read_unittest(line: str, result: Result) -> bool:
     if failure := UNITTEST_FAILURE.match(line):
         result.failed += 1
         result.failed_tests.append(f"{failure[2]}.{failure[1]}" if failure[2] else failure[1])
+    elif line.startswith(UNITTEST_TOO_SLOW) and result.failed:
+        result.slow_failures.add(result.failed)
     elif UNITTEST_SUMMARY.match(line):
         result.has_summary = True
     elif outcome := UNITTEST_OUTCOME.fullmatch(line):

@@ -11,11 +11,11 @@ from pathlib import Path
 import build
 import groups
 import retries
-from job import ROOT, Job, Lane, Result, run, running
+from job import ROOT, Job, Lane, Result, run, stopping
 from report import has_drawn_seed, show, summarize
 
-# Real-time jobs mostly wait, so several run side by side.
-REAL_TIME_JOBS = int(os.environ.get("SKEIN_JOBS", "3"))
+# A real-time job uses up to a core, and the compute jobs take what it leaves. More of them would miss deadlines and end no sooner.
+REAL_TIME_JOBS = int(os.environ.get("SKEIN_JOBS") or min(len(os.sched_getaffinity(0)), 4))
 COMPUTE_JOBS = 2
 
 
@@ -50,7 +50,9 @@ def run_all(jobs: list[Job], only_changed: bool = False) -> list[Result]:
     lanes = {lane: ThreadPoolExecutor(size) for lane, size in sizes.items()}
 
     def start(job: Job) -> Future:
-        return lanes[job.lane].submit(run_if_changed if only_changed and job.target else run_and_show, job)
+        # The scenarios are files that their binary reads when it runs.
+        may_skip = only_changed and job.target not in ("", "scenarios")
+        return lanes[job.lane].submit(run_if_changed if may_skip else run_and_show, job)
 
     def alone(work, *arguments):
         return lanes[Lane.ALONE].submit(work, *arguments).result()
@@ -77,10 +79,10 @@ def run_all(jobs: list[Job], only_changed: bool = False) -> list[Result]:
     finally:
         for lane in lanes.values():
             lane.shutdown(wait=False, cancel_futures=True)
-        for process in list(running):
-            os.kill(process.pid, signal.SIGTERM)
+        stopping.set()
         for lane in lanes.values():
             lane.shutdown()
+        stopping.clear()
 
 
 def run_and_show(job: Job) -> Result:
@@ -100,8 +102,10 @@ def run_if_changed(job: Job) -> Result:
 
 
 def retry(first: Result) -> Result:
-    job = retries.second_try(first, retries.LISTED)
-    return retries.combine(first, show(run(job), "second try: ")) if job else first
+    if not retries.gets_second_try(first, retries.LISTED):
+        return first
+    # The whole job runs again, since the tests of a module build on each other.
+    return retries.combine(first, show(run(first.job), "second try: "))
 
 
 def remove_testnets(jobs: list[Job]) -> None:

@@ -6,6 +6,8 @@ from groups import DRAWN_SEED, FIXED_SEED
 from job import Job, Result
 
 SLOWEST_TESTS = 10
+# A CI system may keep only the end of a log, so the summary repeats this much of each failure.
+FAILURE_LINES = 25
 
 
 def show(result: Result, prefix: str = "") -> Result:
@@ -33,6 +35,9 @@ def summarize(results: list[Result], seconds: float) -> None:
     print("\nSlowest tests, with their waits for the CPU:")
     for test, took in by_test.most_common(SLOWEST_TESTS):
         print(f"{took:6.0f} s  {test}")
+    for result in results:
+        if result.failed:
+            print(f"\nThe end of {result.job}:", *(line[:400] for line in result.output[-FAILURE_LINES:]), sep="\n  | ")
     print()
     for result in results:
         for test in result.retried_tests:

@@ -2,6 +2,8 @@
 
 import contextlib
 import io
+import os
+import signal
 import sys
 import tempfile
 import unittest
@@ -13,10 +15,11 @@ import groups
 import main
 import report
 import retries
-from job import Format, Job, Lane, Result, run
+from job import ROOT, Format, Job, Lane, Result, run
 
 MODULE = """
 import os, pathlib, unittest
+from commands import check_bound
 mark = pathlib.Path(__file__ + ".ran")
 is_first = not mark.exists()
 mark.touch()
@@ -27,40 +30,55 @@ class Story(unittest.TestCase):
 unittest.main(verbosity=2)
 """
 FLAKY = "assert not is_first"
+SLOW = "check_bound(self, 'seconds', 9 * is_first, 1)"
 
 
 class Runner(unittest.TestCase):
     def summary(self, listed="pass", unlisted="pass"):
         file = Path(self.enterContext(tempfile.TemporaryDirectory())) / "module.py"
         file.write_text(MODULE.format(listed, unlisted))
-        job = Job("module", (sys.executable, str(file)), Format.UNITTEST, Lane.REAL_TIME, group="e2e")
+        job = Job("module", (sys.executable, str(file)), Format.UNITTEST, Lane.REAL_TIME, {"PYTHONPATH": str(ROOT / "tests/lib")}, group="e2e")
         with mock.patch.dict(retries.LISTED, {"e2e:module": {"Story.test_2": "why"}}), contextlib.redirect_stdout(io.StringIO()) as text:
             report.summarize(main.run_all([job]), 0)
         return [line for line in text.getvalue().rpartition("\n\n")[2].splitlines() if not line.startswith(" ")]
 
     def test_an_unlisted_test_has_one_try(self):
-        self.assertEqual(self.summary(unlisted=FLAKY), ["FAILED: e2e:module Story.test_3", "2 passed, 1 failed"])
+        self.assertEqual(self.summary(unlisted=SLOW), ["FAILED: e2e:module Story.test_3", "2 passed, 1 failed"])
 
     def test_the_summary_names_a_second_try(self):
-        self.assertEqual(self.summary(listed=FLAKY), ["NEEDED A SECOND TRY: e2e:module Story.test_2", "3 passed, 0 failed"])
+        self.assertEqual(self.summary(listed=SLOW), ["NEEDED A SECOND TRY: e2e:module Story.test_2", "3 passed, 0 failed"])
 
     def test_a_listed_test_fails_at_its_second_try(self):
-        self.assertEqual(self.summary(listed="assert False")[-1], "2 passed, 1 failed")
+        self.assertEqual(self.summary(listed="check_bound(self, 'seconds', 9, 1)")[-1], "2 passed, 1 failed")
 
     def test_a_listed_test_gives_no_other_failure_a_second_try(self):
         for other in (FLAKY, f"\n        with self.subTest(n=1): {FLAKY}", "unittest.addModuleCleanup(lambda: 1 / (not is_first))",
                       "is_first and os._exit(1)"):
             with self.subTest(other=other):
-                self.assertRegex(self.summary(FLAKY, other)[0], "^FAILED")
+                self.assertRegex(self.summary(SLOW, other)[0], "^FAILED")
+
+    def test_a_listed_test_has_one_try_at_anything_but_a_time_bound(self):
+        for listed in (FLAKY, f"{SLOW}; {FLAKY}"):
+            self.assertEqual(self.summary(listed)[0], "FAILED: e2e:module Story.test_2")
+
+    def test_a_job_ends_although_its_daemon_keeps_the_output_open(self):
+        result = run(Job("daemon", ("sh", "-c", "sleep 600 & printf $!")))
+        os.kill(int(result.output[0]), signal.SIGKILL)
+        self.assertEqual((result.passed, result.failed), (1, 0))
+
+    def test_a_job_that_hangs_and_ignores_signals_fails(self):
+        with mock.patch("job.GRACE_SECONDS", 0):
+            result = run(Job("deaf", ("sh", "-c", "trap '' TERM; sleep 600"), lane=Lane.REAL_TIME, max_seconds=0.5))
+        self.assertEqual((result.failed, result.output[-1]), (1, "The job was stopped, since it did not end in time."))
 
     def test_an_early_exit_is_a_failure(self):
         self.assertEqual(self.summary(listed="os._exit(0)")[-1], "1 passed, 1 failed")
 
     def test_unit_tests_and_the_simulator_have_one_try_even_if_listed(self):
-        for job in groups.select(["unit", "sim", "random", "soak", "traffic"]):
-            first = Result(job, failed=1, failed_tests=["test"], has_summary=True)
-            self.assertEqual(bool(retries.second_try(first, {str(job): {"test": "why"}})), job.group == "traffic", job)
-            self.assertIsNone(retries.second_try(replace(first, has_summary=False), {str(job): {"test": "why"}}))
+        for job in groups.select(["unit", "sim", "random", "soak", "e2e"]):
+            first = Result(job, failed=1, failed_tests=["test"], slow_failures={1}, has_summary=True)
+            self.assertEqual(retries.gets_second_try(first, {str(job): {"test": "why"}}), job.group == "e2e", job)
+            self.assertFalse(retries.gets_second_try(replace(first, has_summary=False), {str(job): {"test": "why"}}))
 
     def test_the_cpu_time_of_a_detached_process_counts(self):
         busy = "import os, time\nwhile time.process_time() < 0.5: pass\nprint(os.getpid())"

@@ -52,6 +52,17 @@ def eventually(what, probe, seconds=30, every=None, despite=()):
     raise AssertionError(f"waited {seconds} s in vain: {what}; last seen: {last}")
 
 
+class TooSlow(AssertionError):
+    """The only kind of failure that can get a second try: see tests/gate/second-try.toml."""
+
+
+def check_bound(test, what, value, limit):
+    """Checks a figure that grows on a busy machine. The test goes on after a miss, so that its other checks run on the first try."""
+    with test.subTest(what):
+        if value >= limit:
+            raise TooSlow(f"{what}: {value:.2f} is not below {limit}")
+
+
 def at_once(work, *arguments):
     """Calls `work` as `map` does, all calls at the same time; returns when the last is done."""
     threads = [threading.Thread(target=work, args=one) for one in zip(*arguments)]

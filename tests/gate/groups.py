@@ -84,7 +84,7 @@ GATE = {
     "e2e": modules("""
         three_nodes one_node traffic volumes pods hosts access ui certificates sites sites_paths zones publishing costs
         rollback fencing volume_faults trash examples k3s backup scheduled_backups restore recover damage aggregation
-        monitoring node_metrics doctor notifications why what_if host_access image_updates updates
+        monitoring node_metrics doctor notifications why what_if host_access image_updates updates power
     """),
     **{name: [rust(name)] for name in ("sim", "models", "hostile", "scenarios", "formats", "imports")},
     **{name: [rust(name, lane=Lane.REAL_TIME)] for name in ("api", "contract", "traffic")},

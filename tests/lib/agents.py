@@ -1,13 +1,17 @@
 """The agents' processes on the hosts of a testnet: their ends, and what they use."""
 
 import contextlib
+import fcntl
 import os
 import signal
+import struct
 import time
 from pathlib import Path
 
 from commands import sh
 from testnet import NAME, RUN, docker, testnet
+
+EXT4_IOC_SHUTDOWN, EXT4_GOING_FLAGS_NOLOGFLUSH = 0x8004587D, 2
 
 
 def pid_of(node="n1"):
@@ -28,6 +32,14 @@ def gone(pid, seconds=30):
     while os.path.exists(f"/proc/{pid}"):
         assert time.monotonic() < end, f"process {pid} is there after {seconds} s"
         time.sleep(0.005)
+
+
+def cut_disk_power(node):
+    """Stops the ext4 that is mounted as a node's data directory. It loses what was not synced."""
+    assert (RUN / node / "data").is_mount(), "this would stop the machine's own file system"
+    directory = os.open(RUN / node / "data", os.O_RDONLY)
+    fcntl.ioctl(directory, EXT4_IOC_SHUTDOWN, struct.pack("I", EXT4_GOING_FLAGS_NOLOGFLUSH))
+    os.close(directory)
 
 
 def lose_power(node):

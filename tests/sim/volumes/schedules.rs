@@ -185,7 +185,7 @@ fn a_volume_never_has_two_writers() {
     let mut memo = Memo::new(true);
     check_schedules(&mut memo, number("SKEIN_SEEDS").unwrap_or(100));
     check_narrow_views_are_equivalent(&mut memo, 20);
-    let planted = [(Bug::BindingsMerge, "two primaries"), (Bug::NoWaitForContainers, "writes of generation")];
+    let planted = [(Bug::BindingsMerge, "two primaries", 0), (Bug::NoWaitForContainers, "writes of generation", 0)];
     planted_bugs_are_caught(&planted, |seed, bug| run(&mut memo, seed, Some(bug)).map(drop));
 }
 

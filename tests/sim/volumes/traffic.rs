@@ -197,7 +197,7 @@ fn no_write_is_acknowledged_by_a_superseded_volume_while_its_node_is_reachable()
     let run = |seed| schedule(seed, None).unwrap_or_else(|broken| panic!("seed {seed}: {broken}"));
     let fenced: usize = seeds::range(6).map(run).sum();
     assert!(fenced > 0, "no old pod was ever there to be fenced");
-    let planted = [(Bug::FenceQueriesSkipped, "a superseded volume acknowledges")];
+    let planted = [(Bug::FenceQueriesSkipped, "a superseded volume acknowledges", 0)];
     planted_bugs_are_caught(&planted, |seed, bug| schedule(seed, Some(bug)).map(drop));
 }
 

@@ -69,7 +69,7 @@ def run_all(jobs: list[Job], only_changed: bool = False) -> list[Result]:
             result, built = alone(build.tests, profile, [job for job in jobs if job.target and job.profile == profile])
             results.append(show(result))
             if result.failed:
-                return results
+                return results + [future.result() for future in started if future.done()]
             ready |= {str(job): job for job in built}
         rest = [ready[str(job)] for job in jobs if job not in early]
         started += [start(job) for job in rest if job.lane is not Lane.ALONE]

@@ -3,6 +3,8 @@ import { describe, element, post, stream } from "./client.js";
 
 const MAX_SCROLLBACK = 2000;
 const MAX_DRAW_SHARE = 0.25;
+// A draw also seems slow if the device slept meanwhile.
+const MAX_REST_MS = 2000;
 const MAX_POST_BYTES = 32768;
 const CURSOR_KEYS = { ArrowUp: "A", ArrowDown: "B", ArrowRight: "C", ArrowLeft: "D", Home: "H", End: "F" };
 const KEYS = {
@@ -80,7 +82,8 @@ export function mount(root, signal) {
     while (rows.childElementCount < update.height) rows.append(row([]));
     for (const [n, runs] of update.changed) rows.children[n].replaceWith(row(runs));
     if (isAtEnd) screen.scrollTop = screen.scrollHeight;
-    nextDraw = started + (performance.now() - started) / MAX_DRAW_SHARE;
+    const now = performance.now();
+    nextDraw = Math.min(started + (now - started) / MAX_DRAW_SHARE, now + MAX_REST_MS);
   }
 
   function onEvent(event) {

@@ -56,6 +56,10 @@ class Lane(enum.Enum):
     ALONE = enum.auto()
 
 
+# The time after which a job counts as hung. Builds are among the others, and get only the CPU time that is left.
+MAX_SECONDS = dict.fromkeys(Lane, 4 * 3600.0) | {Lane.REAL_TIME: 30 * 60.0}
+
+
 @dataclass(frozen=True)
 class Job:
     name: str
@@ -70,8 +74,6 @@ class Job:
     builds: tuple[str, ...] = ()
     group: str = ""
     cwd: Path = ROOT
-    # The time after which a real-time job counts as hung. How long the others take depends on the CPU time that they get.
-    max_seconds: float = 30 * 60
 
     def __str__(self) -> str:
         return f"{self.group}:{self.name}"
@@ -100,12 +102,12 @@ def run(job: Job) -> Result:
     """Runs a job. One that exits with an error, stops early or runs no test counts as one failure at least."""
     result = Result(job)
     started = test_started = time.monotonic()
-    test = job.name
+    test, deadline = job.name, started + MAX_SECONDS[job.lane]
     with subprocess.Popen(
         SUBREAPER + IDLE_PRIORITY * (job.lane is Lane.COMPUTE) + job.command, cwd=job.cwd, env=os.environ | job.env,
         bufsize=0, stdin=subprocess.DEVNULL, stdout=subprocess.PIPE, stderr=subprocess.STDOUT, start_new_session=True,
     ) as process:
-        for line in lines(process, started + job.max_seconds if job.lane is Lane.REAL_TIME else float("inf")):
+        for line in lines(process, deadline):
             if job.format is Format.LIBTEST and not read_libtest(line, result):
                 continue
             result.output.append(line)
@@ -119,7 +121,10 @@ def run(job: Job) -> Result:
         process.returncode = os.waitstatus_to_exitcode(status)
     if job.format is Format.EXIT_CODE:
         result.has_summary, result.passed = True, int(process.returncode == 0)
-    if result.failed == 0 and (process.returncode != 0 or result.passed == 0 or not result.has_summary):
+    if time.monotonic() > deadline:
+        result.output.append("The job was stopped, since it did not end in time.")
+        result.failed += 1
+    elif result.failed == 0 and (process.returncode != 0 or result.passed == 0 or not result.has_summary):
         result.failed = 1
     result.seconds, result.cpu_seconds = time.monotonic() - started, usage.ru_utime + usage.ru_stime
     return result
@@ -134,19 +139,21 @@ def lines(process: subprocess.Popen, deadline: float) -> Iterator[str]:
             # One read empties the pipe.
             *whole, rest = (rest + process.stdout.read(1 << 20)).split(b"\n")
             yield from (line.decode(errors="replace").rstrip() for line in whole)
+        if stopped_at and (has_exited or time.monotonic() > stopped_at + GRACE_SECONDS):
+            kill_session(process.pid)
         if has_exited:
             break
         if stopped_at is None and (stopping.is_set() or time.monotonic() > deadline):
             stopped_at = time.monotonic()
             os.kill(process.pid, signal.SIGTERM)
-        elif stopped_at and time.monotonic() > stopped_at + GRACE_SECONDS:
-            for pid in subprocess.run(("pgrep", "--session", str(process.pid)), capture_output=True).stdout.split():
-                with contextlib.suppress(ProcessLookupError):
-                    os.kill(int(pid), signal.SIGKILL)
     if rest:
         yield rest.decode(errors="replace")
-    if stopped_at and stopped_at > deadline:
-        yield "The job was stopped, since it did not end in time."
+
+
+def kill_session(leader: int) -> None:
+    for pid in subprocess.run(("pgrep", "--session", str(leader)), capture_output=True).stdout.split():
+        with contextlib.suppress(ProcessLookupError):
+            os.kill(int(pid), signal.SIGKILL)
 
 
 def read_libtest(line: str, result: Result) -> bool:

@@ -66,10 +66,11 @@ class Runner(unittest.TestCase):
         os.kill(int(result.output[0]), signal.SIGKILL)
         self.assertEqual((result.passed, result.failed), (1, 0))
 
-    def test_a_job_that_hangs_and_ignores_signals_fails(self):
-        with mock.patch("job.GRACE_SECONDS", 0):
-            result = run(Job("deaf", ("sh", "-c", "trap '' TERM; sleep 600"), lane=Lane.REAL_TIME, max_seconds=0.5))
-        self.assertEqual((result.failed, result.output[-1]), (1, "The job was stopped, since it did not end in time."))
+    def test_a_job_that_hangs_fails_however_it_takes_the_signal(self):
+        for action in ("", "exit 0"):
+            with mock.patch("job.GRACE_SECONDS", 0), mock.patch.dict("job.MAX_SECONDS", {Lane.REAL_TIME: 0.5}):
+                result = run(Job("hung", ("sh", "-c", f"trap '{action}' TERM; sleep 600"), lane=Lane.REAL_TIME))
+            self.assertEqual((result.failed, result.output[-1]), (1, "The job was stopped, since it did not end in time."))
 
     def test_an_early_exit_is_a_failure(self):
         self.assertEqual(self.summary(listed="os._exit(0)")[-1], "1 passed, 1 failed")

@@ -29,7 +29,7 @@ class Power(unittest.TestCase):
         function("end_process", RUN / "n1/agent.pid", "10")
         sh("mkfs.ext4", "-q", "-b4096", "-d", DATA, RUN / "disk-0", "256M")
         start_on(RUN / "disk-0")
-        acknowledged = {}
+        acknowledged, lost_unsynced = {}, False
         for cut in range(1, 4):
             api = Api()
             for name in (f"map-{cut}-{n}" for n in range(20)):
@@ -45,10 +45,12 @@ class Power(unittest.TestCase):
             # A mount namespace of another test may keep the dead file system mounted, so a copy takes its place.
             sh("cp", RUN / f"disk-{cut - 1}", RUN / f"disk-{cut}")
             start_on(RUN / f"disk-{cut}")
-            self.assertFalse(unsynced.exists() and unsynced.read_text() == "lost", "the cut must lose what was not synced")
+            # Any program's sync(2) can save the file of one round.
+            lost_unsynced |= not unsynced.exists() or unsynced.read_text() != "lost"
             found = {it["metadata"]["name"]: it["data"] for it in get("configmaps", "-l", "test=power")["items"]}
             self.assertEqual(set(found), set(acknowledged))
             self.assertEqual(found, acknowledged)
+        self.assertTrue(lost_unsynced, "a cut must lose what was not synced")
 
 
 if __name__ == "__main__":

@@ -42,8 +42,10 @@ INTENDED = [
         "An Indexed Job has at most 100,000 completions", "the limit of Skein's Job controller",
         r"^(A|D-causes) .* skein .*must be less than or equal to 100000 when completion mode is Indexed"),
     intended(
-        "The name of a role, a role binding or a signing request has at most 253 bytes", "the limit of [a record](gossip.md)",
-        r"^A \S+/((Cluster)?Role(Binding)?|CertificateSigningRequest) \S+ create metadata\.name=long :: upstream 201 +\| skein 422 metadata\.name"),
+        "The name of a role, a role binding, a signing request, a disruption budget or an Event has at most 253 bytes",
+        "the limit of [a record](gossip.md)",
+        r"^A \S+/((Cluster)?Role(Binding)?|CertificateSigningRequest|PodDisruptionBudget|Event) \S+ create metadata\.name=long :: "
+        r"upstream 201 +\| skein 422 metadata\.name"),
     intended(
         "A claim keeps a `dataSourceRef` that names a namespace, and is not provisioned", "upstream drops the source and gives an empty volume",
         r"^\S+ .*dataSourceRef\.namespace=", r"^A v1/PersistentVolumeClaim populated update spec\.dataSourceRef=(absent|null) "),

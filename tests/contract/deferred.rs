@@ -6,7 +6,7 @@ use std::net::TcpStream;
 use std::time::Duration;
 
 use skein_kubelet::action::{
-    ContainerSpec, ContainerState, ListedSandbox, PodEvent, PodStep, ProbeHandler, SandboxSpec,
+    ContainerSpec, ContainerState, ListedSandbox, Observation, PodEvent, PodStep, ProbeHandler, SandboxSpec,
 };
 use skein_kubelet::contract::{Behaviour, Driver, Pod};
 
@@ -54,12 +54,19 @@ fn fails_like_any_other(driver: &mut DockerDriver) {
     let [general, deferred] = [false, true].map(|may_defer| {
         sandbox(&mut pod, may_defer);
         let spec = ContainerSpec { command: vec!["missing".into()], ..pod.container("web", 0, &Behaviour::Run) };
-        let failure = pod.fails_to_start(spec);
-        if may_defer {
-            // The listing that the failure causes may come before its report.
-            pod.driver.restart_agent();
-            assert_eq!(pod.listed().expect("it has a sandbox").containers, []);
-        }
+        pod.act(PodStep::StartContainer(spec));
+        // The listing that a deferred failure causes may come before its report.
+        let (mut failure, mut is_settled) = (None, !may_defer);
+        let failure = pod.observe("ContainerFailed with a listing", |observation| {
+            match observation {
+                Observation::Pod { event: PodEvent::ContainerFailed { created, message, .. }, .. } => {
+                    failure = Some((*created, message.clone()));
+                }
+                Observation::Listed { pods, .. } => is_settled |= matches!(&pods[..], [it] if it.containers.is_empty()),
+                _ => {}
+            }
+            failure.clone().filter(|_| is_settled)
+        });
         pod.remove();
         failure
     });

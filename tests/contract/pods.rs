@@ -10,8 +10,8 @@ use nix::unistd::Pid;
 
 use skein_io::{LogOptions, Logs};
 use skein_kubelet::action::{
-    ContainerSpec, ContainerState, MountSpec, Observation, PodEvent, PodStep, ProbeHandler, Profile, ResourceSpec,
-    SandboxSpec, SecuritySpec, VolumeSource, VolumeSpec,
+    ContainerSpec, ContainerState, ListedPod, MountSpec, Observation, PodEvent, PodStep, ProbeHandler, Profile,
+    ResourceSpec, SandboxSpec, SecuritySpec, VolumeSource, VolumeSpec,
 };
 use skein_kubelet::contract::{Behaviour, Driver, Pod};
 
@@ -89,7 +89,7 @@ fn extreme_names_and_limits_are_accepted(driver: &mut DockerDriver) {
     let spec = SandboxSpec { hostname: "x".repeat(63), ..pod.sandbox_spec() };
     pod.sandbox_of(spec);
     for (n, (cores, memory)) in
-        [(1_000_000, 1), (1_000_000_000_000, 1 << 50), (i64::MAX, i64::MAX)].into_iter().enumerate()
+        [(1_000_000, 64 << 20), (1_000_000_000_000, 1 << 50), (i64::MAX, i64::MAX)].into_iter().enumerate()
     {
         let name = format!("{}{n}", "c".repeat(62));
         let resources = ResourceSpec {
@@ -101,6 +101,14 @@ fn extreme_names_and_limits_are_accepted(driver: &mut DockerDriver) {
         let spec = pod.container(&name, 0, &Behaviour::Run);
         pod.start_spec(ContainerSpec { resources, ..spec });
     }
+    let mut spec = pod.container("tiny", 0, &Behaviour::Run);
+    spec.resources.memory_limit = Some(1);
+    pod.act(PodStep::StartContainer(spec));
+    // Docker accepts the limit, but runc itself may run out of memory under it.
+    pod.expect("a created container", |event| {
+        matches!(event, PodEvent::ContainerStarted { .. } | PodEvent::ContainerFailed { created: true, .. })
+            .then_some(())
+    });
     pod.remove();
 }
 
@@ -288,7 +296,7 @@ fn logs_are_read_in_parts_and_followed(driver: &mut DockerDriver) {
 
     let followed =
         pod.driver.block_on(pod.driver.docker.open("n1", &id, LogOptions { follow: true, ..d })).expect("a log");
-    pod.probe(&id, ProbeHandler::Exec { command: shell("> /go") }, PROBE_TIMEOUT);
+    fs::write(format!("/proc/{}/root/go", pod.driver.pid(&id)), "").expect("the container runs");
     assert_eq!(text(pod.driver.block_on(followed.try_collect::<Vec<_>>())).as_deref(), Ok("one\ntwo\nthree\nfour\n"));
     assert_eq!(pod.exited(&id).code, 0);
     assert_eq!(read(pod.driver, d), "one\ntwo\nthree\nfour\n", "the log outlives the container");
@@ -332,9 +340,15 @@ fn external_removal_is_detected(driver: &mut DockerDriver) {
         let force = RemoveContainerOptionsBuilder::default().force(true).build();
         docker.remove_container(&id, Some(force)).await.expect("the removal succeeds");
     });
-    let listed = pod.listed().expect("its sandbox is still there");
-    assert!(listed.sandbox.is_some() && listed.containers.is_empty(), "{listed:?}");
+    let listed = listed_when(&mut pod, |listed| listed.containers.is_empty());
+    assert!(listed.sandbox.is_some(), "{listed:?}");
     pod.remove();
+}
+
+/// Skips listings from before a change, which the periodic resync may have sent.
+fn listed_when(pod: &mut Pod<'_, DockerDriver>, has_changed: impl Fn(&ListedPod) -> bool) -> ListedPod {
+    let mut listings = std::iter::repeat_with(|| pod.listed().expect("it is still known")).take(3);
+    listings.find(has_changed).expect("a listing shows the change")
 }
 
 /// Simulates a reboot, or a restart of a daemon without live-restore.
@@ -348,8 +362,7 @@ fn exits_during_daemon_outage_are_listed(driver: &mut DockerDriver) {
         kill(pid, Signal::SIGKILL).expect("it runs without its daemon");
     }
     pod.driver.start_daemon();
-    let listed = pod.listed().expect("it is still known");
-    assert_eq!(listed.sandbox, None);
+    let listed = listed_when(&mut pod, |listed| listed.sandbox.is_none());
     assert!(matches!(&listed.containers[..], [c] if matches!(c.state, ContainerState::Exited(_))), "{listed:?}");
     assert_ne!(pod.sandbox().id, sandbox.id);
     pod.start("web", 1, &Behaviour::Run);
@@ -374,7 +387,10 @@ fn a_hanging_daemon_is_noticed(driver: &mut DockerDriver) {
 
 fn many_pods_start_at_once(driver: &mut DockerDriver) {
     const MANY: usize = 12;
+    const FIRST_RESYNC: Duration = Duration::from_secs(29);
     let began = Instant::now();
+    driver.restart_agent();
+    Pod::new(driver, "many").listed();
     let plans: Vec<_> = (0..MANY).map(|n| Pod::new(driver, &format!("many-{n}")).plan).collect();
     for plan in &plans {
         let mut pod = Pod::resume(driver, plan);
@@ -385,6 +401,7 @@ fn many_pods_start_at_once(driver: &mut DockerDriver) {
     while started < MANY {
         let (pod, event) = match driver.next(Duration::from_secs(60)) {
             Some(Observation::Pod { pod, event }) => (pod, event),
+            Some(Observation::Listed { .. }) if began.elapsed() > FIRST_RESYNC => continue,
             other => panic!("the runtime's own actions must not trigger a listing: {other:?}"),
         };
         let plan = plans.iter().find(|p| p.pod == pod).expect("it is one of ours");

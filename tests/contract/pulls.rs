@@ -168,9 +168,13 @@ fn faulty_registries_do_not_block_other_images(driver: &mut DockerDriver) {
         pod.act(PodStep::PullImage { image, always: false, never: false, logins: vec![] });
         pod.plan
     });
-    std::thread::sleep(Duration::from_secs(1));
-    let asked = stuck.requests();
-    assert_eq!(waiting.iter().filter(|plan| asked.contains(&format!("/{}/", plan.pod.name))).count(), 2, "{asked}");
+    let pulls_in = |asked: &str| waiting.iter().filter(|plan| asked.contains(&format!("/{}/", plan.pod.name))).count();
+    let (mut asked, deadline) = (String::new(), Instant::now() + Duration::from_secs(20));
+    while pulls_in(&asked) < 2 && Instant::now() < deadline {
+        std::thread::sleep(Duration::from_secs(1));
+        asked += &stuck.requests();
+    }
+    assert_eq!(pulls_in(&asked), 2, "{asked}");
     let (started, mut pod) = (Instant::now(), Pod::new(driver, "passing"));
     assert_eq!(pull(&mut pod, &sound.image(), false, None), Ok(String::new()));
     assert!(started.elapsed() < Duration::from_secs(25), "{:?}", started.elapsed());

@@ -292,8 +292,16 @@ fn follow_changes(driver: &mut dyn Driver, secret: bool) {
     spec.mounts = vec![mount.clone()];
     let (id, _) = pod.start_spec(spec);
     pod.act(PodStep::WriteVolumes(vec![volume_of("config", secret, &[("greeting", "hello again")])]));
-    pod.expect("VolumesWritten", |e| (*e == PodEvent::VolumesWritten).then_some(()));
-    assert_eq!(pod.exited(&id).code, 0);
+    let (mut code, mut is_written) = (None, false);
+    let code = pod.expect("VolumesWritten with ContainerExited", |e| {
+        match e {
+            PodEvent::VolumesWritten => is_written = true,
+            PodEvent::ContainerExited { id: i, exit, .. } if *i == id => code = Some(exit.code),
+            _ => {}
+        }
+        code.filter(|_| is_written)
+    });
+    assert_eq!(code, 0);
 
     let mut spec = pod.container("part", 0, &waits("/greeting", "hello again"));
     spec.mounts = vec![MountSpec { path: "/greeting".into(), sub_path: "greeting".into(), ..mount.clone() }];

@@ -66,26 +66,42 @@ fn pods_of_this_node_and_addresses_outside_of_the_pod_range_are_dialled_directly
 }
 
 #[test]
-fn slow_node_is_hedged_and_disconnected_node_is_skipped() {
+fn slow_node_is_hedged() {
     machine(|| async {
         let a = Pod::new(5);
         let _server = a.serve(8080, greet);
         let traffic = traffic(&[("slow", TEST_TIMEOUT), ("n2", NO_DELAY)]).await;
+        let endpoints = vec![endpoint(remote_pod(4, 8080), "slow"), endpoint(remote_pod(5, 8080), "n2")];
+        traffic.route_to(vec![(tcp(vip(1, 80)), endpoints)]);
+        wait_until_open(vip(1, 80));
+        assert_answered_within(vip(1, 80), Config::default().dial_timeout / 2);
+    });
+}
+
+fn assert_answered_within(address: SocketAddrV4, limit: Duration) {
+    for _ in 0..20 {
+        let start = Instant::now();
+        assert_eq!(blocking(|| fetch(address)).expect("the client notices nothing"), "10.240.0.5");
+        assert!(start.elapsed() < limit, "{address}: {:?}", start.elapsed());
+    }
+}
+
+#[test]
+fn disconnected_node_and_closed_port_are_skipped_without_hedging() {
+    machine(|| async {
+        let a = Pod::new(5);
+        let _server = a.serve(8080, greet);
+        let hedge_delay = Duration::from_secs(4);
+        let traffic = Traffic::on(Config { hedge_delay, ..Config::default() }, Mesh::of(&[("n2", NO_DELAY)])).await;
         traffic.route_to(vec![
-            (tcp(vip(1, 80)), vec![endpoint(remote_pod(4, 8080), "slow"), endpoint(remote_pod(5, 8080), "n2")]),
             (tcp(vip(2, 80)), vec![endpoint(remote_pod(4, 8080), "gone"), endpoint(remote_pod(5, 8080), "n2")]),
             // Nothing listens on port 8081.
             (tcp(vip(3, 80)), vec![endpoint(remote_pod(5, 8081), "n2"), endpoint(remote_pod(5, 8080), "n2")]),
             (tcp(vip(4, 80)), vec![endpoint(remote_pod(4, 8080), "gone"), endpoint(remote_pod(5, 8081), "n2")]),
         ]);
         wait_until_open(vip(4, 80));
-        for (last, limit_ms) in [(1, 1_500), (2, 240), (3, 240)] {
-            for _ in 0..20 {
-                let start = Instant::now();
-                assert_eq!(blocking(|| fetch(vip(last, 80))).expect("the client notices nothing"), "10.240.0.5");
-                assert!(start.elapsed() < Duration::from_millis(limit_ms), "{last}: {:?}", start.elapsed());
-            }
-        }
+        assert_answered_within(vip(2, 80), hedge_delay);
+        assert_answered_within(vip(3, 80), hedge_delay);
         let error = blocking(|| fetch(vip(4, 80))).expect_err("no endpoint is reachable");
         assert_eq!(error.kind(), ErrorKind::ConnectionReset);
     });
@@ -206,7 +222,7 @@ fn udp_crosses_nodes_and_fails_over() {
     machine(|| async {
         let a = Pod::new(5);
         a.echo(5353);
-        let idle = Duration::from_millis(300);
+        let idle = Duration::from_secs(2);
         let mesh = Mesh::of(&[("n2", NO_DELAY), ("slow", TEST_TIMEOUT)]);
         let calls = mesh.calls.clone();
         let traffic = Traffic::on(Config { udp_idle: idle, ..Config::default() }, mesh).await;

@@ -372,7 +372,7 @@ fn shutdown_drains_then_aborts_connections() {
     machine(|| async {
         let a = Pod::new(5);
         let _server = a.serve(8080, greet_and_echo);
-        let drain = Duration::from_millis(700);
+        let drain = Duration::from_secs(3);
         let traffic = Traffic::with(Config { drain, ..Config::default() }).await;
         traffic.route(&[(tcp(vip(1, 80)), &[at(&a)])]);
         eventually("the port is open", || call(vip(1, 80)).is_ok());

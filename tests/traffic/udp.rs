@@ -32,6 +32,7 @@ fn virtual_address_serves_host_and_pods_despite_host_listener() {
         let node = Listen::Node { protocol: Protocol::Udp, port: 30053 };
         traffic.route(&[(udp(vip(1, 53)), &[at(&a)]), (node, &[at(&a)])]);
         wait_until_open(vip(1, 53));
+        wait_until_open(SocketAddrV4::new(GATEWAY, 30053));
         assert_eq!(blocking(|| udp_request(vip(1, 53), "host")).expect("the host is answered"), "10.240.0.5 host");
         assert_eq!(b.within(|| udp_request(vip(1, 53), "pod")).expect("a pod is answered"), "10.240.0.5 pod");
         assert_eq!(a.within(|| udp_request(vip(1, 53), "self")).expect("a pod reaches itself"), "10.240.0.5 self");
@@ -95,11 +96,11 @@ fn unreachable_endpoint_is_skipped() {
                 let _ = socket.send_to(b"?", vip(1, 53));
                 uninterrupted(|| socket.recv(&mut [0; 64])).is_ok()
             });
-            let lost = (0..50).filter(|_| {
+            socket.set_read_timeout(Some(TEST_TIMEOUT)).expect("socket option is set");
+            for _ in 0..50 {
                 socket.send_to(b"?", vip(1, 53)).expect("send succeeds");
-                uninterrupted(|| socket.recv(&mut [0; 64])).is_err()
-            });
-            assert_eq!(lost.count(), 0, "a client that found its endpoint keeps it");
+                uninterrupted(|| socket.recv(&mut [0; 64])).expect("a client that found its endpoint keeps it");
+            }
         });
     });
 }

@@ -37,6 +37,29 @@ fn replicas_edited_here_and_image_edited_there_both_survive() {
 }
 
 #[test]
+fn older_status_that_arrives_late_changes_nothing() {
+    for (author, object) in
+        [(Author::Leader, deployment("web", 1, "a")), (Author::Kubelet, pod("web")), (Author::Client, pod("web"))]
+    {
+        let ((mut a, mut b), key) = (pair(), Key::of(&object).unwrap());
+        a.create(object);
+        b.merge_all_from(&a);
+        let known = a.disk.len();
+        // The older value sorts higher, so that the tie-break by value cannot stand in for the stamps.
+        for reason in ["Old", "New"] {
+            let conditions = json!([{"type": "Checked", "status": "True", "reason": reason}]);
+            a.commit_as(author, status(&key, json!({"conditions": conditions}))).unwrap();
+            a.flush();
+        }
+        for record in a.disk[known..].iter().rev() {
+            b.merge(record).unwrap();
+        }
+        b.flush();
+        assert_eq!(b.get(&key).unwrap()["status"]["conditions"][0]["reason"], "New", "{author:?}");
+    }
+}
+
+#[test]
 fn concurrently_added_ports_both_survive() {
     let (mut a, mut b) = pair();
     let service = |ports: Value| {
@@ -312,6 +335,22 @@ fn concurrent_pod_deletions_keep_shorter_grace() {
     );
     a.crash();
     assert_eq!(a.visible(), b.visible());
+}
+
+#[test]
+fn later_deletion_with_shorter_grace_keeps_earlier_deadline() {
+    let (mut a, mut b) = pair();
+    a.create(pod("p"));
+    a.commit_as(Author::Leader, bind(&pod_key("p"), "n1")).unwrap();
+    b.merge_all_from(&a);
+    a.commit(delete(&pod_key("p"))).unwrap();
+    let deadline = a.get(&pod_key("p")).unwrap()["metadata"]["deletionTimestamp"].clone();
+    b.wait(Duration::from_secs(28));
+    let quick = DeleteOptions { grace_seconds: Some(5), ..DeleteOptions::default() };
+    b.commit(Change::Delete { key: pod_key("p"), options: quick }).unwrap();
+    exchange(&mut a, &mut b);
+    let meta = a.get(&pod_key("p")).unwrap()["metadata"].clone();
+    assert_eq!((&meta["deletionTimestamp"], &meta["deletionGracePeriodSeconds"]), (&deadline, &json!(5)));
 }
 
 #[test]

@@ -13,9 +13,9 @@ CRATES = ["skein", *sorted(f"skein_{manifest.parent.name}" for manifest in ROOT.
 IO_CRATES = {"skein"} | {f"skein_{name}" for name in "api backup certificates handle images io net runtime volumes web".split()}
 
 AGENT = "testnet/build"
-# An unoptimised agent cannot keep up with its heartbeats under emulation.
-OPTIMISED_AGENT = "SKEIN_PROFILE=release testnet/build"
 PACKAGES = {machine: f"tests/machines/package {machine}" for machine in ("x86_64", "arm64", "armv7")}
+# An unoptimised agent cannot keep up with its heartbeats under emulation.
+PACKAGED_AGENT = {"SKEIN_AGENT": str(ROOT / (os.environ.get("SKEIN_DIST") or "dist") / "agent-x86_64"), "SKEIN_NO_BUILD": "1"}
 RELEASES = ["0579a29", "e6667c2", "85a69058"]
 
 FIXED_SEED = 1
@@ -126,9 +126,9 @@ LONG = {
     "package": [script("tests/lint/deny"), script("tests/lint/workflows"), python("package/package", builds=(PACKAGES["x86_64"],))],
     "docker-trixie": engine("trixie"),
     "docker-sid": engine("sid"),
-    "machines": [python("machine"), Job("kernel", ("tests/kernel/run",), lane=Lane.ALONE, env={"SKEIN_PROFILE": "release"}, builds=(OPTIMISED_AGENT,))],
-    "cgroup2": [python("machines/cgroup2", lane=Lane.ALONE, builds=(OPTIMISED_AGENT,), SKEIN_PROFILE="release")],
-    "arm64": [python("machines/arm64", lane=Lane.ALONE, builds=(OPTIMISED_AGENT, PACKAGES["arm64"]), SKEIN_PROFILE="release")],
+    "machines": [python("machine"), Job("kernel", ("tests/kernel/run",), lane=Lane.ALONE, env=PACKAGED_AGENT, builds=(PACKAGES["x86_64"],))],
+    "cgroup2": [python("machines/cgroup2", lane=Lane.ALONE, builds=(PACKAGES["x86_64"],), **PACKAGED_AGENT)],
+    "arm64": [python("machines/arm64", lane=Lane.ALONE, builds=(PACKAGES["x86_64"], PACKAGES["arm64"]), **PACKAGED_AGENT)],
     "boards": [script("tests/lint/layout-armv7"), python("boards", lane=Lane.ALONE, builds=(AGENT, PACKAGES["arm64"], PACKAGES["armv7"]))],
 }
 

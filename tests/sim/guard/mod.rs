@@ -33,11 +33,15 @@ fn world(seed: u64) -> World {
         let spec = json!({"nodeSelector": {"kubernetes.io/hostname": node}, "containers": [container]});
         create_object(&mut world, 0, &pod(name), json!({"spec": spec}));
     }
-    pass(&mut world, 30);
-    for name in ["mine", "other"] {
-        assert_eq!(world.hosts[1].view.get(&pod(name)).and_then(|pod| pod.phase.as_deref()), Some("Running"), "{name}");
+    // A faulty runtime may hang for 30 s at each step.
+    for _ in 0..6 {
+        pass(&mut world, 30);
+        let phase = |name| world.hosts[1].view.get(&pod(name)).and_then(|pod| pod.phase.as_deref());
+        if ["mine", "other"].map(phase) == [Some("Running"); 2] {
+            return world;
+        }
     }
-    world
+    panic!("seed {seed}: the pods do not run");
 }
 
 fn secret(name: &str) -> Key {

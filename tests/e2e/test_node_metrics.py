@@ -54,9 +54,9 @@ def values(text, metric, **wanted):
     return [float(value) for labels, value in lines if wanted.items() <= dict(re.findall(r'(\w+)="([^"]*)"', labels)).items()]
 
 
-def cgroup_cpu_seconds(path):
+def cgroup_cpu_nanoseconds(path):
     v1 = Path(f"/sys/fs/cgroup/cpuacct{path}/cpuacct.usage")
-    return int(v1.read_text()) / 1e9 if v1.exists() else int(Path(f"/sys/fs/cgroup{path}/cpu.stat").read_text().split()[1]) / 1e6
+    return int(v1.read_text()) if v1.exists() else int(Path(f"/sys/fs/cgroup{path}/cpu.stat").read_text().split()[1]) * 1000
 
 
 def pod_logs(found):
@@ -72,9 +72,10 @@ class Metrics(unittest.TestCase):
         eventually("the memory to be held", lambda: inside("busy", "wc -c </data/held") == str(20 * MIB))
         busy = {"namespace": "default", "pod": "busy", "container": "c"}
         path = re.search(rf'id="([^"]*{container_of(get("pod", "busy"))}[^"]*)"', page("/metrics/cadvisor"))[1]
-        before, text, after = cgroup_cpu_seconds(path), page("/metrics/cadvisor"), cgroup_cpu_seconds(path)
+        before, text, after = cgroup_cpu_nanoseconds(path), page("/metrics/cadvisor"), cgroup_cpu_nanoseconds(path)
         [cpu] = values(text, "container_cpu_usage_seconds_total", image="web:1", **busy)
-        self.assertTrue(before <= cpu <= after, (before, cpu, after))
+        # The counter stands still while the pod is throttled, and equal times can differ as floats.
+        self.assertTrue(before <= round(cpu * 1e9) <= after, (before, cpu, after))
         [memory] = values(text, "container_memory_working_set_bytes", **busy)
         self.assertTrue(20 * MIB < memory < 32 * MIB, memory)
         self.assertEqual(values(text, "container_spec_memory_limit_bytes", **busy), [64 * MIB])
@@ -87,7 +88,7 @@ class Metrics(unittest.TestCase):
         self.assertGreater(whole, part)
         for name in ("busy", "stored"):
             self.assertEqual(len(values(text, "container_network_receive_bytes_total", pod=name, container="", interface="eth0")), 1)
-        self.assertGreaterEqual(values(page("/metrics/resource"), "container_cpu_usage_seconds_total", **busy)[0], after)
+        self.assertGreaterEqual(round(values(page("/metrics/resource"), "container_cpu_usage_seconds_total", **busy)[0] * 1e9), after)
 
     def test_the_summary_has_usage_and_claims(self):
         def summary():

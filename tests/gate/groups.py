@@ -86,7 +86,7 @@ GATE = {
         rollback fencing volume_faults trash examples k3s backup scheduled_backups restore recover damage aggregation
         monitoring node_metrics doctor notifications why what_if host_access image_updates updates power
     """),
-    **{name: [rust(name)] for name in ("sim", "models", "hostile", "scenarios", "formats", "imports")},
+    **{name: [rust(name)] for name in ("sim", "hostile", "scenarios", "formats", "imports")},
     **{name: [rust(name, lane=Lane.REAL_TIME)] for name in ("api", "contract", "traffic")},
     "lint": [
         Job("rustfmt", ("cargo", "fmt", "--all", "--check")),
@@ -115,7 +115,7 @@ LONG = {
         *(job for crate in CRATES for job in properties(crate)),
     ],
     "soak": long_rust("sim"),
-    "exhaustive": long_rust("models skein_consensus skein_state"),
+    "exhaustive": long_rust("skein_consensus skein_state"),
     "stress": [
         # Some of these measure the memory of their process.
         *long_rust("api skein_api", "--test-threads=1"),

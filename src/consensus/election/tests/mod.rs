@@ -5,6 +5,7 @@ mod deletion;
 mod large;
 mod links;
 mod pacing;
+mod protocol;
 mod recover;
 mod scenarios;
 mod sim;

@@ -6,7 +6,7 @@ use std::time::Instant;
 
 use stateright::{Checker, HasDiscoveries, Model};
 
-use crate::rules::{Broken, Rules};
+use super::rules::{Broken, Rules};
 
 /// Number of generated states after which a search gives up. A time limit would fail on a busy machine.
 const MAX_STATES: usize = 20_000_000;

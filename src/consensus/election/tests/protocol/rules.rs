@@ -7,7 +7,7 @@
 
 use stateright::{Model, Property};
 
-use crate::state::{Server, State};
+use super::state::{Server, State};
 
 /// A rule to disable, to verify that the checker catches its absence.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]

@@ -1,8 +1,7 @@
 //! Exhaustive model checking of the protocol behind the election: the rules for reconfiguring a voter set without a
 //! log.
 //!
-//! The production state machine is checked message by message in `src/consensus/election/tests/check`, where its
-//! internals are visible.
+//! The production state machine is checked message by message in [`super::check`].
 
 mod mutants;
 mod rules;

@@ -536,8 +536,8 @@ class Consistency(unittest.TestCase):
             return found[0] == found[1] == found[2] and found[0]["a"] == found[0]["b"] == "1" and found[0]["zero"] != "0"
 
         eventually("both sides' changes", merged)
-        uids = [asked(node, "GET", f"{self.maps}/twice")[1]["metadata"]["uid"] for node in NODES]
-        self.assertEqual(set(uids), {older["metadata"]["uid"]})
+        eventually("the older of the two everywhere",
+                   lambda: {asked(node, "GET", f"{self.maps}/twice")[1]["metadata"].get("uid") for node in NODES} == {older["metadata"]["uid"]})
         events = Api("n3").stream(f"{self.maps}?watch=true&resourceVersion={version}&timeoutSeconds=3")
         seen = [(e["type"], e["object"]["data"]) for e in events if e["object"]["metadata"]["name"] == "shared"]
         self.assertEqual(seen[-1][1], self.data("n3", "shared"), "the watch goes on over the heal")

@@ -152,7 +152,7 @@ class Logs(unittest.TestCase):
     def test_running_containers_are_linked_when_the_agent_starts(self):
         probed = get("pod", "probed")
         eventually("the link", container_log(probed).exists)
-        agents.kill("n2")
+        agents.gone(agents.kill("n2"))
         # As after a release that made no links.
         for path in (container_log(probed), pod_logs(probed) / "c/0.log", *(RUN / "n2/data/log-links").iterdir()):
             path.unlink()

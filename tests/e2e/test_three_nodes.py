@@ -162,7 +162,7 @@ class Story(unittest.TestCase):
         found = settled()
         before = identity(found)
         running = {node: containers(node) for node in NODES}
-        probers = [Prober(node, [f"{vip()}:80", f"{address(node)}:{NODE_PORT}"], interval=20) for node in ("n1", "n3")]
+        probers = [Prober(node, [f"{vip()}:80", f"{address(node)}:{NODE_PORT}"], interval=20, timeout=5000) for node in ("n1", "n3")]
         time.sleep(0.5)
         began = time.monotonic()
         pid = agents.kill("n2")
@@ -181,6 +181,7 @@ class Story(unittest.TestCase):
             failed = [attempt for attempt in report["failed"] if not broken_off(attempt, "n2", killed, found)]
             self.assertEqual(failed, [], "no connection failed but those that the agent had when it was killed")
             self.assertGreater(report["attempts"], 50)
+            check_bound(self, "milliseconds of the slowest request", max(report["slow"], default=0), 1000)
             ended += len(report["failed"])
         say(f"started again after {took:.2f} s, all Ready there after {back:.1f} s; {ended} connections ended with it; "
             f"{sum(r['attempts'] for r in reports)} new connections, slow ones (ms): {[r['slow'] for r in reports]}")
@@ -195,7 +196,7 @@ class Story(unittest.TestCase):
         ip, home = vip(), address("n3")
         create(apiVersion="v1", kind="ConfigMap", metadata={"name": "shared"}, data={"zero": "0"})
         eventually("it on n3", lambda: "shared" in names("n3", "configmaps"), seconds=5)
-        probers = [Prober(node, [f"{ip}:80", f"{address(node)}:{NODE_PORT}"]) for node in ("n1", "n2")]
+        probers = [Prober(node, [f"{ip}:80", f"{address(node)}:{NODE_PORT}"], timeout=5000) for node in ("n1", "n2")]
         time.sleep(0.5)
         testnet("cut", "n3")
         try:
@@ -223,6 +224,8 @@ class Story(unittest.TestCase):
             f"slow ones: {[len(r['slow']) for r in reports]}, worst {max(sum((r['slow'] for r in reports), [0]))} ms")
         for report in reports:
             self.assertLess(report["failing"], 0.5, report["failed"])
+            late = sum(milliseconds > 1000 for milliseconds in report["slow"]) * report["interval"]
+            check_bound(self, "seconds in which requests failed or were late", report["failing"] + late, 0.5)
         check_bound(self, "seconds to replace the pods", replaced, REPLACED)
         self.assertEqual(get("pod", victim["metadata"]["name"])["metadata"]["uid"], victim["metadata"]["uid"],
                          "a lost pod is not deleted")

@@ -28,7 +28,9 @@ def setUpModule():
     unittest.addModuleCleanup(kubectl, "delete", "--ignore-not-found", "-f", MANIFESTS / "node-exporter.yaml", timeout=90)
     for node, name in (("n2", "store"), ("n3", "nightly")):
         eventually(f"the namespace at {node}", lambda n=node: kubectl(*at(n), "get", "namespace", "workloads"))
-        kubectl(*at(node), *HERE, "apply", "-f", MANIFESTS / f"{name}.yaml")
+        # The nightly job must not be due during the tests, at whatever hour they run.
+        manifest = (MANIFESTS / f"{name}.yaml").read_text().replace("30 3 * * *", f"30 {(time.gmtime().tm_hour + 12) % 24} * * *")
+        kubectl(*at(node), *HERE, "apply", "-f", "-", stdin=manifest)
 
 
 def say(text):
@@ -140,8 +142,8 @@ class Story(unittest.TestCase):
         self.assertEqual((cron["spec"]["timeZone"], cron.get("status", {})), ("Europe/Berlin", {}))
         kubectl(*HERE, "create", "job", "tonight", "--from=cronjob/nightly")
         # Let it be night.
-        kubectl(*HERE, "patch", "cronjob", "nightly", "-p", '{"spec": {"schedule": "* * * * *"}}')
         began = time.time()
+        kubectl(*HERE, "patch", "cronjob", "nightly", "-p", '{"spec": {"schedule": "* * * * *"}}')
         kubectl(*HERE, "wait", "--for=condition=complete", "job/tonight", "--timeout=60s", timeout=70)
         pages = kubectl(*HERE, "logs", "job/tonight")
         self.assertEqual(re.findall(r"on (store-\d)\n", pages), ["store-0", "store-1", "store-2"])

@@ -138,18 +138,15 @@ class Kubectl:
         self.shows(r'"kind":\s*"DeploymentList"|"kind": ?"List"', "get", "--raw", f"/apis/apps/v1/namespaces/{self.namespace}/deployments")
 
     def test_get_watch(self):
-        watching = subprocess.Popen(self.command("get", "configmaps", "-w", "--output-watch-events", node="n3"),
+        watching = subprocess.Popen(self.command("get", "configmaps", "-w", "--output-watch-events", "--request-timeout=60s", node="n3"),
                                     stdout=subprocess.PIPE, text=True)
+        events = (line.split()[0] for line in watching.stdout if "watched" in line)
         try:
-            time.sleep(1)
             with self.made("configmap", "watched", "--from-literal=a=1"):
+                self.assertEqual(next(events), "ADDED")
                 self.run_("label", "configmap", "watched", "seen=1", node="n1")
-            seen = []
-            for line in watching.stdout:
-                seen += [line.split()[0]] if "watched" in line else []
-                if "DELETED" in seen:
-                    break
-            self.assertEqual((seen[0], seen[-1], set(seen)), ("ADDED", "DELETED", {"ADDED", "MODIFIED", "DELETED"}))
+                self.assertEqual(next(events), "MODIFIED")
+            self.assertEqual(next(event for event in events if event != "MODIFIED"), "DELETED")
         finally:
             watching.kill()
             watching.communicate()
@@ -175,7 +172,7 @@ class Kubectl:
         self.refused('namespaces "nowhere" not found', "create", "configmap", "x", "-n", "nowhere")
         self.refused("unknown field \"spec.replicaz\"", "create", "-f", "-", stdin=json.dumps(
             {"apiVersion": "apps/v1", "kind": "Deployment", "metadata": {"name": "x"}, "spec": {"replicaz": 1}}))
-        name = self.run_("create", "-f", "-", "-o", "name", stdin=json.dumps(
+        name = self.run_("create", "-f", "-", "-o", "name", node="n1", stdin=json.dumps(
             {"apiVersion": "v1", "kind": "ConfigMap", "metadata": {"generateName": "made-"}})).strip()
         self.assertRegex(name, r"^configmap/made-[a-z0-9]{5}$")
         self.run_("delete", name, node="n1")
@@ -189,7 +186,7 @@ class Kubectl:
                 self.everywhere(what[0], name)
 
     def test_expose(self):
-        self.prints("service/exposed exposed", "expose", "deployment", "shop", "--name=exposed", "--port=81", "--target-port=80")
+        self.prints("service/exposed exposed", "expose", "deployment", "shop", "--name=exposed", "--port=81", "--target-port=80", node="n1")
         try:
             port, = self.get("service", "exposed")["spec"]["ports"]
             self.assertEqual((port["port"], port["targetPort"], port["protocol"]), (81, 80, "TCP"))
@@ -197,7 +194,7 @@ class Kubectl:
             self.run_("delete", "service", "exposed", node="n1")
 
     def test_run(self):
-        self.prints("pod/single created", "run", "single", "--image=web:1", "--labels=app=single", "--env=A=b", "--port=80")
+        self.prints("pod/single created", "run", "single", "--image=web:1", "--labels=app=single", "--env=A=b", "--port=80", node="n1")
         try:
             self.shows("condition met", "wait", "pod/single", "--for=condition=Ready", "--timeout=30s", node="n1")
             pod = self.get("pod", "single")
@@ -356,7 +353,7 @@ class Kubectl:
             self.assertIn("node/n3 drained", text)
             for name in pods:
                 self.assertIn(f"pod/{name} evicted", text)
-            self.assertEqual(self.get("pods", "-A", "--field-selector=spec.nodeName=n3")["items"], [])
+            self.assertEqual(self.get("pods", "-A", "--field-selector=spec.nodeName=n3", node="n2")["items"], [])
         finally:
             self.shows("node/n3 uncordoned", "uncordon", "n3", node="n1")
         self.run_("rollout", "status", "deployment/shop", "--timeout=60s", node="n1", timeout=70)
@@ -417,7 +414,7 @@ class Kubectl:
                   "sh", "-c", "read line; echo got $line", node="n1")
         try:
             self.run_("wait", "pod/attached", "--for=jsonpath={.status.phase}=Running", "--timeout=30s", node="n1")
-            self.everywhere("pod", "attached")
+            self.everywhere("pod", "attached", "-o", "jsonpath={.status.containerStatuses[0].state.running}")
             text = self.run_("attach", "-i", "attached", "--quiet", stdin="a word\n")
             self.assertIn("got a word", text)
         finally:
@@ -500,6 +497,7 @@ class Kubectl:
 
     def test_tokens(self):
         self.run_("create", "serviceaccount", "robot", node="n1")
+        self.everywhere("serviceaccount", "robot")
         try:
             token = self.run_("create", "token", "robot", "--duration=10m", node="n1").strip()
             with self.config_of({"token": token}) as ask:
@@ -516,6 +514,7 @@ class Kubectl:
 
     def test_tokens_of_secrets(self):
         self.run_("create", "serviceaccount", "ci", node="n1")
+        self.everywhere("serviceaccount", "ci")
         name = {"kubernetes.io/service-account.name": "ci"}
         secret = {"apiVersion": "v1", "kind": "Secret", "type": "kubernetes.io/service-account-token",
                   "metadata": {"name": "ci", "annotations": name}}
@@ -532,6 +531,7 @@ class Kubectl:
         self.run_("debug", pod, "--image=web:1", "--target=web", "--container=look", "--profile=general", "--",
                   "sleep", "1000", node="n1")
         eventually("the debugging container", lambda: self.get("pod", pod)["status"]["ephemeralContainerStatuses"][0]["state"]["running"])
+        self.everywhere("pod", pod, "-o", "jsonpath={.status.ephemeralContainerStatuses[0].state.running}")
         self.prints("seen", "exec", pod, "-c", "look", "--", "echo", "seen")
         self.shows("nginx", "exec", pod, "-c", "look", "--", "ps")
         self.run_("debug", pod, "--image=web:2", "--copy-to=copied", "--same-node", "--container=look", "--profile=general", "--",
@@ -550,6 +550,8 @@ class Kubectl:
             self.shows("SuccessfulCreate", "events", "--types=Normal", node="n1")
             self.shows("ScalingReplicaSet", "get", "events", "--field-selector", "involvedObject.name=noisy", node="n1")
             self.shows("noisy", "get", "events.v1.events.k8s.io", node="n1")
+        # The next test describes all objects, which fails if one goes meanwhile.
+        eventually("its pod to go", lambda: not any(self.get("pods,replicasets", "-l", "app=noisy", node=node)["items"] for node in NODES), 60)
 
     # Advanced commands.
 
@@ -610,9 +612,9 @@ class Kubectl:
         self.refused("timed out waiting for the condition", "wait", "deployment/shop", "--for=condition=Progressing=False", "--timeout=1s")
         self.run_("create", "configmap", "awaited", node="n1")
         self.everywhere("configmap", "awaited")
-        waiting = subprocess.Popen(self.command("wait", "configmap/awaited", "--for=delete", "--timeout=20s", node="n2"),
-                                   stdout=subprocess.PIPE, text=True)
-        time.sleep(0.5)
+        waiting = subprocess.Popen(self.command("wait", "configmap/awaited", "--for=delete", "--timeout=20s", "-v=6", node="n2"),
+                                   stdout=subprocess.PIPE, stderr=subprocess.PIPE, text=True)
+        self.assertTrue(any("watch=true" in line for line in waiting.stderr))
         self.run_("delete", "configmap", "awaited", node="n1")
         self.assertIn("condition met", waiting.communicate(timeout=25)[0])
         self.assertEqual(waiting.returncode, 0)

@@ -17,6 +17,7 @@ SHARED = RUN / HOST / "shared"
 TIMEOUT = 300
 # The first boot unpacks Debian.
 BOOT_TIMEOUT = 1500
+BUILD_TIMEOUT = 3 * 3600
 SERVE = "mkdir -p /www; echo $(uname -m) >/www/index.html; touch /ready; echo serving on $(uname -m); exec httpd -f -h /www"
 
 
@@ -114,7 +115,6 @@ def usage(name):
     return wait(f"the processor use of {name}", read)
 
 
-def package_of(agent):
-    """Packages a binary of this machine's architecture."""
-    sh("strip", "-o", RUN / "agent", agent)
-    return sh("env", "DEB_COMPRESSION=none", ROOT / "packaging/deb", RUN / "agent", RUN).strip()
+def package_for(machine):
+    """Returns the path of a package, which it builds unless SKEIN_DIST is set."""
+    return sh(ROOT / "tests/machines/package", machine, timeout=BUILD_TIMEOUT).strip()

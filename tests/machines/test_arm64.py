@@ -7,19 +7,17 @@ import unittest
 from pathlib import Path
 
 sys.path.insert(0, str(Path(__file__).resolve().parents[1] / "lib"))
-from commands import sh  # noqa: E402
-from guest import HOST, SERVE, SHARED, TIMEOUT, Guest, inside, pod_spec, ready, run_pod, usage, wait  # noqa: E402
+from guest import HOST, SERVE, SHARED, TIMEOUT, Guest, inside, package_for, pod_spec, ready, run_pod, usage, wait  # noqa: E402
 from images import Registry  # noqa: E402
 from testnet import boot, create, fetch, function, get, is_ready, kubectl, kubectl_said, pods, restarts  # noqa: E402
 from volumes import claim, copied, of  # noqa: E402
 
-BUILD_TIMEOUT = 3 * 3600
 LIMITS = {"resources": {"limits": {"cpu": "200m", "memory": "64Mi"}}}
 
 
 def setUpModule():
     global machine, registry, image
-    package = sh(Path(__file__).with_name("package"), timeout=BUILD_TIMEOUT).strip()
+    package = package_for("arm64")
     function("install", "busybox", "busybox-static")
     boot("--nodes", "1", "--bare")
     machine = Guest("arm64")

@@ -7,9 +7,9 @@ import unittest
 from pathlib import Path
 
 sys.path.insert(0, str(Path(__file__).resolve().parents[1] / "lib"))
-from guest import HOST, SERVE, TIMEOUT, Guest, inside, package_of, pod_spec, ready, run_pod, usage, wait  # noqa: E402
+from guest import HOST, SERVE, TIMEOUT, Guest, inside, package_for, pod_spec, ready, run_pod, usage, wait  # noqa: E402
 from images import Registry  # noqa: E402
-from testnet import AGENT, boot, container_of, function, get, identity, kubectl, pods, ready_nodes  # noqa: E402
+from testnet import boot, container_of, function, get, identity, kubectl, pods, ready_nodes  # noqa: E402
 from volumes import claim, copied, of  # noqa: E402
 
 BURN = "while :; do :; done"
@@ -17,6 +17,7 @@ BURN = "while :; do :; done"
 
 def setUpModule():
     global machine, image
+    package = package_for("x86_64")
     function("install", "busybox", "busybox-static")
     boot("--nodes", "1", "--bare")
     machine = Guest("amd64")
@@ -26,7 +27,7 @@ def setUpModule():
     print(machine.run("uname -srm"), engine)
     assert " systemd 2 " in engine and "containerd.snapshotter" in engine, engine
     image = Registry().publish("1", {"amd64": shutil.which("busybox")})
-    machine.join(package_of(AGENT))
+    machine.join(package)
 
 
 def cgroup_of(name):

@@ -60,6 +60,7 @@ fn fails_like_any_other(driver: &mut DockerDriver) {
         let failure = pod.observe("ContainerFailed with a listing", |observation| {
             match observation {
                 Observation::Pod { event: PodEvent::ContainerFailed { created, message, .. }, .. } => {
+                    assert!(!message.is_empty(), "it failed without a message");
                     failure = Some((*created, message.clone()));
                 }
                 Observation::Listed { pods, .. } => is_settled |= matches!(&pods[..], [it] if it.containers.is_empty()),

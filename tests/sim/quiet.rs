@@ -176,7 +176,7 @@ pub fn leader(world: &World) -> Option<usize> {
 /// Prints and returns the median, 99th percentile and maximum of `times`.
 pub fn print(what: &str, times: &mut [Duration]) -> [Duration; 3] {
     times.sort_unstable();
-    let at = |share: usize| times[(times.len() - 1) * share / 100];
+    let at = |share: usize| times[(times.len() * share).div_ceil(100) - 1];
     let [median, high, worst] = [at(50), at(99), at(100)];
     println!("{what}, {} times: p50 {median:?}, p99 {high:?}, worst {worst:?}", times.len());
     [median, high, worst]

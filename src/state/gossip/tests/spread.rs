@@ -229,7 +229,7 @@ fn spread(count: usize, writes: usize, burst: usize) -> (Duration, Duration) {
     let (quiet, sent) = (cluster.times(), cluster.sent);
     cluster.write(0, burst);
     let busy = cluster.times();
-    let at = |times: &[Duration], share: usize| times[(times.len() - 1) * share / 100];
+    let at = |times: &[Duration], share: usize| times[(times.len() * share).div_ceil(100) - 1];
     println!(
         "{count} members: a write to all p50 {:?}, p99 {:?}, worst {:?}, {} messages a write a member; {burst} at once: \
          p50 {:?}, p99 {:?}",

@@ -22,6 +22,8 @@ mod policies;
 mod priorities;
 mod quotas;
 mod refused;
+#[path = "../harness/sample.rs"]
+mod sample;
 mod secrets;
 mod stateful;
 mod statuses;

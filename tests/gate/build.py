@@ -12,11 +12,11 @@ def program(command: str) -> Result:
     return run(Job(command, ("sh", "-c", command), lane=Lane.ALONE, group="build"))
 
 
-def tests(profile: str, jobs: list[Job]) -> tuple[Result, list[Job]]:
+def tests(jobs: list[Job]) -> tuple[Result, list[Job]]:
     """Builds all targets in one call, which uses all cores. Returns the jobs with their binaries, or none if the build fails."""
     targets = sorted({"--lib" if job.target in CRATES else f"--test={job.target}" for job in jobs})
-    command = ("cargo", "test", "--quiet", "--locked", "--no-run", f"--profile={profile}", "--message-format=json-render-diagnostics")
-    result = run(Job(f"tests-{profile}", (*command, *targets), group="build"))
+    command = ("cargo", "test", "--quiet", "--locked", "--no-run", "--message-format=json-render-diagnostics")
+    result = run(Job("tests", (*command, *targets), group="build"))
     messages = [json.loads(line) for line in result.output if is_message(line)]
     result.output = [line for line in result.output if not is_message(line)]
     built = {it["target"]["name"]: it for it in messages if it.get("executable") and it["profile"]["test"]}

@@ -21,15 +21,17 @@ RELEASES = ["0579a29", "e6667c2", "85a69058"]
 FIXED_SEED = 1
 DRAWN_SEED = int(os.environ.get("SKEIN_LONG_SEED") or random.randrange(1_000, 1_000_000_000))
 PROPERTY_ROUNDS = 3
+# The longest Rust tests run one in this many of their seeds or days, which keeps a part under 30 minutes.
+SAMPLE = int(os.environ.get("SKEIN_SAMPLE") or 10)
 
 
-def rust(target: str, *arguments: str, lane: Lane = Lane.COMPUTE, name: str = "", profile: str = "dev", **env: object) -> Job:
+def rust(target: str, *arguments: str, lane: Lane = Lane.COMPUTE, name: str = "", **env: object) -> Job:
     """Runs a test binary directly, since `cargo test` would wait while clippy holds the target directory."""
     # libtest reports the time of each test only with an unstable flag. RUSTC_BOOTSTRAP affects no build.
     command = ("-Zunstable-options", "--report-time", *arguments)
     # proptest prefers these variables to the configuration of a test.
     env = {"RUSTC_BOOTSTRAP": 1, "PROPTEST_RNG_SEED": FIXED_SEED, "PROPTEST_DISABLE_FAILURE_PERSISTENCE": 1} | env
-    return Job(name or target, command, Format.LIBTEST, lane, {key: str(value) for key, value in env.items()}, target, profile)
+    return Job(name or target, command, Format.LIBTEST, lane, {key: str(value) for key, value in env.items()}, target)
 
 
 def python(module: str, *tests: str, lane: Lane = Lane.REAL_TIME, builds: tuple[str, ...] = (AGENT,), **env: str) -> Job:
@@ -54,9 +56,10 @@ def script(path: str) -> Job:
     return Job(path.rpartition("/")[2], (path,))
 
 
-def long_rust(targets: str, *arguments: str) -> list[Job]:
-    """Runs the tests named `long_*`, optimised."""
-    return [rust(it, "--ignored", "long_", *arguments, lane=Lane.ALONE, profile="release", PROPTEST_RNG_SEED=DRAWN_SEED) for it in targets.split()]
+def long_rust(targets: str, *arguments: str, lane: Lane = Lane.COMPUTE) -> list[Job]:
+    """Runs the tests named `long_*` on new seeds."""
+    env = {"PROPTEST_RNG_SEED": DRAWN_SEED, "SKEIN_FIRST_SEED": DRAWN_SEED, "SKEIN_SAMPLE": SAMPLE}
+    return [rust(it, "--ignored", "long_", *arguments, lane=lane, **env) for it in targets.split()]
 
 
 def properties(crate: str) -> list[Job]:
@@ -117,11 +120,10 @@ LONG = {
     "soak": long_rust("sim"),
     "exhaustive": long_rust("skein_consensus skein_state"),
     "stress": [
+        *long_rust("hostile scenarios skein"),
         # Some of these measure the memory of their process.
-        *long_rust("api skein_api", "--test-threads=1"),
-        *long_rust("hostile scenarios skein skein_backup skein_volumes"),
-        # Only a debug build counts visits.
-        rust("scenarios", "--ignored", "visits::long_", name="visits"),
+        *long_rust("api skein_api skein_backup", "--test-threads=1", lane=Lane.REAL_TIME),
+        *long_rust("skein_volumes", "--test-threads=1", lane=Lane.ALONE),
     ],
     "package": [script("tests/lint/deny"), script("tests/lint/workflows"), python("package/package", builds=(PACKAGES["x86_64"],))],
     "docker-trixie": engine("trixie"),

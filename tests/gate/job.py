@@ -67,9 +67,8 @@ class Job:
     format: Format = Format.EXIT_CODE
     lane: Lane = Lane.COMPUTE
     env: dict[str, str] = field(default_factory=dict)
-    # The Rust test target whose binary goes before `command`, and its build profile.
+    # The Rust test target whose binary goes before `command`.
     target: str = ""
-    profile: str = "dev"
     # The commands that build what the job needs besides. Each runs once, before any test.
     builds: tuple[str, ...] = ()
     group: str = ""

@@ -32,6 +32,8 @@ def main(arguments: list[str]) -> int:
     print(f"Building and running {len(jobs)} jobs. Each prints its output when it ends.", flush=True)
     if any(map(has_drawn_seed, jobs)):
         print(f"New seeds: SKEIN_LONG_SEED={groups.DRAWN_SEED}", flush=True)
+    if groups.SAMPLE > 1 and any("SKEIN_SAMPLE" in job.env for job in jobs):
+        print(f"The longest Rust tests run one in {groups.SAMPLE} of their seeds or days. SKEIN_SAMPLE=1 runs all.", flush=True)
     for stop in (signal.SIGTERM, signal.SIGHUP):
         signal.signal(stop, signal.default_int_handler)
     try:
@@ -65,8 +67,8 @@ def run_all(jobs: list[Job], only_changed: bool = False) -> list[Result]:
         early = [job for job in jobs if job.lane is Lane.REAL_TIME and not job.target]
         started = [start(job) for job in early]
         ready = {str(job): job for job in jobs if not job.target and job not in early}
-        for profile in sorted({job.profile for job in jobs if job.target}):
-            result, built = alone(build.tests, profile, [job for job in jobs if job.target and job.profile == profile])
+        if unbuilt := [job for job in jobs if job.target]:
+            result, built = alone(build.tests, unbuilt)
             results.append(show(result))
             if result.failed:
                 return results + [future.result() for future in started if future.done()]

@@ -39,7 +39,7 @@ fn every_target_accepts_its_corpus() {
 fn child() {
     let each = crate::frames();
     for (n, (target, _)) in TARGETS.iter().enumerate() {
-        let mut random = StdRng::seed_from_u64(n as u64);
+        let mut random = StdRng::seed_from_u64(crate::sample::first_seed() + n as u64);
         let mut paths: Vec<_> = fs::read_dir(corpus(target)).unwrap().map(|entry| entry.unwrap().path()).collect();
         paths.sort();
         let inputs: Vec<Vec<u8>> = paths.iter().map(|path| fs::read(path).unwrap()).filter(|i| !i.is_empty()).collect();

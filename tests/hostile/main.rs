@@ -14,6 +14,8 @@ mod craft;
 mod member;
 mod mutants;
 mod named;
+#[path = "../harness/sample.rs"]
+mod sample;
 mod victim;
 
 use std::path::PathBuf;
@@ -54,6 +56,7 @@ fn thirty_thousand_mutated_frames_do_no_harm() {
 #[test]
 #[ignore = "long: a million frames"]
 fn long_a_million_mutated_frames_do_no_harm() {
+    // A sample would stay below the memory limit despite a leak.
     run_in_subprocess("mutants::child", 1_000_000);
 }
 
@@ -65,7 +68,7 @@ fn mutants_of_every_corpus_do_no_harm() {
 #[test]
 #[ignore = "long: four million mutants"]
 fn long_millions_of_mutants_of_every_corpus_do_no_harm() {
-    run_in_subprocess("corpora::child", 200_000);
+    run_in_subprocess("corpora::child", sample::size(200_000));
 }
 
 #[test]

@@ -33,7 +33,7 @@ struct Stages {
 #[ignore = "run by other tests in a separate process"]
 fn child() {
     let frames = crate::frames();
-    let (mut random, mut stages) = (StdRng::seed_from_u64(11), Stages::default());
+    let (mut random, mut stages) = (StdRng::seed_from_u64(crate::sample::first_seed() + 11), Stages::default());
     let (mut victim, mut base) = (Victim::new(), Vec::new());
     let mut floor = 0;
     for n in 0..frames {

@@ -9,6 +9,7 @@ use skein_base::ids::Term;
 use skein_object::{Key, kinds};
 
 use crate::quiet::{create, leader, pass, pods, wait, with_pods};
+use crate::sample;
 use crate::world::{Bug, World};
 
 fn term(world: &World) -> Option<Term> {
@@ -78,7 +79,7 @@ fn busy_leader_stays_leader() {
 #[test]
 #[ignore = "long: an hour, ten times"]
 fn long_busy_leader_stays_leader_for_an_hour() {
-    for seed in 1..=10 {
+    for seed in sample::seeds(sample::size(10)) {
         let changes = leader_changes_under_stalls(seed, 3_600);
         assert!(changes <= 1, "seed {seed}: {changes} changes");
     }

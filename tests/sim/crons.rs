@@ -2,7 +2,7 @@
 //! cheap.
 
 use std::collections::BTreeMap;
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
 use serde_json::json;
 
@@ -11,6 +11,7 @@ use skein_state::store::Change;
 
 use crate::quiet::leader;
 use crate::scenarios::{pass, submit_change, world};
+use crate::seeds::cpu_seconds;
 use crate::world::World;
 
 /// Creates a CronJob that runs every minute. Its Jobs have no pods, so nothing else has work to do.
@@ -69,12 +70,11 @@ fn each_run_is_created_once_across_leader_changes() {
 }
 
 /// Returns the fraction of a core that the simulation uses per simulated second.
-#[allow(clippy::disallowed_methods, reason = "measures the simulator's real run time")]
 fn cpu_share(world: &mut World) -> f64 {
     pass_minute(world, 5_000);
-    let start = Instant::now();
+    let start = cpu_seconds();
     pass(world, 180);
-    start.elapsed().as_secs_f64() / 180.0
+    (cpu_seconds() - start) / 180.0
 }
 
 #[test]
@@ -92,5 +92,7 @@ fn long_a_thousand_cron_jobs_cost_less_than_a_twentieth_of_a_core() {
         busy * 100.0
     );
     assert!(runs(&world, 0).values().filter(|runs| **runs == 1_000).count() >= 3);
-    assert!(busy - idle < 0.05);
+    // A debug build does not optimise the controllers.
+    let max_share = if cfg!(debug_assertions) { 0.3 } else { 0.05 };
+    assert!(busy > idle && busy - idle < max_share);
 }

@@ -19,6 +19,7 @@ use skein_object::time::KubeTime;
 use skein_object::{Key, kinds, write};
 use skein_state::store::{Change, Committed, DeleteOptions, Precondition, Rejected};
 
+use crate::sample;
 use crate::world::{SCENARIO_REQUEST_BASE, SimConfig, World};
 
 /// client-go's defaults.
@@ -291,7 +292,7 @@ fn there_are_never_two_holders_of_a_lease() {
 #[test]
 #[ignore = "long: a thousand seeds"]
 fn long_there_are_never_two_holders_of_a_lease_in_a_thousand_seeds() {
-    contests(0..1_000);
+    contests(sample::seeds(sample::size(1_000)));
 }
 
 #[test]

@@ -49,6 +49,8 @@ mod rebalancing;
 mod recovery;
 mod reviews;
 mod run_leases;
+#[path = "../harness/sample.rs"]
+mod sample;
 mod scaling;
 mod scenarios;
 mod seeds;
@@ -103,7 +105,7 @@ fn runs_are_deterministic() {
 #[test]
 #[ignore = "long: a hundred seeds twice"]
 fn long_a_hundred_runs_are_deterministic() {
-    seeds::check_deterministic(100, history);
+    seeds::check_deterministic(sample::size(100), history);
 }
 
 #[test]

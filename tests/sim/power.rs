@@ -7,6 +7,7 @@ use rand::RngExt;
 use crate::quiet::{
     cut_power, in_full_service, is_unreachable, leader, pass, print, shuffled, wait, wait_until_stable, with_pods,
 };
+use crate::sample;
 use crate::world::SimEvent;
 
 /// Maximum time from the last boot to full service.
@@ -35,7 +36,7 @@ fn power_cycle(seed: u64, count: usize) -> Duration {
 }
 
 fn power_cycles(count: usize, seeds: u64) {
-    let mut times: Vec<Duration> = (0..seeds).map(|seed| power_cycle(seed, count)).collect();
+    let mut times: Vec<Duration> = sample::seeds(seeds).map(|seed| power_cycle(seed, count)).collect();
     let [_, _, worst] = print(&format!("{count} nodes, last boot to full service"), &mut times);
     assert!(worst <= MAX_RECOVERY_TIME);
 }
@@ -49,8 +50,8 @@ fn cluster_recovers_quickly_after_full_power_loss() {
 #[test]
 #[ignore = "long: fifty orders"]
 fn long_cluster_recovers_quickly_after_full_power_loss() {
-    power_cycles(3, 50);
-    power_cycles(5, 50);
+    power_cycles(3, sample::size(50));
+    power_cycles(5, sample::size(50));
 }
 
 /// Cuts one host's power. Returns the time until all others see it as unreachable, and until all replicas run
@@ -72,7 +73,7 @@ fn power_cut(seed: u64, count: usize) -> (Duration, Duration) {
 
 fn power_cuts(seeds: u64) {
     for count in [2, 3, 5] {
-        let times: Vec<(Duration, Duration)> = (0..seeds).map(|seed| power_cut(seed, count)).collect();
+        let times: Vec<(Duration, Duration)> = sample::seeds(seeds).map(|seed| power_cut(seed, count)).collect();
         let mut seen: Vec<Duration> = times.iter().map(|(seen, _)| *seen).collect();
         let [_, seen, _] = print(&format!("{count} nodes, power cut to unreachable everywhere"), &mut seen);
         let mut replaced: Vec<Duration> = times.iter().map(|(_, replaced)| *replaced).collect();
@@ -89,5 +90,5 @@ fn pods_of_dead_host_are_replaced_quickly() {
 #[test]
 #[ignore = "long: two hundred seeds a size"]
 fn long_pods_of_dead_host_are_replaced_quickly() {
-    power_cuts(200);
+    power_cuts(sample::size(200));
 }

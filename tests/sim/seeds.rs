@@ -4,6 +4,9 @@ use std::collections::BTreeMap;
 use std::fmt::Debug;
 use std::ops::Range;
 
+use crate::sample;
+pub use crate::sample::number;
+
 /// Number of seeds within which an injected bug must be caught.
 const MAX_SEEDS_PER_BUG: u64 = 40;
 
@@ -19,8 +22,7 @@ pub struct Outcome {
 
 /// Returns the seeds of a test: `default_count` or `SKEIN_SEEDS` of them, from zero or `SKEIN_FIRST_SEED`.
 pub fn range(default_count: u64) -> Range<u64> {
-    let first = number("SKEIN_FIRST_SEED").unwrap_or(0);
-    first..first + number("SKEIN_SEEDS").unwrap_or(default_count)
+    sample::seeds(number("SKEIN_SEEDS").unwrap_or(default_count))
 }
 
 /// Returns whether [`range`] has all default seeds. Other seeds need not reach the rare states.
@@ -57,9 +59,9 @@ pub fn check_all_seeds(settings: &str, default_seeds: u64, counted: &[&str], mut
     }
 }
 
-/// Runs each of the first `seeds` seeds twice and compares the traces that `run` returns.
+/// Runs each of `seeds` seeds twice and compares the traces that `run` returns.
 pub fn check_deterministic(seeds: u64, run: impl Fn(u64) -> String) {
-    for seed in 0..seeds {
+    for seed in sample::seeds(seeds) {
         assert_eq!(run(seed), run(seed), "seed {seed} is not deterministic");
     }
 }
@@ -84,13 +86,8 @@ pub fn replayed() -> Option<u64> {
     number("SKEIN_SEED")
 }
 
-/// Parses a number from an environment variable.
-pub fn number(variable: &str) -> Option<u64> {
-    std::env::var(variable).ok()?.parse().ok()
-}
-
 /// Returns the CPU time that this thread has used, in seconds.
-fn cpu_seconds() -> f64 {
+pub fn cpu_seconds() -> f64 {
     let text = std::fs::read_to_string("/proc/thread-self/schedstat").unwrap_or_default();
     text.split(' ').next().and_then(|ns| ns.parse::<f64>().ok()).unwrap_or_default() / 1e9
 }

@@ -5,6 +5,7 @@ use std::time::Duration;
 use rand::RngExt;
 
 use crate::quiet::{Pods, pass, pods, with_pods};
+use crate::sample;
 use crate::world::World;
 
 /// Time for which a node must be silent before its pods may be replaced.
@@ -38,7 +39,7 @@ fn one_frame_in_twenty_lost_moves_no_pod() {
 #[test]
 #[ignore = "long: a day"]
 fn long_one_frame_in_twenty_lost_moves_no_pod_in_a_day() {
-    lossy(1, 86_400);
+    lossy(sample::first_seed() + 1, sample::size(86_400));
 }
 
 /// Repeatedly stalls one of five nodes for up to `max_stall_ms` milliseconds.
@@ -78,7 +79,7 @@ fn briefly_stalled_node_moves_no_pod() {
 #[test]
 #[ignore = "long: an hour, twenty times"]
 fn long_briefly_stalled_node_moves_no_pod() {
-    for seed in 0..10 {
+    for seed in sample::seeds(sample::size(10)) {
         stalling(seed, 1_500, 3_600);
         stalling(seed, 5_000, 3_600);
     }

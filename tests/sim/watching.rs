@@ -20,6 +20,7 @@ use skein_object::{Key, kinds, write};
 use skein_state::store::{Change, DeleteOptions, Precondition, Snapshot};
 
 use crate::quiet::leader;
+use crate::sample;
 use crate::watchers::{Delivery, NoLogs, Oracle, Scope, Violation, Watcher};
 use crate::world::{SCENARIO_REQUEST_BASE, SimConfig, World};
 
@@ -356,7 +357,7 @@ async fn run(seed: u64, bug: Option<Bug>) -> Result<BTreeMap<&'static str, u64>,
 
 async fn runs(seeds: u64) {
     let mut total = BTreeMap::<&str, u64>::new();
-    for seed in 0..seeds {
+    for seed in sample::seeds(seeds) {
         let counts = run(seed, None).await.unwrap_or_else(|broken| panic!("seed {seed}: {broken}"));
         counts.into_iter().for_each(|(what, n)| *total.entry(what).or_default() += n);
     }
@@ -375,7 +376,7 @@ async fn watch_misses_nothing_under_leader_changes_and_stalls() {
 #[tokio::test]
 #[ignore = "long: 500 seeds"]
 async fn long_watch_misses_nothing_under_leader_changes_and_stalls() {
-    runs(500).await;
+    runs(sample::size(500)).await;
 }
 
 /// Checks that the checker is effective, using seeds that pass without the bug.

@@ -50,7 +50,7 @@ async fn run(seed: u64, bug: Option<Bug>) -> Result<Counts, String> {
 
 async fn runs(seeds: u64) -> Counts {
     let mut counts = Counts::new();
-    for seed in 0..seeds {
+    for seed in crate::sample::seeds(seeds) {
         let of_run = run(seed, None).await;
         let of_run = of_run.unwrap_or_else(|violation| {
             panic!("seed {seed}: {violation}\nreplay: SKEIN_SEED={seed} cargo test --test api history::replay")
@@ -72,8 +72,9 @@ async fn forty_histories_with_crashes_are_consistent() {
 #[tokio::test]
 #[ignore = "long: 1,000 runs"]
 async fn long_thousand_histories_with_crashes_are_consistent() {
-    let counts = runs(1_000).await;
-    assert!(counts["crashes"] > 1_000 && counts["lines"] > 100_000, "{counts:?}");
+    let seeds = crate::sample::size(1_000);
+    let counts = runs(seeds).await;
+    assert!(counts["crashes"] > seeds && counts["lines"] > 100 * seeds, "{counts:?}");
 }
 
 /// Verifies that the checker detects each injected bug.

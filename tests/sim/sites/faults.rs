@@ -9,6 +9,7 @@ use skein_object::{Key, hold, kinds, write};
 use skein_state::store::Change;
 
 use crate::quiet::{self, in_full_service, leader, pods, wait};
+use crate::sample;
 use crate::scenarios::{create_object, pass, submit_change};
 use crate::wire::Uplink;
 use crate::world::World;
@@ -31,7 +32,7 @@ fn invariants_hold_for_thirty_nodes_at_ten_sites() {
 #[test]
 #[ignore = "long: twenty seeds"]
 fn long_invariants_hold_for_thirty_nodes_at_ten_sites() {
-    for seed in seeds::replayed().map_or(0..=19, |seed| seed..=seed) {
+    for seed in seeds::replayed().map_or_else(|| sample::seeds(sample::size(20)), |seed| seed..seed + 1) {
         thirty_nodes_with_faults(seed, 45);
     }
 }

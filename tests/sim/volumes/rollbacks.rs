@@ -17,8 +17,9 @@ use skein_state::store::{Change, Snapshot};
 use skein_updates::checkpoint::primary::{self, Answer, CheckpointAction, CheckpointKey, Stage};
 use skein_updates::rollback::{self, CLAIMS, DEADLINE, Phase, RETRY, ROLLBACK, ROLLED_BACK, UPDATE_BLOCKED, WATCH};
 
+use crate::sample;
 use crate::scenarios::{create_object, submit_change, world};
-use crate::seeds::number;
+use crate::seeds;
 use crate::volumes::fake_volumes::NODES;
 use crate::world::World;
 
@@ -554,8 +555,8 @@ fn outage_is_no_failure_of_the_new_version() {
 #[ignore = "long: about 600 updates"]
 fn long_outage_of_any_host_at_any_moment_changes_no_verdict() {
     const CASES: usize = 3 * 2 * 11 * 3 * 3;
-    // The stride is coprime with the count, so the first `SKEIN_SEEDS` cases are a mixed sample.
-    for case in (0..number("SKEIN_SEEDS").map_or(CASES, |it| it as usize)).map(|it| it * 229 % CASES) {
+    // The stride is coprime with the count, so consecutive seeds are a mixed sample.
+    for case in seeds::range(sample::size(CASES as u64)).map(|it| it as usize * 229 % CASES) {
         let (kind, image) = ([&DEPLOYMENT, &STATEFUL_SET, &DAEMON_SET][case % 3], [NEW, CRASHES][case % 2]);
         let ticks = [0, 1, 2, 3, 4, 6, 12, 22, 24, 26, 30][case % 11];
         update_with_outage(kind, image, ticks, case / 66 % 3, case / 198);

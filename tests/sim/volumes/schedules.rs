@@ -8,6 +8,7 @@
 use rand::rngs::StdRng;
 use rand::{RngExt as _, SeedableRng as _};
 
+use crate::sample;
 use crate::seeds::{number, planted_bugs_are_caught};
 use crate::volumes::fake_volumes::{DiskState, FakeVolumes};
 use crate::volumes::memo::{BINDING, CLAIM, Memo, POD, TextId, ViewKey, Write, WriteCondition};
@@ -166,7 +167,8 @@ fn run_on_disks(memo: &mut Memo, seed: u64, bug: Option<Bug>, disks_fail: bool) 
 }
 
 fn check_schedules(memo: &mut Memo, seeds: u64) {
-    let runs = (0..seeds).map(|seed| run(memo, seed, None).unwrap_or_else(|broken| panic!("seed {seed}: {broken}")));
+    let runs =
+        sample::seeds(seeds).map(|seed| run(memo, seed, None).unwrap_or_else(|broken| panic!("seed {seed}: {broken}")));
     let (moves, promotions) =
         runs.fold((0, 0), |(moves, set_aside), volumes| (moves + volumes.move_count(), set_aside + volumes.set_aside));
     println!("{seeds} schedules: {moves} moves, {promotions} directories set aside; {:?} cached results", memo.count());
@@ -175,7 +177,7 @@ fn check_schedules(memo: &mut Memo, seeds: u64) {
 
 fn check_narrow_views_are_equivalent(narrow: &mut Memo, seeds: u64) {
     let mut wide = Memo::new(false);
-    for seed in 0..seeds {
+    for seed in sample::seeds(seeds) {
         assert_eq!(run(narrow, seed, None), run(&mut wide, seed, None), "seed {seed}");
     }
 }
@@ -191,7 +193,7 @@ fn a_volume_never_has_two_writers() {
 
 fn check_schedules_with_disk_faults(memo: &mut Memo, seeds: u64) {
     let mut counts = [0; 3];
-    for seed in 0..seeds {
+    for seed in sample::seeds(seeds) {
         let volumes = run_on_disks(memo, seed, None, true).unwrap_or_else(|broken| panic!("seed {seed}: {broken}"));
         let more = [volumes.move_count(), volumes.refused, volumes.set_aside];
         counts = std::array::from_fn(|index| counts[index] + more[index] as u64);
@@ -208,7 +210,7 @@ fn volume_has_one_writer_and_moves_intact_under_disk_faults() {
 #[ignore = "long: a hundred thousand schedules"]
 fn long_a_volume_never_has_two_writers() {
     let mut memo = Memo::new(true);
-    check_schedules(&mut memo, 100_000);
-    check_schedules_with_disk_faults(&mut memo, 10_000);
-    check_narrow_views_are_equivalent(&mut memo, 1_000);
+    check_schedules(&mut memo, sample::size(100_000));
+    check_schedules_with_disk_faults(&mut memo, sample::size(10_000));
+    check_narrow_views_are_equivalent(&mut memo, sample::size(1_000));
 }

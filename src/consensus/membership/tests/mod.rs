@@ -6,6 +6,8 @@ const TICK: Duration = Duration::from_millis(100);
 
 mod congestion;
 mod rings;
+#[path = "../../../../tests/harness/sample.rs"]
+mod sample;
 mod seeds;
 mod sim;
 mod workers;

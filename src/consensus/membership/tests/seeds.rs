@@ -23,9 +23,9 @@ fn detection_times(count: usize, seed: u64) -> (Duration, Duration) {
 }
 
 fn check_detection_times(count: usize, seeds: u64, limit: Duration) {
-    let mut times: Vec<(Duration, Duration)> = (0..seeds).map(|seed| detection_times(count, seed)).collect();
+    let mut times: Vec<(Duration, Duration)> = sample::seeds(seeds).map(|seed| detection_times(count, seed)).collect();
     times.sort_unstable();
-    let at = |share: usize| times[(times.len() - 1) * share / 100];
+    let at = |share: usize| times[(times.len() * share).div_ceil(100) - 1];
     println!(
         "{count} members, {seeds} seeds: dead to unreachable everywhere p50 {:?}, p99 {:?}, worst {:?}; lost p99 {:?}",
         at(50).0,
@@ -48,9 +48,9 @@ fn death_is_detected_in_three_seconds_or_five_with_swim() {
 #[ignore = "long: a thousand seeds a size"]
 fn long_death_is_detected_in_three_seconds_or_five_with_swim() {
     for count in 3..=10 {
-        check_detection_times(count, 1_000, ms(3_000));
+        check_detection_times(count, sample::size(1_000), ms(3_000));
     }
-    check_detection_times(100, 1_000, ms(5_000));
+    check_detection_times(100, sample::size(1_000), ms(5_000));
 }
 
 /// Runs a cluster in which every tenth member stalls. Returns how often any node saw a member that never stalled as
@@ -70,8 +70,9 @@ fn false_positives(count: usize, seed: u64, duration: (u64, u64), time: Duration
 
 /// Returns the false positives over many seeds: with stalls up to 1.5 s, up to 5 s, and up to 5 s without local health.
 fn stalls(count: usize, seeds: u64, time: Duration) -> [usize; 3] {
-    let deaths = [(1_500, true), (5_000, true), (5_000, false)]
-        .map(|(long, health)| (0..seeds).map(|seed| false_positives(count, seed, (100, long), time, health)).sum());
+    let deaths = [(1_500, true), (5_000, true), (5_000, false)].map(|(long, health)| {
+        sample::seeds(seeds).map(|seed| false_positives(count, seed, (100, long), time, health)).sum()
+    });
     println!(
         "{count} members, a tenth stalls, {seeds} seeds of {time:?}: no pod moved; false positives among healthy \
          members: {} with stalls to 1.5 s; to 5 s {}, without local health {}",
@@ -97,7 +98,7 @@ fn local_health_prevents_false_positives() {
 #[test]
 #[ignore = "long: a thousand seeds"]
 fn long_local_health_prevents_false_positives() {
-    check_local_health((1_000, ms(200_000)), (100, 20, ms(300_000)));
+    check_local_health((sample::size(1_000), ms(200_000)), (100, sample::size(20), ms(300_000)));
 }
 
 #[test]
@@ -182,8 +183,8 @@ fn one_message_in_twenty_lost_moves_no_pod() {
 #[test]
 #[ignore = "long: a day"]
 fn long_one_message_in_twenty_lost_moves_no_pod_in_a_day() {
-    lossy(5, 1, ms(86_400_000));
-    lossy(30, 1, ms(86_400_000));
+    lossy(5, sample::first_seed() + 1, ms(sample::size(86_400_000)));
+    lossy(30, sample::first_seed() + 1, ms(sample::size(86_400_000)));
 }
 
 #[test]

@@ -97,6 +97,7 @@ fn days(count: u64) {
         assert!(cluster.leader.store.tombstones() <= 2 * 1_440);
     }
     println!("{count} days: {first} bytes after the first, {peak} at most");
+    assert!((peak - first) as u64 * 365 / count < 1 << 20, "it would grow by a mebibyte in a year");
     cluster.collect();
     cluster.exchange();
     assert_eq!(cluster.leader.visible(), cluster.follower.visible());
@@ -112,5 +113,5 @@ fn a_job_every_minute_leaves_a_bounded_store() {
 #[test]
 #[ignore = "long: a year of a run every minute, some 20 minutes"]
 fn long_a_job_every_minute_for_a_year_leaves_a_bounded_store() {
-    days(365);
+    days(sample::size(365));
 }

@@ -180,7 +180,7 @@ proptest! {
 }
 
 proptest! {
-    #![proptest_config(ProptestConfig { cases: 1_500, ..ProptestConfig::default() })]
+    #![proptest_config(ProptestConfig { cases: sample::size(1_500), ..ProptestConfig::default() })]
 
     #[test]
     #[ignore = "long: thousands of scenarios"]

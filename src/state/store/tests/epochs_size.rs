@@ -166,17 +166,19 @@ fn thirty_days_of_edits_on_ten_nodes_take_little_more_than_their_objects() {
 #[test]
 #[ignore = "long: 300,000 edits on ten nodes"]
 fn long_thirty_days_of_ten_nodes_take_little_more_than_their_objects() {
-    let mut run = LongRun::new(10, 200);
+    let objects = sample::size(200);
+    let mut run = LongRun::new(10, objects);
     (0..30).for_each(|_| run.day(50));
     let (more, _) = run.finish();
-    assert!(more < 5_000_000, "{more} bytes more");
+    assert!(more < objects * 5_000_000 / 200, "{more} bytes more");
 }
 
 #[test]
 #[ignore = "long: 365,000 edits on ten nodes"]
 fn long_a_year_of_ten_nodes_takes_little_more_than_their_objects() {
-    let mut run = LongRun::new(10, 20);
+    let objects = sample::size(20);
+    let mut run = LongRun::new(10, objects);
     (0..365).for_each(|_| run.day(50));
     let (more, _) = run.finish();
-    assert!(more < 5_000_000, "{more} bytes more");
+    assert!(more < objects * 5_000_000 / 20, "{more} bytes more");
 }

@@ -23,6 +23,8 @@ mod merge;
 mod news;
 mod reach;
 mod records;
+#[path = "../../../../tests/harness/sample.rs"]
+mod sample;
 mod secrets;
 mod services;
 mod size;

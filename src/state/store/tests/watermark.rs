@@ -498,7 +498,6 @@ fn deleted_objects_never_return_under_gc() {
 #[test]
 #[ignore = "long: 3,000 seeds"]
 fn long_deleted_objects_never_return() {
-    let seeds: u64 = std::env::var("SKEIN_SEEDS").ok().and_then(|s| s.parse().ok()).unwrap_or(3_000);
-    let displaced: usize = (0..seeds).map(run_seed).sum();
+    let displaced: usize = sample::seeds(sample::size(3_000)).map(run_seed).sum();
     assert!(displaced > 0);
 }

@@ -77,6 +77,22 @@ fn busy_leader_stays_leader() {
 }
 
 #[test]
+fn leader_sends_a_heartbeat_between_two_stalls() {
+    let mut world = with_pods(1, 3);
+    let stall_leader = |world: &mut World, pause: u64| {
+        world.stall(leader(world).expect("a leader exists"), Duration::from_millis(1_900));
+        pass(world, 1_900 + pause);
+    };
+    // The first stall costs an election, and raises the timeouts.
+    stall_leader(&mut world, 3_000);
+    let started = term(&world);
+    for _ in 0..10 {
+        stall_leader(&mut world, 10);
+    }
+    assert_eq!(term(&world), started);
+}
+
+#[test]
 #[ignore = "long: an hour, ten times"]
 fn long_busy_leader_stays_leader_for_an_hour() {
     for seed in sample::seeds(sample::size(10)) {

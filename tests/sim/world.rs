@@ -419,8 +419,9 @@ impl World {
             return Ok(());
         }
         if let Some(queued) = &mut host.stalled {
-            // Missed ticks are not queued.
-            if !matches!(input, Input::Tick) {
+            // An expired timer fires once, as soon as the agent runs again.
+            let is_tick = |input: &Input| matches!(input, Input::Tick);
+            if !(is_tick(&input) && queued.iter().any(is_tick)) {
                 queued.push(input);
             }
             return Ok(());

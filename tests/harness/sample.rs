@@ -16,9 +16,9 @@ pub fn first_seed() -> u64 {
     number("SKEIN_FIRST_SEED").unwrap_or(0)
 }
 
-/// Returns `count` seeds, starting at [`first_seed`].
+/// Returns `count` seeds, or `SKEIN_SEEDS` of them, starting at [`first_seed`].
 pub fn seeds(count: u64) -> Range<u64> {
-    first_seed()..first_seed() + count
+    first_seed()..first_seed() + number("SKEIN_SEEDS").unwrap_or(count)
 }
 
 /// Parses a number from an environment variable.

@@ -40,7 +40,7 @@ fn run_in_subprocess(test: &str, frames: usize) {
 
 /// Returns the number of frames that the parent process requested.
 fn frames() -> usize {
-    std::env::var("FRAMES").ok().and_then(|n| n.parse().ok()).unwrap_or(1_000)
+    sample::number("FRAMES").map_or(1_000, |frames| usize::try_from(frames).unwrap())
 }
 
 /// Returns the corpus directory of a fuzz target.

@@ -2,10 +2,8 @@
 
 use std::collections::BTreeMap;
 use std::fmt::Debug;
-use std::ops::Range;
 
-use crate::sample;
-pub use crate::sample::number;
+pub use crate::sample::{number, seeds as range};
 
 /// Number of seeds within which an injected bug must be caught.
 const MAX_SEEDS_PER_BUG: u64 = 40;
@@ -18,11 +16,6 @@ pub struct Outcome {
     pub counts: BTreeMap<&'static str, u64>,
     /// Simulated time, summed over all nodes.
     pub node_seconds: f64,
-}
-
-/// Returns the seeds of a test: `default_count` or `SKEIN_SEEDS` of them, from zero or `SKEIN_FIRST_SEED`.
-pub fn range(default_count: u64) -> Range<u64> {
-    sample::seeds(number("SKEIN_SEEDS").unwrap_or(default_count))
 }
 
 /// Returns whether [`range`] has all default seeds. Other seeds need not reach the rare states.
@@ -61,7 +54,7 @@ pub fn check_all_seeds(settings: &str, default_seeds: u64, counted: &[&str], mut
 
 /// Runs each of `seeds` seeds twice and compares the traces that `run` returns.
 pub fn check_deterministic(seeds: u64, run: impl Fn(u64) -> String) {
-    for seed in sample::seeds(seeds) {
+    for seed in range(seeds) {
         assert_eq!(run(seed), run(seed), "seed {seed} is not deterministic");
     }
 }

@@ -94,6 +94,6 @@ async fn injected_bugs_are_detected() {
 
 #[tokio::test]
 async fn replay() {
-    let Some(seed) = std::env::var("SKEIN_SEED").ok().and_then(|s| s.parse().ok()) else { return };
+    let Some(seed) = crate::sample::number("SKEIN_SEED") else { return };
     println!("{:?}", run(seed, None).await.unwrap_or_else(|violation| panic!("seed {seed}: {violation}")));
 }

@@ -497,8 +497,7 @@ fn merge_is_commutative_associative_idempotent_and_valid() {
 #[test]
 #[ignore = "long: 100,000 operations"]
 fn long_histories_converge() {
-    // Other seeds than those of the short test need not reach every rare state.
-    histories(sample::seeds(sample::size(400)));
+    assert_all_happened(&histories(sample::seeds(sample::size(400))));
 }
 
 #[test]

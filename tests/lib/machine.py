@@ -6,6 +6,12 @@ from commands import eventually, sh
 from testnet import ROOT, RUN, testnet
 
 DISK = RUN / "x1/machine"
+BUILD_TIMEOUT = 3 * 3600
+
+
+def package_for(machine):
+    """Returns the path of a package, which it builds unless SKEIN_DIST is set."""
+    return sh(ROOT / "tests/machines/package", machine, timeout=BUILD_TIMEOUT).strip()
 
 
 def power_on():

@@ -8,7 +8,7 @@ import subprocess
 import time
 import unittest
 
-from commands import eventually, sh
+from commands import eventually
 from testnet import ROOT, RUN, create, get, is_ready, kubectl, on, ready_nodes
 
 HOST, NUMBER = "x1", 201
@@ -17,7 +17,6 @@ SHARED = RUN / HOST / "shared"
 TIMEOUT = 300
 # The first boot unpacks Debian.
 BOOT_TIMEOUT = 1500
-BUILD_TIMEOUT = 3 * 3600
 SERVE = "mkdir -p /www; echo $(uname -m) >/www/index.html; touch /ready; echo serving on $(uname -m); exec httpd -f -h /www"
 
 
@@ -113,8 +112,3 @@ def usage(name):
         return cpu != "0m" and (int(cpu.removesuffix("m")), int(memory.removesuffix("Mi")))
 
     return wait(f"the processor use of {name}", read)
-
-
-def package_for(machine):
-    """Returns the path of a package, which it builds unless SKEIN_DIST is set."""
-    return sh(ROOT / "tests/machines/package", machine, timeout=BUILD_TIMEOUT).strip()

@@ -7,8 +7,9 @@ import unittest
 from pathlib import Path
 
 sys.path.insert(0, str(Path(__file__).resolve().parents[1] / "lib"))
-from guest import HOST, SERVE, TIMEOUT, Guest, inside, package_for, pod_spec, ready, run_pod, usage, wait  # noqa: E402
+from guest import HOST, SERVE, TIMEOUT, Guest, inside, pod_spec, ready, run_pod, usage, wait  # noqa: E402
 from images import Registry  # noqa: E402
+from machine import package_for  # noqa: E402
 from testnet import boot, container_of, function, get, identity, kubectl, pods, ready_nodes  # noqa: E402
 from volumes import claim, copied, of  # noqa: E402
 

@@ -9,14 +9,12 @@ from pathlib import Path
 
 sys.path.insert(0, str(Path(__file__).resolve().parents[1] / "lib"))
 from commands import eventually, sh
-from machine import DISK, inside, load_sample_image, power_on
+from machine import DISK, inside, load_sample_image, package_for, power_on
 from testnet import ROOT, RUN, TARGET, function, testnet
-
-BUILD_TIMEOUT = 2 * 3600
 
 
 def setUpModule():
-    package = sh(ROOT / "tests/machines/package", "x86_64", timeout=BUILD_TIMEOUT).strip()
+    package = package_for("x86_64")
     testnet("down")
     unittest.addModuleCleanup(testnet, "down")
     # Not `boot`, which would build and start another agent than the packaged one.

@@ -187,7 +187,10 @@ class Story(unittest.TestCase):
                 mapped[:3] = word
                 eventually("a mapped write", lambda: (other / "copy/data/note").read_bytes()[:3] == word, despite=[OSError])
                 time.sleep(4 * (word == b"two"))
-        inside("small", "head -c 9000000 /dev/urandom > /data/large; echo ten > /data/note")
+        # The file appears whole, since the replica has room for a part of it.
+        (home / "large").write_bytes(os.urandom(9_000_000))
+        (home / "large").rename(home / "data-0/large")
+        inside("small", "echo ten > /data/note")
         says("pvc", "small", "the replica's disk is too full")
         self.assertEqual((os.listdir(other / "copy/data"), (other / "copy/data/note").read_text()), (["note"], "six\n"))
         # A copy that is gone is not counted on while it is made anew.

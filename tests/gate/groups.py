@@ -6,6 +6,7 @@ import re
 import sys
 from dataclasses import replace
 
+import settings
 from job import ROOT, Format, Job, Lane
 
 CRATES = ["skein", *sorted(f"skein_{manifest.parent.name}" for manifest in ROOT.glob("src/*/Cargo.toml"))]
@@ -19,10 +20,10 @@ PACKAGED_AGENT = {"SKEIN_AGENT": str(ROOT / (os.environ.get("SKEIN_DIST") or "di
 RELEASES = ["0579a29", "e6667c2", "85a69058"]
 
 FIXED_SEED = 1
-DRAWN_SEED = int(os.environ.get("SKEIN_LONG_SEED") or random.randrange(1_000, 1_000_000_000))
+DRAWN_SEED = settings.number("SKEIN_LONG_SEED", random.randrange(1_000, 1_000_000_000), minimum=0)
 PROPERTY_ROUNDS = 3
 # The longest Rust tests run one in this many of their seeds or days, which keeps a part under 30 minutes.
-SAMPLE = int(os.environ.get("SKEIN_SAMPLE") or 10)
+SAMPLE = settings.number("SKEIN_SAMPLE", 10)
 
 
 def rust(target: str, *arguments: str, lane: Lane = Lane.COMPUTE, name: str = "", **env: object) -> Job:
@@ -142,9 +143,9 @@ def select(names: list[str]) -> list[Job]:
     """Returns the jobs for names of the form GROUP or GROUP:JOB. Raises ValueError for an unknown one."""
     jobs = {}
     for name in (each for given in names for each in ALIASES.get(given, [given])):
-        group, _, only = name.partition(":")
+        group, _, only = name.removeprefix("long:").partition(":")
         if group not in GROUPS:
-            raise ValueError(f"no such group: {group} (known: {' '.join([*ALIASES, *GROUPS])})")
+            raise ValueError(f"no such group: {name}\ngroups of the gate: {' '.join(GATE)}\nparts of long: {' '.join(LONG)}")
         found = [replace(job, group=group) for job in GROUPS[group] if only in ("", job.name)]
         if not found:
             raise ValueError(f"no such job: {name} ({group} has: {' '.join(job.name for job in GROUPS[group])})")

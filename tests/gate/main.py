@@ -11,23 +11,27 @@ from pathlib import Path
 import build
 import groups
 import retries
+import settings
 from job import ROOT, Job, Lane, Result, run, stopping
 from report import has_drawn_seed, show, summarize
 
 # A real-time job uses up to a core, and the compute jobs take what it leaves. More of them would miss deadlines and end no sooner.
-REAL_TIME_JOBS = int(os.environ.get("SKEIN_JOBS") or min(len(os.sched_getaffinity(0)), 4))
+REAL_TIME_JOBS = settings.number("SKEIN_JOBS", min(len(os.sched_getaffinity(0)), 4))
 COMPUTE_JOBS = 2
 
 
 def main(arguments: list[str]) -> int:
-    if arguments == ["parts"]:
+    if arguments[:1] == ["parts"]:
         print(*groups.LONG, sep="\n")
         return 0
     try:
-        jobs = groups.select(arguments or list(groups.GATE))
+        jobs = groups.select([it for it in arguments if it != "--list"] or list(groups.GATE))
     except ValueError as error:
         print(error, file=sys.stderr)
-        return 2
+        return settings.USAGE_ERROR
+    if "--list" in arguments:
+        print(*jobs, sep="\n")
+        return 0
     started = time.monotonic()
     print(f"Building and running {len(jobs)} jobs. Each prints its output when it ends.", flush=True)
     if any(map(has_drawn_seed, jobs)):

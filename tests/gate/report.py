@@ -32,7 +32,7 @@ def summarize(results: list[Result], seconds: float) -> None:
         for result in sorted((it for it in results if it.job.group == group), key=lambda it: -it.cpu_seconds):
             print(f"{result.cpu_seconds:8.0f}{result.seconds:8.0f}    {result.job}")
     print(f"{by_group.total():8.0f}{seconds:8.0f}  the whole run")
-    print("\nSlowest tests, with their waits for the CPU:")
+    print("\nSlowest tests, by wall time:")
     for test, took in by_test.most_common(SLOWEST_TESTS):
         print(f"{took:6.0f} s  {test}")
     for result in results:

@@ -81,6 +81,16 @@ class Runner(unittest.TestCase):
             self.assertEqual(retries.gets_second_try(first, {str(job): {"test": "why"}}), job.group == "e2e", job)
             self.assertFalse(retries.gets_second_try(replace(first, has_summary=False), {str(job): {"test": "why"}}))
 
+    def test_a_bad_setting_is_refused_with_its_value(self):
+        for setting in ("SKEIN_JOBS=two", "SKEIN_JOBS=0", "SKEIN_LONG_SEED=-1", "SKEIN_SAMPLE=0.5"):
+            result = run(Job("bad", ("env", setting, "tests/run", "--list")))
+            self.assertTrue(result.failed, setting)
+            self.assertIn(f"{setting}: expected a whole number", result.output[0])
+
+    def test_the_jobs_of_a_part_are_listed(self):
+        result = run(Job("list", ("tests/run", "--list", "long:exhaustive")))
+        self.assertEqual(result.output, ["exhaustive:skein_consensus", "exhaustive:skein_state"])
+
     def test_the_cpu_time_of_a_detached_process_counts(self):
         busy = "import os, time\nwhile time.process_time() < 0.5: pass\nprint(os.getpid())"
         script = 'pid=$(setsid --fork "$0" -c "$1"); while [ -e "/proc/$pid" ]; do sleep 0.1; done'

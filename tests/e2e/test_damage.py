@@ -265,6 +265,7 @@ class Story(unittest.TestCase):
             host.start(token.split()[-1])
         for n in range(30):
             eventually("a write", lambda n=n: hosts[n % 3].write(f"m-{n}")[0] in (201, 409))
+        eventually("the writes of its peers at n1", lambda: len(n1.maps()) == 30)
         before = n1.maps()
         eventually("all to be everywhere", lambda: all(host.maps() == before for host in hosts))
         time.sleep(3)

@@ -71,6 +71,7 @@ class Trash(unittest.TestCase):
         self.assertRegex(on("n3", "agent", "volume", "ls"), r"shop +orders +deleted +n2 .* 24 h")
         self.refused("no deleted volume", "undelete", "orders")
         on("n3", "agent", "volume", "undelete", "orders", "-n", "shop")
+        eventually("n1 to see the bound claim", lambda: get("pvc", "orders", "-n", "shop")["spec"].get("volumeName"))
         claim = get("pvc", "orders", "-n", "shop")
         self.assertEqual((claim["metadata"]["labels"], claim["spec"]["resources"]["requests"]["storage"]), ({"app": "orders"}, "30Mi"))
         note = data.parents[1] / claim["spec"]["volumeName"] / "data-0/note"

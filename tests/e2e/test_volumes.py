@@ -87,14 +87,15 @@ class Story(unittest.TestCase):
         testnet("cut", "n2")
         # A frozen process would not die.
         eventually("the rounds to end", lambda: on("n2", "kubectl", "describe", "pvc").count("n3 does not answer") == 2, 120, every=1)
+        outage = int(time.time())
         agents.lose_power("n2")
         testnet("start", "n2")
         for name, command in (("postgres-0", ["psql", "-Atc", "select * from notes"]), ("redis-0", ["redis-cli", "get", "note"])):
             eventually(f"{name} on a node alone", lambda: on("n2", "kubectl", "exec", name, "--", *command) == "first\n", 90, every=1)
         testnet("heal")
         all_ready()
-        # A drain avoids a replica whose last sync has failed.
-        self.assertEqual([copied(name, 0)[0] for name in (POSTGRES, REDIS)], ["n3", "n3"])
+        # A drain avoids a replica whose last sync has failed. At first n1 may still show the syncs from before the cut.
+        self.assertEqual([copied(name, outage)[0] for name in (POSTGRES, REDIS)], ["n3", "n3"])
 
     def test_03_a_drain_takes_the_last_write_along(self):
         kubectl("annotate", "pvc", "--all", "--overwrite", "skein.dev/copy-every=1h")

@@ -61,9 +61,14 @@ def word(name, node="n1"):
 def holding(text, *places):
     """The files with a text in them, as it is or in base64, but for those that pods have mounted."""
     forms = text.encode(), base64.b64encode(text.encode()).rstrip(b"=")
-    files = [Path(folder, name) for place in places for folder, _, names in os.walk(place) if "/pods/" not in folder for name in names]
-    files += [place for place in places if place.is_file()]
-    return [str(file) for file in files if file.is_file() and any(form in file.read_bytes() for form in forms)]
+
+    def search():
+        files = [Path(folder, name) for place in places for folder, _, names in os.walk(place) if "/pods/" not in folder for name in names]
+        files += [place for place in places if place.is_file()]
+        return [str(file) for file in files if file.is_file() and any(form in file.read_bytes() for form in forms)]
+
+    # An agent that compacts its log or replaces a file may remove one between the listing and the read.
+    return eventually("a complete search", lambda: [search()], despite=(FileNotFoundError,))[0]
 
 
 def with_private_keys(directory):

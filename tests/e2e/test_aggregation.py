@@ -125,7 +125,8 @@ class Aggregation(unittest.TestCase):
     def test_every_node_proxies_to_an_extension_server_until_it_stops(self):
         directory, bundle = certify("sea")
         settings = get(*SETTINGS)["data"]
-        self.assertEqual(get(*at("n2"), *SETTINGS)["data"], settings)
+        # A node publishes them once it has the CA's key, which may be after it is Ready.
+        self.assertEqual(eventually("the settings at n2", lambda: get(*at("n2"), *SETTINGS))["data"], settings)
         (directory / "settings.json").write_text(json.dumps(settings))
         server = started("n1", sys.executable, __file__, "serve", directory, stdout=subprocess.PIPE)
         self.addCleanup(server.communicate)

@@ -229,6 +229,7 @@ class Laptop(unittest.TestCase):
         on_node, laptop = Project("paths", text, node="n2", files={"data/row": "kept"}), Project("copy/paths", text, node=None)
         on_node("up", "-d")
         self.assertIn("db on n2", on_node("down", "-v"))
+        eventually("the removal to reach n1", lambda: not get("pods,deployments,services,networkpolicies", "-n", "paths")["items"])
         self.assertIn("on node n2", laptop("up", "-d"))
         self.assertEqual(laptop("exec", "db", "cat", "/data/row"), "kept")
 

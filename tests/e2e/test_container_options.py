@@ -149,6 +149,7 @@ class Options(unittest.TestCase):
         eventually("the exit", lambda: "terminated" in state(get("pod", "once")))
         testnet("kill", "n1")
         testnet("start", "n1")
+        eventually("the exit after the agent's restart", lambda: "terminated" in state(get("pod", "once")))
         time.sleep(2)
         found = get("pod", "once")
         self.assertEqual((found["status"]["phase"], restarts(found), state(found)["terminated"]["exitCode"]), ("Running", 0, 3))

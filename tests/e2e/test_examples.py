@@ -145,6 +145,8 @@ class Examples(unittest.TestCase):
         testnet("kill", "n3")
         testnet("start", "n3")
         eventually("the page", lambda: on("n1", "curl", "-fsS", "-m", "3", f"http://{address('n3')}:8123/"), 60)
+        eventually("n1 to see the pod run",
+                   lambda: any(pod["status"]["phase"] == "Running" for pod in get("pods", "-l", "app=home-assistant")["items"]))
         kubectl("exec", "deployment/home-assistant", "--", "sh", "-c", f"test -c {stick} && touch /config/written")
 
     def test_7_a_long_line_of_a_log_stays_one_line(self):

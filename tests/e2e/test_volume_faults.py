@@ -192,6 +192,7 @@ class Story(unittest.TestCase):
         runs_on(by_itself, "n1")
         self.assertIn("is on node n1 now", on("n1", "agent", "volume", "promote", claim))
         eventually("the old pods to stop", lambda: not any(process.exists() for process in processes[:2]), 5)
+        runs_on(by_hand, "n1")
         self.assertEqual((inside(by_hand, "cat /data/note"), condition(claim, "Damaged")), ("synced", None))
         kubectl("drain", "n2", "--timeout=30s")
         self.assertFalse(processes[2].exists())

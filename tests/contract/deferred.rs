@@ -6,7 +6,8 @@ use std::net::TcpStream;
 use std::time::Duration;
 
 use skein_kubelet::action::{
-    ContainerSpec, ContainerState, ListedSandbox, Observation, PodEvent, PodStep, ProbeHandler, SandboxSpec,
+    ContainerSpec, ContainerState, ListedContainer, ListedSandbox, Observation, PodEvent, PodStep, ProbeHandler,
+    SandboxSpec,
 };
 use skein_kubelet::contract::{Behaviour, Driver, Pod};
 
@@ -63,7 +64,11 @@ fn fails_like_any_other(driver: &mut DockerDriver) {
                     assert!(!message.is_empty(), "it failed without a message");
                     failure = Some((*created, message.clone()));
                 }
-                Observation::Listed { pods, .. } => is_settled |= matches!(&pods[..], [it] if it.containers.is_empty()),
+                Observation::Listed { pods, .. } => {
+                    // A listing during the repeated start has that start's container, and none follows it.
+                    let is_created = |it: &ListedContainer| it.state == ContainerState::Created;
+                    is_settled |= matches!(&pods[..], [it] if it.containers.iter().all(is_created));
+                }
                 _ => {}
             }
             failure.clone().filter(|_| is_settled)

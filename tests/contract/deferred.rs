@@ -65,7 +65,7 @@ fn fails_like_any_other(driver: &mut DockerDriver) {
                     failure = Some((*created, message.clone()));
                 }
                 Observation::Listed { pods, .. } => {
-                    // A listing during the repeated start has that start's container, and none follows it.
+                    // A listing during the repeated start has that start's container, which the kubelet removes.
                     let is_created = |it: &ListedContainer| it.state == ContainerState::Created;
                     is_settled |= matches!(&pods[..], [it] if it.containers.iter().all(is_created));
                 }
@@ -73,6 +73,8 @@ fn fails_like_any_other(driver: &mut DockerDriver) {
             }
             failure.clone().filter(|_| is_settled)
         });
+        let left = pod.driver.containers();
+        assert!(matches!(&left[..], [pause] if pause.contains("k8s_POD_")), "{left:?}");
         pod.remove();
         failure
     });

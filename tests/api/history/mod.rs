@@ -56,8 +56,9 @@ async fn runs(seeds: u64) -> Counts {
             panic!("seed {seed}: {violation}\nreplay: SKEIN_SEED={seed} cargo test --test api history::replay")
         });
         of_run.into_iter().for_each(|(what, n)| *counts.entry(what).or_default() += n);
+        *counts.entry("runs").or_default() += 1;
     }
-    println!("{seeds} runs: {counts:?}");
+    println!("{counts:?}");
     counts
 }
 
@@ -72,8 +73,8 @@ async fn forty_histories_with_crashes_are_consistent() {
 #[tokio::test]
 #[ignore = "long: 1,000 runs"]
 async fn long_thousand_histories_with_crashes_are_consistent() {
-    let seeds = crate::sample::size(1_000);
-    let counts = runs(seeds).await;
+    let counts = runs(crate::sample::size(1_000)).await;
+    let seeds = counts["runs"];
     assert!(counts["crashes"] > seeds && counts["lines"] > 100 * seeds, "{counts:?}");
 }
 

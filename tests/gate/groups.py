@@ -144,8 +144,9 @@ def select(names: list[str]) -> list[Job]:
     jobs = {}
     for name in (each for given in names for each in ALIASES.get(given, [given])):
         group, _, only = name.removeprefix("long:").partition(":")
-        if group not in GROUPS:
-            raise ValueError(f"no such group: {name}\ngroups of the gate: {' '.join(GATE)}\nparts of long: {' '.join(LONG)}")
+        if group not in (LONG if name.startswith("long:") else GROUPS):
+            known = {"groups of the gate": GATE, "parts of long": LONG, "sets of groups": ALIASES}
+            raise ValueError(f"no such group: {name}" + "".join(f"\n{what}: {' '.join(it)}" for what, it in known.items()))
         found = [replace(job, group=group) for job in GROUPS[group] if only in ("", job.name)]
         if not found:
             raise ValueError(f"no such job: {name} ({group} has: {' '.join(job.name for job in GROUPS[group])})")

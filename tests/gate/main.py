@@ -21,7 +21,7 @@ COMPUTE_JOBS = 2
 
 
 def main(arguments: list[str]) -> int:
-    if arguments[:1] == ["parts"]:
+    if arguments == ["parts"]:
         print(*groups.LONG, sep="\n")
         return 0
     try:

@@ -20,6 +20,10 @@ agent=${SKEIN_AGENT:-$CARGO_TARGET_DIR/${profile/dev/debug}/agent}
 say() { printf '%s\n' "$*" >&2; }
 die() { say "$*"; exit 1; }
 
+# Prints the comment at the top of the running script, and exits with the given status.
+usage() { sed -n '1d; /^#/!q; /^# shellcheck /d; s/^# \?//p' "$0" >&$(($1 ? 2 : 1)); exit "$1"; }
+case ${1:-} in -h | --help) usage 0 ;; esac
+
 need_root() { [ "$(id -u)" = 0 ] || die "this needs root: it makes network namespaces and starts Docker engines"; }
 
 # Installs Debian packages unless all the given commands are there: install "cmd cmd" package...

@@ -131,10 +131,8 @@ class Story(unittest.TestCase):
         create(apiVersion="v1", kind="Service", metadata={"name": "empty"}, spec={"ports": [{"port": 80}]})
         try:
             vip = get("service", "empty")["spec"]["clusterIP"]
-            start = time.monotonic()
-            code, text = fetch("n1", f"http://{vip}/")
+            code, text = fetch("n1", f"http://{vip}/", timeout=1)
             self.assertEqual(code, 7, text)
-            self.assertLess(time.monotonic() - start, 1.0)
         finally:
             kubectl("delete", "service", "empty")
 

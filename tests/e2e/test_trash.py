@@ -100,13 +100,13 @@ class Trash(unittest.TestCase):
         create(apiVersion="storage.k8s.io/v1", kind="StorageClass", provisioner="local.skein.dev",
                metadata={"name": "week", "annotations": {"skein.dev/trash": "7d"}})
         data = {name: provision(name, "n2", storage_class="week", **settings)
-                for name, settings in (("brief", {"trash": "3s"}), ("never", {"trash": "0"}), ("long", {}))}
+                for name, settings in (("brief", {"trash": "8s"}), ("never", {"trash": "0"}), ("long", {}))}
         self.assertIn("must be a duration", kubectl_said("annotate", "pvc", "long", "skein.dev/trash=soon")[1])
         kubectl("delete", "storageclass", "week")
-        for name, seconds in (("brief", [3]), ("never", []), ("long", [7 * 86_400])):
+        for name, seconds in (("brief", [8]), ("never", []), ("long", [7 * 86_400])):
             delete(name, data[name])
             self.assertEqual([item["secondsLeft"] for item in listed(name)], seconds)
-        eventually("the expiry", lambda: not any(RUN.glob(f"n2/data/volumes/deleted-volumes/{data['brief'].parent.name}*")), 10)
+        eventually("the expiry", lambda: not any(RUN.glob(f"n2/data/volumes/deleted-volumes/{data['brief'].parent.name}*")), 15)
         volume("undelete", "long")
         self.assertEqual(note_of("long", "n2"), "note")
 

@@ -8,6 +8,7 @@ use axum::http::request::Parts;
 use axum::http::{Method, Request, Response, StatusCode};
 
 use skein_auth::trust::{User, service_account};
+use skein_io::conn_limits::ConnPermit;
 use skein_object::kinds::{NODE, Subresource};
 use skein_object::write::Part;
 use skein_object::{Key, Kind, json, openapi};
@@ -16,7 +17,6 @@ use super::aggregated::Extension;
 use super::audit::{self, HttpInfo, Pending, Trace};
 use super::authenticate::ClientCert;
 use super::clock::now;
-use super::conn_limits::ConnPermit;
 use super::params::Params;
 use super::relays::Relay;
 use super::request_info::RequestInfo;

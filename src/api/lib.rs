@@ -29,7 +29,7 @@
 //! discovery, openapi, present, request_info, revocation     responses and their parts
 //! aggregated, auth, body, filter, respond, routes, table
 //! authenticate, charges, containers, errors, lists, negotiate, params, socket
-//! clock, conn_limits, crds, hooks, relays, status, tls, unstored, version    basic types
+//! clock, crds, hooks, relays, status, tls, unstored, version                 basic types
 //! ```
 
 #![allow(clippy::disallowed_methods, clippy::disallowed_types)]
@@ -50,7 +50,6 @@ mod charges;
 mod classes;
 mod clock;
 mod components;
-mod conn_limits;
 mod containers;
 mod conversion;
 mod converter;
@@ -127,13 +126,13 @@ pub use authenticate::{ClientCert, Tokens};
 pub use axum::body::Body;
 pub use body::MAX_BODY;
 pub use clock::now;
-pub use conn_limits::{ConnLimiter, ConnPermit, MAX_CONNECTIONS};
 pub use embedded::{Access, Caller};
 pub use images_store::{Gather, ImageStore};
 pub use oidc::Oidc;
 pub use relays::{Relay, RelayGuard, Relays};
 pub use server::{Server, Site};
 pub use sessions::{LocalSession, SessionSlot};
+pub use skein_io::conn_limits::{ConnLimiter, ConnPermit, MAX_CONNECTIONS};
 pub use state::{Api, REQUEST_TIMEOUT};
 pub use tls::{ApiError, Certificate, Tls};
 pub use ui_login::{LoginCodes, Proof, ProofVerifier, UI_LOGIN_PATH};

@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 use std::net::{IpAddr, SocketAddr};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
-use super::conn_limits::ConnPermit;
+use skein_io::conn_limits::ConnPermit;
 
 /// The worker that relays a connection.
 #[derive(Clone, Debug, PartialEq, Eq)]

@@ -8,12 +8,12 @@ use rustls::pki_types::CertificateDer;
 
 use skein_auth::trust::TrustState;
 use skein_handle::Handle;
+use skein_io::conn_limits::ConnPermit;
 use skein_node::Order;
 
 use super::auth::Verifier;
 use super::authenticate::ClientCert;
 use super::clock::now;
-use super::conn_limits::ConnPermit;
 
 /// Interval between checks without a trust state change, since expiry produces no event.
 const RECHECK_INTERVAL: Duration = Duration::from_secs(600);

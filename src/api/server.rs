@@ -21,9 +21,10 @@ use tokio_rustls::TlsAcceptor;
 use tokio_util::sync::CancellationToken;
 use tokio_util::task::TaskTracker;
 
+use skein_io::conn_limits::{ConnLimiter, ConnPermit, MAX_CONNECTIONS};
+
 use super::auth::Verifier;
 use super::authenticate::ClientCert;
-use super::conn_limits::{ConnLimiter, ConnPermit, MAX_CONNECTIONS};
 use super::relays::{Relay, Relays};
 use super::repoll::repoll;
 use super::revocation::ClientTracker;

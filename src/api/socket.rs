@@ -12,7 +12,7 @@ use tokio::net::TcpStream;
 use tokio_rustls::server::TlsStream;
 use tokio_util::sync::WaitForCancellationFutureOwned;
 
-use super::conn_limits::ConnPermit;
+use skein_io::conn_limits::ConnPermit;
 
 /// Time that a client gets to close its side after the server has closed its own.
 const LINGER_TIMEOUT: Duration = Duration::from_secs(5);

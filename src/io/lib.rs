@@ -4,6 +4,7 @@
 
 pub mod alarm;
 pub mod cgroup;
+pub mod conn_limits;
 pub mod iptables;
 pub mod metrics;
 pub mod poll;

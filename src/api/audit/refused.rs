@@ -10,8 +10,7 @@ use std::time::Duration;
 use serde_json::Value;
 
 use skein_base::time::Wall;
-
-use super::super::conn_limits::host;
+use skein_io::conn_limits::host;
 
 /// Length of the aggregation window.
 const AGGREGATION_WINDOW: Duration = Duration::from_secs(600);

@@ -6,10 +6,10 @@ use skein_base::time::{Now, Wall};
 use skein_object::time::KubeTime;
 
 use super::action::{ListedContainer, ListedPod};
-use super::dependencies;
 use super::pod::{Context, Worker};
 use super::probes::Probes;
 use super::slot::{self, ContainerSlot, PastRun, Run, RunEnd, failed_run, mono_of};
+use super::{dependencies, devices};
 
 impl Worker {
     /// Syncs the worker with the runtime's listing of its pod.
@@ -23,6 +23,7 @@ impl Worker {
         for slot in &mut self.slots {
             let own: Vec<&ListedContainer> = containers.iter().filter(|c| c.name == slot.container.name).collect();
             slot.adopt(&own, in_sandbox, cx.now);
+            devices::retain_requested(&cx.config.options.devices, slot);
             if let Some(run) = slot.running_mut() {
                 run.probes.cancel_all();
             }

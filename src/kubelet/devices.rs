@@ -45,9 +45,24 @@ pub(super) fn assign(all: &[Device], workers: &mut BTreeMap<Uid, Worker>, pod: U
     None
 }
 
+/// Keeps those of a container's adopted devices that are among `all` host devices and that it requests. The label of a
+/// container from an earlier build may be its image's.
+pub(super) fn retain_requested(all: &[Device], slot: &mut ContainerSlot) {
+    for device in std::mem::take(&mut slot.devices) {
+        if all.contains(&device) && missing(slot, &device.resource) > 0 {
+            slot.devices.push(device);
+        }
+    }
+}
+
+/// Counts the devices of `resource` that a container requests and does not have.
+fn missing(slot: &ContainerSlot, resource: &str) -> usize {
+    let wanted = request(&slot.container, resource).and_then(|amount| usize::try_from(amount.value()).ok());
+    wanted.unwrap_or(0).saturating_sub(slot.devices.iter().filter(|device| device.resource == resource).count())
+}
+
 fn take(slot: &mut ContainerSlot, resource: &str, candidates: &[Device]) -> Option<Refusal> {
-    let wanted = usize::try_from(request(&slot.container, resource)?.value()).ok()?;
-    let missing = wanted.saturating_sub(slot.devices.iter().filter(|device| device.resource == resource).count());
+    let missing = missing(slot, resource);
     let found: Vec<Device> =
         candidates.iter().filter(|device| device.resource == resource).take(missing).cloned().collect();
     let available = found.len();

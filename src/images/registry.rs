@@ -1,4 +1,4 @@
-//! Reads a manifest from a registry, so that an image from a worker can be verified.
+//! Reads a manifest from a registry, to verify an image from a worker, or that the registry has an image.
 //!
 //! Docker tells the digest of a tag's manifest, but not its content. That content is checked against the digest, so
 //! nothing here is trusted, and after any failure Docker pulls the image itself.
@@ -7,6 +7,7 @@ use serde_json::Value;
 
 use crate::image::Digest;
 use crate::repository::Repository;
+use crate::service::Images;
 use crate::traits::{Access, Http};
 
 /// A registry's answer to Docker about a name.
@@ -33,15 +34,30 @@ pub(crate) struct Manifest {
     pub is_indexed: bool,
 }
 
+impl Images {
+    /// Returns whether a registry sends the document whose digest is Docker's `id` of an image: its configuration in
+    /// the classic store, and its manifest in containerd's.
+    pub async fn registry_has(&self, listing: &Listing, id: &str) -> bool {
+        listing.read(&*self.http, "blobs", id).await.is_some()
+            || listing.read(&*self.http, "manifests", id).await.is_some()
+    }
+}
+
 impl Listing {
     /// Reads the manifest for an architecture.
     pub(crate) async fn manifest(&self, http: &dyn Http, architecture: &str) -> Option<Manifest> {
+        let (mut repository, top) = self.read(http, "manifests", &self.digest).await?;
+        resolve(&mut repository, top, architecture).await
+    }
+
+    /// Reads a document by its digest, and returns it with the client that got it.
+    async fn read<'a>(&'a self, http: &'a dyn Http, collection: &str, digest: &str) -> Option<(Repository<'a>, Value)> {
         for scheme in ["https", "http"] {
             let base = Repository::url(scheme, &self.registry, &self.repository)?;
             let is_secure = scheme == "https" || matches!(base.host_str(), Some("localhost" | "127.0.0.1"));
             let mut repository = Repository::new(http, base, self.login.as_deref().filter(|_| is_secure));
-            if let Ok(top) = repository.read("manifests", &self.digest).await {
-                return resolve(&mut repository, top, architecture).await;
+            if let Ok(document) = repository.read(collection, digest).await {
+                return Some((repository, document));
             }
         }
         None

@@ -3,7 +3,7 @@
 use std::time::{Duration, Instant};
 
 use skein_kubelet::action::{ContainerSpec, ImageError, PodEvent, PodStep};
-use skein_kubelet::contract::{Behaviour, Pod};
+use skein_kubelet::contract::{Behaviour, Driver, Pod};
 
 use crate::DockerScenario;
 use crate::driver::{DockerDriver, shell};
@@ -13,6 +13,7 @@ pub const SCENARIOS: &[(&str, DockerScenario)] = &[
     ("images_are_pulled_as_the_policy_says", images_are_pulled_as_the_policy_says),
     ("command_and_args_replace_the_images_own", command_and_args_replace_the_images_own),
     ("pull_is_cancelled_when_its_pod_is_removed", pull_is_cancelled_when_its_pod_is_removed),
+    ("an_images_labels_give_no_device_and_no_network", an_images_labels_give_no_device_and_no_network),
 ];
 
 fn images_are_pulled_as_the_policy_says(driver: &mut DockerDriver) {
@@ -87,4 +88,19 @@ fn pull_is_cancelled_when_its_pod_is_removed(driver: &mut DockerDriver) {
     pod.expect("ImageFailed", |e| matches!(e, PodEvent::ImageFailed { .. }).then_some(()));
     pod.expect("PodRemoved", |e| (*e == PodEvent::PodRemoved).then_some(()));
     assert!(started.elapsed() < Duration::from_secs(5));
+}
+
+fn an_images_labels_give_no_device_and_no_network(driver: &mut DockerDriver) {
+    let (image, mut pod) = (Registry::start("labelled").image(), Pod::new(driver, "labelled"));
+    let sandbox = pod.sandbox();
+    pod.act(PodStep::PullImage { image: image.clone(), always: false, never: false, logins: vec![] });
+    pod.expect("ImageReady", |e| matches!(e, PodEvent::ImageReady { .. }).then_some(()));
+    let spec = ContainerSpec { image, ..pod.container("web", 0, &Behaviour::Run) };
+    pod.start_spec(spec);
+    pod.driver.restart_agent();
+    assert_eq!(pod.listed().expect("it is adopted").containers[0].devices, []);
+    let (id, _) = pod.start("second", 0, &Behaviour::Run);
+    let joined = pod.driver.inspect(&id).host_config.and_then(|host| host.ipc_mode);
+    assert_eq!(joined, Some(format!("container:{}", sandbox.id)));
+    pod.remove();
 }

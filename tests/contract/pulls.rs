@@ -3,7 +3,7 @@
 use std::fs;
 use std::time::{Duration, Instant};
 
-use bollard::query_parameters::{ListImagesOptions, TagImageOptionsBuilder};
+use bollard::query_parameters::{ListImagesOptions, RemoveImageOptions, TagImageOptionsBuilder};
 use serde_json::json;
 
 use skein_kubelet::action::{ContainerSpec, ImageError, PodEvent, PodStep, RegistryAuth, architecture};
@@ -17,6 +17,8 @@ use crate::{DockerScenario, host};
 pub const SCENARIOS: &[(&str, DockerScenario)] = &[
     ("the_pods_login_comes_before_the_nodes", the_pods_login_comes_before_the_nodes),
     ("a_private_image_stays_in_its_namespaces", a_private_image_stays_in_its_namespaces),
+    ("a_tag_does_not_open_a_private_image", a_tag_does_not_open_a_private_image),
+    ("a_login_does_not_close_the_administrators_image", a_login_does_not_close_the_administrators_image),
     ("a_present_image_waits_for_no_pull", a_present_image_waits_for_no_pull),
     ("a_mirror_serves_tags_and_digests", a_mirror_serves_tags_and_digests),
     ("the_origin_stands_in_for_mirrors_and_bad_files", the_origin_stands_in_for_mirrors_and_bad_files),
@@ -97,6 +99,49 @@ fn a_private_image_stays_in_its_namespaces(driver: &mut DockerDriver) {
     );
     registry.set(Mode::Sound);
     assert_eq!([pull_in("stranger", None), pull_in("anybody", None)], [pulled, found]);
+}
+
+fn a_tag_does_not_open_a_private_image(driver: &mut DockerDriver) {
+    let (registry, socket) = (Registry::start("tagged"), host::socket(&driver.dir));
+    registry.set(Mode::Private("pod:pw"));
+    let mut owner = Pod::new(driver, "tag-owner");
+    owner.plan.pod.namespace = "owner".into();
+    pull(&mut owner, &registry.image(), false, Some("pod")).expect("an image");
+    owner.remove();
+    let moved = TagImageOptionsBuilder::default().repo("moved").tag("1").build();
+    host::with_docker(&socket, async |docker| docker.tag_image(&registry.image(), Some(moved)).await.expect("a tag"));
+    // The second round follows the removal of the names that were pulled.
+    for name in ["tag-before", "tag-after"] {
+        let mut pod = Pod::new(driver, name);
+        pod.sandbox();
+        let spec = ContainerSpec { image: "moved:1".into(), ..pod.container("web", 0, &Behaviour::Run) };
+        let (_, said) = pod.fails_to_start(spec);
+        assert!(said.contains("private to another namespace"), "{said}");
+        pod.remove();
+        driver.block_on(remove_leftovers(&socket, &driver.dir.join("agent"))).expect("no mounts");
+    }
+    host::with_docker(&socket, async |docker| docker.remove_image("moved:1", None::<RemoveImageOptions>, None).await);
+}
+
+fn a_login_does_not_close_the_administrators_image(driver: &mut DockerDriver) {
+    let (registry, mut pod) = (Registry::start("by-hand"), Pod::new(driver, "by-hand"));
+    pull(&mut pod, &registry.image(), false, None).expect("an image");
+    // Without its marker, it is an image from `docker pull`.
+    let markers = fs::read_dir(pod.driver.dir.join("agent/pulled")).expect("markers").flatten().map(|file| file.path());
+    for marker in markers.filter(|path| fs::read_to_string(path).is_ok_and(|lines| lines.contains("by-hand"))) {
+        fs::remove_file(marker).expect("removed");
+    }
+    pod.remove();
+    registry.set(Mode::Private("pod:pw"));
+    let pinned = format!("{}/mine@{}", registry.host, registry.digest());
+    for (namespace, image, login) in [("tenant", pinned, Some("pod")), ("others", registry.image(), None)] {
+        let mut pod = Pod::new(driver, namespace);
+        pod.plan.pod.namespace = namespace.into();
+        assert_eq!(pull(&mut pod, &image, false, login), Ok(String::new()), "{namespace}");
+        pod.remove();
+    }
+    let (socket, image) = (host::socket(&driver.dir), registry.image());
+    host::with_docker(&socket, async |docker| docker.remove_image(&image, None::<RemoveImageOptions>, None).await);
 }
 
 fn a_present_image_waits_for_no_pull(driver: &mut DockerDriver) {

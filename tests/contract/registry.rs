@@ -10,7 +10,7 @@ use base64::engine::general_purpose::STANDARD;
 use serde_json::json;
 use sha2::{Digest, Sha256};
 
-use skein_kubelet::action::architecture;
+use skein_kubelet::action::{architecture, labels};
 
 use crate::driver::busybox;
 
@@ -105,6 +105,7 @@ fn blobs(name: &str, built_for: &str, listed_for: Option<&str>) -> Vec<(&'static
             "Entrypoint": ["/bin/sh", "-c"],
             "Cmd": ["exit $CODE"],
             "Env": ["PATH=/bin", "CODE=7"],
+            "Labels": {labels::DEVICES: "a.example/d=/dev/null", labels::ADDRESS: "10.240.7.250"},
             "Healthcheck": {"Test": ["CMD", "/bin/false"], "Interval": 1_000_000_000},
         },
         "rootfs": {"type": "layers", "diff_ids": [digest(&layer.1)]},

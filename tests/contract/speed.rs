@@ -60,7 +60,7 @@ fn start_directly(driver: &mut DockerDriver, round: usize) -> Duration {
         let labels = HashMap::from([("by".to_owned(), "hand".to_owned())]);
         let start = Instant::now();
         let pause = ContainerCreateBody {
-            image: Some(format!("skein/pause:{}", env!("CARGO_PKG_VERSION"))),
+            image: Some(format!("embedded.invalid/skein/pause:{}", env!("CARGO_PKG_VERSION"))),
             entrypoint: Some(vec!["/pause".into()]),
             labels: Some(labels.clone()),
             host_config: Some(HostConfig {

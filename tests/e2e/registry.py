@@ -2,7 +2,8 @@
 
     python3 registry.py FOLDER USER:PASSWORD [PORT [CERTIFICATE KEY]]
 
-With an empty USER:PASSWORD it is open to all. With a certificate it speaks only HTTPS.
+With an empty USER:PASSWORD it is open to all. With a certificate it speaks only HTTPS. The repository `forged`
+has the manifest's tag and nothing else.
 """
 
 import base64
@@ -41,6 +42,9 @@ class Registry(BaseHTTPRequestHandler):
             self.wfile.write(b"HTTP/1.0 400 Bad Request\r\n\r\n")
 
     def do_GET(self):
+        if "/forged/" in self.path and not self.path.endswith("/1"):
+            self.send_error(404)
+            return
         known = not sys.argv[2] or self.headers["Authorization"] == f"Basic {base64.b64encode(sys.argv[2].encode()).decode()}"
         body = blobs[self.path.rsplit("/", 1)[1]] if known else b'{"errors": [{"code": "UNAUTHORIZED", "message": "who?"}]}'
         self.send_response(200 if known else 401)

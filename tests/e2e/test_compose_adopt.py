@@ -82,7 +82,10 @@ class Story(unittest.TestCase):
 
     def test_1_checks_leave_the_containers_running(self):
         write("shop", {"db": DB}, volumes=VOLUMES)
+        # A pod's container, with the labels that its image could give it.
+        run_old("shop", "--label=skein.dev/node=another")
         self.fails(compose("shop", "up", "-d", "--adopt"), "no container or volume")
+        docker("rm", "-fv", "shop-db-1")
         # Docker's archive API is the only way into a volume with options.
         (HOME / "outer").mkdir()
         docker("volume", "create", "-o", "type=none", "-o", "o=bind", "-o", f"device={HOME}/outer", "outer")

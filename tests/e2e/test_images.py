@@ -89,10 +89,10 @@ def arrived(node):
 
 
 class Images(unittest.TestCase):
-    def serve(self, node, https=False):
+    def serve(self, node, https=False, login="goose:secret", registry=REGISTRY):
         script = Path(__file__).with_name("registry.py")
         tls = [Path(os.environ["SSL_CERT_FILE"]).with_name(name) for name in ("tls.crt", "tls.key") if https]
-        server = started(node, sys.executable, script, RUN / "images/web-1", "goose:secret", REGISTRY.split(":")[1], *tls, stdout=subprocess.PIPE)
+        server = started(node, sys.executable, script, RUN / "images/web-1", login, registry.split(":")[1], *tls, stdout=subprocess.PIPE)
         self.addCleanup(server.communicate)
         self.addCleanup(server.kill)
         server.stdout.readline()
@@ -157,6 +157,19 @@ class Images(unittest.TestCase):
         run("refused", "n3", PRIVATE, "Always")
         event("refused", "Failed")
         kubectl("delete", "pod", "-A", "-l", "app in (stranger, unchecked, outsider, neighbour, refused)", "--wait=false")
+
+    def test_2a_another_registry_opens_a_private_image_only_by_sending_it(self):
+        other = "127.0.0.1:5079"
+        self.serve("n1", login="", registry=other)
+        # In the containerd store the ID is that of the manifest, which this registry sends by its tag only.
+        run("forger", "n1", f"{other}/forged:1", namespace="other")
+        eventually("the refusal", lambda: "another namespace" in kubectl("describe", "pod", "-n", "other", "forger"))
+        run("follower", "n1", PRIVATE, "Never", namespace="other")
+        event("follower", "ErrImageNeverPull")
+        kubectl("delete", "pod", "-n", "other", "forger", "follower")
+        run("honest", "n1", f"{other}/copy:1", namespace="other")
+        event("honest", "Started")
+        self.assertEqual(docker("images", "-q", f"{other}/copy:1"), docker("images", "-q", PRIVATE))
 
     def test_2b_the_registry_vouches_for_a_workers_image_which_stays_private_through_a_crash(self):
         image, login = f"{REGISTRY}/of-worker:1", {"imagePullSecrets": [{"name": "login"}]}

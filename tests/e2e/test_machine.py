@@ -15,7 +15,7 @@ from testnet import (AGENT, NAME, ROOT, RUN, address, boot, create, fetch, funct
 # All by which Skein could be told on a machine.
 TRACES = """set +e; find /etc /usr/local /var/lib /run /sys/fs/cgroup -iname '*skein*' -o -name kubelet -o -path /usr/local/bin/agent
 ip -br link | grep ^sk; ip rule | grep ^2500; nft list ruleset | grep -E 'skein|sk[bvt]'; pgrep -a 'agent|skein|exe'
-docker ps -aq; docker images -q skein/pause; grep skein /proc/mounts | grep /var/lib/skein; true"""
+docker ps -aq; docker images -q embedded.invalid/skein/pause; grep skein /proc/mounts | grep /var/lib/skein; true"""
 
 
 def setUpModule():

@@ -97,9 +97,8 @@ pub fn container(
     labels.insert(labels::TERMINATION_MESSAGE_PATH.into(), spec.termination_message_path.clone());
     let when = if spec.log_on_success { "always" } else { "true" };
     labels.extend(spec.message_from_log.then(|| (labels::MESSAGE_FROM_LOG.into(), when.into())));
-    if !spec.devices.is_empty() {
-        labels.insert(labels::DEVICES.into(), spec.devices.iter().map(Device::to_string).collect::<Vec<_>>().join(","));
-    }
+    // Also if there are none, since Docker takes every label that is not set from the image.
+    labels.insert(labels::DEVICES.into(), spec.devices.iter().map(Device::to_string).collect::<Vec<_>>().join(","));
     // If an entrypoint is set, Docker ignores the image's command, which matches Kubernetes.
     let given = |words: &[String]| (!words.is_empty()).then(|| words.to_vec());
     ContainerCreateBody {

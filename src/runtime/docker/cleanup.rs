@@ -31,7 +31,9 @@ pub async fn remove_leftovers(socket: &Path, dir: &Path) -> Result<(), String> {
         for id in pulled.ids() {
             pulled.remove(&client, &id).await.ok();
         }
-        client.remove_image(&images::pause()).await.ok();
+        for name in [&images::pause(), images::PAUSE_PATH] {
+            client.remove_image(name).await.ok();
+        }
     }
     for pod in std::fs::read_dir(dir.join("pods")).into_iter().flatten().flatten() {
         if let Ok(uid) = pod.file_name().to_string_lossy().parse() {

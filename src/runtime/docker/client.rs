@@ -379,6 +379,14 @@ pub(super) fn image_of(found: &ContainerInspectResponse) -> String {
     label_of(found, labels::IMAGE).or_else(created_from).unwrap_or_default().to_owned()
 }
 
+/// Returns whether a container holds the network namespace of a pod with an address. The label alone may be its
+/// image's, and cannot be overridden with an empty one, which earlier builds would take for an address.
+pub(super) fn holds_network(found: &ContainerInspectResponse) -> bool {
+    let mode = found.host_config.as_ref().and_then(|host| host.network_mode.as_deref());
+    let is_pause = label_of(found, labels::TYPE) == Some(super::body::SANDBOX);
+    label_of(found, labels::ADDRESS).is_some() && (is_pause || mode == Some("none"))
+}
+
 pub(super) fn label_of<'a>(found: &'a ContainerInspectResponse, name: &str) -> Option<&'a str> {
     found.config.as_ref()?.labels.as_ref()?.get(name).map(String::as_str)
 }

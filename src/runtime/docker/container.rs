@@ -210,7 +210,7 @@ impl Engine {
         if self.oom_score_floor.load(Ordering::Relaxed) {
             raise_oom_score(&mut body);
         }
-        let id = client.create(name, body).await?;
+        let id = self.create_if_allowed(client, pod, name, body).await?;
         self.with_pod(pod.uid, |pod_state| pod_state.tracked.insert(id.clone()));
         Ok(id)
     }

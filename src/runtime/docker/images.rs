@@ -14,12 +14,14 @@ use super::{Engine, lock, platform};
 
 /// The program that holds a pod's namespaces, built by build.rs.
 const PAUSE: &[u8] = include_bytes!(concat!(env!("OUT_DIR"), "/pause"));
-const PAUSE_REPOSITORY: &str = "skein/pause";
-const PAUSE_TAG: &str = env!("CARGO_PKG_VERSION");
+/// The start of the pause image's name. [`normalize`] refuses it, so no registry, mirror or member can supply the image.
+const PAUSE_REGISTRY: &str = "embedded.invalid/";
+/// The rest of that name, and all of it in earlier builds.
+pub const PAUSE_PATH: &str = concat!("skein/pause:", env!("CARGO_PKG_VERSION"));
 
 /// The reference of the pause image.
 pub fn pause() -> String {
-    format!("{PAUSE_REPOSITORY}:{PAUSE_TAG}")
+    format!("{PAUSE_REGISTRY}{PAUSE_PATH}")
 }
 
 /// Imports the pause image into the daemon, unless another pod has just done so.
@@ -203,9 +205,14 @@ async fn pull_from_registry(
 ) -> Result<(), Error> {
     let origin = engine.pull(pod, reference, asker.logins, has_fallback).await?;
     let found = engine.image(client, &origin.reference).await?;
-    let (is_new, has_other_tags) =
-        (origin.previous != found.id, found.repo_tags.as_ref().is_some_and(|tags| tags.len() > 1));
+    // A pull by digest adds no tag, although the containerd store lists its name among them.
+    let tags = found.repo_tags.iter().flatten().filter(|tag| !tag.contains('@')).count();
+    let (is_new, has_other_tags) = (origin.previous != found.id, tags > usize::from(!reference.contains('@')));
     let (found, pulled) = (image_info(found)?, engine.pulled());
+    // Mirrors are the administrator's choice.
+    if origin.reference == reference {
+        engine.check_origin(client, &origin, &found.id, asker.namespace).await?;
+    }
     if is_new || pulled.is_unconfirmed(&found.id) {
         pulled.add(&found.id, &origin.reference);
     }
@@ -325,7 +332,7 @@ fn is_name(name: &str) -> bool {
         Some((first, path)) if is_domain(first) => path,
         _ => name,
     };
-    name.len() <= 255 && path.split('/').all(is_component)
+    name.len() <= 255 && !name.to_ascii_lowercase().starts_with(PAUSE_REGISTRY) && path.split('/').all(is_component)
 }
 
 /// Returns whether the part before the first slash is a valid registry host: `localhost`, or a name with a dot, a port
@@ -377,6 +384,7 @@ mod tests {
             ("127.0.0.1:5000/a__b-c.d:v1", Some("127.0.0.1:5000/a__b-c.d:v1")),
             ("Registry/x", Some("Registry/x:latest")),
             ("sha256:a", Some("sha256:a")),
+            (&pause(), None),
             ("UPPER", None),
             ("nginx:", None),
             ("nginx:bad tag", None),

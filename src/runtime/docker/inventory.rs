@@ -13,7 +13,7 @@ use skein_io::metrics::{Histogram, Metrics};
 use skein_io::stats::RuntimeMetrics;
 use skein_kubelet::action::{PodRef, ProbeId, ProbeKind, labels};
 
-use super::client::{image_of, label_of};
+use super::client::{holds_network, image_of, label_of};
 use super::counters::Cgroup;
 use super::{Engine, lock, wall};
 
@@ -48,7 +48,7 @@ impl Container {
             attempt: label_of(found, labels::ATTEMPT).and_then(|attempt| attempt.parse().ok()).unwrap_or_default(),
             image: image_of(found),
             started: wall(state.started_at.as_deref()),
-            network_pid: pid.filter(|_| label_of(found, labels::ADDRESS).is_some()),
+            network_pid: pid.filter(|_| holds_network(found)),
             cgroup: pid.and_then(|pid| Cgroup::of(&id, pid)),
             log: found.log_path.as_ref().filter(|path| path.starts_with('/')).map(PathBuf::from),
             id,

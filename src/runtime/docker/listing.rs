@@ -8,7 +8,7 @@ use futures_util::{StreamExt, TryStreamExt, stream};
 use skein_base::ids::Uid;
 use skein_kubelet::action::{ContainerState, ListedContainer, ListedPod, ListedSandbox, PodRef, labels};
 
-use super::client::{Client, image_of, label_of};
+use super::client::{Client, holds_network, image_of, label_of};
 use super::container::{attempt_of, is_running, state_of};
 use super::deferred::is_deferred;
 use super::error::Error;
@@ -78,7 +78,7 @@ impl Engine {
                     entry.sandbox = sandbox_of(&container).or(entry.sandbox.take());
                 }
             } else {
-                let is_owner = is_deferred(entry) && label_of(&container, labels::ADDRESS).is_some();
+                let is_owner = is_deferred(entry) && holds_network(&container);
                 if is_owner {
                     self.pin_network(&pod, &container);
                 }

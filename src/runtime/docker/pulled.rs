@@ -14,6 +14,7 @@ use std::time::SystemTime;
 
 use skein_base::time::Wall;
 use skein_images::{Access, Digest};
+use skein_kubelet::pull_secrets::split_image;
 
 use super::Engine;
 use super::client::Client;
@@ -33,6 +34,8 @@ pub const NODE_LOGIN: &str = "#node-login";
 const CONFIG: &str = "#config ";
 /// The start of a line with a registry's `REPOSITORY@DIGEST` for an image from a member, which Docker cannot record.
 const DIGEST: &str = "#digest ";
+/// The start of a line with the name under which members were asked for an image.
+const REQUESTED: &str = "#requested ";
 
 /// The directory of marker files.
 pub struct PulledImages(PathBuf);
@@ -93,8 +96,17 @@ impl PulledImages {
         allowed.is_empty() || allowed.iter().any(|name| name == namespace)
     }
 
-    /// Records how an image has come. Only an image that `is_new` becomes private to a namespace.
+    /// Returns whether an image has come under a name in `registry`. Docker's tags and digests do not count.
+    pub fn has_come_from(&self, id: &str, registry: &str) -> bool {
+        let lines = self.lines(id).unwrap_or_default();
+        let names = lines.lines().map(|line| line.trim_start_matches(ARRIVING).trim_start_matches(REQUESTED));
+        names.filter(|name| !name.starts_with('#')).any(|name| split_image(name).0 == registry)
+    }
+
+    /// Records how an image has come. Only an image that `is_new`, and was never open to all, becomes private.
     pub fn grant(&self, id: &str, access: &Access, is_new: bool) {
+        let is_new =
+            is_new && !self.lines(id).unwrap_or_default().lines().any(|line| [PUBLIC, NODE_LOGIN].contains(&line));
         match access {
             Access::Public => self.open_to_all(id, PUBLIC),
             Access::NodeLogin => self.open_to_all(id, NODE_LOGIN),
@@ -128,8 +140,9 @@ impl PulledImages {
         }
     }
 
-    /// Records the digests of an image from a member.
-    pub fn mark_imported(&self, id: &str, config: &Digest, digests: &mut dyn Iterator<Item = &String>) {
+    /// Records the name and the digests of an image from a member.
+    pub fn mark_imported(&self, id: &str, name: &str, config: &Digest, digests: &mut dyn Iterator<Item = &String>) {
+        self.annotate(id, &format!("{REQUESTED}{name}"));
         self.annotate(id, &format!("{CONFIG}{config}"));
         for digest in digests.filter(|digest| !digest.contains(char::is_whitespace)) {
             self.annotate(id, &format!("{DIGEST}{digest}"));
@@ -192,7 +205,10 @@ impl PulledImages {
         let names: Vec<_> = lines.lines().filter(|line| !line.starts_with('#')).collect();
         let removed = if names.is_empty() { client.remove_image(id).await } else { untag(client, id, &names).await };
         removed.or_else(|error| if error.is_missing() { Ok(()) } else { Err(error) })?;
-        let _ = fs::remove_file(self.file(id));
+        // Without its marker, a private image that stays would be open to all.
+        if self.namespaces(id).is_empty() || client.image(id).await.is_err_and(|error| error.is_missing()) {
+            let _ = fs::remove_file(self.file(id));
+        }
         Ok(())
     }
 

@@ -15,7 +15,7 @@ use bollard::models::{
 use nix::unistd::{getegid, geteuid};
 
 use skein_io::safe_fs::{create_and_open, fd_path};
-use skein_kubelet::action::{ContainerSpec, PodRef};
+use skein_kubelet::action::{ContainerSpec, PodRef, labels};
 
 use super::client::Client;
 use super::error::Error;
@@ -55,7 +55,13 @@ impl Engine {
         let name = format!("skein_seed_{}_{}", spec.name, pod.uid);
         // An interrupted attempt may have left the container.
         client.remove(&name).await?;
-        client.create(&name, helper(images::local_name(self, client, &spec.image).await?, &seeds)).await?;
+        self.create_if_allowed(
+            client,
+            pod,
+            &name,
+            helper(images::local_name(self, client, &spec.image).await?, &seeds),
+        )
+        .await?;
         client.remove(&name).await?;
         let _thawed = self.freeze_lock.read().await;
         blocking(move || seeds.iter().try_for_each(finish)).await
@@ -110,7 +116,9 @@ fn helper(image: String, seeds: &[Seed]) -> ContainerCreateBody {
     });
     let host = HostConfig { mounts: Some(mounts.collect()), network_mode: Some("none".into()), ..Default::default() };
     let entrypoint = Some(vec!["/never-started".into()]);
-    ContainerCreateBody { image: Some(image), entrypoint, host_config: Some(host), ..Default::default() }
+    // With the image's own value, this could pass for a container of any pod.
+    let labels = Some([(labels::NODE.into(), String::new())].into());
+    ContainerCreateBody { image: Some(image), entrypoint, labels, host_config: Some(host), ..Default::default() }
 }
 
 fn finish(seed: &Seed) -> Result<(), Error> {

@@ -10,6 +10,7 @@ use serde_json::{Value, json};
 use tokio::time::{Instant, sleep};
 
 use skein_insight::text::{items, quote, string};
+use skein_kubelet::action::labels;
 use skein_runtime::docker::local::{LocalDocker, escape};
 
 /// Compose's label with the project's name.
@@ -39,8 +40,10 @@ pub async fn find(docker: &LocalDocker, project: &str) -> io::Result<Vec<Contain
     let mut found: Vec<Container> = Vec::new();
     for listed in list(docker, "label", &format!("{PROJECT}={project}")).await? {
         let is_service = match listed["Labels"][ONE_OFF].as_str() {
+            // A pod's image can have any of Compose's labels.
+            _ if listed["Labels"][labels::NODE].is_string() => false,
             Some(one_off) => one_off.eq_ignore_ascii_case("false"),
-            // Any container of an image that Compose built, a pod's too, inherits the project's label.
+            // Any container of an image that Compose built inherits the project's label.
             None => {
                 let image = docker.image(string(&listed["ImageID"])).await?.unwrap_or_default();
                 image["Config"]["Labels"][PROJECT] != project

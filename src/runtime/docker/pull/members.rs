@@ -146,7 +146,7 @@ impl Engine {
         }
         pulled.grant(id, &imported.access, is_new && image.repo_tags.as_ref().is_none_or(|tags| tags.len() <= 1));
         let pinned = reference.contains('@').then(|| canonical(reference));
-        pulled.mark_imported(id, &imported.config, &mut imported.digests.iter().chain(&pinned));
+        pulled.mark_imported(id, reference, &imported.config, &mut imported.digests.iter().chain(&pinned));
         if image.architecture.as_deref().is_some_and(|own| architecture(own) != imported.architecture) {
             pulled.mark_native(id);
         }

@@ -5,6 +5,7 @@ mod arrivals;
 mod files;
 mod members;
 mod mirrors;
+mod privacy;
 mod progress;
 mod queue;
 

@@ -4,6 +4,7 @@
 //! share a second pool in which the oldest is evicted for the newest. A new client is therefore always served, however
 //! many idle connections unauthenticated clients hold, and one address cannot evict another's connections.
 
+use std::cmp::Reverse;
 use std::collections::BTreeMap;
 use std::net::{IpAddr, Ipv6Addr};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
@@ -48,9 +49,12 @@ impl LimiterState {
         left
     }
 
-    /// Returns the oldest connection of the address that has the most.
+    /// Returns the oldest connection of the address that has the most, or of all that have as many.
     fn next_to_evict(&self) -> Option<(IpAddr, u64)> {
-        let (from, of_address) = self.unauthenticated.iter().max_by_key(|(_, of_address)| of_address.len())?;
+        let (from, of_address) = self
+            .unauthenticated
+            .iter()
+            .max_by_key(|(_, of_address)| (of_address.len(), Reverse(of_address.keys().next())))?;
         Some((*from, *of_address.keys().next()?))
     }
 }
@@ -165,6 +169,13 @@ mod tests {
         let others: Vec<_> = (3..100).map(|n| limiter.admit(at(&format!("192.0.2.{n}")))).collect();
         assert_eq!((open(&others), open(&many)), (97, 2), "the busiest address is evicted first");
         assert!(!first.ended.is_cancelled(), "an address with a single connection keeps it");
+    }
+
+    #[test]
+    fn a_new_connection_is_served_whatever_its_address() {
+        let limiter = ConnLimiter::new(8);
+        let all: Vec<_> = (1..9).map(|n| limiter.admit(at(&format!("192.0.2.{n}")))).collect();
+        assert_eq!((open(&all[..4]), open(&all[4..])), (0, 4));
     }
 
     #[test]

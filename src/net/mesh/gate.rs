@@ -1,9 +1,9 @@
 //! Connection admission control. Admits members, and a few unknown peers for a short time. All decisions to accept or
-//! close a connection are made here.
+//! close a connection are made here, once it has passed [`super::handshakes`].
 
 use std::collections::{BTreeMap, VecDeque};
 use std::convert::Infallible;
-use std::net::{IpAddr, Ipv6Addr, SocketAddr};
+use std::net::{IpAddr, SocketAddr};
 use std::sync::Arc;
 use std::task::{Context, Poll, Waker};
 use std::time::Instant;
@@ -46,8 +46,8 @@ pub(super) struct Gate {
     events: mpsc::Sender<Event>,
     tasks: TaskTracker,
     shutdown: CancellationToken,
-    /// Inbound connections that are still in their handshake, each with its host or its relay.
-    pending: BTreeMap<ConnectionId, (Option<IpAddr>, Option<NodeId>)>,
+    /// Inbound circuits that are still in their handshake, each with its relay.
+    pending: BTreeMap<ConnectionId, NodeId>,
     links: BTreeMap<ConnectionId, Arc<Link>>,
     direct_dials: BTreeMap<ConnectionId, DialReply>,
     closing: VecDeque<(PeerId, ConnectionId)>,
@@ -274,10 +274,7 @@ fn denied(why: &'static str) -> ConnectionDenied {
 
 /// Returns the host that quotas apply to. An IPv6 host can use any address of its /64.
 fn host(address: SocketAddr) -> IpAddr {
-    match address.ip() {
-        IpAddr::V6(ip) => Ipv6Addr::from_bits(ip.to_bits() >> 64 << 64).into(),
-        ip @ IpAddr::V4(_) => ip,
-    }
+    skein_io::conn_limits::host(address.ip())
 }
 
 impl NetworkBehaviour for Gate {
@@ -288,14 +285,14 @@ impl NetworkBehaviour for Gate {
         &mut self,
         id: ConnectionId,
         local: &Multiaddr,
-        remote: &Multiaddr,
+        _: &Multiaddr,
     ) -> Result<(), ConnectionDenied> {
-        let host = (identity::socket_address(remote).map(host), self.relay_at(local)?);
-        let same = self.pending.values().filter(|h| **h == host).count();
-        if self.pending.len() >= limits::MAX_HANDSHAKES || same >= limits::MAX_HANDSHAKES_PER_ADDRESS {
+        let Some(relay) = self.relay_at(local)? else { return Ok(()) };
+        let same = self.pending.values().filter(|other| **other == relay).count();
+        if self.pending.len() >= limits::MAX_HANDSHAKES || same >= limits::MAX_HANDSHAKES_PER_RELAY {
             return Err(denied("too many connections are in their handshake"));
         }
-        self.pending.insert(id, host);
+        self.pending.insert(id, relay);
         Ok(())
     }
 

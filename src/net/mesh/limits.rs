@@ -40,10 +40,10 @@ pub const OPEN_QUEUE_CAPACITY: usize = 64;
 /// Timeout for opening a stream.
 pub const OPEN_TIMEOUT: Duration = Duration::from_secs(5);
 
-/// Maximum number of inbound connections in their handshake.
+/// Maximum number of inbound connections in their handshake: from members' addresses, from others, and through relays.
 pub const MAX_HANDSHAKES: usize = 32;
-/// Maximum number of inbound handshakes from one address, so that one host cannot take all slots.
-pub const MAX_HANDSHAKES_PER_ADDRESS: usize = 8;
+/// Maximum number of inbound handshakes through one relay, so that it cannot take all slots.
+pub const MAX_HANDSHAKES_PER_RELAY: usize = 8;
 /// Maximum number of connections per member and path: two when both sides dial at once, plus one while a dead one is
 /// undetected.
 pub const MAX_CONNECTIONS_PER_MEMBER: usize = 3;

@@ -38,6 +38,7 @@ mod dial_error;
 mod expiry;
 mod gate;
 mod handler;
+mod handshakes;
 mod health;
 mod identity;
 mod interfaces;

@@ -27,6 +27,7 @@ use skein_io::alarm::Alarm;
 use super::claims::Claims;
 use super::dial::{Attempt, Dialer, Path};
 use super::gate::{DialReply, Gate, Members};
+use super::handshakes::Handshakes;
 use super::interfaces::{self, Interfaces};
 use super::link::Link;
 use super::member::Member;
@@ -58,6 +59,7 @@ pub(super) struct Behaviour {
 pub(super) struct SwarmTask {
     swarm: Swarm<Behaviour>,
     shared: Arc<Shared>,
+    handshakes: Arc<Handshakes>,
     dialer: Dialer,
     claims: Claims,
     reservations: Reservations,
@@ -95,9 +97,9 @@ impl SwarmTask {
         // libp2p's listener sets `SO_REUSEPORT`, so another agent on this port would go unnoticed. Check with a plain
         // bind first.
         drop(std::net::TcpListener::bind(config.listen).map_err(|e| failed(e.to_string()))?);
-        let key = identity::keypair(&config.key);
-        let (transport, circuits) =
-            transport::build(&key, config.listen.port(), events.clone()).map_err(|e| failed(e.to_string()))?;
+        let (key, handshakes) = (identity::keypair(&config.key), Arc::<Handshakes>::default());
+        let (transport, circuits) = transport::build(&key, config.listen.port(), handshakes.clone(), events.clone())
+            .map_err(|e| failed(e.to_string()))?;
         let (tasks, me) = (TaskTracker::new(), PeerId::from(key.public()));
         let gate = Gate::new(shared.me, events.clone(), tasks.clone(), shutdown.clone());
         let behaviour = Behaviour {
@@ -128,6 +130,7 @@ impl SwarmTask {
         Ok(Self {
             swarm,
             shared,
+            handshakes,
             dialer,
             claims: Claims::default(),
             reservations,
@@ -201,6 +204,7 @@ impl SwarmTask {
         let names = others.iter().map(|(id, peer)| (peer.name.clone(), *id)).collect();
         self.shared.roster.store(Arc::new(Roster { members: self.members.clone(), names }));
         self.swarm.behaviour_mut().gate.set_members(self.members.clone());
+        self.handshakes.set_directory(&others);
         self.directory = Arc::new(others);
         self.dialer.set_directory(self.directory.clone());
         new.into_iter().for_each(|node| self.recall_discovered(node));

@@ -1,6 +1,7 @@
 //! The libp2p transport stack: TCP or a relay's circuit, then TLS and yamux.
 
 use std::io;
+use std::sync::Arc;
 
 use libp2p::core::ConnectedPoint;
 use libp2p::core::muxing::StreamMuxerBox;
@@ -13,6 +14,7 @@ use libp2p::{PeerId, Transport, relay, tcp, yamux};
 use tokio::sync::mpsc;
 
 use super::coalesce::CoalescingUpgrade;
+use super::handshakes::{Evicting, Handshakes};
 use super::secure::Secure;
 use super::{Event, limits, tunnel};
 
@@ -23,6 +25,7 @@ use super::{Event, limits, tunnel};
 pub(super) fn build(
     key: &Keypair,
     port: u16,
+    handshakes: Arc<Handshakes>,
     events: mpsc::Sender<Event>,
 ) -> io::Result<(Boxed<(PeerId, StreamMuxerBox)>, relay::client::Behaviour)> {
     raise_mmap_threshold();
@@ -51,9 +54,8 @@ pub(super) fn build(
         .authenticate(Secure::new(key)?)
         .multiplex(CoalescingUpgrade(streams))
         .timeout(limits::HANDSHAKE_TIMEOUT)
-        .map(|(peer, muxer), _| (peer, StreamMuxerBox::new(muxer)))
-        .boxed();
-    Ok((transport, client))
+        .map(|(peer, muxer), _| (peer, StreamMuxerBox::new(muxer)));
+    Ok((Evicting(transport, handshakes).boxed(), client))
 }
 
 /// Fails a dial that was to leave from the listening port and did not. libp2p silently takes another if the pair of ports

@@ -26,7 +26,7 @@ use h2::client::SendRequest;
 use socket2::{SockRef, Socket};
 use tokio::io::{AsyncRead, AsyncWrite};
 use tokio::net::TcpStream;
-use tokio::sync::{Semaphore, oneshot, watch};
+use tokio::sync::{oneshot, watch};
 use tokio::time::{Instant, timeout, timeout_at};
 use tokio_rustls::{TlsAcceptor, TlsConnector};
 use tokio_util::sync::CancellationToken;
@@ -37,6 +37,7 @@ use skein_io::{Call, Stream};
 
 use crate::h2_stream::{BulkSlots, H2Stream};
 
+use super::handshakes::Handshakes;
 use super::tls::{Tls, peer_of};
 use super::{Directory, LinkPath, identity, limits};
 
@@ -74,7 +75,7 @@ pub struct TunnelConns {
     lines: watch::Sender<Lines>,
     bypassed_by: watch::Sender<Option<NodeId>>,
     dialled: Mutex<BTreeMap<String, TunnelConn>>,
-    handshakes: Semaphore,
+    handshakes: Handshakes,
 }
 
 #[derive(Clone)]
@@ -111,12 +112,13 @@ impl TunnelConns {
             lines,
             bypassed_by,
             dialled,
-            handshakes: Semaphore::new(limits::MAX_HANDSHAKES),
+            handshakes: Handshakes::default(),
         })
     }
 
     /// Sets the other members.
     pub fn set_directory(&self, directory: Arc<Directory>) {
+        self.handshakes.set_directory(&directory);
         self.directory.send_replace(directory);
         self.reset_backoff();
     }
@@ -269,8 +271,8 @@ impl TunnelConns {
         on_call: impl Fn(NodeId, Call, Stream),
     ) -> io::Result<()> {
         let is_member = |node: &NodeId| self.directory.borrow().contains_key(node);
+        let caller = socket.peer_addr()?.ip();
         let handshake = async {
-            let _permit = self.handshakes.try_acquire().map_err(io::Error::other)?;
             let (reader, socket) = prepare(socket)?;
             let mut stream = self.server.accept(reader).await?;
             let from = peer(stream.get_ref().1).filter(is_member).ok_or(io::ErrorKind::PermissionDenied)?;
@@ -285,7 +287,8 @@ impl TunnelConns {
         };
         // The dialer is not known before the handshake.
         let slowest = self.lines.borrow().values().copied().max_by_key(|line| line.round_trip);
-        let Some((connection, monitor)) = timeout(line::dial_timeout(slowest), handshake).await?? else {
+        let done = timeout(line::dial_timeout(slowest), self.handshakes.run(caller, Box::pin(handshake))).await?;
+        let Some((connection, monitor)) = done.ok_or(io::ErrorKind::ConnectionAborted)?? else {
             return Ok(());
         };
         Self::accept(monitor, connection, leaving, &CancellationToken::new(), on_call).await

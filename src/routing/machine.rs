@@ -14,6 +14,7 @@ use skein_state::store::Entry;
 
 use super::addresses::Pool;
 use super::fence::Freshness;
+use super::http::publish;
 use super::lan::Fitness;
 use super::listen::Listen;
 use super::members::{self, DATA_PATH, FENCING};
@@ -49,6 +50,9 @@ pub struct Machine {
     /// Whether this node cannot write its WAL and therefore learns of no new pods.
     #[serde(default)]
     pub is_log_unwritable: bool,
+    /// Whether this node forwards only what is published.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub is_public: bool,
 }
 
 impl Machine {
@@ -65,6 +69,7 @@ impl Machine {
             addresses: members.iter().map(|member| member.address).collect(),
             ports: reader.pods_on(node).iter().filter_map(|pod| host_ports(pod)).flatten().collect(),
             pool: if me.is_some_and(|me| me.excluded) { Pool::default() } else { pool },
+            is_public: publish::is_restricted(reader, node),
             visible_nodes: members.iter().filter(|member| member.is_reachable).count(),
             is_log_unwritable: reader
                 .get(&kinds::NODE, "", node)

@@ -55,6 +55,8 @@ pub struct Rules {
     pub blocked_services: BlockedServices,
     /// Fenced pods, which may neither send nor receive any packet.
     pub fenced: BTreeSet<Ipv4Addr>,
+    /// Whether other machines reach the cluster only through this node's listeners.
+    pub is_public: bool,
 }
 
 /// The DNAT destinations of a listener: pods, or one of the proxy's sockets.
@@ -100,6 +102,7 @@ pub(super) fn script(config: &Config, rules: &Rules) -> String {
     parts.extend(config.mesh_port.map(|port| chain("mesh", mesh(config, rules, port))));
     parts.extend(policy_chains(config, rules));
     parts.extend(fence(config, rules));
+    parts.extend(rules.is_public.then(|| public(config)));
     format!("add table inet {table}\ndelete table inet {table}\ntable inet {table} {{\n{}}}\n", parts.concat())
 }
 
@@ -215,6 +218,33 @@ fn mesh(Config { bridge, tunnel, .. }: &Config, rules: &Rules, port: u16) -> Vec
         vec!["type filter hook prerouting priority -150".into(), format!("{from_pods} fib daddr type local drop")];
     lines.extend(set(&rules.nodes).map(|nodes| format!("{from_pods} ip daddr {nodes} drop")));
     lines
+}
+
+/// Drops what another machine routes into the cluster, or sends in a pod's name. Addresses are checked before DNAT,
+/// after which a ClusterIP looks like a published port.
+fn public(Config { bridge, link, tunnel, pods, services, .. }: &Config) -> String {
+    let own = format!("\"{bridge}\", \"{link}\", \"{tunnel}\"");
+    let by_address = [
+        "type filter hook prerouting priority -150".into(),
+        // The host stays reachable even if its provider's network overlaps these ranges.
+        "fib daddr . iif type local return".into(),
+        format!("ip daddr {{ {pods}, {services} }} jump only-inside"),
+        format!("ip saddr {{ {pods}, {}/8 }} jump only-inside", stand_in(pods.network()) & Ipv4Addr::new(255, 0, 0, 0)),
+    ];
+    let by_interface = [
+        "type filter hook forward priority -3".into(),
+        "ct status dnat return".into(),
+        format!("oifname {{ {own} }} jump only-inside"),
+    ];
+    let only_inside = [
+        format!("iifname {{ {own}, \"lo\", \"docker0\" }} return"),
+        // Docker's other networks. The name alone could be an uplink's.
+        "iifname \"br-*\" ip saddr 172.16.0.0/12 return".into(),
+        "ct direction reply return".into(),
+        "counter drop".into(),
+    ];
+    [chain("public-prerouting", by_address), chain("public-forward", by_interface), chain("only-inside", only_inside)]
+        .concat()
 }
 
 /// Blocks fenced pods. The rules ignore connection tracking, so they also hit open connections. Clients get a reset and

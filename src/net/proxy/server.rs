@@ -235,8 +235,9 @@ impl Proxy {
         }
         lock(&self.sockets.inherited).clear();
         let firewall = self.write_firewall(&routes).await.err();
-        let firewall =
-            firewall.map(|why| format!("NetworkPolicies and LAN addresses are not in force on this node: {why}"));
+        let guard = if routes.machine.is_public { "The guard against routes from outside, " } else { "" };
+        let firewall = firewall
+            .map(|why| format!("{guard}NetworkPolicies and LAN addresses are not in force on this node: {why}"));
         if let Some(why) = firewall.as_ref().filter(|_| firewall != self.applied.borrow().1.firewall) {
             tracing::warn!("{why}");
         }
@@ -257,8 +258,9 @@ impl Proxy {
         // Leave remote pods out, or the table would be rewritten whenever one starts.
         let (lan, policy) = (routes.lan().into_keys().collect(), Arc::new(routes.policy.local_only()));
         let (nodes, all_ports) = (routes.machine.addresses.clone(), routes.networks.forwards.clone());
-        let fixed = fixed_addresses(routes);
-        let rules = Rules { dnat, all_ports, fixed, lan, nodes, policy, blocked_services, fenced: fenced.clone() };
+        let (fixed, is_public) = (fixed_addresses(routes), routes.machine.is_public);
+        let rules =
+            Rules { dnat, all_ports, fixed, lan, nodes, policy, blocked_services, fenced: fenced.clone(), is_public };
         let outcome = firewall.apply(rules).await;
         self.has_firewall.store(outcome.is_ok(), Ordering::Relaxed);
         if outcome.is_ok() && *self.blocked.borrow() != fenced {

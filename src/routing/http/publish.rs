@@ -26,7 +26,7 @@ fn is_published(object: &Object) -> bool {
 }
 
 /// Reads only labelled Nodes, so that the status updates of others cause no recomputation.
-fn is_restricted(reader: &Reader, node: &str) -> bool {
+pub(crate) fn is_restricted(reader: &Reader, node: &str) -> bool {
     reader.labelled(&kinds::NODE, PUBLIC).iter().any(|it| it.entry.key.name == node && is_public(&it.entry))
 }
 

@@ -11,7 +11,7 @@ use std::time::Duration;
 
 use clap::Args;
 use ipnet::Ipv4Net;
-use serde::Deserialize;
+use serde::{Deserialize, Serialize};
 
 use skein_auth::trust::oidc::Provider;
 use skein_kubelet as kubelet;
@@ -80,6 +80,17 @@ pub enum AcceptBuilds {
     Signed,
 }
 
+/// The addresses from which the API and the web UI accept connections.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize, clap::ValueEnum)]
+#[serde(rename_all = "kebab-case")]
+pub enum ApiClients {
+    /// Any address
+    #[default]
+    Any,
+    /// Only this host, pods, members' hosts and private addresses
+    Private,
+}
+
 /// The user's settings, all optional. They have the same names in the config file, the environment and the flags.
 #[derive(Args, Clone, Debug, Default, Deserialize)]
 #[serde(rename_all = "kebab-case", deny_unknown_fields)]
@@ -118,6 +129,9 @@ pub struct Settings {
     #[arg(long, env = "SKEIN_API_NAME", value_name = "NAMES", value_delimiter = ',')]
     #[serde(default, deserialize_with = "lenient::list")]
     pub api_name: Option<Vec<String>>,
+    /// Addresses that may connect to this node's API and web UI [default: any]
+    #[arg(long, env = "SKEIN_API_CLIENTS", value_name = "WHICH")]
+    pub api_clients: Option<ApiClients>,
     /// Port of the Kubernetes API [default: 6443]
     #[arg(long, env = "SKEIN_API_PORT", value_name = "PORT")]
     #[serde(default, deserialize_with = "lenient::number")]
@@ -260,6 +274,8 @@ pub struct Config {
     pub release_keys: Vec<String>,
     /// Extra names and addresses for the API certificate.
     pub api_names: Vec<String>,
+    /// The addresses that may connect to the API and the web UI.
+    pub api_clients: ApiClients,
     /// The API's port.
     pub api_port: u16,
     /// The port at which the other members reach this node.
@@ -384,6 +400,7 @@ impl Settings {
             accept_builds: self.accept_builds.or(fallback.accept_builds),
             release_key: self.release_key.or(fallback.release_key),
             api_name: self.api_name.or(fallback.api_name),
+            api_clients: self.api_clients.or(fallback.api_clients),
             api_port: self.api_port.or(fallback.api_port),
             mesh_port: self.mesh_port.or(fallback.mesh_port),
             ui_port: self.ui_port.or(fallback.ui_port),
@@ -455,6 +472,7 @@ impl Settings {
             accept_builds: self.accept_builds.unwrap_or_default(),
             release_keys: self.release_key.unwrap_or_default(),
             api_names: self.api_name.unwrap_or_default(),
+            api_clients: self.api_clients.unwrap_or_default(),
             api_port: self.api_port.unwrap_or(API_PORT),
             mesh_port: self.mesh_port.unwrap_or(MESH_PORT),
             kubelet_port: self.kubelet_port.unwrap_or(KUBELET_PORT),

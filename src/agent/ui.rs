@@ -10,7 +10,7 @@ use tokio::net::TcpListener;
 use tokio::sync::watch;
 use tokio_util::sync::CancellationToken;
 
-use skein_api::{Certificate, LoginCodes, Proof, Relays, Server};
+use skein_api::{Certificate, ClientFilter, LoginCodes, Proof, Relays, Server};
 use skein_auth::trust::User;
 use skein_handle::Handle;
 use skein_object::Key;
@@ -143,10 +143,16 @@ impl Ui {
     }
 
     /// Serves the UI until `shutdown`.
-    pub async fn run(self: Arc<Self>, certificate: Certificate, relays: Relays, shutdown: CancellationToken) {
+    pub async fn run(
+        self: Arc<Self>,
+        certificate: Certificate,
+        relays: Relays,
+        admits: ClientFilter,
+        shutdown: CancellationToken,
+    ) {
         let Some(listener) = shutdown.run_until_cancelled(self.port.bind()).await.flatten() else { return };
         let connections = Self::max_connections();
-        match Server::for_site(Arc::clone(&self.web) as _, certificate) {
+        match Server::for_site(Arc::clone(&self.web) as _, certificate).map(|it| it.with_client_filter(admits)) {
             Ok(server) => server.with_max_connections(connections).with_relays(relays).run(listener, shutdown).await,
             Err(error) => drop(self.port.state.send_replace(Err(error.to_string()))),
         }

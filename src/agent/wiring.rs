@@ -34,7 +34,7 @@ use skein_state::store::Snapshot;
 use skein_volumes::import::LocalFirst;
 use skein_volumes::{Mounter, VolumeManager};
 
-use crate::config::{Config, PortMapping};
+use crate::config::{ApiClients, Config, PortMapping};
 use crate::disk::{DataDir, DirFiles, VoteWriter, Wal, WalWriter};
 
 use super::admin::upgrade::{self, Upgrader};
@@ -53,7 +53,7 @@ use super::host::ipv6_api::Ipv6Port;
 use super::host::open_files::FileBudgets;
 use super::host::pod_fencer::DeadlineFile;
 use super::host::port_mapping::PortMapper;
-use super::host::{address, clock, dialable, host_info, ipv6, observed, static_pods};
+use super::host::{address, client_filter, clock, dialable, host_info, ipv6, observed, static_pods};
 use super::metrics::{self, kubelet_port};
 use super::peer::address_book::{self, AddressBook, AddressSources};
 use super::peer::api_relay;
@@ -174,18 +174,25 @@ pub async fn start(startup: &StartupContext<'_>, listener: TcpListener) -> anyho
         ca_provider: ca_provider.clone(),
         certificate: None,
     };
+    let admits = startup.client_filter(&watched);
     if let Some(ui) = &ui {
         let certificates = startup.certificates(ca_provider.clone(), calls, &watched)?;
         sources.certificate = Some(certificates.api.clone());
-        startup.tasks.spawn(Arc::clone(ui).run(certificates.api.clone(), relays.clone(), startup.shutdown.clone()));
+        startup.tasks.spawn(Arc::clone(ui).run(
+            certificates.api.clone(),
+            relays.clone(),
+            admits,
+            startup.shutdown.clone(),
+        ));
         let servers = (Arc::clone(&api), Arc::clone(ui));
         startup.serve_api(listener, &handle, servers, certificates, relays.clone(), &watched).await?;
     } else {
-        startup.until_shutdown(api_relay::run(listener, handle.clone(), calls));
+        startup.until_shutdown(api_relay::run(listener, admits, handle.clone(), calls));
     }
 
     metrics::install(&api, sources);
-    startup.until_shutdown(kubelet_port::serve(startup.config, relays.clone(), watched.directory.subscribe()));
+    let nearby = client_filter::of(ApiClients::Private, startup.config.pods, watched.directory.subscribe());
+    startup.until_shutdown(kubelet_port::serve(startup.config, relays.clone(), nearby));
 
     let (joins_tx, joins) = mpsc::channel(JOIN_QUEUE_CAPACITY);
     let (urgent_tx, urgent) = mpsc::channel(frame_reader::URGENT_QUEUE_CAPACITY);
@@ -486,10 +493,10 @@ impl StartupContext<'_> {
         let (port, handle) = (UiPort::new(self.config, handle.clone()), handle.clone());
         if !self.is_trusted() {
             // Sessions live on the member, so the choice must outlast a restart of the worker.
-            let first = usize::from(self.boot.node_id().0[0]);
+            let (first, admits) = (usize::from(self.boot.node_id().0[0]), self.client_filter(watched));
             self.until_shutdown(async move {
                 if let Some(listener) = port.bind().await {
-                    api_relay::relay(listener, handle, calls, Call::Ui, first).await;
+                    api_relay::relay(listener, admits, handle, calls, Call::Ui, first).await;
                 }
             });
             return Ok(None);
@@ -523,6 +530,7 @@ impl StartupContext<'_> {
         self.until_shutdown(backups.run());
         self.until_shutdown(front_proxy::run(Arc::clone(&api), node, handle.clone(), ca_provider));
         let server = api::Server::with(api, certificates.api.clone(), ca)?.with_max_connections(FileBudgets::now().api);
+        let server = server.with_client_filter(self.client_filter(watched));
         self.tasks.spawn(server.with_relays(relays).with_login_codes(ui).run(listener, self.shutdown.clone()));
 
         let (address, host) = (*watched.address.borrow(), watched.address_book.borrow().api_host());
@@ -559,10 +567,14 @@ impl StartupContext<'_> {
         Ok(())
     }
 
+    fn client_filter(&self, watched: &Watched) -> api::ClientFilter {
+        client_filter::of(self.config.api_clients, self.config.pods, watched.directory.subscribe())
+    }
+
     fn serve_on_ipv6(&self, ui: Arc<Ui>, relays: &api::Relays, watched: &Watched) {
         let serve = |port, max_clients, is_open: Box<dyn Fn() -> bool + Send + Sync>| {
-            let port =
-                Ipv6Port { node: self.config.node_name.clone(), port, max_clients, is_open, relays: relays.clone() };
+            let (node, admits) = (self.config.node_name.clone(), self.client_filter(watched));
+            let port = Ipv6Port { node, port, max_clients, is_open, relays: relays.clone(), admits };
             self.until_shutdown(port.run(watched.address_book.subscribe()));
         };
         // A forwarded connection takes three file descriptors.

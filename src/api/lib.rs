@@ -130,7 +130,7 @@ pub use embedded::{Access, Caller};
 pub use images_store::{Gather, ImageStore};
 pub use oidc::Oidc;
 pub use relays::{Relay, RelayGuard, Relays};
-pub use server::{Server, Site};
+pub use server::{ClientFilter, Server, Site};
 pub use sessions::{LocalSession, SessionSlot};
 pub use skein_io::conn_limits::{ConnLimiter, ConnPermit, MAX_CONNECTIONS};
 pub use state::{Api, REQUEST_TIMEOUT};

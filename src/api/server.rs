@@ -70,6 +70,9 @@ pub trait Site: Send + Sync {
     fn handle(self: Arc<Self>, request: Request<Body>) -> BoxFuture<'static, Response<Body>>;
 }
 
+/// Returns whether a new connection is served.
+pub type ClientFilter = Arc<dyn Fn(&TcpStream) -> bool + Send + Sync>;
+
 enum Handler {
     Api(Arc<Api>, ClientTracker),
     Site(Arc<dyn Site>),
@@ -83,6 +86,7 @@ pub struct Server {
     connections: auto::Builder<TokioExecutor>,
     limiter: Arc<ConnLimiter>,
     relays: Relays,
+    admits: ClientFilter,
 }
 
 impl Server {
@@ -131,6 +135,7 @@ impl Server {
             connections: connections(),
             limiter,
             relays: Relays::default(),
+            admits: Arc::new(|_| true),
         })
     }
 
@@ -145,6 +150,13 @@ impl Server {
     #[must_use]
     pub fn with_relays(mut self, relays: Relays) -> Self {
         self.relays = relays;
+        self
+    }
+
+    /// Closes the connections that `admits` refuses, before TLS.
+    #[must_use]
+    pub fn with_client_filter(mut self, admits: ClientFilter) -> Self {
+        self.admits = admits;
         self
     }
 
@@ -171,6 +183,7 @@ impl Server {
                 accepted = listener.accept() => accepted,
             };
             match accepted {
+                Ok((stream, _)) if !(server.admits)(&stream) => {}
                 Ok((stream, from)) => {
                     let (relay, permit) = (server.relays.get(&from), server.relays.permit(&from));
                     let from = relay.as_ref().and_then(|relay| relay.address).map_or(from, |ip| SocketAddr::new(ip, 0));

@@ -2,12 +2,16 @@
 
 SKEIN_LONG: also `agent doctor` and the UI across sites, and the tunnel while idle, on a bad line and when its path changes."""
 
+import contextlib
 import json
 import os
 import re
+import select
+import signal
 import socket
 import subprocess
 import sys
+import threading
 import time
 import unittest
 from pathlib import Path
@@ -18,12 +22,15 @@ import sites
 from browser import Browser
 from commands import eventually, sh
 from testnet import AGENT, NAME, ROOT, RUN, boot, function, get, kubectl, on, on_said, ready_nodes, settled, started, testnet
-from traffic import apply, ask, connect, host, ingress, lan, reaches, served, service, thing, unpacked, within
+from traffic import apply, ask, connect, data_paths, host, ingress, lan, reaches, served, service, thing, unpacked, within
 
 long = unittest.skipUnless(os.environ.get("SKEIN_LONG"), "slow")
 PUBLIC = "skein.dev/public"
 SITE = "plain.example.org"
 TRUST = lab.FOLDER / "root.crt"
+# The provider's router, which is on the server's link.
+NEIGHBOUR = "lab"
+MESH_PORT, API_PORT, UI_PORT = 7443, 6443, 7843
 LARGE_BYTES = 2_000_000
 NGINX = """user root; daemon off; pid /run/nginx.pid; events {} http { server { listen 8080; root /www;
     location /large {} location / { return 200 "$http_x_forwarded_for $http_x_real_ip"; } } }"""
@@ -67,9 +74,38 @@ def tunnel_count(node, peer, counter):
     return sum(int(count) for line in lines if "skein-traffic" in line for count in re.findall(rf" {counter}:(\d+)", line))
 
 
-def doctor(node):
+def answering_ports(client):
+    """Returns the server's listening TCP ports that do not close a client's connection at once."""
+    server, found = sites.outside("n1"), set()
+    ports = {int(line.split()[3].rpartition(":")[2]) for line in on("n1", "ss", "-Hltn").splitlines()} | {node_port()}
+    for port in ports:
+        with within(host(client)), contextlib.suppress(ConnectionRefusedError), connect(server, port) as connection:
+            if not select.select([connection], [], [], 1)[0]:
+                found.add(port)
+    return found
+
+
+def hold_handshakes(server, is_full, stop):
+    """Keeps 128 connections to the mesh port open from 64 addresses. Half of them begin a tunnel's handshake."""
+    held = {}
+    with within(host(NEIGHBOUR)):
+        while not stop.wait(0.05):
+            closed = select.select(held.values(), [], [], 0)[0]
+            for number in range(128):
+                if held.get(number) in closed:
+                    held.pop(number).close()
+                if number not in held:
+                    held[number] = socket.create_connection((server, MESH_PORT), 10, (f"203.0.113.{1 + number // 2}", 0))
+                    with contextlib.suppress(OSError):
+                        held[number].send(b"\x16" * (number % 2))
+            is_full.set()
+    for connection in held.values():
+        connection.close()
+
+
+def doctor(node, names=("link", "path", "relay", "public")):
     checks = json.loads(on(node, AGENT, "doctor", "-o", "json", check=False))["checks"]
-    return [check for check in checks if check["name"] in ("link", "path", "relay", "public")]
+    return [check for check in checks if check["name"] in names]
 
 
 class Publishing(unittest.TestCase):
@@ -119,6 +155,55 @@ class Publishing(unittest.TestCase):
                     self.assertEqual(visit(ask).status, 200, f"after the {step} of {node}")
                     time.sleep(0.1)
             eventually("n2 to be Ready", lambda: "n2" in ready_nodes("n1"))
+
+    def test_6_a_neighbour_cannot_route_into_the_cluster(self):
+        targets = [(get("service", "photos")["spec"]["clusterIP"], 80), (pod_address(), 8080), ("10.96.0.10", 53)]
+        for address, _ in targets:
+            sh("ip", "-n", f"{NAME}-{NEIGHBOUR}", "route", "add", address, "via", sites.outside("n1"))
+
+        def reached(client):
+            found = []
+            for target in targets:
+                with within(host(client)), contextlib.suppress(OSError), connect(*target, timeout=1):
+                    found.append(target)
+            return found
+
+        for value, expected in (("false", targets), ("true", [])):
+            kubectl("label", "--overwrite", "node", "n1", f"{PUBLIC}={value}")
+            eventually(f"the neighbour to reach {expected}", lambda expected=expected: reached(NEIGHBOUR) == expected)
+        eventually("the server itself to reach all", lambda: reached("n1") == targets)
+        visit()
+
+    def test_7_only_the_listed_ports_answer(self):
+        listed = {80, 443, MESH_PORT}
+        eventually("the API and the UI to answer too", lambda: answering_ports("x1") == listed | {API_PORT, UI_PORT})
+        self.assertEqual([check["status"] for check in doctor("n1", ["api-clients"])], ["warning"])
+        sites.restart("n1", api_clients="private")
+        sites.wait_for_link("n1", "n2", "reversed|direct")
+        eventually("the API to answer a private address", lambda: "n2" in ready_nodes("n1"))
+        for client in ("x1", NEIGHBOUR):
+            eventually(f"{listed} to answer {client}", lambda client=client: answering_ports(client) == listed)
+        self.assertLessEqual({API_PORT, UI_PORT}, answering_ports("n1"))
+        self.assertEqual(doctor("n1", ["api-clients"]), [])
+
+    def test_8_strangers_cannot_keep_a_member_out(self):
+        sh("ip", "-n", f"{NAME}-{NEIGHBOUR}", "route", "add", "local", "203.0.113.0/24", "dev", "lo")
+        is_full, stop = threading.Event(), threading.Event()
+        strangers = threading.Thread(target=hold_handshakes, args=(sites.outside("n1"), is_full, stop))
+        strangers.start()
+        self.addCleanup(strangers.join)
+        self.addCleanup(stop.set)
+        self.assertTrue(is_full.wait(30))
+        testnet("kill", "n2")
+        for pid in data_paths("n2"):
+            os.kill(int(pid), signal.SIGKILL)
+        testnet("start", "n2")
+        began = time.monotonic()
+        sites.wait_for_link("n2", "n1", "direct", seconds=10)
+        print(f"the member was back after {time.monotonic() - began:.1f} s")
+        eventually("a new reverse tunnel", lambda: tunnel_count("n2", "n1", "bytes_received"))
+        visit()
+        self.assertTrue(strangers.is_alive())
 
 
 @long

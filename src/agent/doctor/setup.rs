@@ -8,7 +8,7 @@ use ipnet::Ipv4Net;
 use serde::{Deserialize, Serialize};
 
 use crate::agent::host::pod_fencer;
-use crate::config::{Config, Settings};
+use crate::config::{ApiClients, Config, Settings};
 
 /// The settings that `agent doctor` needs. None is secret, since they also go into its bundle.
 #[derive(Clone, Debug, Default, Serialize, Deserialize)]
@@ -16,6 +16,7 @@ use crate::config::{Config, Settings};
 pub struct Setup {
     address: Option<Ipv4Addr>,
     listen: Option<Ipv4Addr>,
+    api_clients: Option<ApiClients>,
     api_port: Option<u16>,
     mesh_port: Option<u16>,
     ui_port: Option<String>,
@@ -35,6 +36,7 @@ impl Setup {
         Self {
             address: config.address,
             listen: Some(config.listen).filter(|listen| !listen.is_unspecified()),
+            api_clients: Some(config.api_clients),
             api_port: Some(config.api_port),
             mesh_port: Some(config.mesh_port),
             ui_port: Some(config.ui_port.map_or_else(|| "off".into(), |port| port.to_string())),
@@ -71,6 +73,7 @@ impl Setup {
         Settings {
             address,
             listen,
+            api_clients: self.api_clients,
             api_port,
             mesh_port,
             ui_port,

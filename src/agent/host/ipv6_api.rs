@@ -11,7 +11,7 @@ use tokio::sync::watch;
 use tokio::task::JoinSet;
 use tokio::time::{sleep, timeout};
 
-use skein_api::{ConnLimiter, Relay, Relays};
+use skein_api::{ClientFilter, ConnLimiter, Relay, Relays};
 
 use crate::agent::metrics::kubelet_port::forward;
 use crate::agent::peer::address_book::AddressBook;
@@ -31,6 +31,8 @@ pub struct Ipv6Port {
     pub is_open: Box<dyn Fn() -> bool + Send + Sync>,
     /// Passes each client's address to the server, whose timeouts then apply.
     pub relays: Relays,
+    /// Chooses the clients.
+    pub admits: ClientFilter,
 }
 
 impl Ipv6Port {
@@ -60,6 +62,9 @@ impl Ipv6Port {
                 sleep(RETRY_INTERVAL).await;
                 continue;
             };
+            if !(self.admits)(&client) {
+                continue;
+            }
             while clients.try_join_next().is_some() {}
             let relay = Relay { worker: self.node.clone(), address: Some(from.ip()) };
             let permit = limiter.admit(from.ip());
@@ -98,8 +103,14 @@ mod tests {
     async fn idle_clients_make_room_and_authenticated_ones_stay() {
         let (server, relays) = (TcpListener::bind("127.0.0.1:0").await.unwrap(), Relays::default());
         let (address, port) = (IpAddr::from([127, 0, 0, 2]), server.local_addr().unwrap().port());
-        let forwarder =
-            Ipv6Port { node: "n1".into(), port, max_clients: 4, is_open: Box::new(|| true), relays: relays.clone() };
+        let forwarder = Ipv6Port {
+            node: "n1".into(),
+            port,
+            max_clients: 4,
+            is_open: Box::new(|| true),
+            relays: relays.clone(),
+            admits: Arc::new(|_| true),
+        };
         let (limiter, mut tasks) = (ConnLimiter::new(forwarder.max_clients), JoinSet::new());
         let connect = async || (TcpStream::connect((address, port)).await.unwrap(), server.accept().await.unwrap());
         let clients = async {

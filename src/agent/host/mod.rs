@@ -3,6 +3,7 @@
 pub mod address;
 pub mod allocator;
 pub mod changes;
+pub(crate) mod client_filter;
 pub mod clock;
 pub(crate) mod dialable;
 #[cfg(target_env = "gnu")]

@@ -9,13 +9,10 @@ use std::net::{IpAddr, Ipv4Addr, SocketAddr, SocketAddrV4};
 use std::sync::Arc;
 use std::time::Duration;
 
-use ipnet::Ipv4Net;
 use tokio::net::{TcpListener, TcpSocket, TcpStream};
-use tokio::sync::watch;
 use tokio::task::{AbortHandle, JoinSet};
 
-use skein_api::{ConnPermit, Relay, Relays};
-use skein_net::mesh::Directory;
+use skein_api::{ClientFilter, ConnPermit, Relay, Relays};
 
 use crate::config::Config;
 
@@ -25,16 +22,10 @@ const MAX_CONNECTIONS: usize = 64;
 const MAX_CONNECTIONS_PER_ADDRESS: usize = 8;
 /// Delay before the next accept after one has failed.
 const ACCEPT_BACKOFF: Duration = Duration::from_millis(200);
-/// The shared address space of RFC 6598, which VPNs use.
-const SHARED_ADDRESSES: Ipv4Net = Ipv4Net::new_assert(Ipv4Addr::new(100, 64, 0, 0), 10);
 
 /// Returns the task that serves the port. It ends at once if the port is turned off or taken.
-pub fn serve(
-    config: &Config,
-    relays: Relays,
-    members: watch::Receiver<Arc<Directory>>,
-) -> impl Future<Output = ()> + use<> {
-    let (listen, port, pods, node) = (config.listen, config.kubelet_port, config.pods, config.node_name.clone());
+pub fn serve(config: &Config, relays: Relays, admits: ClientFilter) -> impl Future<Output = ()> + use<> {
+    let (listen, port, node) = (config.listen, config.kubelet_port, config.node_name.clone());
     let api = SocketAddrV4::new(if listen.is_unspecified() { Ipv4Addr::LOCALHOST } else { listen }, config.api_port);
     async move {
         let Some(listener) = bind(listen, port, api.port()).await else { return };
@@ -46,8 +37,7 @@ pub fn serve(
             };
             while clients.try_join_next().is_some() {}
             open.retain(|(_, task)| !task.is_finished());
-            let is_own = client.local_addr().is_ok_and(|own| own.ip() == *from.ip());
-            if is_own || is_nearby(*from.ip(), pods, &members.borrow()) {
+            if admits(&client) {
                 if let Some(index) = evicted(&open, *from.ip()) {
                     open.remove(index).1.abort();
                 }
@@ -84,14 +74,6 @@ async fn bind(address: Ipv4Addr, port: u16, api_port: u16) -> Option<TcpListener
     TcpListener::bind((address, port)).await.inspect_err(warn).ok()
 }
 
-fn is_nearby(client: Ipv4Addr, pods: Ipv4Net, members: &Directory) -> bool {
-    client.is_private()
-        || client.is_loopback()
-        || client.is_link_local()
-        || [SHARED_ADDRESSES, pods].iter().any(|range| range.contains(&client))
-        || members.values().flat_map(|member| &member.addresses).any(|address| *address.ip() == client)
-}
-
 /// Connects `client` to the API, which learns its address and any `permit` from `relays`.
 pub(crate) async fn forward(
     mut client: TcpStream,
@@ -117,26 +99,7 @@ pub(crate) async fn forward(
 
 #[cfg(test)]
 mod tests {
-    use skein_base::ids::NodeId;
-    use skein_net::mesh::Peer;
-
     use super::*;
-
-    #[test]
-    fn a_public_address_is_served_only_if_it_is_a_pod_or_a_member() {
-        let member =
-            Peer { name: "n2".into(), addresses: vec!["203.0.113.2:7443".parse().unwrap()], ..Peer::default() };
-        let (members, pods) = (Directory::from([(NodeId([2; 32]), member)]), "198.18.0.0/15".parse().unwrap());
-        for (client, is_served) in [
-            ("192.168.1.9", true),
-            ("100.70.0.1", true),
-            ("198.18.0.5", true),
-            ("203.0.113.2", true),
-            ("203.0.113.3", false),
-        ] {
-            assert_eq!(is_nearby(client.parse().unwrap(), pods, &members), is_served, "{client}");
-        }
-    }
 
     #[test]
     fn the_address_with_the_most_connections_makes_room() {

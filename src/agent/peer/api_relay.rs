@@ -14,7 +14,7 @@ use tokio::sync::Semaphore;
 use tokio::task::JoinSet;
 use tokio::time::{sleep, timeout};
 
-use skein_api::{Relay, Relays};
+use skein_api::{ClientFilter, Relay, Relays};
 use skein_handle::Handle;
 use skein_io::{Call, Calls, Stream};
 
@@ -29,13 +29,20 @@ const SMALL_SHARE: usize = 8;
 const ACCEPT_TIMEOUT: Duration = Duration::from_secs(2);
 
 /// Accepts and relays clients of the API until the future is dropped.
-pub(crate) async fn run(listener: TcpListener, handle: Handle, calls: Arc<dyn Calls>) {
+pub(crate) async fn run(listener: TcpListener, admits: ClientFilter, handle: Handle, calls: Arc<dyn Calls>) {
     // Always try the same member first, so that a client reads its own writes. Each worker picks one at random.
-    relay(listener, handle, calls, Call::Api, rand::random::<u32>() as usize).await;
+    relay(listener, admits, handle, calls, Call::Api, rand::random::<u32>() as usize).await;
 }
 
 /// Relays each client with `call` to the first trusted member that accepts it, starting at number `first`.
-pub(crate) async fn relay(listener: TcpListener, handle: Handle, calls: Arc<dyn Calls>, call: Call, first: usize) {
+pub(crate) async fn relay(
+    listener: TcpListener,
+    admits: ClientFilter,
+    handle: Handle,
+    calls: Arc<dyn Calls>,
+    call: Call,
+    first: usize,
+) {
     let (permits, mut clients) = (Arc::new(Semaphore::new(MAX_CLIENTS_PER_WORKER)), JoinSet::new());
     while let Ok(permit) = Arc::clone(&permits).acquire_owned().await {
         while clients.try_join_next().is_some() {}
@@ -43,6 +50,9 @@ pub(crate) async fn relay(listener: TcpListener, handle: Handle, calls: Arc<dyn 
             sleep(ACCEPT_TIMEOUT / 10).await;
             continue;
         };
+        if !admits(&client) {
+            continue;
+        }
         let mut names: Vec<String> = handle.trust_state().members.trusted().map(|member| member.name.clone()).collect();
         let (calls, call, offset) = (Arc::clone(&calls), call.clone(), first % names.len().max(1));
         names.rotate_left(offset);

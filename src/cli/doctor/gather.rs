@@ -21,7 +21,7 @@ use crate::agent::doctor::{probe, survey};
 use crate::agent::host::{address, ipv6};
 use crate::agent::links;
 use crate::agent::peer::address_book::AddressBook;
-use crate::config::{API_PORT, Config, MESH_PORT, Settings};
+use crate::config::{API_PORT, ApiClients, Config, MESH_PORT, Settings};
 use crate::disk::Identity;
 use crate::disk::identity::IDENTITY;
 
@@ -156,6 +156,7 @@ fn membership(request: &Request, config: &Config, stored: &Result<Stored, Agent>
     let joins_as_witness = request.is_witness || token.is_some_and(|token| token.role == Role::Witness);
     Facts {
         node: config.node_name.clone(),
+        has_open_api: config.api_clients == ApiClients::Any,
         is_root: preflight::root().is_ok(),
         is_witness: identity.map_or(joins_as_witness, |identity| identity.witness),
         version: env!("CARGO_PKG_VERSION").into(),

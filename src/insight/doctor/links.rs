@@ -1,6 +1,7 @@
 //! Checks of the running agent's mesh links, and of what follows from having several sites.
 
 use std::collections::BTreeSet;
+use std::net::IpAddr;
 
 use super::check::Check;
 use super::check::Status::{Ok, Problem, Warning};
@@ -10,6 +11,7 @@ pub(super) fn judge(facts: &Facts) -> Vec<Check> {
     let mut checks: Vec<_> = facts.links.iter().filter_map(|it| link(facts, it)).collect();
     checks.extend(single_relay(facts));
     checks.extend(exposure(facts));
+    checks.extend(open_api(facts));
     checks
 }
 
@@ -73,5 +75,15 @@ fn exposure(facts: &Facts) -> Option<Check> {
         Warning
             .of("public", format!("{node} serves every Ingress and NodePort at the public address {address}"))
             .command(format!("kubectl label node {node} skein.dev/public=true    # or =false to keep it so"))
+    })
+}
+
+/// Warns if the API answers at a public address. It is on IPv6 only while the host has no IPv4 address.
+fn open_api(facts: &Facts) -> Option<Check> {
+    let address = facts.address.map(IpAddr::from).or(facts.ipv6.map(IpAddr::from))?;
+    (facts.has_open_api && matches!(facts.agent, Agent::Running(_)) && !super::facts::is_private(address)).then(|| {
+        Warning
+            .of("api-clients", format!("the API and the web UI of {} answer anyone who reaches {address}", facts.node))
+            .evidence(["they require a login; to close them, start the agent with --api-clients private".into()])
     })
 }

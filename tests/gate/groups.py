@@ -86,7 +86,7 @@ GATE = {
     "compose": modules("compose container_options compose_networks images image_push compose_adopt compose_routes"),
     "differential": modules("differential/replay nginx/nginx"),
     "e2e": modules("""
-        three_nodes one_node traffic volumes pods hosts access ui certificates sites sites_paths zones publishing costs
+        three_nodes one_node traffic volumes tenant pods hosts access ui certificates sites sites_paths zones publishing costs
         rollback fencing volume_faults trash examples k3s backup scheduled_backups restore recover damage aggregation
         monitoring node_metrics doctor notifications why what_if host_access image_updates updates power
     """),
@@ -117,6 +117,8 @@ LONG = {
         rust("sim", "hostile_worker_changes_only", "key_rotation_loses_no_secret", "heal_creates_no_extra_pod", "never_two_holders",
              "drain_partitioned", "by_a_superseded_volume", name="scenarios", SKEIN_FIRST_SEED=DRAWN_SEED, SKEIN_SEEDS=24),
         *(job for crate in CRATES for job in properties(crate)),
+        *(replace(python("tenant", "-k", "random_objects", SKEIN_SEED=str(DRAWN_SEED + n), SKEIN_ROUNDS="6"), name=f"tenant-{n}")
+          for n in range(PROPERTY_ROUNDS)),
     ],
     "soak": long_rust("sim"),
     "exhaustive": long_rust("skein_consensus skein_state"),

@@ -13,6 +13,7 @@ from pathlib import Path
 sys.path.insert(0, str(Path(__file__).resolve().parents[1] / "lib"))
 import agents
 from commands import eventually, sh
+from editor import Editor, grants
 from releases import LEVEL, RELEASE, released, using
 from testnet import (AGENT, NODES, ROOT, RUN, Prober, address, at, boot, create, function, get, identity, is_ready, kubectl, on, ready_nodes,
                      settled, started, testnet)
@@ -123,6 +124,10 @@ class Upgrade(unittest.TestCase):
         sell("before")
         apply(ingress("web", "web"))
         served(lan(240), name="web.example")
+        # Objects are dated in whole seconds.
+        time.sleep(1)
+        guest, overlap = Editor("guest"), ingress("web", "web", path="/guest")
+        guest.run("apply", overlap)
         settled()
         for kind in WORKLOADS:
             create(**workload(kind, zeros=True))
@@ -137,7 +142,7 @@ class Upgrade(unittest.TestCase):
         prober = Prober("x1", [f"{address(node)}:30080" for node in NODES], interval=20, timeout=3000)
         output = agent("n3", "upgrade", RUN / "new", timeout=600)
         level = sh(RUN / "new", "feature-level").strip()
-        self.assertGreaterEqual(int(level), max(LEVEL, 9))
+        self.assertGreaterEqual(int(level), max(LEVEL, 10))
         for node in NODES:
             eventually(f"level {level} at {node}", lambda node=node: re.search(rf"(?m)^Level +{level}$", agent(node, "status")), 60)
         wait_until_ready()
@@ -156,6 +161,9 @@ class Upgrade(unittest.TestCase):
                     f"https://{address('n2')}:6443/api/v1/secrets")
         self.assertIn("system:serviceaccount:default:default", json.loads(answer)["message"])
         self.assertNotRegex(kubectl("get", "events", "-A"), "MemberRefused|RecordRefused")
+        self.assertEqual(grants("guest"), {"host:web.example"})
+        guest.run("delete", overlap)
+        guest.run("apply", overlap)
 
     def test_2_a_workload_that_is_written_back_without_its_zeros_does_not_roll(self):
         before = all_pods(), revisions()

@@ -5,13 +5,16 @@ Each class creates its data with the release's agent, and its `check` uses that 
 import json
 import shutil
 import subprocess
+import time
 
 from commands import eventually, sh
 from compose_lab import Project
+from editor import Editor, connection, grants
 from releases import using
 from shop import Shop
 from sites import restart
-from testnet import AGENT, RUN, all_ready, create, docker, function, get, identity, kubectl, on, pods, ready_nodes, started
+from testnet import AGENT, RUN, address, all_ready, create, docker, function, get, identity, kubectl, on, pods, ready_nodes, started
+from traffic import apply, ingress, thing
 from volumes import claim, inside, pod, shelf
 
 # Its tokens are SK4, since it advertises an IPv6 address.
@@ -132,12 +135,14 @@ class Compose:
             command: [sleep, "10000"]
             stop_grace_period: 1s
             volumes: ["./host:/host", "named:/named"]
+            environment: {PASSWORD: "${PASSWORD}"}
+            env_file: app.env
         volumes:
           named:
         """
 
     def __init__(self, release):
-        self.project = Project("notes", self.FILE, files={"host/note": "host\n"})
+        self.project = Project("notes", self.FILE, files={"host/note": "host\n", ".env": "PASSWORD=canary-one\n", "app.env": "KEY=canary-key\n"})
         compose = "n1", "env", "-C", self.project.dir, release, "compose"
         on(*compose, "up", "-d", "--wait")
         on(*compose, "exec", "-T", "app", "sh", "-c", "echo named >/named/note", stdin="")
@@ -150,6 +155,12 @@ class Compose:
     def check(self, test):
         self.project("up", "-d", "--wait")
         test.assertEqual(self.state(), self.before)
+        test.assertIn("canary-one", str(get("deployments", "-n", "notes")))
+        # The first change moves the values into a Secret.
+        self.project.edit("canary-one", "canary-two", ".env")
+        self.project("up", "-d", "--wait")
+        test.assertNotIn("canary", str(get("deployments", "-n", "notes")))
+        test.assertEqual(self.project("exec", "-T", "app", "sh", "-c", "echo $PASSWORD $KEY"), "canary-two canary-key\n")
         self.project("down")
         # From another node, only the record says where the host path is.
         self.project.node = "n3"
@@ -158,4 +169,69 @@ class Compose:
         test.assertEqual(self.project("exec", "-T", "app", "cat", "/host/note", "/named/note"), "host\nnamed\n")
 
 
-KINDS = (Tokens, Backup, Checkpoint, Trash, PushedImage, Compose)
+class Grants:
+    """A path on another namespace's host, a Service on the gateway's port 80, and a backup hook of a user who may not exec."""
+
+    HOST = "shared.example"
+
+    def __init__(self, release):
+        rules = [rule | {"resources": [it for it in rule["resources"] if it != "pods/exec"]} for rule in get("clusterrole", "edit")["rules"]]
+        create(apiVersion="rbac.authorization.k8s.io/v1", kind="ClusterRole", metadata={"name": "edit-without-exec"}, rules=rules)
+        apply(ingress("shared", "web", secret="shared", annotations={"skein.dev/certificate": "cluster"}))
+        # Objects are dated in whole seconds.
+        time.sleep(1)
+        self.guest, self.stranger = (Editor(name, role="edit-without-exec") for name in ("guest", "stranger"))
+        self.manifests = (ingress("shared", "guest", path="/index.html"), self.deployment("guest", "echo saved"),
+                          thing("Service", "guest", type="LoadBalancer", selector={"app": "guest"}, ports=[{"port": 80}]))
+        self.guest.run("apply", *self.manifests)
+        self.served_by("guest")
+        on("n1", release, "backup", RUN / "before-grants.backup")
+
+    @staticmethod
+    def deployment(name, hook):
+        return thing("Deployment", name, selector={"matchLabels": {"app": name}}, template={
+            "metadata": {"labels": {"app": name}, "annotations": {"skein.dev/backup-hook": hook}},
+            "spec": {"terminationGracePeriodSeconds": 1, "containers": [{"name": "c", "image": "web:1"}]}})
+
+    def served_by(self, app):
+        def page(port, path):
+            with connection(address(), port, self.HOST, tls=port == 443, timeout=3) as opened:
+                opened.request("GET", path)
+                return opened.getresponse().read().decode()
+
+        eventually(f"{app} to have the path", lambda: f" on {app}-" in page(443, "/index.html"), 90, despite=(OSError,))
+        eventually(f"{app} to have port 80", lambda: (" on guest-" in page(80, "/")) == (app == "guest"), 60, despite=(OSError,))
+
+    def apply_again(self, test):
+        expected = f"^backup-hook:\\S+ host:{self.HOST} port:80/TCP$"
+        eventually("the grants", lambda: test.assertRegex(" ".join(sorted(grants("guest"))), expected) is None, 60)
+        self.served_by("guest")
+        self.guest.run("delete", *self.manifests)
+        self.served_by("web")
+        eventually("the pod with the hook to go", lambda: not get("pods", "-n", "guest")["items"])
+        for manifest in self.manifests:
+            self.stranger.refusal(manifest)
+        self.guest.refusal(self.deployment("other", "echo other"))
+        self.guest.run("apply", *self.manifests)
+        self.served_by("guest")
+
+    def restore(self, file):
+        kubectl("delete", "namespace", "guest")
+        self.served_by("web")
+        on("n1", AGENT, "restore", file, "namespace/guest", "--yes")
+        self.guest.log_in()
+
+    def check(self, test):
+        self.apply_again(test)
+        # Without the objects, the grants can only come from the backup.
+        self.guest.run("delete", *self.manifests)
+        on("n1", AGENT, "backup", RUN / "grants.backup")
+        self.restore(RUN / "grants.backup")
+        self.guest.run("apply", *self.manifests)
+        self.served_by("guest")
+        # The release's backup has the objects and no grants.
+        self.restore(RUN / "before-grants.backup")
+        self.apply_again(test)
+
+
+KINDS = (Tokens, Grants, Backup, Checkpoint, Trash, PushedImage, Compose)

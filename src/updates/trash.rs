@@ -8,7 +8,7 @@ use serde_json::{Value, json};
 
 use skein_object::{Kind, kinds};
 use skein_state::storage::class::Class;
-use skein_state::storage::{Claim, IMPORT, PROMOTE, Volume, items, text};
+use skein_state::storage::{Claim, IMPORT, PROMOTE, Volume, bytes, items, text};
 
 use crate::{Invalid, annotation, parse_duration};
 
@@ -73,6 +73,11 @@ impl ClaimRecord {
         let lasting = annotations.into_iter().flatten().filter(|(name, _)| !has_prefix(name, &TRANSIENT));
         record.annotations.extend(lasting.map(|(name, value)| (name.clone(), text(value).to_owned())));
         record
+    }
+
+    /// Returns the claim's size; 0 if it is unknown.
+    pub fn bytes(&self) -> u64 {
+        self.size.as_ref().map_or(0, bytes).unsigned_abs()
     }
 
     /// Returns what a PersistentVolume says about a claim that was never recorded.

@@ -28,7 +28,7 @@ use super::{Config, Mounter, run_detached, socket};
 /// Interval between periodic checks, since directories vanish and disks fail without notice.
 pub(super) const POLL_INTERVAL: Duration = Duration::from_secs(5);
 /// Poll interval while the node has no volumes, when only the disk size can change.
-const IDLE_POLL_INTERVAL: Duration = Duration::from_secs(600);
+pub(super) const IDLE_POLL_INTERVAL: Duration = Duration::from_secs(600);
 /// Maximum number of imports that run at once.
 const MAX_IMPORTS: usize = 4;
 /// Delay for batching changes, so that a busy cluster does not keep the manager busy.
@@ -98,7 +98,8 @@ impl VolumeManager {
                 self.supervise_workers(),
                 mounter.drivers.watch_registry(&self),
                 socket::serve(&self),
-                self.sweep_trash()
+                self.sweep_trash(),
+                self.report_kept_data()
             )
         };
         shutdown.run_until_cancelled(all).await;

@@ -31,6 +31,8 @@ use crate::replication::Replica;
 use super::quota;
 use super::trash::CLAIM_FILE;
 
+/// The prefix of the directories with the data that a rollback replaced.
+pub const KEPT_UPDATE: &str = "kept-update-";
 /// Free space below which a disk may not fit the index of a sync.
 const MIN_SYNC_BYTES: u64 = 32 << 20;
 
@@ -193,8 +195,24 @@ impl VolumeDir {
         self.erase()
     }
 
+    /// Lists the directories with the data that rollbacks replaced.
+    pub fn kept_updates(&self) -> Vec<PathBuf> {
+        let all = names(&self.0).unwrap_or_default();
+        all.iter().filter(|name| name.starts_with(KEPT_UPDATE)).map(|name| self.0.join(name)).collect()
+    }
+
+    /// Removes the directory if it holds at most the record of the claim.
+    pub fn remove_if_unused(&self) {
+        if names(&self.0).is_ok_and(|names| names == [CLAIM_FILE]) {
+            fs::remove_file(self.0.join(CLAIM_FILE)).ok();
+        }
+        fs::remove_dir(&self.0).ok();
+    }
+
     /// Deletes the entries selected by the predicate, and the directory itself if it is then empty.
     fn delete(&self, should_delete: impl Fn(&str) -> bool) -> io::Result<()> {
+        // The record says against whose quota the kept data counts.
+        let should_delete = |name: &str| should_delete(name) && (name != CLAIM_FILE || self.kept_updates().is_empty());
         if should_delete("copy") && self.replica().0.exists() {
             // On a full disk the replica is deleted in place. Its label goes last, so that the deletion resumes after a
             // crash.

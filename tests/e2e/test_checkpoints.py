@@ -8,7 +8,7 @@ from pathlib import Path
 sys.path.insert(0, str(Path(__file__).resolve().parents[1] / "lib"))
 from commands import eventually, sh
 from shop import Shop
-from testnet import AGENT, ROOT, RUN, boot, function, kubectl, on, ready_nodes, testnet
+from testnet import AGENT, ROOT, RUN, boot, function, get, kubectl, kubectl_said, on, ready_nodes, testnet
 from volumes import copied, shelf
 
 WORKER = "n3"
@@ -21,6 +21,11 @@ def setUpModule():
     testnet("start", WORKER)
     eventually("the worker to be Ready", lambda: WORKER in ready_nodes("n1"))
     sh(ROOT / "testnet/manifests/databases", timeout=600)
+
+
+def used_mib():
+    used = get("quota", "disk")["status"]["used"]["requests.storage"]
+    return int(used[:-2]) * {"Mi": 1, "Gi": 1024}[used[-2:]]
 
 
 class Checkpoints(unittest.TestCase):
@@ -44,12 +49,20 @@ class Checkpoints(unittest.TestCase):
         eventually("the new version's write on the replica", lambda: replica.read_text() == "new\n")
         kubectl("annotate", "--overwrite", "pvc", "shop-uploads", "skein.dev/copy-every=1h")
 
+        # The claims alone exceed this quota, which must not stop the rollback.
+        kubectl("create", "quota", "disk", "--hard=requests.storage=3Gi")
         shop.deploy(1)
         shop.serving(1, but=before, seconds=240)
         self.assertEqual(shop.sql("select item from orders"), "tea")
         sh("cmp", data / "data-0/ballast", *data.glob("kept-update-*/ballast"))
         self.assertEqual([note.read_text() for note in uploads.glob("kept-update-*/note")], ["new\n"])
         eventually("the restored data on the replica", lambda: replica.read_text() == "old\n")
+        eventually("the kept data to count", lambda: used_mib() > 3072 + 100 + 1024)
+        shop.deploy(3, ATTEMPT="2")
+        eventually("the next update to wait", lambda: "agent volume purge" in on("n1", AGENT, "why", "deployment/shop"))
+        kubectl("patch", "quota/disk", "-p", '{"spec": {"hard": {"requests.storage": "4Gi"}}}')
+        larger = '{"spec": {"resources": {"requests": {"storage": "200Mi"}}}}'
+        self.assertIn("exceeded quota", kubectl_said("patch", "pvc/shop-uploads", "-p", larger)[1])
         self.assertNotIn("MemberRefused", kubectl("events", "-A"))
 
         shop.run("sh", "-c", "echo later >/uploads/note")
@@ -58,7 +71,13 @@ class Checkpoints(unittest.TestCase):
         eventually("a later write to outlive a restart", lambda: replica.read_text() == "later\n", 60)
         kubectl("delete", "deployment/shop", "pvc/shop-uploads", timeout=120)
         eventually("the checkpoint to go with the volume", lambda: not list(uploads.glob("checkpoint-*")))
-        self.assertTrue(list(uploads.glob("kept-update-*")))
+        for volume, left in ((data, 1), (uploads, 0)):
+            [kept] = volume.glob("kept-update-*")
+            name = f"{volume.name}/{kept.name}"
+            self.assertIn(name, on("n1", AGENT, "volume", "ls", "-n", "default"))
+            on("n1", AGENT, "volume", "purge", name)
+            eventually(f"{left} MiB of kept data to count", lambda left=left: used_mib() == 3072 + left)
+        self.assertFalse(uploads.exists())
 
 
 if __name__ == "__main__":

@@ -9,6 +9,7 @@ use serde_json::{Map, Value, json};
 use skein_base::time::Now;
 use skein_object::quota::{Quota, is_counted, may_grow};
 use skein_object::{Key, kinds};
+use skein_state::storage::kept::KeptData;
 use skein_state::store::{Change, Precondition, Snapshot, WatchEvent};
 
 use super::Plan;
@@ -40,9 +41,16 @@ pub fn reconcile(view: &Snapshot, key: &Key, now: Now) -> Plan {
     plan
 }
 
-/// Returns the quotas of a namespace in which an object was created or deleted, or may have changed its usage.
+/// Returns the quotas of a namespace in which an object was created or deleted, or may have changed its usage, or
+/// whose [`KeptData`] has changed.
 pub fn quotas_in_namespace(event: &WatchEvent, view: &Snapshot) -> Vec<Key> {
     let key = event.key();
+    if *key.kind == kinds::NODE {
+        let [old, new] = [&event.old, &event.new].map(|node| node.as_deref().map(KeptData::of).unwrap_or_default());
+        let changed = old.namespaces().chain(new.namespaces()).filter(|it| old.costs(it) != new.costs(it));
+        let quotas = changed.flat_map(|namespace| view.list(&kinds::RESOURCE_QUOTA, Some(namespace.as_str())));
+        return quotas.map(|quota| quota.key.clone()).collect();
+    }
     let counts = event.old.is_some() != event.new.is_some() || may_grow(key.kind);
     if !counts || !is_counted(key.kind) || view.tally(&key.namespace).is_none() {
         return Vec::new();

@@ -119,6 +119,12 @@ impl Cost {
         Self { class, usage }
     }
 
+    /// Returns the cost of storage in a StorageClass that no claim accounts for.
+    pub fn of_storage(class: &str, size: Quantity) -> Self {
+        let names = ["requests.storage".to_owned(), format!("{class}{BY_CLASS}requests.storage")];
+        Self { class: None, usage: names.into_iter().map(|name| (name, size)).collect() }
+    }
+
     /// Returns the increase in usage over `before`. Decreases are ignored.
     pub fn increase_over(&self, before: &Self) -> Resources {
         let more = self.usage.iter().map(|(name, amount)| {

@@ -19,6 +19,7 @@ pub mod class;
 pub mod damage;
 pub mod disk;
 pub mod drivers;
+pub mod kept;
 pub mod replicas;
 pub mod snapshots;
 

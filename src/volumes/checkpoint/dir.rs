@@ -18,7 +18,7 @@ use skein_updates::checkpoint::primary::{CheckpointKey, LocalCheckpoints, Stage}
 use crate::quota;
 use crate::replication::Mirror;
 use crate::trash::make_room;
-use crate::volume_dir::VolumeDir;
+use crate::volume_dir::{KEPT_UPDATE, VolumeDir};
 
 const STAGES: [Stage; 4] = [Stage::Draft, Stage::Taken, Stage::Restoring, Stage::Restored];
 
@@ -49,7 +49,7 @@ impl CheckpointDir {
 
     /// Returns the directory of the data that a restore replaces.
     pub fn kept(&self, key: CheckpointKey) -> PathBuf {
-        self.0.0.join(format!("kept-update-{}", key.serial))
+        self.0.0.join(format!("{KEPT_UPDATE}{}", key.serial))
     }
 
     /// Starts an empty draft, in place of one that a crash may have left.

@@ -11,6 +11,7 @@ mod inventory;
 mod lifecycle;
 mod server;
 mod store;
+mod usage;
 
 use serde::{Deserialize, Serialize};
 

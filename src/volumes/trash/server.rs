@@ -74,9 +74,7 @@ impl VolumeManager {
             match unused {
                 Unused::Trashed(entry) => trash.take(&entry, &volume_dir.data(0)),
                 Unused::Replica(old) => volume_dir.promote(&old.replica(), 0).and_then(|()| old.discard_replica()),
-                Unused::Kept(old, dir) => {
-                    safe_fs::rename(&dir, &volume_dir.data(0)).map(|()| drop(fs::remove_dir(old.0)))
-                }
+                Unused::Kept(old, dir) => safe_fs::rename(&dir, &volume_dir.data(0)).map(|()| old.remove_if_unused()),
             }
         })
         .await?;
@@ -90,7 +88,7 @@ impl VolumeManager {
             Unused::Trashed(entry) => trash.purge(&entry, "an administrator asked", &|| entry.exists()),
             Unused::Replica(volume_dir) => volume_dir.discard_replica(),
             Unused::Kept(volume_dir, dir) => {
-                safe_fs::delete(&dir, &volume_dir.0.join("heap")).map(|()| drop(fs::remove_dir(volume_dir.0)))
+                safe_fs::delete(&dir, &volume_dir.0.join("heap")).map(|()| volume_dir.remove_if_unused())
             }
         })
         .await

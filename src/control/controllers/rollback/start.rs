@@ -1,7 +1,8 @@
 //! The steps before a new version runs. Any of them can be abandoned, because the data is still untouched.
 
-use skein_object::NoteType;
+use skein_object::{NoteType, kinds};
 use skein_state::storage;
+use skein_state::storage::kept::{self, Share};
 use skein_updates::checkpoint::{self, Step};
 use skein_updates::rollback::{self, Checkpoints, Phase, Policy, ROLLBACK, Record, SavedClaim, Watch, claims};
 
@@ -97,9 +98,27 @@ impl Update<'_> {
         if self.object["spec"]["updateStrategy"]["rollingUpdate"]["partition"].as_u64() > Some(0) {
             return Err(format!("all pods must stop for a checkpoint; set the partition to 0, or {remedy}"));
         }
+        if let Some(why) = self.exceeded_quota() {
+            return Err(format!("{why}, raise the quota, or {remedy} to update without a checkpoint"));
+        }
         let id = format!("{:.8}-{}", self.entry.uid.to_string(), self.record.serial);
         let saved = Checkpoints { id, replicas: claims::covered_replicas(self.view, &self.object, &claims), claims };
         self.obstacle(&saved).map_or(Ok(Some(saved)), Err)
+    }
+
+    /// Describes a quota that is exceeded with the data of earlier rollbacks. A rollback must never wait for a quota, so
+    /// the update that might need one does.
+    fn exceeded_quota(&self) -> Option<String> {
+        let namespace = self.entry.key.namespace.as_str();
+        self.view.list(&kinds::RESOURCE_QUOTA, Some(namespace)).find_map(|quota| {
+            let shares = kept::shares(self.view, quota, self.wall);
+            let Share { resource, kept, used, hard } = shares.into_iter().find(|it| it.used > it.hard)?;
+            Some(format!(
+                "quota {} is exceeded ({resource}: {used} of {hard}), and {kept} of that is data that rollbacks have \
+                 kept; free it on a node with `agent volume ls -n {namespace}` and `agent volume purge NAME`",
+                quota.key.name
+            ))
+        })
     }
 
     /// Returns the reason why the pods should not be stopped for `saved` now.

@@ -16,6 +16,7 @@
 mod entry;
 mod ephemeral;
 mod facets;
+pub(crate) mod kept_data;
 mod overrides;
 mod projections;
 mod publish;

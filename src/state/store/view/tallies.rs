@@ -3,15 +3,17 @@
 //! The totals are updated incrementally, so a quota costs the same for ten pods as for ten thousand. A namespace is
 //! counted in full once, when its first quota is created. A namespace without a quota costs one map lookup.
 
+use std::collections::BTreeSet;
 use std::sync::Arc;
 
 use imbl::OrdMap;
 
-use skein_object::kinds::RESOURCE_QUOTA;
+use skein_object::kinds::{NODE, RESOURCE_QUOTA};
 use skein_object::quota::{Cost, Tally, is_counted, may_grow};
 use skein_object::{Key, Kind};
 
 use super::entry::Entry;
+use super::kept_data::{self, KeptData};
 use super::snapshot::Snapshot;
 
 /// The usage totals, by namespace.
@@ -38,6 +40,18 @@ impl Tallies {
         old.iter().for_each(|old| tally.remove(old));
         new.into_iter().for_each(|new| tally.add(new));
     }
+
+    fn change_kept_data(&mut self, old: Option<&Entry>, new: Option<&Entry>) {
+        let [old, new] = [old, new].map(|node| node.map(KeptData::of).unwrap_or_default());
+        if old == new {
+            return;
+        }
+        for namespace in BTreeSet::from_iter(old.namespaces().chain(new.namespaces())) {
+            let Some(tally) = self.0.get_mut(namespace).map(Arc::make_mut) else { continue };
+            old.costs(namespace).iter().for_each(|old| tally.remove(old));
+            new.costs(namespace).into_iter().for_each(|new| tally.add(new));
+        }
+    }
 }
 
 fn cost(entry: &Entry) -> Cost {
@@ -52,6 +66,9 @@ impl Snapshot {
 
     /// Updates the totals for a change that has just been published.
     pub(super) fn count(&mut self, key: &Key, old: Option<&Entry>, new: Option<&Entry>) {
+        if *key.kind == NODE && !self.tallies.0.is_empty() {
+            self.tallies.change_kept_data(old, new);
+        }
         let is_known = self.tallies.of(&key.namespace).is_some();
         if is_known {
             self.tallies.change(key, old, new);
@@ -68,7 +85,7 @@ impl Snapshot {
     }
 
     fn recount(&self, namespace: &str) -> Tally {
-        let mut tally = Tally::default();
+        let mut tally = kept_data::tally(self, namespace);
         let kinds: Vec<&'static Kind> = self.kinds().filter(|kind| is_counted(kind)).collect();
         for entry in kinds.into_iter().flat_map(|kind| self.list(kind, Some(namespace))) {
             tally.add(cost(entry));

@@ -55,13 +55,14 @@ pub fn run(args: &Args, settings_file: Option<PathBuf>) -> anyhow::Result<()> {
 }
 
 fn render(report: &Report) -> String {
-    if report.findings.is_empty() {
-        return "Nothing is wrong.\n".into();
-    }
     let mut paragraphs: Vec<String> = report.findings.iter().map(paragraph).collect();
+    if paragraphs.is_empty() {
+        paragraphs.push("Nothing is wrong.\n".into());
+    }
     if report.omitted > 0 {
         paragraphs.push(format!("And {}. Narrow the question with -n.\n", count(report.omitted, "more finding")));
     }
+    paragraphs.extend(report.notes.iter().map(|note| findings::paragraph("Note: ", note)));
     paragraphs.join("\n")
 }
 
@@ -79,7 +80,7 @@ mod tests {
     #[test]
     fn the_sentence_comes_first_and_text_cannot_control_the_terminal() {
         let finding = Finding::warning("A", ObjectRef::cluster(), "It is slow.").evidence("a\n\u{1b}[2J").command("ls");
-        let report = Report { findings: vec![finding.hop("a -> b")], omitted: 2 };
+        let report = Report { findings: vec![finding.hop("a -> b")], omitted: 2, notes: Vec::new() };
         let expected = "Warning: It is slow.\n  Fails at: a -> b\n  - a\\n\\u{1b}[2J\n  Try: ls\n\n\
                         And 2 more findings. Narrow the question with -n.\n";
         assert_eq!(render(&report), expected);

@@ -21,6 +21,9 @@ pub struct Report {
     /// The number of findings that were left out because there are too many.
     #[serde(default)]
     pub omitted: usize,
+    /// What the user should know although nothing is wrong. Programs take `findings` for faults, so these are apart.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub notes: Vec<Finding>,
 }
 
 /// One cause, with its evidence.

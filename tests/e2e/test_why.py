@@ -177,6 +177,19 @@ class Why(unittest.TestCase):
         self.assertIn(("main", "ConditionFailed"), causes())
         self.assertIn("NoBackupBucket", paste(finding["command"]))
 
+    def test_7_an_editor_is_root_until_the_command_is_pasted(self):
+        kubectl("create", "namespace", "shop")
+        kubectl("create", "rolebinding", "ann", "-n", "shop", "--clusterrole=edit", "--user=ann")
+        ask = (AGENT, "why", f"--kubeconfig={ADMIN}", "-n", "shop")
+        escape = "kubectl run root -n shop --as=ann --image=web:1 --privileged --dry-run=server"
+        eventually("a privileged pod to be admitted", lambda: paste(escape))
+        text = sh(*ask)
+        self.assertIn("Nothing is wrong.\n\nNote: User ann can become root", text)
+        self.assertEqual(why("-n", "shop"), [])
+        paste(text.split("Try: ")[1])
+        self.assertIn("violates PodSecurity", paste(f"! {escape} 2>&1"))
+        self.assertEqual(sh(*ask).strip(), "Nothing is wrong.")
+
 
 if __name__ == "__main__":
     unittest.main(verbosity=2)

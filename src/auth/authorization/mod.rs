@@ -20,7 +20,7 @@ mod tests;
 
 pub use index::{RuleList, Rules, Versions};
 pub use privileged::PrivilegedAccounts;
-pub use rule::{compact, uncovered};
+pub use rule::{allows, compact, uncovered};
 
 /// The attributes of a request to authorize.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]

@@ -7,7 +7,7 @@ use super::Attributes;
 const ALL: &str = "*";
 
 /// Returns whether a rule allows a request.
-pub(super) fn allows(rule: &PolicyRule, attributes: &Attributes<'_>) -> bool {
+pub fn allows(rule: &PolicyRule, attributes: &Attributes<'_>) -> bool {
     if !has(&rule.verbs, attributes.verb) {
         return false;
     }

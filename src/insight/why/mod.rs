@@ -5,6 +5,7 @@
 
 mod cluster;
 mod image_updates;
+mod notes;
 mod other;
 mod storage;
 mod support;
@@ -36,7 +37,8 @@ pub fn explain(scope: &Scope<'_>, key: &Key) -> Option<Report> {
             .unwrap_or_else(|| other::explain(scope, entry)),
     };
     findings.extend(scope.get(key).found().into_iter().flat_map(|entry| image_updates::explain(scope, entry)));
-    Some(report(findings))
+    let notes = if *key.kind == kinds::NAMESPACE { notes::list(scope, Some(&key.name)) } else { Vec::new() };
+    Some(Report { notes, ..report(findings) })
 }
 
 /// Puts a pending deletion before the findings about an object's function. A namespace explains its own.
@@ -51,6 +53,11 @@ fn with_deletion(scope: &Scope<'_>, entry: &Entry, mut findings: Vec<Finding>) -
 /// Lists what is wrong now in one namespace, or (with `None`) in the whole cluster, as far as the user may see.
 pub fn problems(scope: &Scope<'_>, namespace: Option<&str>) -> Report {
     report(all_problems(scope, namespace))
+}
+
+/// Like [`problems`], with [`Report::notes`].
+pub fn overview(scope: &Scope<'_>, namespace: Option<&str>) -> Report {
+    Report { notes: notes::list(scope, namespace), ..problems(scope, namespace) }
 }
 
 /// Like [`problems`], but without a limit on their number or length.
@@ -79,5 +86,5 @@ fn report(mut findings: Vec<Finding>) -> Report {
     let omitted = findings.len().saturating_sub(MAX_FINDINGS);
     findings.truncate(MAX_FINDINGS);
     findings.iter_mut().for_each(|finding| finding.shorten(MAX_EVIDENCE_LINES));
-    Report { findings, omitted }
+    Report { findings, omitted, notes: Vec::new() }
 }

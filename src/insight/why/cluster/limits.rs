@@ -3,9 +3,11 @@
 use serde_json::{Value, json};
 
 use skein_object::Quantity;
+use skein_state::storage::kept;
 use skein_state::store::Entry;
 
 use crate::finding::Finding;
+use crate::scope::Scope;
 use crate::text::{self, string};
 use crate::why::support;
 
@@ -64,4 +66,15 @@ pub fn quota(entry: &Entry) -> Finding {
         Finding::warning("QuotaExhausted", key, summary).command(support::edit(key))
     };
     support::with_evidence(finding, lines)
+}
+
+/// Explains the part of a ResourceQuota's usage that no claim accounts for.
+pub fn kept_data(scope: &Scope<'_>, quota: &Entry) -> Option<Finding> {
+    let shares = Some(kept::shares(scope.snapshot, quota, scope.now)).filter(|shares| !shares.is_empty())?;
+    let lines = shares.iter().map(|it| format!("{}: it takes {} of the {} allowed.", it.resource, it.kept, it.hard));
+    let summary = format!("Data that rollbacks have kept counts against {}.", text::name(&quota.key));
+    let finding = support::with_evidence(Finding::info("KeptDataCounted", &quota.key, summary), lines)
+        .evidence("It has the only copy of the writes that were rolled back, and never expires.")
+        .evidence("As root on a node, the command lists it, and `agent volume purge NAME` erases it.");
+    Some(finding.command(format!("agent volume ls -n {}", text::quote(&quota.key.namespace))))
 }

@@ -20,6 +20,8 @@ use crate::scope::Scope;
 use crate::text;
 use crate::why::{storage, traffic, workloads};
 
+pub use limits::kept_data;
+
 /// The kinds that make the API server call a webhook.
 const WEBHOOKS: [&Kind; 2] = [&MUTATING_WEBHOOK_CONFIGURATION, &VALIDATING_WEBHOOK_CONFIGURATION];
 
@@ -30,7 +32,7 @@ pub fn explain(scope: &Scope<'_>, entry: &Entry) -> Option<Vec<Finding>> {
         kind if *kind == NAMESPACE && entry.terminating => vec![namespace::deletion(scope, entry)],
         kind if *kind == NAMESPACE => active_namespace(scope, &entry.key),
         kind if *kind == POD_DISRUPTION_BUDGET => vec![limits::budget(entry)],
-        kind if *kind == RESOURCE_QUOTA => vec![limits::quota(entry)],
+        kind if *kind == RESOURCE_QUOTA => [limits::quota(entry)].into_iter().chain(kept_data(scope, entry)).collect(),
         kind if *kind == API_SERVICE => vec![extensions::api_service(entry)],
         kind if WEBHOOKS.contains(&kind) => vec![extensions::webhooks(scope, entry)],
         _ if skein_updates::backups::is_schedule(entry) => backups::explain(scope, entry),

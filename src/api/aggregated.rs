@@ -6,8 +6,8 @@ use std::sync::Arc;
 use arc_swap::ArcSwap;
 use bytes::Bytes;
 use serde_json::Value;
-use tokio::sync::Semaphore;
 
+use skein_io::shares::Shares;
 use skein_object::adapter::Registration;
 
 use super::tls::Certificate;
@@ -33,7 +33,7 @@ pub struct Extension {
     /// The result of the last check.
     pub observed: ArcSwap<Observed>,
     /// Permits for open requests.
-    pub requests: Arc<Semaphore>,
+    pub requests: Shares,
 }
 
 /// The result of checking an extension server.
@@ -69,7 +69,7 @@ impl Aggregated {
 impl Extension {
     /// Creates a server that has not been checked yet.
     pub fn new(registration: Registration) -> Self {
-        Self { registration, observed: ArcSwap::default(), requests: Arc::new(Semaphore::new(MAX_OPEN_REQUESTS)) }
+        Self { registration, observed: ArcSwap::default(), requests: Shares::new(MAX_OPEN_REQUESTS) }
     }
 
     /// Returns whether the built-in metrics API answers in its place, which it does while the server does not work.

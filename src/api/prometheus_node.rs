@@ -6,7 +6,7 @@ use skein_io::metrics::Metrics;
 
 use super::prometheus::requests::LONG_RUNNING;
 use super::prometheus::{Collector, Source};
-use super::state::{Api, MAX_SESSIONS};
+use super::state::Api;
 use super::{routes, version};
 
 impl Api {
@@ -56,7 +56,7 @@ impl Api {
                 || routes::parse(&format!("/apis/{group}/{version}")).is_some()
         });
         let labels = [("component", "apiserver"), ("resource", "pods"), ("verb", "CONNECT"), ("version", "v1")];
-        let sessions = MAX_SESSIONS.saturating_sub(self.sessions.available_permits());
+        let sessions = self.sessions.in_use();
         metrics.gauge(LONG_RUNNING.0, LONG_RUNNING.1).add(&labels, sessions);
     }
 

@@ -15,6 +15,7 @@ use skein_auth::authorization::{Rules, Versions};
 use skein_auth::trust::User;
 use skein_handle::Handle;
 use skein_io::Containers;
+use skein_io::shares::Shares;
 use skein_object::Kind;
 
 use super::aggregated::Aggregated;
@@ -49,8 +50,8 @@ const MAX_REVIEWS: usize = 32;
 pub struct Api {
     pub(super) handle: Handle,
     pub(super) containers: Arc<dyn Containers>,
-    /// Permits for sessions.
-    pub(super) sessions: Arc<Semaphore>,
+    /// Permits for sessions, by the namespace of their pod or claim.
+    pub(super) sessions: Shares,
     /// Permits for admission reviews of controller changes.
     pub(super) reviews: Semaphore,
     pub(super) lists: Lists,
@@ -119,7 +120,7 @@ impl Api {
     ) -> Self {
         let hub = Arc::new(Hub::new(handle.snapshots(), stall_timeout));
         tokio::spawn(Arc::clone(&hub).run(shutdown.clone()));
-        let sessions = Arc::new(Semaphore::new(MAX_SESSIONS));
+        let sessions = Shares::new(MAX_SESSIONS);
         Self {
             handle,
             containers,

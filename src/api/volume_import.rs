@@ -82,8 +82,8 @@ async fn connect(api: &Api, key: &Key, mut call: Call) -> Result<Response<Body>,
     let upgrade = upgrade.ok_or_else(|| Status::bad_request(format!("the request must upgrade to {PROTOCOL}")))?;
     let calls = api.volume_calls.get().ok_or_else(Status::no_such_path)?;
     let VolumeBinding { volume, primary, generation, .. } = await_binding(api, key).await?;
-    let permit = Arc::clone(&api.sessions).try_acquire_owned();
-    let permit = permit.map_err(|_| Status::unavailable("too many sessions are open"))?;
+    let permit = api.sessions.try_acquire(&key.namespace);
+    let permit = permit.ok_or_else(|| Status::unavailable("too many sessions are open"))?;
     let opened = skein_io::Call::Volume { volume, primary: primary.clone(), generation, op: VolumeOp::Import };
     let node = calls.call(&primary, opened).await;
     let mut node = node.map_err(|why| Status::unavailable(format!("node {primary} does not answer: {why}")))?;

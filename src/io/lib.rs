@@ -10,6 +10,7 @@ pub mod metrics;
 pub mod poll;
 pub mod readiness;
 pub mod safe_fs;
+pub mod shares;
 pub mod stats;
 pub mod tls;
 

@@ -1,5 +1,6 @@
 //! One-time login codes and sessions. Both are kept in this node's memory, under the hash of their secret.
 
+use std::cmp::Reverse;
 use std::collections::BTreeMap;
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
@@ -19,7 +20,8 @@ pub const CODE_LIFETIME: Duration = Duration::from_mins(10);
 pub const SESSION_LIFETIME: Duration = Duration::from_hours(7 * 24);
 /// Maximum number of codes, and of sessions, of one user. A further one replaces the oldest.
 const MAX_PER_USER: usize = 32;
-/// Maximum number of codes, and of sessions. A further one replaces the oldest, but an administrator's only last.
+/// Maximum number of codes, and of sessions. A further one replaces the oldest of the [share](User::share) with the
+/// most, but an administrator's only last.
 const MAX_LOGINS: usize = 1_024;
 
 /// A code or a session.
@@ -53,8 +55,11 @@ impl Logins {
         let is_own = |login: &Login| login.user.name == user.name;
         let has_too_many = all.values().filter(|login| is_own(login)).count() >= MAX_PER_USER;
         if has_too_many || all.len() >= MAX_LOGINS {
+            let mut held = BTreeMap::from([(user.share(), 1)]);
+            all.values().for_each(|login| *held.entry(login.user.share()).or_default() += 1);
+            let rank = |login: &Login| (login.user.is_admin(), Reverse(held[login.user.share()]), login.expires);
             let candidates = all.iter().filter(|(_, login)| !has_too_many || is_own(login));
-            let oldest = candidates.min_by_key(|(_, login)| (login.user.is_admin(), login.expires)).map(|it| *it.0);
+            let oldest = candidates.min_by_key(|(_, login)| rank(login)).map(|it| *it.0);
             if let Some(login) = oldest.and_then(|hash| all.remove(&hash)) {
                 login.ended.cancel();
             }
@@ -120,5 +125,15 @@ mod tests {
         (0..MAX_LOGINS).for_each(|n| drop(add(&sessions, &n.to_string(), 4)));
         assert_eq!([&admin, &joe].map(|secret| sessions.get(secret, Wall(5)).is_some()), [true, false]);
         assert_eq!(lock(&sessions.by_hash).len(), MAX_LOGINS);
+    }
+
+    #[test]
+    fn many_service_accounts_end_only_their_own_namespaces_logins() {
+        let sessions = Logins::new(SESSION_LIFETIME);
+        let names = ["joe", "joe", "system:serviceaccount:shop:a", "system:serviceaccount:tenant:a"];
+        let old = names.map(|name| add(&sessions, name, 0));
+        (0..MAX_LOGINS).for_each(|n| drop(add(&sessions, &format!("system:serviceaccount:tenant:{n}"), 1)));
+        add(&sessions, "jane", 2);
+        assert_eq!(old.map(|secret| sessions.get(&secret, Wall(3)).is_some()), [true, true, true, false]);
     }
 }

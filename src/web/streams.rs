@@ -14,12 +14,13 @@ use tokio::time::timeout;
 use tokio_util::sync::CancellationToken;
 
 use skein_api::Body;
+use skein_io::shares::{SharePermit, Shares};
 
 use super::auth::Auth;
 use super::backend::{Failure, lock};
 use super::logins::Login;
 
-/// Maximum number of open pages, logs and terminals.
+/// Maximum number of open pages, logs and terminals, apart from the reserve of [`Shares`].
 const MAX_STREAMS: usize = 256;
 /// Maximum number of those that belong to one user.
 const MAX_STREAMS_PER_USER: usize = 48;
@@ -40,16 +41,25 @@ impl Events {
 /// Produces the events of a stream.
 pub type Producer = Box<dyn FnOnce(Events) -> BoxFuture<'static, ()> + Send>;
 
-/// Counts the open streams by user.
-#[derive(Default)]
-pub struct Streams(Arc<Mutex<BTreeMap<String, usize>>>);
+/// Counts the open streams.
+pub struct Streams {
+    by_user: Arc<Mutex<BTreeMap<String, usize>>>,
+    shares: Shares,
+}
+
+impl Default for Streams {
+    fn default() -> Self {
+        Self { by_user: Arc::default(), shares: Shares::new(MAX_STREAMS) }
+    }
+}
 
 impl Streams {
     /// Reserves a stream for a session.
     pub fn reserve(&self, session: &Arc<Login>) -> Result<Slot, Failure> {
-        let mut open = lock(&self.0);
+        let mut open = lock(&self.by_user);
+        let permit = self.shares.try_acquire(session.user.share());
         let own = open.get(&session.user.name).copied().unwrap_or_default();
-        if own >= MAX_STREAMS_PER_USER || (open.values().sum::<usize>() >= MAX_STREAMS && !session.user.is_admin()) {
+        if own >= MAX_STREAMS_PER_USER || (permit.is_none() && !session.user.is_admin()) {
             let message = format!(
                 "Too many pages, logs and terminals are open: the limit is {MAX_STREAMS_PER_USER} for a user and \
                  {MAX_STREAMS} for a node."
@@ -57,7 +67,7 @@ impl Streams {
             return Err(Failure::new(StatusCode::TOO_MANY_REQUESTS, message));
         }
         open.insert(session.user.name.clone(), own + 1);
-        Ok(Slot { open: Arc::clone(&self.0), session: Arc::clone(session) })
+        Ok(Slot { open: Arc::clone(&self.by_user), session: Arc::clone(session), _permit: permit })
     }
 }
 
@@ -65,6 +75,7 @@ impl Streams {
 pub struct Slot {
     open: Arc<Mutex<BTreeMap<String, usize>>>,
     session: Arc<Login>,
+    _permit: Option<SharePermit>,
 }
 
 impl Slot {
@@ -99,4 +110,25 @@ impl Drop for Slot {
 
 fn line(event: &Value) -> Bytes {
     (event.to_string() + "\n").into()
+}
+
+#[cfg(test)]
+mod tests {
+    use skein_api::Proof;
+    use skein_auth::trust::User;
+    use skein_base::time::Wall;
+
+    use super::*;
+
+    #[test]
+    fn many_service_accounts_leave_streams_for_others() {
+        let streams = Streams::default();
+        let open = |name: &str| {
+            let (user, proof) = (User { name: name.into(), ..User::default() }, Proof::Token("t".into()));
+            streams.reserve(&Arc::new(Login { user, proof, expires: Wall(0), ended: CancellationToken::new() })).ok()
+        };
+        let held: Vec<_> = (0..1_000).filter_map(|n| open(&format!("system:serviceaccount:tenant:{n}"))).collect();
+        assert_eq!(held.len(), MAX_STREAMS);
+        assert!(open("joe").is_some() && open("system:serviceaccount:shop:a").is_some());
+    }
 }

@@ -9,7 +9,8 @@ use hyper::upgrade::OnUpgrade;
 use hyper_util::rt::TokioIo;
 use percent_encoding::percent_decode_str;
 use tokio::io::copy_bidirectional;
-use tokio::sync::OwnedSemaphorePermit;
+
+use skein_io::shares::SharePermit;
 
 use crate::aggregated::Extension;
 use crate::params::Params;
@@ -63,7 +64,7 @@ pub async fn serve(api: &Api, extension: Option<Arc<Extension>>, call: Call) -> 
     if !extension.observed.load().is_available {
         return Err(Status::unavailable("service unavailable"));
     }
-    let permit = Arc::clone(&extension.requests).try_acquire_owned().map_err(|_| flow_control::too_many_requests())?;
+    let permit = extension.requests.try_acquire(call.identity.share()).ok_or_else(flow_control::too_many_requests)?;
     forward(api, &extension, call, Arc::new(permit)).await
 }
 
@@ -71,7 +72,7 @@ async fn forward(
     api: &Api,
     Extension { registration: server, .. }: &Extension,
     mut call: Call,
-    permit: Arc<OwnedSemaphorePermit>,
+    permit: Arc<SharePermit>,
 ) -> Result<Response<Body>, Status> {
     let mut headers = std::mem::take(&mut call.head.headers);
     let protocol = headers.get(UPGRADE).cloned();
@@ -112,7 +113,7 @@ async fn forward(
 }
 
 /// Copies bytes between two upgraded connections until one closes.
-async fn splice(client: OnUpgrade, server: OnUpgrade, _permit: Arc<OwnedSemaphorePermit>) {
+async fn splice(client: OnUpgrade, server: OnUpgrade, _permit: Arc<SharePermit>) {
     if let (Ok(client), Ok(server)) = (client.await, server.await) {
         // There is no one to report errors to.
         let _ = copy_bidirectional(&mut TokioIo::new(client), &mut TokioIo::new(server)).await;

@@ -30,7 +30,7 @@ const WEBSOCKET_PROTOCOLS: [&str; 3] = [TUNNEL, "v4.channel.k8s.io", "v4.base64.
 /// many sessions.
 pub async fn forward(api: &Api, key: &Key, params: &Params, mut head: Parts) -> Result<Response<Body>, Status> {
     let target = Target::of(api, key)?;
-    let (permit, shutdown) = (session_permit(api)?, api.shutdown.clone());
+    let (permit, shutdown) = (session_permit(api, &key.namespace)?, api.shutdown.clone());
     if spdy::is_requested(&head.headers) {
         return Ok(spdy::Upgrade::accept(head, &[STREAMS])?.on_upgrade(async move |transport| {
             shutdown.run_until_cancelled(transport.serve(target)).await;

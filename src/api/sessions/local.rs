@@ -4,9 +4,9 @@ use std::sync::{Arc, Mutex, PoisonError};
 
 use axum::body::Body;
 use axum::http::{Response, StatusCode};
-use tokio::sync::OwnedSemaphorePermit;
 
 use skein_io::SessionChannel;
+use skein_io::shares::SharePermit;
 
 use super::process::Process;
 use crate::status::Status;
@@ -15,7 +15,7 @@ use crate::status::Status;
 pub struct LocalSession {
     /// The session's frames.
     pub channel: SessionChannel,
-    _permit: OwnedSemaphorePermit,
+    _permit: SharePermit,
 }
 
 /// Receives the session of a `pods/exec` request that has this in its extensions. Clones share the slot.
@@ -29,7 +29,7 @@ impl SessionSlot {
     }
 
     /// Starts `process` and answers as an upgrade does, so that the audit event is the same.
-    pub(super) async fn fill(&self, process: Process, permit: OwnedSemaphorePermit) -> Result<Response<Body>, Status> {
+    pub(super) async fn fill(&self, process: Process, permit: SharePermit) -> Result<Response<Body>, Status> {
         let started = process.containers.start_session(&process.node, process.session).await;
         let session = LocalSession { channel: started.map_err(Status::internal)?, _permit: permit };
         *self.0.lock().unwrap_or_else(PoisonError::into_inner) = Some(session);

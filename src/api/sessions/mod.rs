@@ -73,7 +73,7 @@ async fn open(
     // If the upgrade is rejected, kubectl retries with SPDY and shows that second error. So check the pod before the
     // upgrade, and report later errors within the session.
     let (node, container) = locate_container(api, key, params.text("container"))?;
-    let (permit, shutdown) = (session_permit(api)?, api.shutdown.clone());
+    let (permit, shutdown) = (session_permit(api, &key.namespace)?, api.shutdown.clone());
     let process = Process { containers: Arc::clone(&api.containers), node, session: session(container), streams };
     if let Some(slot) = head.extensions.remove::<SessionSlot>() {
         return slot.fill(process, permit).await;

@@ -230,6 +230,16 @@ async fn a_container_that_does_not_run_has_no_sessions() {
 }
 
 #[tokio::test]
+async fn another_namespaces_sessions_leave_room() {
+    let cluster = with_pod().await;
+    let take_all = |namespace| std::iter::from_fn(|| cluster.api.sessions.try_acquire(namespace)).collect::<Vec<_>>();
+    let _others = take_all("tenant");
+    let _socket = open(&cluster, "web/attach?stdin=1", V5).await.unwrap();
+    let _own = take_all("default");
+    assert_eq!(open(&cluster, "web/attach?stdin=1", V5).await.err().unwrap().0, 503);
+}
+
+#[tokio::test]
 async fn each_port_gets_its_own_channels() {
     let cluster = with_pod().await;
     let mut socket =

@@ -1,6 +1,5 @@
 //! WebSocket helpers: the session limit, the upgrade, channel messages and the closing handshake.
 
-use std::sync::Arc;
 use std::time::Duration;
 
 use axum::extract::FromRequestParts as _;
@@ -13,7 +12,8 @@ use base64::engine::general_purpose::STANDARD;
 use bytes::{BufMut as _, Bytes, BytesMut};
 use futures_util::stream::{SplitSink, SplitStream};
 use futures_util::{SinkExt as _, StreamExt as _};
-use tokio::sync::OwnedSemaphorePermit;
+
+use skein_io::shares::SharePermit;
 
 use crate::state::{Api, MAX_SESSIONS};
 use crate::status::Status;
@@ -25,13 +25,13 @@ const MAX_MESSAGE: usize = 4 << 20;
 /// Time that a client gets to reply to a Close frame.
 const CLOSE_TIMEOUT: Duration = Duration::from_secs(5);
 
-/// Acquires a session permit.
+/// Acquires a permit for a session with a pod of `namespace`.
 ///
 /// # Errors
 /// 503 if none is left.
-pub fn session_permit(api: &Api) -> Result<OwnedSemaphorePermit, Status> {
-    let busy = |_| Status::unavailable(format!("this node has {MAX_SESSIONS} sessions already"));
-    Arc::clone(&api.sessions).try_acquire_owned().map_err(busy)
+pub fn session_permit(api: &Api, namespace: &str) -> Result<SharePermit, Status> {
+    let busy = || Status::unavailable(format!("this node has {MAX_SESSIONS} sessions already"));
+    api.sessions.try_acquire(namespace).ok_or_else(busy)
 }
 
 /// Returns the items of a comma-separated header, from all its lines.

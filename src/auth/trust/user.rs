@@ -70,6 +70,13 @@ impl User {
         self
     }
 
+    /// Returns the name under which the user's part of a shared limit counts. The ServiceAccounts of a namespace count
+    /// as one, since its editor can create any number of them.
+    pub fn share(&self) -> &str {
+        let account = self.name.rsplit_once(':').filter(|_| self.name.starts_with("system:serviceaccount:"));
+        account.map_or(&self.name, |(namespace, _)| namespace)
+    }
+
     /// Returns whether the user is in [`ADMINS`].
     pub fn is_admin(&self) -> bool {
         self.groups.iter().any(|g| g == ADMINS)

@@ -14,7 +14,6 @@ use skein_insight::rollback::{Progress, history_kind, propose};
 use skein_insight::{Lookup, Scope, reference, why};
 use skein_node::partition::Partition;
 use skein_object::{Key, Kind};
-use skein_routing::Routes;
 use skein_state::store::Snapshot;
 
 use super::authorize::refused;
@@ -41,18 +40,17 @@ struct Capture {
     node: String,
     trust: Arc<TrustState>,
     partitions: Arc<Vec<Partition>>,
-    routes: Arc<Routes>,
 }
 
 impl Capture {
     fn with_scope<T>(&self, work: impl FnOnce(&Scope<'_>) -> T) -> T {
-        let Self { user, rules, snapshot, node, trust, partitions, routes } = self;
+        let Self { user, rules, snapshot, node, trust, partitions } = self;
         let rights = |verb: &str, kind: &Kind, namespace: &str, name: &str| {
             let (group, resource) = (kind.group, kind.plural);
             let attributes = Attributes { verb, group, resource, namespace, name, ..Attributes::default() };
             rules.as_ref().is_none_or(|rules| rules.1.decide(user, &attributes).allowed)
         };
-        work(&Scope { snapshot, now: now(), node, trust, partitions, routes, rights: &rights })
+        work(&Scope::new(snapshot, now(), node, trust, partitions, &rights))
     }
 }
 
@@ -71,7 +69,6 @@ impl Api {
             snapshot: self.handle.snapshot(),
             node: own.map(|member| member.name.clone()).unwrap_or_default(),
             partitions: self.handle.partitions(),
-            routes: self.handle.routes().borrow().clone(),
             trust,
         }
     }
@@ -95,7 +92,7 @@ pub async fn why(api: &Api, user: &User, params: &Params) -> Result<Response<Bod
     let key = params.text("object").map(resolve).transpose().map_err(|error| Status::bad_request(error.to_string()))?;
     let question = move |scope: &Scope<'_>, user: &User| {
         let report = match &key {
-            None => why::problems(scope, namespace.as_deref()),
+            None => why::overview(scope, namespace.as_deref()),
             Some(key) => why::explain(scope, key).ok_or_else(|| refused(user, &RequestInfo::of_key("get", key), ""))?,
         };
         to_value(report).map_err(Status::internal)

@@ -6,7 +6,6 @@ use skein_auth::trust::TrustState;
 use skein_base::time::Wall;
 use skein_node::partition::Partition;
 use skein_object::{Key, Kind, kinds};
-use skein_routing::Routes;
 use skein_state::store::{Entry, Snapshot};
 
 /// Decides whether the user may perform a verb on a kind, in a namespace (empty for all) and on a name (empty for all).
@@ -18,20 +17,18 @@ pub type Rights<'a> = &'a (dyn Fn(&str, &Kind, &str, &str) -> bool + Sync);
 /// fields directly must check [`Scope::may_get`] or [`Scope::may_list`] before it tells what it found.
 #[derive(Clone, Copy)]
 pub struct Scope<'a> {
-    /// All objects.
-    pub snapshot: &'a Snapshot,
+    /// All objects. Other crates, such as the UI's pages, read them only through the methods.
+    pub(crate) snapshot: &'a Snapshot,
     /// The current time.
     pub now: Wall,
     /// The name of the node that answers.
     pub node: &'a str,
     /// The members of the cluster. For users who may list Nodes.
-    pub trust: &'a TrustState,
+    pub(crate) trust: &'a TrustState,
     /// This node's recent partitions, newest last. For users who may list Nodes.
     pub partitions: &'a [Partition],
-    /// The routes that this node serves.
-    pub routes: &'a Routes,
     /// The user's rights.
-    pub rights: Rights<'a>,
+    pub(crate) rights: Rights<'a>,
 }
 
 /// The result of looking up an object.
@@ -58,6 +55,34 @@ impl<'a> Lookup<'a> {
 }
 
 impl<'a> Scope<'a> {
+    /// Creates the scope of a user with `rights`.
+    pub fn new(
+        snapshot: &'a Snapshot,
+        now: Wall,
+        node: &'a str,
+        trust: &'a TrustState,
+        partitions: &'a [Partition],
+        rights: Rights<'a>,
+    ) -> Self {
+        Self { snapshot, now, node, trust, partitions, rights }
+    }
+
+    /// Returns the same user's scope on another state.
+    #[must_use]
+    pub fn with_snapshot(self, snapshot: &'a Snapshot) -> Self {
+        Self { snapshot, ..self }
+    }
+
+    /// Lists the kinds of which objects were stored. Discovery shows all kinds to every user.
+    pub fn kinds(&self) -> impl Iterator<Item = &'static Kind> {
+        self.snapshot.kinds()
+    }
+
+    /// Looks up a built-in or custom kind.
+    pub fn kind_of(&self, api_version: &str, kind: &str) -> Option<&'static Kind> {
+        self.snapshot.kind_of(api_version, kind)
+    }
+
     /// Returns whether the user may read an object, by name or in a list.
     pub fn may_get(&self, key: &Key) -> bool {
         // RBAC treats a namespace as being inside itself.
@@ -89,6 +114,27 @@ impl<'a> Scope<'a> {
             None => None,
         };
         self.visible(self.snapshot.list(kind, namespace))
+    }
+
+    /// Lists the pods on a node that the user may list.
+    pub fn pods_on(&self, node: &'a str) -> Vec<&'a Arc<Entry>> {
+        self.visible(self.snapshot.on_node(node))
+    }
+
+    /// Lists the pods that mount a claim, if the user may.
+    pub fn pods_with_claim(&self, claim: &'a Key) -> Vec<&'a Arc<Entry>> {
+        self.visible(self.snapshot.tied(&kinds::POD, Some(&claim.namespace), &claim.name))
+    }
+
+    /// Lists the pods that a workload controls, directly or through its ReplicaSets or Jobs, if the user may.
+    pub fn pods_of(&self, workload: &Entry) -> Vec<&'a Arc<Entry>> {
+        let view = self.snapshot;
+        let parts =
+            [&kinds::REPLICA_SET, &kinds::JOB].into_iter().flat_map(|kind| view.controlled_by(workload.uid, kind));
+        let owners = parts.map(|part| part.uid).chain([workload.uid]);
+        let pods = owners.flat_map(|owner| view.controlled_by(owner, &kinds::POD));
+        // An owner reference can name any uid, but counts only within its namespace.
+        self.visible(pods.filter(|pod| pod.key.namespace == workload.key.namespace))
     }
 
     /// Keeps the objects that the user may list. Rights are checked once for each run of one kind and namespace.

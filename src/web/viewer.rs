@@ -125,7 +125,7 @@ impl Viewer {
         key.map_err(|error| Failure::new(StatusCode::NOT_FOUND, error.to_string()))
     }
 
-    /// Runs `work` with the Snapshot's indexes, the members, partitions and routes, and the user's rights. Reads through
+    /// Runs `work` with the Snapshot's indexes, the partitions and the user's rights. Reads through
     /// the [`Scope`] have no audit events of their own, so they should follow a [`Self::get`] or a [`Self::list`].
     pub fn with_scope<T>(&self, work: impl FnOnce(&Scope<'_>) -> T) -> T {
         self.backend.api.with_scope(self.user(), work)

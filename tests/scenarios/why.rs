@@ -14,7 +14,6 @@ use skein_object::custom::Catalog;
 use skein_object::patch::PatchType;
 use skein_object::write::{self, FieldValidation, Part};
 use skein_object::{Key, Kind, kinds};
-use skein_routing::Routes;
 use skein_state::store::{Change, DeleteOptions, Precondition};
 
 use crate::harness::Machine;
@@ -24,8 +23,6 @@ use crate::harness::Machine;
 /// Objects are named as `KIND/NAME` in the namespace `default`, or as `NAMESPACE/KIND/NAME`.
 pub struct World {
     pub machine: Machine,
-    /// The routes that the node last published.
-    pub routes: Routes,
     /// The members that the node last published.
     pub trust: TrustState,
     /// If set, the node's requests to admit a new pod are refused with this error, in place of the API server.
@@ -67,8 +64,8 @@ pub fn expect(findings: &[Finding], cause: &str, words: &[&str]) -> Finding {
 
 impl World {
     pub fn new() -> Self {
-        let (routes, trust) = Default::default();
-        let mut world = Self { machine: Machine::new(), routes, trust, admission_error: None, next: RequestId(1) };
+        let trust = Default::default();
+        let mut world = Self { machine: Machine::new(), trust, admission_error: None, next: RequestId(1) };
         for image in ["app:1", "app:2"] {
             world.machine.docker.set_image(image, Image::default());
         }
@@ -151,7 +148,7 @@ impl World {
     /// Runs `work` on the current state, as a user with these rights sees it.
     pub fn with_scope<T>(&self, rights: Rights<'_>, work: impl FnOnce(&Scope<'_>) -> T) -> T {
         let (snapshot, now) = (&self.machine.view(), self.machine.clock().wall);
-        work(&Scope { snapshot, now, node: "n1", trust: &self.trust, partitions: &[], routes: &self.routes, rights })
+        work(&Scope::new(snapshot, now, "n1", &self.trust, &[], rights))
     }
 
     /// Explains an object to an administrator.
@@ -182,7 +179,6 @@ impl World {
                 Effect::Answer { id, result } if id == self.next => {
                     answer = Some(result.map(drop).map_err(|rejected| rejected.to_string()));
                 }
-                Effect::Route(routes) => self.routes = Routes::clone(&routes),
                 Effect::TrustState(trust) => self.trust = TrustState::clone(&trust),
                 Effect::Review(review) if self.admission_error.is_some() => {
                     let error = self.admission_error.clone().filter(|_| *review.change.key().kind == kinds::POD);

@@ -31,9 +31,9 @@ fn create_pod(world: &mut World, host: usize, name: &str, annotations: &Value, m
 fn ask(world: &World, host: usize, namespace: Option<&str>, key: &Key) -> Finding {
     let host = &world.hosts[host];
     let rights = |_: &str, _: &Kind, asked: &str, _: &str| namespace.is_none_or(|namespace| namespace == asked);
-    let (trust, routes) = (&Default::default(), &Default::default());
+    let trust = &Default::default();
     let now = host.clock(world.now).wall;
-    let scope = Scope { snapshot: &host.view, now, node: host.name(), trust, partitions: &[], routes, rights: &rights };
+    let scope = Scope::new(&host.view, now, host.name(), trust, &[], &rights);
     let finding = why::explain(&scope, key).expect("the user may read it").findings.remove(0);
     println!("{finding:#?}");
     finding

@@ -18,7 +18,7 @@ fn with_scope<T>(world: &World, host: usize, rights: Rights<'_>, work: impl FnOn
     let trust =
         &TrustState { members: Members::of(host.cluster().expect("it has joined"), records), ..TrustState::default() };
     let (now, node) = (host.clock(world.now).wall, host.name());
-    work(&Scope { snapshot: &host.view, now, node, trust, partitions: &host.partitions, routes: &host.routes, rights })
+    work(&Scope::new(&host.view, now, node, trust, &host.partitions, rights))
 }
 
 /// Explains an object to an administrator on `host`.

@@ -68,7 +68,7 @@ pub fn is_allowed(viewer: &Viewer, node: &Key) -> bool {
 }
 
 fn pods_on(viewer: &Viewer, node: &Key) -> Vec<Arc<Entry>> {
-    viewer.with_scope(|scope| scope.visible(scope.snapshot.on_node(&node.name)).into_iter().cloned().collect())
+    viewer.with_scope(|scope| scope.pods_on(&node.name).into_iter().cloned().collect())
 }
 
 /// Renders the button that drains a node, and what that would do to each pod.
@@ -147,6 +147,7 @@ pub async fn cordon(viewer: &Viewer, node: &Key, is_cordoned: bool) -> Result<()
 /// # Errors
 /// 403 without the rights. 409 with the pods that remain and why, or if the node is uncordoned meanwhile.
 pub async fn run(viewer: &Viewer, node: &Key, force: bool) -> Result<String, Failure> {
+    viewer.get(node)?;
     viewer.list(&POD, None)?;
     if !is_allowed(viewer, node) {
         let message = "a drain needs the rights to patch the node, and to list and evict pods in all namespaces";
@@ -164,7 +165,7 @@ pub async fn run(viewer: &Viewer, node: &Key, force: bool) -> Result<String, Fai
             return conclude(node, evicted, &round.remaining);
         }
         sleep(RETRY_INTERVAL).await;
-        let current = viewer.with_scope(|scope| scope.snapshot.get(node).map(|entry| entry.value()));
+        let current = viewer.with_scope(|scope| scope.get(node).found().map(|entry| entry.value()));
         if current.is_none_or(|node| node["spec"]["unschedulable"] != true) {
             let message = format!("The drain has stopped, because {} was uncordoned.", node.name);
             return Err(Failure::new(StatusCode::CONFLICT, message));

@@ -48,9 +48,7 @@ impl NodeState {
     /// Reads a node and its pods.
     pub fn of(context: &Context<'_>, entry: &Arc<Entry>) -> Self {
         let node = entry.value();
-        let pods = context
-            .viewer
-            .with_scope(|scope| PodState::worst_first(scope.visible(scope.snapshot.on_node(&entry.key.name))));
+        let pods = context.viewer.with_scope(|scope| PodState::worst_first(scope.pods_on(&entry.key.name)));
         let capacity = Amounts::of(&node["status"]["allocatable"]);
         Self { entry: entry.clone(), badge: badge(&node), is_ready: readiness(&node) == "True", capacity, pods }
     }

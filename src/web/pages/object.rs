@@ -149,9 +149,8 @@ fn summary(context: &Context<'_>, entry: &Arc<Entry>, object: &Value) -> Markup 
 fn common_facts(context: &Context<'_>, entry: &Entry, object: &Value) -> [(&'static str, Markup); 3] {
     let owner = items(&object["metadata"]["ownerReferences"]).iter().find(|owner| owner["controller"] == true);
     let owner = owner.and_then(|owner| {
-        let kind = context
-            .viewer
-            .with_scope(|scope| scope.snapshot.kind_of(string(&owner["apiVersion"]), string(&owner["kind"])))?;
+        let kind =
+            context.viewer.with_scope(|scope| scope.kind_of(string(&owner["apiVersion"]), string(&owner["kind"])))?;
         Some(Key::new(kind, if kind.namespaced { entry.key.namespace.as_str() } else { "" }, string(&owner["name"])))
     });
     let labels = entry.labels.iter().take(MAX_LABELS);

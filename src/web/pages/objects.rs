@@ -16,7 +16,7 @@ use crate::backend::Failure;
 /// Renders the kinds of which the user may list some object.
 pub fn kinds(context: &Context<'_>) -> Content {
     let mut counts: Vec<(&'static Kind, usize)> = context.viewer.with_scope(|scope| {
-        let kinds = scope.snapshot.kinds().filter(|kind| context.matches(&[kind.kind, kind.plural, kind.group]));
+        let kinds = scope.kinds().filter(|kind| context.matches(&[kind.kind, kind.plural, kind.group]));
         let kinds = kinds.filter(|kind| kind.namespaced || context.namespace().is_none());
         kinds.map(|kind| (kind, scope.list(kind, context.namespace()).len())).filter(|(_, count)| *count > 0).collect()
     });

@@ -7,7 +7,7 @@ use serde_json::Value;
 
 use skein_insight::text::{self, string};
 use skein_object::Key;
-use skein_object::kinds::{PERSISTENT_VOLUME, PERSISTENT_VOLUME_CLAIM, POD};
+use skein_object::kinds::{PERSISTENT_VOLUME, PERSISTENT_VOLUME_CLAIM};
 use skein_state::storage::replicas::{self, ReplicaStatus};
 use skein_state::storage::{PRIMARY, damage};
 use skein_state::store::Entry;
@@ -65,7 +65,7 @@ pub fn facts(context: &Context<'_>, entry: &Entry, claim: &Value) -> Vec<(&'stat
     let size = claim.pointer("/status/capacity/storage").unwrap_or(&claim["spec"]["resources"]["requests"]["storage"]);
     let (primary, users) = context.viewer.with_scope(|scope| {
         let volume = scope.get(&Key::cluster(&PERSISTENT_VOLUME, string(&claim["spec"]["volumeName"]))).found();
-        let users = scope.visible(scope.snapshot.tied(&POD, Some(&entry.key.namespace), &entry.key.name));
+        let users = scope.pods_with_claim(&entry.key);
         let primary = volume.and_then(|volume| volume.labels.get(PRIMARY).cloned());
         (primary, users.into_iter().cloned().collect::<Vec<_>>())
     });

@@ -164,13 +164,7 @@ pub fn list(context: &Context<'_>, workloads: &[Workload]) -> Markup {
 /// Lists the pods that a workload controls, directly or through its ReplicaSets or Jobs.
 fn pods_of(context: &Context<'_>, workload: &Entry) -> Vec<PodState> {
     context.audit_list(&POD, Some(&workload.key.namespace));
-    context.viewer.with_scope(|scope| {
-        let parts = [&REPLICA_SET, &JOB].into_iter().flat_map(|kind| scope.snapshot.controlled_by(workload.uid, kind));
-        let owners = parts.map(|part| part.uid).chain([workload.uid]);
-        let pods = owners.flat_map(|owner| scope.snapshot.controlled_by(owner, &POD));
-        // An owner reference can name any uid, but counts only within its namespace.
-        PodState::worst_first(scope.visible(pods.filter(|pod| pod.key.namespace == workload.key.namespace)))
-    })
+    context.viewer.with_scope(|scope| PodState::worst_first(scope.pods_of(workload)))
 }
 
 /// Renders the body of a workload's page.

@@ -5,7 +5,7 @@ use std::sync::Arc;
 use serde_json::{Value, json};
 
 use skein_base::ids::{Revision, Uid};
-use skein_insight::{Scope, why};
+use skein_insight::why;
 use skein_object::{Key, Kind, kinds};
 use skein_state::store::{Entry, Snapshot};
 
@@ -36,7 +36,7 @@ fn one_broken_service_is_found_among_a_thousand() {
     service["spec"]["selector"] = json!({"app": "nothing"});
     publish(&mut view, &kinds::SERVICE, "broken", service);
     let start = std::time::Instant::now();
-    let findings = world.with_scope(&admin, |scope| why::problems(&Scope { snapshot: &view, ..*scope }, None)).findings;
+    let findings = world.with_scope(&admin, |scope| why::problems(&scope.with_snapshot(&view), None)).findings;
     println!("5,000 pods and 1,000 Services: {:?}", start.elapsed());
     assert_eq!(causes(&findings), ["SelectorMatchesNothing"]);
 }

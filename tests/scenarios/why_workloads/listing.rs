@@ -7,7 +7,7 @@ use nix::time::{ClockId, clock_gettime};
 use serde_json::{Value, json};
 
 use skein_base::ids::{Revision, Uid};
-use skein_insight::{Scope, why};
+use skein_insight::why;
 use skein_object::{Key, Kind};
 use skein_state::store::{Entry, Snapshot};
 
@@ -85,7 +85,7 @@ fn five_thousand_pods_are_not_parsed_one_by_one() {
     for (name, snapshot, expected) in &cases {
         let time = |_| {
             let start = cpu_time();
-            let findings = world.with_scope(&admin, |scope| why::all_problems(&Scope { snapshot, ..*scope }, None));
+            let findings = world.with_scope(&admin, |scope| why::all_problems(&scope.with_snapshot(snapshot), None));
             assert_eq!(findings.iter().filter(|it| it.cause == "NodeSelectorMismatch").count(), *expected);
             cpu_time() - start
         };

@@ -96,8 +96,8 @@ pub fn container(
     labels.insert(labels::HASH.into(), spec.hash.clone());
     labels.insert(labels::TERMINATION_MESSAGE_PATH.into(), spec.termination_message_path.clone());
     let when = if spec.log_on_success { "always" } else { "true" };
-    labels.extend(spec.message_from_log.then(|| (labels::MESSAGE_FROM_LOG.into(), when.into())));
-    // Also if there are none, since Docker takes every label that is not set from the image.
+    // Also if they are empty, since Docker takes every label that is not set from the image.
+    labels.insert(labels::MESSAGE_FROM_LOG.into(), if spec.message_from_log { when } else { "" }.into());
     labels.insert(labels::DEVICES.into(), spec.devices.iter().map(Device::to_string).collect::<Vec<_>>().join(","));
     // If an entrypoint is set, Docker ignores the image's command, which matches Kubernetes.
     let given = |words: &[String]| (!words.is_empty()).then(|| words.to_vec());
@@ -359,5 +359,10 @@ mod tests {
         let body = sandbox("n", &pod(), &spec, "pause");
         assert!(!body.labels.unwrap().contains_key(labels::ADDRESS));
         assert_eq!((body.host_config.unwrap().network_mode, body.network_disabled), (Some("host".into()), Some(false)));
+    }
+
+    #[test]
+    fn an_image_cannot_ask_for_its_log_as_the_message() {
+        assert_eq!(container("n", &pod(), &spec(), "s", vec![]).labels.unwrap()[labels::MESSAGE_FROM_LOG], "");
     }
 }

@@ -25,6 +25,7 @@ chown -R 70:71 .; chmod 2750 . sub; chmod 640 twin; touch -d '2020-02-02 02:02' 
 echo outer >/outer/note; echo anonymous >/anonymous/note; echo declared >/declared/note"""
 LIST = "cd /data; find . | sort | xargs stat -c '%N %F %u:%g %a %h %Y'; cat twin /outer/note /anonymous/note /declared/note"
 DB = {"image": "old:1", "restart": "always", "volumes": ["data:/data", "outer:/outer", "/anonymous"]}
+POD_LABELS = ("--label=skein.dev/node=another", "--label=io.kubernetes.pod.uid=1234")
 VOLUMES = {"data": {}, "outer": {"external": True}}
 
 
@@ -83,13 +84,15 @@ class Story(unittest.TestCase):
     def test_1_checks_leave_the_containers_running(self):
         write("shop", {"db": DB}, volumes=VOLUMES)
         # A pod's container, with the labels that its image could give it.
-        run_old("shop", "--label=skein.dev/node=another")
+        run_old("shop", *POD_LABELS)
+        docker("rename", "shop-db-1", "k8s_db_db_shop_1234_0")
         self.fails(compose("shop", "up", "-d", "--adopt"), "no container or volume")
-        docker("rm", "-fv", "shop-db-1")
+        docker("rm", "-fv", "k8s_db_db_shop_1234_0")
         # Docker's archive API is the only way into a volume with options.
         (HOME / "outer").mkdir()
         docker("volume", "create", "-o", "type=none", "-o", "o=bind", "-o", f"device={HOME}/outer", "outer")
-        run_old("shop", "-v", "shop_data:/data", "-v", "outer:/outer", "-v", "/anonymous")
+        # An image that was committed from a pod passes these labels on.
+        run_old("shop", *POD_LABELS, "-v", "shop_data:/data", "-v", "outer:/outer", "-v", "/anonymous")
         docker("exec", "shop-db-1", "sh", "-ec", FILL + "; cp -a /data /outer/copy")
         self.fails(compose("shop", "up", "-d"), "up --adopt")
         docker("run", "-d", "--name", "stranger", "--network=none", "-v", "outer:/outer", "old:1")

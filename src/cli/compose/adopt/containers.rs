@@ -41,7 +41,7 @@ pub async fn find(docker: &LocalDocker, project: &str) -> io::Result<Vec<Contain
     for listed in list(docker, "label", &format!("{PROJECT}={project}")).await? {
         let is_service = match listed["Labels"][ONE_OFF].as_str() {
             // A pod's image can have any of Compose's labels.
-            _ if listed["Labels"][labels::NODE].is_string() => false,
+            _ if is_of_pod(&listed) => false,
             Some(one_off) => one_off.eq_ignore_ascii_case("false"),
             // Any container of an image that Compose built inherits the project's label.
             None => {
@@ -57,6 +57,15 @@ pub async fn find(docker: &LocalDocker, project: &str) -> io::Result<Vec<Contain
         }
     }
     Ok(found)
+}
+
+/// Whether an agent has created a listed container. An image that was committed from a pod passes on the pod's labels,
+/// but not its name.
+fn is_of_pod(listed: &Value) -> bool {
+    let has_uid =
+        |name: &str| listed["Labels"][labels::POD_UID].as_str().is_some_and(|uid| name.contains(&format!("_{uid}_")));
+    let is_agents = |name: &str| name.starts_with("/k8s_") && has_uid(name) || name.starts_with("/skein_seed_");
+    listed["Labels"][labels::NODE].is_string() && items(&listed["Names"]).iter().map(string).any(is_agents)
 }
 
 impl Container {
@@ -175,4 +184,19 @@ pub fn restore_commands(stages: &[Vec<Container>], services: &Value) -> Vec<Stri
     let names: Vec<String> = all().filter(|it| was_stopped || it.is_running()).map(|it| quote(it.name())).collect();
     commands.extend((!names.is_empty()).then(|| format!("docker start {}", names.join(" "))));
     commands
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn labels_alone_do_not_make_a_container_a_pods() {
+        for (name, expected) in
+            [("/k8s_db_db-1_shop_u1_0", true), ("/skein_seed_db_u2", true), ("/shop-db-1", false), ("/k8s_db_1", false)]
+        {
+            let listed = json!({"Names": [name], "Labels": {labels::NODE: "n1", labels::POD_UID: "u1"}});
+            assert_eq!(is_of_pod(&listed), expected, "{name}");
+        }
+    }
 }

@@ -97,6 +97,11 @@ async fn find_containers(docker: &LocalDocker, project: &Project) -> anyhow::Res
     if found.is_empty() && volumes::of_project(docker, name).await?.is_empty() {
         bail!("this machine's Docker has no container or volume of project {name:?}: if it has another name, use -p");
     }
+    let mut absent = source::service_names(project);
+    absent.retain(|service| found.iter().all(|it| it.service() != service));
+    if !absent.is_empty() {
+        say(&format!("warning: Docker has no container of {}, so only named volumes are copied", absent.join(", ")));
+    }
     if let Some(fleeting) = found.iter().find(|it| it.0["HostConfig"]["AutoRemove"] == true) {
         bail!("Docker would delete the container {} when it stops, which leaves no way back", fleeting.name());
     }

@@ -61,7 +61,15 @@ pub async fn volumes(
 ) -> anyhow::Result<Vec<Copy>> {
     let (mut copies, mut found) = (Vec::new(), Vec::new());
     for claim in &claims.conversion.claims {
-        let Some(volume) = volumes::find(docker, project, containers, &claim.origin).await? else { continue };
+        let Some(volume) = volumes::find(docker, project, containers, &claim.origin).await? else {
+            if !matches!(claim.origin, Origin::Path(_)) && !claims.is_filled(&claim.name).await? {
+                say(&format!(
+                    "warning: this machine's Docker has no volume for claim {}, so it starts empty",
+                    claim.name
+                ));
+            }
+            continue;
+        };
         let name = string(&volume["Name"]).to_owned();
         volumes::check_writers(docker, &name, containers).await?;
         match claims.client.find(&claims.path(&claim.name)).await?.filter(has_volume) {

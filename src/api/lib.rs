@@ -61,6 +61,7 @@ mod errors;
 mod filter;
 mod flow_control;
 mod forward;
+mod grants;
 mod health;
 mod hooks;
 mod images;

@@ -16,9 +16,10 @@
 //! | 7 | [`Feature::Guard`] |
 //! | 8 | [`Feature::RemovalDigests`] to [`Feature::JoinProofs`] |
 //! | 9 | [`Feature::Kubernetes137`], [`Feature::Updates`], [`Feature::DeferredSandboxes`] |
+//! | 10 | [`Feature::Grants`] |
 
 /// This build's level.
-pub const LEVEL: u32 = 9;
+pub const LEVEL: u32 = 10;
 /// The level assumed for builds that do not advertise one.
 pub const FIRST_LEVEL: u32 = 1;
 /// Key of the quorum register that holds the cluster's level as a decimal string.
@@ -63,6 +64,9 @@ pub enum Feature {
     Updates,
     /// Pods that run without a pause container, which an older build would restart after a rollback.
     DeferredSandboxes,
+    /// Grants for hosts, ports and backup hooks, host programs' ports and kept data on Nodes, and hidden variables in
+    /// probes and hooks.
+    Grants,
 }
 
 impl Feature {
@@ -80,6 +84,7 @@ impl Feature {
             | Self::ClusterSettings
             | Self::JoinProofs => 8,
             Self::Kubernetes137 | Self::Updates | Self::DeferredSandboxes => 9,
+            Self::Grants => 10,
         }
     }
 

@@ -18,7 +18,7 @@ pub enum Command {
     ///
     /// lan-addresses, acme and cloud-provider take the same values as the flags of `agent up`. trusted-proxies takes
     /// addresses, ranges and pods:NAMESPACE, separated by commas; default-certificate a Secret as NAMESPACE/NAME;
-    /// compression and image-prefetch on or off.
+    /// compression, image-prefetch and grant-all on or off.
     Set {
         /// The setting's name
         #[arg(value_parser = setting())]

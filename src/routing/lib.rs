@@ -19,6 +19,7 @@
 //!   over.
 //! - [`certificates`]: certificates to issue. [`lan`]: the node that announces each address. [`settings`]: cluster-wide
 //!   settings. [`site`]: the nodes that share a LAN.
+//! - [`grants`]: the namespaces that may use a host or a port. [`host_listeners`]: the ports of other programs.
 //!
 //! Invariants:
 //!
@@ -36,6 +37,8 @@ pub mod delta;
 mod endpoints;
 mod events;
 pub mod fence;
+pub mod grants;
+pub mod host_listeners;
 pub mod http;
 pub mod kube_dns;
 pub mod lan;
@@ -48,6 +51,7 @@ pub mod networks;
 mod pod_address;
 pub mod policy;
 mod pool;
+pub mod port_claims;
 mod project;
 pub mod reader;
 pub mod router;

@@ -44,11 +44,13 @@ pub enum Setting {
     Compression,
     /// Whether nodes fetch the images of pods that they would take over: `on` or `off`.
     ImagePrefetch,
+    /// Whether every namespace has every [grant](crate::grants): `on` or `off`.
+    GrantAll,
 }
 
 impl Setting {
     /// All settings.
-    pub const ALL: [Self; 7] = [
+    pub const ALL: [Self; 8] = [
         Self::LanAddresses,
         Self::Acme,
         Self::CloudProvider,
@@ -56,6 +58,7 @@ impl Setting {
         Self::DefaultCertificate,
         Self::Compression,
         Self::ImagePrefetch,
+        Self::GrantAll,
     ];
     /// The settings that are also flags of `agent up`.
     const FLAGS: [Self; 3] = [Self::LanAddresses, Self::Acme, Self::CloudProvider];
@@ -70,6 +73,7 @@ impl Setting {
             Self::DefaultCertificate => "skein.dev/default-certificate",
             Self::Compression => "skein.dev/compression",
             Self::ImagePrefetch => "skein.dev/image-prefetch",
+            Self::GrantAll => "skein.dev/grant-all",
         }
     }
 
@@ -95,9 +99,9 @@ impl Setting {
             Self::DefaultCertificate if is_secret_name(value) => Ok(value),
             Self::DefaultCertificate => Err("expected the NAMESPACE/NAME of a Secret"),
             Self::Compression if matches!(value, "on" | "true" | "gzip") => Ok("on"),
-            Self::ImagePrefetch if matches!(value, "on" | "true") => Ok("on"),
-            Self::Compression | Self::ImagePrefetch if matches!(value, "off" | "false") => Ok("off"),
-            Self::Compression | Self::ImagePrefetch => Err("expected on or off"),
+            Self::ImagePrefetch | Self::GrantAll if matches!(value, "on" | "true") => Ok("on"),
+            Self::Compression | Self::ImagePrefetch | Self::GrantAll if matches!(value, "off" | "false") => Ok("off"),
+            Self::Compression | Self::ImagePrefetch | Self::GrantAll => Err("expected on or off"),
         };
         checked.map(str::to_owned).map_err(invalid)
     }

@@ -29,7 +29,7 @@ fn build(architecture: &str, layers: &[&str]) -> Built {
     Built { image, blobs }
 }
 
-async fn cluster_at(level: u32) -> (Cluster, TempDir) {
+pub(super) async fn cluster_at(level: u32) -> (Cluster, TempDir) {
     let ((handle, inbox), dir) = (channel(fake::empty()), TempDir::new().unwrap());
     inbox.trust_state.send_modify(|state: &mut Arc<TrustState>| Arc::make_mut(state).level = level);
     tokio::spawn(fake::run(inbox));

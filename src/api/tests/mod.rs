@@ -11,6 +11,7 @@ mod connections;
 mod external_ips;
 mod fake;
 mod flow_control;
+mod grants;
 mod images;
 mod kubelet;
 mod lists;

@@ -243,6 +243,7 @@ impl Request<'_> {
             written.warnings.extend(displacement_warning(&view, proposed.key, &written.object, current));
         }
         drop(view);
+        written.warnings.extend(self.api.check_grants(proposed, Objects { new: &written.object, old: current })?);
         self.api.check_default_class(proposed, &written.object)?;
         self.api.check_growth(proposed, &written.object, current)?;
         if self.api.has_validators(proposed) {

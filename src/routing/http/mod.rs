@@ -70,6 +70,7 @@ pub use upstream::options::{
 pub use variables::{Piece, Template, Variable, basic_user};
 pub use web::{GatewayConfig, GatewayPort, Mode, Site};
 
+pub(super) use annotations::alias_names;
 pub(super) use builder::{Report, compile};
 pub(super) use conditions::Condition;
 pub(super) use gateways::Gateway;

@@ -134,6 +134,8 @@ fn relocate(Item { key, manifest, .. }: &mut Item, Request { from, to, .. }: &Re
             // Without these labels, a Compose project's networks end at its namespace.
             remove_if(manifest, "/metadata/labels", &|name| name.starts_with("network.skein.dev/"));
             remove(manifest, "/metadata/annotations", &["skein.dev/compose-traefik"]);
+            // The editors of a copy must not get the original's hosts and ports.
+            remove(manifest, "/metadata/annotations", &["skein.dev/grants", "skein.dev/recorded-grants"]);
         }
         "ConfigMap" if key.name == "compose.skein.dev" => set("/data/project"),
         "RoleBinding" => each(manifest, "subjects/*/namespace", &mut |namespace| {

@@ -28,7 +28,11 @@ pub(super) fn read(parser: &mut Parser) -> HostOptions {
 
 /// Returns the valid names in an Ingress's `server-alias`. A canary has none of its own.
 pub fn aliases(parser: &mut Parser) -> Vec<String> {
-    let all = parser.take("server-alias").filter(|_| !parser.is_on("canary")).unwrap_or_default();
+    alias_names(parser.take("server-alias").filter(|_| !parser.is_on("canary")).unwrap_or_default())
+}
+
+/// Returns the valid names in the value of a `server-alias`.
+pub fn alias_names(all: &str) -> Vec<String> {
     list(all).take(MAX_ALIASES).flat_map(alias).collect()
 }
 

@@ -24,6 +24,7 @@ use super::traefik;
 
 pub(super) use affinity::balance_canary;
 pub(super) use canary::Canary;
+pub(crate) use hosts::alias_names;
 pub(super) use hosts::aliases;
 use parser::{Effects, Parser};
 

@@ -53,20 +53,21 @@ use super::host::ipv6_api::Ipv6Port;
 use super::host::open_files::FileBudgets;
 use super::host::pod_fencer::DeadlineFile;
 use super::host::port_mapping::PortMapper;
-use super::host::{address, client_filter, clock, dialable, host_info, ipv6, observed, static_pods};
+use super::host::{address, client_filter, clock, dialable, host_info, ipv6, observed, reserved_ports, static_pods};
 use super::metrics::{self, kubelet_port};
 use super::peer::address_book::{self, AddressBook, AddressSources};
 use super::peer::api_relay;
 use super::peer::call_server::{CallServer, LocalServices};
 use super::peer::cluster_containers::ClusterContainers;
 use super::peer::images::{ImagePeers, RegistryClient};
+use super::peer::tenants::Tenants;
 use super::pki::admin_kubeconfig::KubeconfigWriter;
 use super::pki::cluster_ca::{self, CaProvider};
 use super::pki::node_certs::{NodeCertManager, extra_names, name_changes};
 use super::pki::token_secrets::{self, TokenSecretWriter};
 use super::pki::{csr_signer, front_proxy};
 use super::traffic::{RouteFeed, StatusWriter};
-use super::ui::{self, DiskHistories, Ui, UiPort};
+use super::ui::{DiskHistories, Ui, UiPort};
 use super::{log_startup, notify_systemd};
 
 /// Capacity of the queue of runtime observations for the event loop.
@@ -162,7 +163,8 @@ pub async fn start(startup: &StartupContext<'_>, listener: TcpListener) -> anyho
     let name = startup.config.node_name.clone();
     startup.until_shutdown(super::images::start(name, startup.dir.path(), &handle, Arc::clone(&images), &api));
     let (name, files) = (startup.config.node_name.clone(), component_config::registry_files(startup.config));
-    startup.until_shutdown(super::image_updates::run(name, handle.clone(), Arc::clone(&images), files));
+    let tenants = Tenants::new(&handle, startup.config);
+    startup.until_shutdown(super::image_updates::run(name, handle.clone(), Arc::clone(&images), files, tenants));
     let relays = api::Relays::default();
     let (scrapes, stats) = LoopStats::new();
     let mut sources = metrics::Sources {
@@ -347,7 +349,8 @@ impl StartupContext<'_> {
         let node = self.config.node_name.clone();
         let peers = Arc::new(ImagePeers { node: node.clone(), handle: handle.clone() });
         let cache = Blobs::new(self.dir.path().join("image-cache")).with_threshold(self.config.kubelet.min_free_disk);
-        let images = Arc::new(Images::new(node, cache, peers, calls, Arc::new(RegistryClient::default())));
+        let registries = Arc::new(RegistryClient::new(Tenants::new(handle, self.config)));
+        let images = Arc::new(Images::new(node, cache, peers, calls, registries));
         self.until_shutdown(Arc::clone(&images).run());
         images
     }
@@ -417,8 +420,7 @@ impl StartupContext<'_> {
         watched: &Watched,
     ) -> anyhow::Result<(DataPathClient, Arc<RouteFeed>)> {
         let mut setup = component_config::data_path(self.config, self.boot)?;
-        ui::reserve_port(self.config, &handle.snapshot());
-        setup.proxy.reserved.extend(ui::reserved_port(self.config));
+        setup.proxy.reserved.extend(reserved_ports::reserve(self.config, &handle.snapshot()));
         let data_path = DataPathClient::new(setup);
         let attached = data_path.attach().await?;
         let (members, own_pods) = (watched.directory.subscribe(), self.boot.identity.pod_range);

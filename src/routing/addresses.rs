@@ -1,23 +1,44 @@
 //! Address allocation for load balancers: from the LAN pool or, without a pool, the nodes' own addresses.
 //!
 //! Object statuses are the only state. An object keeps the address in its status. If two objects have the same address
-//! after a partition, the older one keeps it.
+//! after a partition, the older one keeps it. A Service that has waited for another namespace's port never inherits it,
+//! so that the owner can be deleted and applied again.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::net::Ipv4Addr;
 
 use super::listen::Listen;
 use super::members::Member;
+use super::port_claims::remedy;
 
 pub use super::pool::Pool;
 
 /// Condition reason of a load balancer whose ports are opened on all nodes.
 pub const ON_NODES: &str = "NodeAddresses";
+/// Condition reason of a load balancer with an address from the pool.
+pub const ON_LAN: &str = "LanAddress";
+/// The `loadBalancerClass` of the built-in load balancer.
+pub(super) const CLASS: &str = "skein.dev/lan";
+/// Condition of a Service that has waited for ports of another namespace. Its message lists them, separated by commas.
+pub const PORTS_REFUSED: &str = "skein.dev/PortsRefused";
+/// The same for ports that a Service was serving when it lost them to another namespace. It gets them back.
+pub(super) const PORTS_LOST: &str = "skein.dev/PortsLost";
+
+/// Returns whether a status with this condition `reason` is left over from before a Service got another `class`.
+pub(super) fn is_stale(class: Option<&str>, reason: Option<&str>) -> bool {
+    class.is_some_and(|class| class != CLASS) && matches!(reason, Some(ON_NODES | ON_LAN))
+}
 
 /// A request for a load balancer address.
 #[derive(Debug, Default)]
 pub(super) struct AddressRequest {
     pub owner: String,
+    /// The owner's namespace. Empty for the Ingresses.
+    pub namespace: String,
+    /// The ports that the request may not get, from [`PORTS_REFUSED`].
+    pub refused: BTreeSet<Listen>,
+    /// The ports that it may get back, from [`PORTS_LOST`].
+    pub lost: BTreeSet<Listen>,
     /// The requested ports, expressed as node ports.
     pub ports: Vec<Listen>,
     /// The specific address requested, if any.
@@ -47,6 +68,14 @@ impl AddressRequest {
 pub(super) enum Allocation {
     Nodes,
     Lan(Ipv4Addr),
+}
+
+impl Allocation {
+    /// Returns a node port as a port of this allocation.
+    pub fn listen(self, port: Listen) -> Listen {
+        let Self::Lan(address) = self else { return port };
+        Listen::outside(port.parts().0, Some(address), port.parts().1.port())
+    }
 }
 
 /// Returns an allocation or an error message for each request. `requests` must be sorted oldest first.
@@ -82,7 +111,10 @@ impl<'a> Allocator<'a> {
 
     fn reusable(&self, request: &AddressRequest) -> Option<Allocation> {
         let is_right = match request.current? {
-            Allocation::Nodes => self.is_for_nodes(request) && request.requested.is_none(),
+            Allocation::Nodes => match &request.requested {
+                Some(requested) => requested.parse().is_ok_and(|address| self.is_node(address)),
+                None => self.is_for_nodes(request),
+            },
             Allocation::Lan(_) if request.stays_on_nodes && request.requested.is_none() => false,
             Allocation::Lan(has) => {
                 self.is_usable(has) && request.requested.as_ref().is_none_or(|requested| requested.parse() == Ok(has))
@@ -117,6 +149,7 @@ impl<'a> Allocator<'a> {
             .filter(|a| !self.assigned.contains_key(a));
         let found = shared
             .map(|(allocation, _)| *allocation)
+            .filter(|allocation| *allocation != Allocation::Nodes)
             .chain(free)
             .find_map(|allocation| self.fits(request, allocation).ok());
         found.ok_or_else(|| match &request.site {
@@ -167,6 +200,13 @@ impl<'a> Allocator<'a> {
                 ));
             }
         }
-        Ok(allocation)
+        match request.ports.iter().map(|port| allocation.listen(*port)).find(|port| request.refused.contains(port)) {
+            // The leader of an older build ignores a refusal, and the Service keeps what it has got.
+            Some(port) if request.current != Some(allocation) => Err(format!(
+                "{port} was another namespace's, and a waiting Service does not inherit it: {}",
+                remedy("Service", port)
+            )),
+            _ => Ok(allocation),
+        }
     }
 }

@@ -53,6 +53,16 @@ impl Listen {
         }
     }
 
+    /// Parses the displayed form of a port [`outside`](Self::outside).
+    pub(crate) fn parse(text: &str) -> Option<Self> {
+        let (at, protocol) = text.split_once('/')?;
+        let protocol = Protocol::of(Some(protocol))?;
+        Some(match at.strip_prefix("port ") {
+            Some(port) => Self::Node { protocol, port: port.parse().ok()? },
+            None => Self::Outer { protocol, address: at.parse().ok()? },
+        })
+    }
+
     /// Returns the protocol and the socket address, which is 0.0.0.0 if there is no specific one.
     pub fn parts(self) -> (Protocol, SocketAddrV4) {
         match self {

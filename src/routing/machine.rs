@@ -18,6 +18,7 @@ use super::http::publish;
 use super::lan::Fitness;
 use super::listen::Listen;
 use super::members::{self, DATA_PATH, FENCING};
+use super::port_claims::{self, PortClaim};
 use super::reader::Reader;
 use super::routes::{Backends, Endpoint, Routes};
 use super::site;
@@ -32,6 +33,9 @@ pub struct Machine {
     pub addresses: BTreeSet<Ipv4Addr>,
     /// The `hostPort`s of this node's pods.
     pub ports: Vec<(Listen, Arc<Backends>)>,
+    /// The requests for this host's ports, in order of precedence.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub claims: Vec<PortClaim>,
     /// The LAN addresses of all sites. Empty if this node is excluded from load balancers.
     pub pool: Pool,
     /// The part of the pool that belongs to this node's site, unless that is all of it.
@@ -68,6 +72,7 @@ impl Machine {
             address: me.map(|me| me.address),
             addresses: members.iter().map(|member| member.address).collect(),
             ports: reader.pods_on(node).iter().filter_map(|pod| host_ports(pod)).flatten().collect(),
+            claims: port_claims::on_node(reader, node),
             pool: if me.is_some_and(|me| me.excluded) { Pool::default() } else { pool },
             is_public: publish::is_restricted(reader, node),
             visible_nodes: members.iter().filter(|member| member.is_reachable).count(),
@@ -119,6 +124,17 @@ fn host_ports(entry: &Entry) -> Option<Vec<(Listen, Arc<Backends>)>> {
 }
 
 impl Routes {
+    /// Returns, for each port of the host, the claim of the object that these routes serve there.
+    pub fn served_claims(&self) -> Vec<PortClaim> {
+        let is_served = |claim: &PortClaim| match (self.backends(claim.listen), &claim.owner) {
+            (Some(backends), Some((namespace, name))) => backends.owner() == (namespace.as_str(), name.as_str()),
+            (None, None) => self.web.port(claim.listen).is_some(),
+            _ => false,
+        };
+        let mut seen = BTreeSet::new();
+        self.machine.claims.iter().filter(|claim| is_served(claim) && seen.insert(claim.listen)).cloned().collect()
+    }
+
     /// Returns the pool addresses in use, and whether this node can serve everything on each.
     pub fn lan(&self) -> BTreeMap<Ipv4Addr, bool> {
         let is_served = |backends: &Backends| backends.inside.is_none() || !backends.endpoints.is_empty();

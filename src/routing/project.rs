@@ -113,7 +113,12 @@ impl View<'_> {
         let status = self.service.status.as_ref().filter(|_| self.spec.type_.as_deref() == Some("LoadBalancer"));
         let Some(status) = status else { return listeners };
         let mut conditions = status.conditions.iter().flatten();
-        let balanced = if conditions.any(|c| c.type_ == LOAD_BALANCER_CONDITION && c.reason == addresses::ON_NODES) {
+        let reason = conditions.find(|c| c.type_ == LOAD_BALANCER_CONDITION).map(|c| c.reason.as_str());
+        if addresses::is_stale(self.spec.load_balancer_class.as_deref(), reason) {
+            return listeners;
+        }
+        let on_nodes = reason == Some(addresses::ON_NODES);
+        let balanced = if on_nodes {
             vec![Listen::Node { protocol, port: at.port() }]
         } else {
             let points = status.load_balancer.iter().flat_map(|balancer| balancer.ingress.iter().flatten());
@@ -122,7 +127,9 @@ impl View<'_> {
         let ranges = self.spec.load_balancer_source_ranges.as_ref().filter(|ranges| !ranges.is_empty());
         let sources = || ranges.map(|ranges| ranges.iter().filter_map(|range| range.trim().parse().ok()).collect());
         listeners.extend(
-            balanced.into_iter().map(|listen| (listen, Arc::new(Backends { sources: sources(), ..backends() }))),
+            balanced
+                .into_iter()
+                .map(|listen| (listen, Arc::new(Backends { sources: sources(), on_nodes, ..backends() }))),
         );
         listeners
     }

@@ -59,8 +59,8 @@ impl Router {
     pub fn new(config: Config) -> Self {
         Self {
             config,
-            listeners: Claims::default(),
-            names: Claims::default(),
+            listeners: Claims::new(|backends: &Backends| backends.on_nodes),
+            names: Claims::new(|_| true),
             routes: Arc::default(),
             seen: None,
             zone: None,
@@ -148,21 +148,20 @@ fn changed(view: &Snapshot, seen: Revision) -> Option<BTreeSet<Key>> {
     Some(changed)
 }
 
-/// Tracks which objects claim each listener or name. On conflict, the first in key order wins.
+/// Tracks which objects claim each listener or name. On conflict, a preferred claim wins, then the first in key order.
 #[derive(Debug)]
 struct Claims<P, V> {
     claims: BTreeMap<(P, Arc<Key>), Arc<V>>,
     /// The claims of each object.
     by_owner: BTreeMap<Arc<Key>, Vec<P>>,
-}
-
-impl<P, V> Default for Claims<P, V> {
-    fn default() -> Self {
-        Self { claims: BTreeMap::new(), by_owner: BTreeMap::new() }
-    }
+    is_preferred: fn(&V) -> bool,
 }
 
 impl<P: Ord + Clone, V: PartialEq> Claims<P, V> {
+    fn new(is_preferred: fn(&V) -> bool) -> Self {
+        Self { claims: BTreeMap::new(), by_owner: BTreeMap::new(), is_preferred }
+    }
+
     /// Replaces the claims of `by` and updates the winners in `held`. Returns whether `held` changed.
     fn replace(&mut self, by: &Arc<Key>, new: Vec<(P, Arc<V>)>, held: &mut OrdMap<P, Arc<V>>) -> bool {
         let mut wanted: BTreeMap<P, Arc<V>> = BTreeMap::new();
@@ -198,7 +197,8 @@ impl<P: Ord + Clone, V: PartialEq> Claims<P, V> {
 
     fn holder(&self, item: &P) -> Option<&Arc<V>> {
         let first = (item.clone(), Arc::new(Key::cluster(&kinds::NAMESPACE, "")));
-        self.claims.range(first..).next().filter(|((found, _), _)| found == item).map(|(_, value)| value)
+        let mut all = self.claims.range(first..).take_while(|((found, _), _)| found == item).map(|(_, value)| value);
+        all.clone().find(|value| (self.is_preferred)(value)).or_else(|| all.next())
     }
 }
 

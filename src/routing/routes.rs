@@ -95,6 +95,10 @@ pub struct Backends {
     /// Whether the only ready pods are on nodes with an unreachable agent. Any endpoints are then
     /// [standby](super::standby) ones.
     pub node_unreachable: bool,
+    /// Whether this is a load balancer's port on the nodes' addresses. It wins over a NodePort of the same number,
+    /// which anyone may draw at random.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub on_nodes: bool,
 }
 
 impl Backends {

@@ -168,9 +168,25 @@ class Publishing(unittest.TestCase):
                     found.append(target)
             return found
 
+        with within(host("n1")):
+            server = self.enterContext(socket.socket(type=socket.SOCK_DGRAM))
+        server.bind((sites.outside("n1"), 0))
+        server.settimeout(5)
+        # As in the kernel's default, which does not check a packet's source.
+        on("n1", "sh", "-c", "for file in /proc/sys/net/ipv4/conf/*/rp_filter; do echo 0 >$file; done")
+
+        def is_heard_as_a_pod():
+            for source in (targets[1][0], ""):
+                with within(host(NEIGHBOUR)), socket.socket(type=socket.SOCK_DGRAM) as client:
+                    client.setsockopt(socket.SOL_IP, socket.IP_TRANSPARENT, 1)
+                    client.bind((source, 0))
+                    client.sendto(source.encode(), server.getsockname())
+            return bool(list(iter(lambda: server.recv(99), b"")))
+
         for value, expected in (("false", targets), ("true", [])):
             kubectl("label", "--overwrite", "node", "n1", f"{PUBLIC}={value}")
             eventually(f"the neighbour to reach {expected}", lambda expected=expected: reached(NEIGHBOUR) == expected)
+            self.assertEqual(is_heard_as_a_pod(), value == "false")
         eventually("the server itself to reach all", lambda: reached("n1") == targets)
         visit()
 

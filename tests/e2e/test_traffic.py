@@ -21,7 +21,7 @@ from types import SimpleNamespace
 
 sys.path.insert(0, str(Path(__file__).resolve().parents[1] / "lib"))
 from commands import eventually, said, sh  # noqa: E402
-from testnet import NODES, ROOT, RUN, all_ready, boot, container_of, docker, get, kubectl, kubectl_said, on, settled, testnet  # noqa: E402
+from testnet import NODES, ROOT, RUN, all_ready, boot, container_of, docker, get, kubectl, kubectl_said, on, on_said, settled, testnet  # noqa: E402
 from traffic import (apply, ask, certificate, connect, data_paths, flow, host, ingress, lan, listed, reaches, secret, served, service,  # noqa: E402
                      thing, unpacked, within)
 
@@ -181,6 +181,69 @@ class Story(unittest.TestCase):
         with pod("a1"):
             self.assertEqual(served(manual).client, PODS["a1"].address)
             self.assertEqual({served(near).pod for _ in range(30)}, {"a1", "a2"})
+
+    def test_06_a_waiting_service_inherits_no_port_of_a_host_program(self):
+        def balancer(name, port, to="c"):
+            return service(name, {"pod": to}, port, type="LoadBalancer")
+
+        def program(port):
+            with within(host("n3")):
+                return socket.create_server(("", port))
+
+        self.apply(balancer("first", 2200))
+        served(lan(3), 2200)
+        with program(2201), program(2202):
+            self.apply(balancer("waiting", 2201), balancer("idle", 2202, "none"))
+            for name, port in (("waiting", 2201), ("idle", 2202)):
+                says("service", name, f"port {port}/TCP is taken on node n3")
+            says("service", "waiting", "delete the Service and create it again")
+            ports = set(get("node", "n3")["metadata"]["annotations"]["skein.dev/host-listeners"].split(","))
+            self.assertEqual({"2200/TCP", "2200/UDP", "2201/TCP", "6443/TCP"} & ports, {"2201/TCP", "6443/TCP"})
+        apply(balancer("idle", 2202))
+        self.assertEqual(flow(lan(3), 2202)()[0], "c")
+        self.assertEqual([reaches(lan(3), port) for port in (2201, 2202)], [False, False])
+        # As after a reboot, in which another program is quicker than the Service that has had the port.
+        testnet("kill", "n3")
+        for pid in data_paths("n3"):
+            os.kill(pid, signal.SIGKILL)
+        with eventually("the port to be free", lambda: program(2200), despite=(OSError,)):
+            testnet("start", "n3")
+            says("service", "first", "port 2200/TCP is taken on node n3")
+        served(lan(3), 2200)
+        self.assertEqual([reaches(lan(3), port) for port in (2201, 2202)], [False, False])
+        kubectl("delete", "service", "idle")
+        apply(balancer("idle", 2202))
+        served(lan(3), 2202)
+        kubectl("annotate", "namespace", "default", "skein.dev/grants=port:2201/TCP")
+        self.addCleanup(kubectl, "annotate", "namespace", "default", "skein.dev/grants-")
+        served(lan(3), 2201)
+
+    def test_06_a_waiting_service_inherits_no_port_of_another_namespace(self):
+        owner = service("owner", {"pod": "b"}, 2203, type="LoadBalancer")
+        self.apply(owner)
+        addresses("service", "owner")
+        self.apply(service("heir", {"pod": "b"}, 2203, type="LoadBalancer", namespace="kube-public"))
+        described = "describe", "-n", "kube-public", "service", "heir"
+        eventually("the conflict", lambda: "is taken by" in kubectl(*described))
+        self.assertIn("Service default/owner", on_said("n1", "agent", "why", "-n", "kube-public", "service/heir")[1])
+        kubectl("delete", "service", "owner")
+        eventually("the refusal", lambda: "does not inherit" in kubectl(*described), 10)
+        self.assertNotIn("default/", kubectl(*described))
+        apply(owner)
+        addresses("service", "owner")
+        self.assertEqual(served(lan(1), 2203).pod, "b")
+
+    def test_06_even_a_grant_leaves_the_agent_its_port(self):
+        kubectl("annotate", "namespace", "default", "skein.dev/grants=port:10250/TCP")
+        self.addCleanup(kubectl, "annotate", "namespace", "default", "skein.dev/grants-")
+        self.apply(service("scraped", {"pod": "c"}, 10250, type="LoadBalancer"))
+        says("service", "scraped", "port 10250/TCP is taken on node n3")
+        testnet("kill", "n3")
+        self.addCleanup(all_ready)
+        self.addCleanup(testnet, "start", "n3")
+        # Longer than the data path waits between two tries.
+        time.sleep(5.5)
+        self.assertRaises(ConnectionRefusedError, connect, lan(3), 10250)
 
     def test_06_without_a_range_load_balancers_are_on_the_nodes(self):
         # As systemd-resolved has it.

@@ -20,14 +20,17 @@ use skein_node::Input;
 use skein_node::message::Message;
 
 use crate::agent::bootstrap::join_handshake;
+use crate::agent::host::reserved_ports;
 use crate::agent::pki::admin_kubeconfig;
 use crate::agent::replace_file;
 
 /// The file that holds the removal message. Without it, the next start would create a new cluster.
 pub const FILE: &str = "removed";
 /// Name prefixes of the files in the data directory that belong to the cluster.
-const CLUSTER_FILE_PREFIXES: [&str; 10] = [
-    "ui-port",
+const CLUSTER_FILE_PREFIXES: [&str; 12] = [
+    reserved_ports::UI_FILE,
+    reserved_ports::KUBELET_FILE,
+    reserved_ports::HISTORY_FILE,
     "identity",
     "vote",
     "registers",

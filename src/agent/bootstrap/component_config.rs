@@ -16,6 +16,7 @@ use skein_volumes as volumes;
 
 use crate::agent::host::open_files::FileBudgets;
 use crate::agent::host::pod_fencer::{self, DeadlineFile};
+use crate::agent::host::reserved_ports::HISTORY_FILE;
 use crate::agent::host::{address, host_info, links};
 use crate::agent::peer::address_book::AddressBook;
 use crate::config::{Config, DOMAIN, NODE_PORTS};
@@ -171,6 +172,7 @@ pub(crate) fn data_path(config: &Config, boot: &BootState) -> std::io::Result<da
     // Named after the network namespace and Service range, which only one data path can own, so that a node finds a
     // conflicting one left by another node.
     let network = std::fs::metadata("/proc/thread-self/ns/net")?.ino();
+    let ports_file = Some(std::path::absolute(config.data.join(HISTORY_FILE))?);
     Ok(datapath::Setup {
         key: boot.key.to_bytes(),
         identity: std::path::absolute(config.data.join(crate::disk::identity::IDENTITY))?,
@@ -189,7 +191,7 @@ pub(crate) fn data_path(config: &Config, boot: &BootState) -> std::io::Result<da
             mesh_port: Some(config.mesh_port),
         },
         namespace,
-        proxy: proxy::Config { access_log: access_log(config)?, ..proxy_config(config, boot) },
+        proxy: proxy::Config { access_log: access_log(config)?, ports_file, ..proxy_config(config, boot) },
         log_json: config.log_json,
     })
 }

@@ -18,5 +18,6 @@ pub(crate) mod observed;
 pub mod open_files;
 pub mod pod_fencer;
 pub(crate) mod port_mapping;
+pub(super) mod reserved_ports;
 pub(crate) mod routes;
 pub(crate) mod static_pods;

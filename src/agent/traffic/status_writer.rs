@@ -9,6 +9,7 @@ use futures_util::{StreamExt, stream};
 use tokio::sync::watch;
 use tokio::time::{sleep, timeout};
 
+use skein_base::features::Feature;
 use skein_base::ids::Uid;
 use skein_handle::Handle;
 use skein_net::proxy::ApplyErrors;
@@ -16,7 +17,7 @@ use skein_node::leads;
 use skein_object::{Key, Note, kinds};
 use skein_routing::reader::Reader;
 use skein_routing::status::{self, warning};
-use skein_routing::{self as routing, members};
+use skein_routing::{self as routing, host_listeners, members};
 use skein_state::store::{Change, Entry, Snapshot};
 
 use crate::agent::host::clock;
@@ -37,6 +38,7 @@ pub struct StatusWriter {
     pub(super) demand: watch::Sender<BTreeSet<(String, String)>>,
     handle: Handle,
     node: String,
+    is_trusted: bool,
     lan_addresses: String,
     settings: [(&'static str, String); 2],
 }
@@ -55,6 +57,7 @@ impl StatusWriter {
             demand: watch::Sender::default(),
             handle,
             node: config.node_name.clone(),
+            is_trusted,
             lan_addresses: config.lan_addresses.clone(),
             settings,
         }
@@ -97,7 +100,10 @@ impl StatusWriter {
                 events.sync(&self.handle, notes);
                 let current =
                     [capabilities, (members::LAN_ADDRESSES, ranges), (members::CLOSED_PORTS, closed.join(","))];
-                let all = [&self.settings[..], &current].concat();
+                let mut all = [&self.settings[..], &current].concat();
+                // A leader of an earlier level refuses a worker's report.
+                let listeners = errors.host_listeners.filter(|_| self.is_trusted || Feature::Grants.is_enabled(level));
+                all.extend(listeners.map(|ports| (host_listeners::ANNOTATION, host_listeners::format(&ports))));
                 if !self.commit(members::annotate(node, &all).into_iter().collect()).await {
                     wait = RETRY_INTERVAL;
                 }
@@ -131,7 +137,7 @@ impl StatusWriter {
         loop {
             let view = self.handle.wait_until(|view| leads(view, &self.node)).await?;
             let (started, now) = (Instant::now(), clock::now().wall);
-            let plan = move || Reader::track(&view, |reader| status::plan(reader, now));
+            let plan = move || Reader::track(&view, |reader| status::redacted_plan(reader, now));
             let (status_plan, mut read) = tokio::task::spawn_blocking(plan).await.ok()?;
             let pause = started.elapsed() * 4;
             events.sync(&self.handle, status_plan.notes);

@@ -220,16 +220,18 @@ fn mesh(Config { bridge, tunnel, .. }: &Config, rules: &Rules, port: u16) -> Vec
     lines
 }
 
-/// Drops what another machine routes into the cluster, or sends in a pod's name. Addresses are checked before DNAT,
-/// after which a ClusterIP looks like a published port.
+/// Drops what another machine routes into the cluster, or sends from an address that this host routes to pods.
+/// Addresses are checked before DNAT, after which a ClusterIP looks like a published port.
 fn public(Config { bridge, link, tunnel, pods, services, .. }: &Config) -> String {
     let own = format!("\"{bridge}\", \"{link}\", \"{tunnel}\"");
+    let from_pods = format!("ip saddr {{ {pods}, {}/8 }}", stand_in(pods.network()) & Ipv4Addr::new(255, 0, 0, 0));
     let by_address = [
         "type filter hook prerouting priority -150".into(),
+        format!("{from_pods} fib saddr . iif oif missing jump only-inside"),
         // The host stays reachable even if its provider's network overlaps these ranges.
         "fib daddr . iif type local return".into(),
         format!("ip daddr {{ {pods}, {services} }} jump only-inside"),
-        format!("ip saddr {{ {pods}, {}/8 }} jump only-inside", stand_in(pods.network()) & Ipv4Addr::new(255, 0, 0, 0)),
+        format!("{from_pods} jump only-inside"),
     ];
     let by_interface = [
         "type filter hook forward priority -3".into(),

@@ -21,14 +21,17 @@ use skein_base::transport::Protocol;
 use skein_io::Calls;
 use skein_io::iptables::FirewallError;
 use skein_routing::Routes;
+use skein_routing::host_listeners::Ports;
 use skein_routing::machine::Machine;
 use skein_routing::policy::{BlockedServices, ServiceBlocker};
+use skein_routing::port_claims::remedy;
 use skein_routing::routes::Listen;
 
 use crate::firewall::{self, DnatTarget, Firewall, Rules};
 
 use super::access::{Access, v4};
 use super::exit::Exit;
+use super::host_ports::HostPorts;
 use super::namespace::Namespace;
 use super::shared::{Config, Shared, lock};
 use super::sockets::{SharedFd, Sockets, is_own};
@@ -39,6 +42,8 @@ const FIREWALL_CHECK_INTERVAL: Duration = Duration::from_secs(30);
 /// Delay before the first retry of a port that failed to open. Only a second failure is logged, because a child process
 /// that is just starting may still hold a copy of the port's previous socket.
 const FIRST_RETRY_DELAY: Duration = Duration::from_millis(50);
+/// Interval at which the ports of host programs are read.
+const SCAN_INTERVAL: Duration = Duration::from_secs(10);
 /// Interval at which scale-to-zero Services with clients are reported.
 const DEMAND_REPORT_INTERVAL: Duration = Duration::from_secs(1);
 
@@ -52,6 +57,9 @@ pub struct ApplyErrors {
     /// Backends that the gateway refused to dial: one message per [`Rule::source`](skein_routing::http::Rule).
     #[serde(default)]
     pub refused: BTreeMap<String, String>,
+    /// The ports that are unavailable because the agent or a host program has them, once they are known.
+    #[serde(default)]
+    pub host_listeners: Option<Ports>,
 }
 
 /// The service proxy. Listens and forwards connections as the routes specify.
@@ -69,6 +77,7 @@ pub struct Proxy {
     open: BTreeMap<Listen, OpenListener>,
     /// Ports that failed to open, with the attempt count and the error.
     failing: BTreeMap<Listen, (u32, String)>,
+    host_ports: Option<HostPorts>,
     applied: watch::Sender<(Arc<Routes>, ApplyErrors)>,
     /// The pod addresses that the firewall must block (`fenced`), and those that it currently blocks (`blocked`).
     fenced: watch::Receiver<BTreeSet<Ipv4Addr>>,
@@ -103,6 +112,7 @@ impl Proxy {
             has_firewall: Arc::default(),
             open: BTreeMap::new(),
             failing: BTreeMap::new(),
+            host_ports: None,
             applied: watch::Sender::default(),
             fenced: watch::channel(BTreeSet::new()).1,
             blocked: watch::Sender::default(),
@@ -163,9 +173,19 @@ impl Proxy {
     /// Runs until `shutdown` or until the routes channel closes, then drains connections for a while.
     pub async fn run(mut self, shutdown: CancellationToken) {
         let mut next_check = Instant::now() + FIREWALL_CHECK_INTERVAL;
+        let mut next_scan = Instant::now() + skein_io::poll::delay(SCAN_INTERVAL);
+        // A predecessor writes the file until now.
+        self.host_ports = self.shared.config.ports_file.clone().map(HostPorts::load);
+        self.scan().await;
+        let mut is_stale = true;
         loop {
-            let routes = Arc::clone(&self.routes.borrow_and_update());
-            self.apply(routes).await;
+            if std::mem::replace(&mut is_stale, true) {
+                let routes = Arc::clone(&self.routes.borrow_and_update());
+                self.apply(routes).await;
+            }
+            if let Some(host_ports) = &self.host_ports {
+                host_ports.save();
+            }
             let retry = self.retry();
             tokio::select! {
                 biased;
@@ -173,6 +193,10 @@ impl Proxy {
                 () = sleep_until(next_check) => {
                     self.housekeeping().await;
                     next_check = Instant::now() + FIREWALL_CHECK_INTERVAL;
+                }
+                () = sleep_until(next_scan), if self.host_ports.is_some() => {
+                    is_stale = self.scan().await || !self.failing.is_empty();
+                    next_scan = Instant::now() + skein_io::poll::delay(SCAN_INTERVAL);
                 }
                 changed = self.routes.changed() => if changed.is_err() { break },
                 Ok(()) = self.fenced.changed() => {}
@@ -186,6 +210,45 @@ impl Proxy {
     fn retry(&self) -> Duration {
         let is_new = self.failing.values().any(|(attempts, _)| *attempts == 1);
         if is_new { FIRST_RETRY_DELAY } else { self.shared.config.retry }
+    }
+
+    /// Looks for host programs, and returns whether anything has changed.
+    async fn scan(&mut self) -> bool {
+        let Some(host_ports) = &mut self.host_ports else { return false };
+        lock(&self.sockets.inherited).values().for_each(|socket| host_ports.add_own(socket));
+        for (listen, socket) in lock(&self.sockets.open).iter() {
+            if !matches!(listen, Listen::Virtual { .. }) {
+                host_ports.add_own(socket);
+            }
+        }
+        let address = self.routes.borrow().machine.address;
+        host_ports.scan(address).await
+    }
+
+    /// Returns the ports that stay closed because their claims have found a host program there.
+    async fn refused_ports(&mut self, routes: &Routes) -> BTreeSet<Listen> {
+        let Some(host_ports) = &mut self.host_ports else { return BTreeSet::new() };
+        let has_new_claims = host_ports.set_claims(routes);
+        // A predecessor of an older build has recorded nothing.
+        host_ports.record_open(|listen| lock(&self.sockets.inherited).contains_key(listen));
+        if has_new_claims || self.failing.values().any(|(attempts, _)| *attempts == 1) {
+            self.scan().await;
+        }
+        let refused = self.host_ports.iter().flat_map(HostPorts::refused);
+        refused.filter(|listen| !self.is_reserved(*listen, &routes.machine)).collect()
+    }
+
+    fn errors(&self, refused_ports: &BTreeSet<Listen>, firewall: Option<String>) -> ApplyErrors {
+        let failing = self.failing.iter().filter(|(_, (attempts, _))| *attempts > 1);
+        let mut closed: Vec<_> = failing.map(|(listen, (_, why))| (*listen, why.clone())).collect();
+        closed.extend(refused_ports.iter().map(|listen| {
+            let remedy = remedy("Service, pod or Gateway", *listen);
+            (*listen, format!("a program of the host had it first; once that has given it up, {remedy}"))
+        }));
+        let reserved = self.shared.config.reserved.iter().map(|port| (*port, Protocol::Tcp));
+        let host_listeners =
+            self.host_ports.as_ref().map(|it| it.listeners().iter().copied().chain(reserved).collect());
+        ApplyErrors { closed, firewall, refused: self.shared.gateway.refusals.current(), host_listeners }
     }
 
     async fn housekeeping(&mut self) {
@@ -214,7 +277,9 @@ impl Proxy {
     async fn apply(&mut self, routes: Arc<Routes>) {
         self.shared.update_targets(&routes);
         let redirected = Listen::Virtual { protocol: Protocol::Tcp, address: self.namespace.redirected() };
-        let wanted: BTreeSet<_> = routes.listen_addresses().chain([redirected]).collect();
+        let refused = self.refused_ports(&routes).await;
+        let wanted: BTreeSet<_> =
+            routes.listen_addresses().filter(|it| !refused.contains(it)).chain([redirected]).collect();
         let own = routes.machine.address;
         let has_moved = |listen: &Listen, at: Ipv4Addr| {
             matches!(listen, Listen::Node { .. }) && !at.is_unspecified() && Some(at) != own
@@ -234,6 +299,9 @@ impl Proxy {
             }
         }
         lock(&self.sockets.inherited).clear();
+        if let Some(host_ports) = &mut self.host_ports {
+            host_ports.record_open(|listen| self.open.contains_key(listen));
+        }
         let firewall = self.write_firewall(&routes).await.err();
         let guard = if routes.machine.is_public { "The guard against routes from outside, " } else { "" };
         let firewall = firewall
@@ -241,13 +309,7 @@ impl Proxy {
         if let Some(why) = firewall.as_ref().filter(|_| firewall != self.applied.borrow().1.firewall) {
             tracing::warn!("{why}");
         }
-        let closed = self
-            .failing
-            .iter()
-            .filter(|(_, (attempts, _))| *attempts > 1)
-            .map(|(listen, (_, why))| (*listen, why.clone()));
-        let refused = self.shared.gateway.refusals.current();
-        self.applied.send_replace((routes, ApplyErrors { closed: closed.collect(), firewall, refused }));
+        self.applied.send_replace((routes, self.errors(&refused, firewall)));
     }
 
     async fn write_firewall(&mut self, routes: &Arc<Routes>) -> Result<(), String> {
@@ -360,10 +422,13 @@ impl Proxy {
         let OpenListener { task, .. } = self.open.remove(&listen)?;
         task.abort();
         task.await.ok();
-        lock(&self.sockets.open).remove(&listen)
+        let socket = lock(&self.sockets.open).remove(&listen)?;
+        self.host_ports.iter_mut().for_each(|host_ports| host_ports.add_own(&socket));
+        Some(socket)
     }
 
     async fn finish(mut self) {
+        self.host_ports = None;
         while let Some(listen) = self.open.keys().next().copied() {
             self.close(listen).await;
         }

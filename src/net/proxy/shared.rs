@@ -59,6 +59,8 @@ pub struct Config {
     pub access_log: Option<PathBuf>,
     /// The agent's TCP ports, which nothing else may use on a node's address.
     pub reserved: Vec<u16>,
+    /// The file that records who has had which port of the host. Without it, host programs are not watched.
+    pub ports_file: Option<PathBuf>,
 }
 
 impl Default for Config {
@@ -78,6 +80,7 @@ impl Default for Config {
             wake: Duration::from_secs(120),
             access_log: None,
             reserved: Vec::new(),
+            ports_file: None,
         }
     }
 }

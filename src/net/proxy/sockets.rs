@@ -79,7 +79,7 @@ pub(super) fn is_own(address: Ipv4Addr) -> bool {
     address.is_loopback() || all.any(|own| own == address)
 }
 
-fn bind(protocol: Protocol, address: SocketAddrV4) -> io::Result<OwnedFd> {
+pub(super) fn bind(protocol: Protocol, address: SocketAddrV4) -> io::Result<OwnedFd> {
     match protocol {
         Protocol::Tcp => Ok(namespace::listen(address)?.into()),
         Protocol::Udp => {

@@ -10,7 +10,7 @@ use skein_auth::trust::{Declined, Member, advertised};
 use skein_base::time::Wall;
 use skein_object::{Key, Kind, kinds, write};
 use skein_routing::reader::Reader;
-use skein_routing::{members, site, sleep};
+use skein_routing::{host_listeners, members, site, sleep};
 use skein_state::storage::{self, Claim, PRIMARY, Volume, VolumeBinding, actions, disk, replicas, snapshots, text};
 use skein_state::store::{Author, Change, DeleteOptions, Entry, Precondition, Snapshot};
 use skein_updates::checkpoint;
@@ -23,7 +23,7 @@ use super::ForwardedWrite;
 
 /// The annotations that a worker may set on its Node. It may only remove those in [`CLUSTER_ANNOTATIONS`], which
 /// configure the whole cluster.
-const WORKER_ANNOTATIONS: [&str; 9] = [
+const WORKER_ANNOTATIONS: [&str; 10] = [
     MESH_ADDRESS,
     advertised::ANNOTATION,
     addresses::IPV6,
@@ -31,6 +31,7 @@ const WORKER_ANNOTATIONS: [&str; 9] = [
     addresses::MAPPED,
     members::DATA_PATH,
     members::CLOSED_PORTS,
+    host_listeners::ANNOTATION,
     disk::CAPACITY,
     site::REPORT,
 ];
@@ -153,7 +154,10 @@ fn edit(view: &Snapshot, worker: &str, entry: &Entry, patch: &Value) -> Option<C
     };
     let metadata = |part: &str, map: &Value| match part {
         "annotations" => all(map, &|name, value| {
-            WORKER_ANNOTATIONS.contains(&name) || value.is_null() && CLUSTER_ANNOTATIONS.contains(&name)
+            WORKER_ANNOTATIONS.contains(&name)
+                || value.is_null() && CLUSTER_ANNOTATIONS.contains(&name)
+                || name == storage::kept::ANNOTATION
+                    && (value.is_null() || storage::kept::may_report(view, entry, text(value)))
         }),
         "labels" => all(map, &|name, _| is_topology(name)),
         _ => false,

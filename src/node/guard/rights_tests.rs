@@ -69,3 +69,12 @@ fn a_worker_reports_no_field_of_a_wrong_type_on_its_claim() {
     assert!(report(json!("Bound")));
     assert!(!report(json!(5)));
 }
+
+#[test]
+fn a_worker_reports_host_listeners_only_for_its_own_node() {
+    let object =
+        json!({"apiVersion": "v1", "kind": "Node", "metadata": {"name": "n4", "uid": Uid([4; 16])}, "spec": {}});
+    let node = Entry::of(Key::cluster(&kinds::NODE, "n4"), Revision(1), &object);
+    let patch = json!({"metadata": {"annotations": {host_listeners::ANNOTATION: "22/TCP"}}});
+    assert_eq!(["n4", "n5"].map(|worker| edit(&Snapshot::default(), worker, &node, &patch).is_some()), [true, false]);
+}

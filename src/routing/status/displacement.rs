@@ -42,7 +42,7 @@ pub fn displacement_warning(view: &Snapshot, key: &Key, new: &Value, old: &Value
 fn gets_node_addresses(reader: &Reader, key: &Key, service: &Value) -> bool {
     let members = members::all(reader);
     let others = services::managed(reader, &members);
-    let others = others.iter().filter(|other| other.entry.key != *key).map(services::address_request);
+    let others = others.iter().filter(|other| other.entry.key != *key).map(|it| services::address_request(reader, it));
     let requests: Vec<_> = others.chain([services::request_of(String::new(), &key.namespace, service)]).collect();
     services::is_managed(service, &members)
         && addresses::allocate(&requests, &members).pop() == Some(Ok(Allocation::Nodes))

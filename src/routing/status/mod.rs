@@ -5,6 +5,8 @@
 //! load balancer and gateway controllers.
 
 mod displacement;
+mod port_owners;
+mod redaction;
 mod services;
 mod taken_ports;
 mod web;
@@ -17,14 +19,16 @@ use skein_base::time::Wall;
 use skein_object::Note;
 use skein_state::store::{Change, Entry, Precondition};
 
-use super::addresses::{self, Allocation};
+use super::addresses::{self, Allocation, PORTS_LOST, PORTS_REFUSED, Pool};
 use super::http::{self, Condition};
 use super::listen::Listen;
 use super::members::{self, Member};
 use super::reader::{Object, Reader, items};
-use super::{certificates, settings, sleep};
+use super::{certificates, port_claims, settings, sleep};
 
 pub use displacement::displacement_warning;
+pub use redaction::{hide, mentions};
+pub(crate) use services::{is_managed, request_of};
 pub use taken_ports::taken_port;
 
 pub use super::events::warning;
@@ -42,25 +46,44 @@ pub struct StatusPlan {
     /// Time at which to recompute even if nothing has changed.
     pub requeue_at: Option<Wall>,
     pub(super) now: Wall,
+    is_redacted: bool,
 }
 
-/// Compares the desired statuses with the snapshot. Yields no changes once they have converged.
+/// Compares the desired statuses with the snapshot. Yields no changes once they have converged. Its messages
+/// name objects of all namespaces, so only a [`redacted_plan`] may be written.
 pub fn plan(reader: &Reader, now: Wall) -> StatusPlan {
-    let mut plan = StatusPlan { changes: Vec::new(), notes: Vec::new(), requeue_at: None, now };
+    compute(reader, now, false)
+}
+
+/// Like [`plan`], but no Event or status gives away an object of another namespace.
+pub fn redacted_plan(reader: &Reader, now: Wall) -> StatusPlan {
+    let mut plan = compute(reader, now, true);
+    for Note { regarding, message, .. } in &mut plan.notes {
+        if let Some(about) = reader.get(regarding.kind, &regarding.namespace, &regarding.name) {
+            *message = redaction::redact(about, message);
+        }
+    }
+    plan
+}
+
+fn compute(reader: &Reader, now: Wall, is_redacted: bool) -> StatusPlan {
+    let mut plan = StatusPlan { changes: Vec::new(), notes: Vec::new(), requeue_at: None, now, is_redacted };
     let (members, (_, mut report)) = (members::all(reader), http::compile(reader));
     plan.notes = certificates::plan(reader, std::mem::take(&mut report.cert_requests)).1;
     plan.notes.extend(settings::warnings(reader, &members));
     let balanced = services::managed(reader, &members);
-    let requests: Vec<_> =
-        balanced.iter().map(services::address_request).chain(web::address_requests(&report)).collect();
-    let mut results = requests.iter().zip(addresses::allocate(&requests, &members));
+    let requests = balanced.iter().map(|service| services::address_request(reader, service));
+    let requests: Vec<_> = requests.chain(web::address_requests(&report)).collect();
+    let allocations = addresses::allocate(&requests, &members);
+    let owners = port_owners::PortOwners::of(&requests, &allocations, Pool::of(&members));
+    let mut results = requests.iter().zip(allocations);
     let mut on_nodes = Vec::new();
     for (service, (request, allocation)) in balanced.iter().zip(&mut results) {
         if allocation == Ok(Allocation::Nodes) {
             web::yield_ports(&mut report, request);
             on_nodes.push(request);
         }
-        services::write_status(reader, &mut plan, service, &members, (request, allocation));
+        services::write_status(reader, &mut plan, service, &members, &owners, (request, allocation));
     }
     web::write_statuses(&mut plan, report, &members, &on_nodes, results);
     web::ensure_classes(reader, &mut plan);
@@ -89,6 +112,7 @@ impl StatusPlan {
     fn conditions(&self, object: &Object, before: &Value, conditions: &[Condition]) -> Value {
         let written = conditions.iter().map(|Condition { name, is_true, reason, message }| {
             let status = if *is_true { "True" } else { "False" };
+            let message = if self.is_redacted { redaction::redact(&object.entry, message) } else { message.clone() };
             let same = items(before).find(|old| old["type"] == *name && old["status"] == status);
             let since = same.map_or_else(|| self.now.to_string().into(), |old| old["lastTransitionTime"].clone());
             let mut condition = json!({"type": name, "status": status, "reason": reason, "message": message, "lastTransitionTime": since});
@@ -97,7 +121,11 @@ impl StatusPlan {
             }
             condition
         });
-        let is_foreign = |name: &str| name.contains('/') && conditions.iter().all(|ours| ours.name != name);
+        let is_foreign = |name: &str| {
+            name.contains('/')
+                && ![PORTS_REFUSED, PORTS_LOST].contains(&name)
+                && conditions.iter().all(|ours| ours.name != name)
+        };
         let mut all: Vec<_> =
             items(before).filter(|old| old["type"].as_str().is_some_and(is_foreign)).cloned().collect();
         all.extend(written);
@@ -126,5 +154,15 @@ fn reachable_addresses<'a>(
     (open, (!closed.is_empty()).then(|| closed.join("; ")))
 }
 
+/// Adds to a message of [`reachable_addresses`] how an object of `kind` gets the first of `ports` that is closed.
+fn with_remedy<'a>(why: String, kind: &str, mut ports: impl Iterator<Item = &'a Listen>, members: &[Member]) -> String {
+    match ports.find(|port| members.iter().any(|member| member.cannot_open(**port))) {
+        Some(port) => format!("{why}; to get a port that a program has given up, {}", port_claims::remedy(kind, *port)),
+        None => why,
+    }
+}
+
+#[cfg(test)]
+mod namespace_tests;
 #[cfg(test)]
 mod tests;

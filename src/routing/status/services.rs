@@ -8,18 +8,18 @@ use skein_base::transport::Protocol;
 use skein_object::{Selector, kinds};
 use skein_state::store::class::LOAD_BALANCER_CONDITION;
 
-use crate::addresses::{AddressRequest, Allocation, ON_NODES};
+use crate::addresses::{AddressRequest, Allocation, CLASS, ON_LAN, ON_NODES, PORTS_LOST, PORTS_REFUSED, is_stale};
 use crate::http::Condition;
 use crate::listen::Listen;
 use crate::members::{CLOUD_PROVIDER, Member};
+use crate::port_claims::granted_ports;
 use crate::reader::{Object, Reader, items, number, text};
 use crate::site;
 use crate::slice_names::SERVICE_NAME;
 
-use super::{StatusPlan, reachable_addresses};
+use super::port_owners::{ForeignPorts, PortOwners};
+use super::{StatusPlan, reachable_addresses, with_remedy};
 
-/// The `loadBalancerClass` of the built-in load balancer.
-const CLASS: &str = "skein.dev/lan";
 /// Service annotation that keeps it on the nodes' own addresses although the cluster has a LAN range.
 const NODE_ADDRESSES: &str = "skein.dev/node-addresses";
 /// Accepted annotation prefixes: Skein's own and MetalLB's, which most bare-metal manifests use.
@@ -41,16 +41,24 @@ pub fn is_managed(service: &Value, members: &[Member]) -> bool {
 }
 
 fn reason(service: &Value) -> Option<&str> {
-    items(&service["status"]["conditions"]).find(|condition| condition["type"] == LOAD_BALANCER_CONDITION)?["reason"]
-        .as_str()
+    condition(service, LOAD_BALANCER_CONDITION)?["reason"].as_str()
+}
+
+fn condition<'a>(service: &'a Value, name: &str) -> Option<&'a Value> {
+    items(&service["status"]["conditions"]).find(|condition| condition["type"] == name)
 }
 
 fn ingress_points(service: &Value) -> &Value {
     &service["status"]["loadBalancer"]["ingress"]
 }
 
-pub fn address_request(service: &Object) -> AddressRequest {
-    request_of(service.title(), service.namespace(), &service.value)
+pub fn address_request(reader: &Reader, service: &Object) -> AddressRequest {
+    let mut request = request_of(service.title(), service.namespace(), &service.value);
+    if !request.refused.is_empty() {
+        let is_granted = granted_ports(reader, service.namespace());
+        request.refused.retain(|port| !is_granted(*port));
+    }
+    request
 }
 
 pub fn request_of(owner: String, namespace: &str, service: &Value) -> AddressRequest {
@@ -60,8 +68,15 @@ pub fn request_of(owner: String, namespace: &str, service: &Value) -> AddressReq
     let port = |port: &Value| {
         Some(Listen::Node { protocol: Protocol::of(port["protocol"].as_str())?, port: number(&port["port"])? })
     };
+    let ports_in = |name| {
+        let listed = condition(service, name).map_or("", |condition| text(&condition["message"]));
+        listed.split(',').filter_map(Listen::parse).collect()
+    };
     AddressRequest {
         owner,
+        namespace: namespace.to_owned(),
+        refused: ports_in(PORTS_REFUSED),
+        lost: ports_in(PORTS_LOST),
         ports: items(&spec["ports"]).filter_map(port).collect(),
         requested: listed
             .or(spec["loadBalancerIP"].as_str())
@@ -71,6 +86,7 @@ pub fn request_of(owner: String, namespace: &str, service: &Value) -> AddressReq
         site: annotations[site::LABEL].as_str().map(str::to_owned),
         stays_on_nodes: annotations[NODE_ADDRESSES] == "true",
         current: match reason(service) {
+            reason if is_stale(spec["loadBalancerClass"].as_str(), reason) => None,
             Some(ON_NODES) => Some(Allocation::Nodes),
             _ => text(&ingress_points(service)[0]["ip"]).parse().ok().map(Allocation::Lan),
         },
@@ -85,18 +101,25 @@ pub fn write_status(
     plan: &mut StatusPlan,
     service: &Object,
     members: &[Member],
+    owners: &PortOwners,
     (request, allocation): (&AddressRequest, Result<Allocation, String>),
 ) {
+    let foreign = if allocation.is_err() { owners.foreign(request) } else { ForeignPorts::default() };
     let (reason, (addresses, problem)) = match allocation {
         Err(why) => ("AllocationFailed", (Vec::new(), Some(why))),
-        Ok(Allocation::Lan(address)) => ("LanAddress", (vec![address], None)),
+        Ok(Allocation::Lan(address)) => (ON_LAN, (vec![address], None)),
         Ok(Allocation::Nodes) => {
             let with_pods = request.needs_pods.as_ref().map(|_| nodes_with_pods(reader, service));
             let has_pods = |member: &Member| with_pods.as_ref().is_none_or(|nodes| nodes.contains(&member.name));
             let is_at_site = |member: &Member| request.site.as_ref().is_none_or(|site| member.is_at(site));
-            let members =
+            let serving =
                 members.iter().filter(|member| request.accepts(member) && is_at_site(member) && has_pods(member));
-            (ON_NODES, reachable_addresses(Allocation::Nodes, &request.ports, members))
+            let (addresses, problem) = reachable_addresses(Allocation::Nodes, &request.ports, serving);
+            let explain = |why| {
+                let is_granted = granted_ports(reader, service.namespace());
+                with_remedy(why, "Service", request.ports.iter().filter(|port| !is_granted(**port)), members)
+            };
+            (ON_NODES, (addresses, problem.map(explain)))
         }
     };
     if let Some(why) = &problem {
@@ -108,7 +131,13 @@ pub fn write_status(
         reason,
         message: problem.unwrap_or_default(),
     };
-    let conditions = plan.conditions(service, &service.value["status"]["conditions"], &[condition]);
+    let listing = |(name, ports): (&'static str, Vec<Listen>)| {
+        let message = Vec::from_iter(ports.iter().map(Listen::to_string)).join(",");
+        (!ports.is_empty()).then_some(Condition { name, is_true: true, reason: "AnotherNamespace", message })
+    };
+    let listings = [(PORTS_REFUSED, foreign.refused), (PORTS_LOST, foreign.lost)].into_iter().filter_map(listing);
+    let ours: Vec<_> = listings.chain([condition]).collect();
+    let conditions = plan.conditions(service, &service.value["status"]["conditions"], &ours);
     let points: Vec<_> = addresses.iter().map(|address| json!({"ip": address, "ipMode": "VIP"})).collect();
     let balancer = if points.is_empty() { json!({}) } else { json!({"ingress": points}) };
     plan.set_status(service, [("loadBalancer", balancer), ("conditions", conditions)]);

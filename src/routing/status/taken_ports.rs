@@ -22,7 +22,7 @@ pub fn taken_port(view: &Snapshot, key: &Key, new: &Value, old: &Value) -> Optio
     if new["spec"]["type"] != "LoadBalancer" || !request_of(String::new(), &key.namespace, new).stays_on_nodes {
         return None;
     }
-    let (had, mut added) = (ports_on_nodes(old), Vec::from_iter(items(&new["spec"]["ports"]).enumerate()));
+    let (had, mut added) = (ports_on_nodes(old, true), Vec::from_iter(items(&new["spec"]["ports"]).enumerate()));
     added.retain(|(_, entry)| port(entry, "port").is_some_and(|port| !had.contains(&port)));
     if added.is_empty() {
         return None;
@@ -36,15 +36,17 @@ pub fn taken_port(view: &Snapshot, key: &Key, new: &Value, old: &Value) -> Optio
         view.list(&kinds::SERVICE, None).filter(|it| mentions(it, "LoadBalancer") || mentions(it, "nodePort"));
     let pods = view.list(&kinds::POD, None).filter(|pod| mentions(pod, "hostPort"));
     let taken: Vec<_> =
-        services.chain(pods).filter(|it| counts(it)).flat_map(|it| ports_on_nodes(&it.value())).collect();
+        services.chain(pods).filter(|it| counts(it)).flat_map(|it| ports_on_nodes(&it.value(), false)).collect();
     added.iter().find(|(_, entry)| port(entry, "port").is_some_and(|port| taken.contains(&port))).map(|it| it.0)
 }
 
 /// Lists the ports that a Service or a pod has on nodes, each as whether it is UDP and its number.
-fn ports_on_nodes(object: &Value) -> Vec<(bool, u64)> {
+fn ports_on_nodes(object: &Value, with_refused: bool) -> Vec<(bool, u64)> {
     let (spec, request) = (&object["spec"], request_of(String::new(), "", object));
     let mut all: Vec<_> = items(&spec["ports"]).filter_map(|entry| port(entry, "nodePort")).collect();
-    if spec["type"] == "LoadBalancer" && (request.stays_on_nodes || request.current == Some(Allocation::Nodes)) {
+    // A Service that waits for another namespace's port must not keep its owner from coming back.
+    let is_pinned = request.stays_on_nodes && (with_refused || request.refused.is_empty());
+    if spec["type"] == "LoadBalancer" && (is_pinned || request.current == Some(Allocation::Nodes)) {
         all.extend(items(&spec["ports"]).filter_map(|entry| port(entry, "port")));
     }
     for container in items(&spec["containers"]).chain(items(&spec["initContainers"])) {

@@ -13,7 +13,7 @@ use crate::listen::Listen;
 use crate::members::Member;
 use crate::reader::{Object, Reader, items};
 
-use super::{StatusPlan, reachable_addresses};
+use super::{StatusPlan, reachable_addresses, with_remedy};
 
 pub const INGRESS_PORTS: [Listen; 2] =
     [Listen::Node { protocol: Protocol::Tcp, port: 80 }, Listen::Node { protocol: Protocol::Tcp, port: 443 }];
@@ -51,6 +51,7 @@ pub fn ensure_classes(reader: &Reader, plan: &mut StatusPlan) {
 pub fn address_requests(report: &Report) -> Vec<AddressRequest> {
     let gateways = report.gateways.iter().map(|gateway| AddressRequest {
         owner: gateway.object.title(),
+        namespace: gateway.object.namespace().to_owned(),
         ports: gateway.listeners.iter().map(|listener| listener.at(None)).collect(),
         requested: gateway.requested.clone(),
         current: gateway.address.map(Allocation::Lan),
@@ -154,6 +155,8 @@ fn write_gateway_status(
         Err(why) => (Vec::new(), Some(why.clone())),
     };
     let (addresses, problem) = reach(&request.ports);
+    let own_ports = request.ports.iter().filter(|port| allocation.is_ok() && !INGRESS_PORTS.contains(port));
+    let problem = problem.map(|why| with_remedy(why, "Gateway", own_ports, members));
     let served = match (accepted.is_true, addresses.is_empty()) {
         (false, _) => Err(("Invalid", "the Gateway is not accepted".to_owned())),
         (true, true) => Err(("Pending", "the Gateway has no address".to_owned())),

@@ -193,7 +193,7 @@ fn load_balancers_without_an_address_say_why() {
     expect(&world.why("svc/second"), "LoadBalancerPortConflict", &["8000/TCP", "Service classified/first"]);
     expect(&world.why("svc/fixed"), "LoadBalancerNoAddress", &["192.0.2.99"]);
     expect(&world.why("svc/foreign"), "LoadBalancerNoController", &["example.com/lb"]);
-    expect(&world.why("svc/closed"), "HostPortTaken", &["8003/TCP is taken on node n1"]);
+    expect(&world.why("svc/closed"), "HostPortTaken", &["8003/TCP is taken on node n1", "add port:8003/TCP"]);
     expect(&world.why("svc/node"), "HostPortTaken", &["30080/TCP is taken on node n1"]);
     let told = world.problems_as(&tenant);
     expect(&told, "LoadBalancerPortConflict", &["another namespace's Service"]);

@@ -32,7 +32,7 @@ pub fn settle(world: &mut World) {
     world.wait(5);
     for _ in 0..3 {
         let (view, now) = (world.machine.view(), world.machine.clock().wall);
-        let (plan, _) = Reader::track(&view, |reader| status::plan(reader, now));
+        let (plan, _) = Reader::track(&view, |reader| status::redacted_plan(reader, now));
         plan.changes.into_iter().for_each(|change| world.request(change));
     }
 }

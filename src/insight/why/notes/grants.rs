@@ -16,9 +16,8 @@ pub fn all_granted(scope: &Scope<'_>) -> Option<Finding> {
     let summary = "The setting grant-all is on: every namespace may add to the host names of others, take node ports \
                    that are in use, and set backup hooks.";
     let is_on = scope.may_get(&Key::cluster(&NAMESPACE, settings::NAMESPACE)) && grants::all_granted(scope.snapshot);
-    is_on.then(|| {
-        Finding::info("AllGranted", ObjectRef::cluster(), summary).command("agent settings set grant-all off")
-    })
+    is_on
+        .then(|| Finding::info("AllGranted", ObjectRef::cluster(), summary).command("agent settings set grant-all off"))
 }
 
 /// Lists the grants of a namespace that the user may read.

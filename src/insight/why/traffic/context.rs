@@ -6,7 +6,7 @@ use std::rc::Rc;
 
 use serde_json::Value;
 
-use skein_object::{Key, Note, gateway, kinds};
+use skein_object::{Key, Note, kinds};
 use skein_routing::certificates::{self, Order};
 use skein_routing::members::CLOSED_PORTS;
 use skein_routing::policy::Isolation;
@@ -18,6 +18,8 @@ use crate::scope::Scope;
 use crate::text;
 
 use super::spec::Templates;
+
+pub use skein_routing::status::mentions;
 
 /// Maximum number of searches for a selector's near miss in one answer. Each reads all pods of a namespace.
 const MAX_SEARCHES: usize = 20;
@@ -111,10 +113,7 @@ impl<'a> Context<'a> {
     /// Removes the names of objects outside `namespace` that the user may not read from one of routing's messages.
     pub fn redact(&self, namespace: &str, message: &str) -> String {
         let hidden = mentions(message).into_iter().filter(|key| key.namespace != namespace && !self.scope.may_get(key));
-        let hide = |message: String, key: Key| {
-            message.replacen(&text::name(&key), &format!("another namespace's {}", key.kind.kind), 1)
-        };
-        hidden.fold(message.to_owned(), hide)
+        hidden.fold(message.to_owned(), |message, key| status::hide(&message, &key))
     }
 
     fn verdicts(&self) -> &Verdicts {
@@ -132,23 +131,4 @@ impl<'a> Context<'a> {
             verdicts
         })
     }
-}
-
-/// Lists the objects that a message names as `Kind namespace/name`.
-pub fn mentions(message: &str) -> Vec<Key> {
-    let words: Vec<&str> = message.split(' ').collect();
-    let key = |pair: &[&str]| {
-        let kind = match pair[0] {
-            "Service" => &kinds::SERVICE,
-            "Secret" => &kinds::SECRET,
-            "Ingress" => &kinds::INGRESS,
-            "NetworkPolicy" => &kinds::NETWORK_POLICY,
-            name @ ("Gateway" | "HTTPRoute" | "GRPCRoute" | "TLSRoute" | "TCPRoute" | "UDPRoute"
-            | "BackendTLSPolicy") => gateway::kind(name),
-            _ => return None,
-        };
-        let (namespace, name) = pair[1].trim_end_matches([',', ':', ';']).split_once('/')?;
-        Some(Key::new(kind, namespace, name))
-    };
-    words.windows(2).filter_map(key).collect()
 }

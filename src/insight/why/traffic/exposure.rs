@@ -6,7 +6,7 @@ use std::sync::Arc;
 use serde_json::{Value, json};
 
 use skein_object::{Key, kinds};
-use skein_routing::addresses::ON_NODES;
+use skein_routing::addresses::{ON_NODES, PORTS_REFUSED};
 use skein_state::store::Entry;
 
 use crate::finding::Finding;
@@ -43,6 +43,10 @@ pub fn load_balancer(context: &Context<'_>, service: &Entry) -> Option<Finding> 
         .evidence(message)
         .evidence("Use another port, or give each Service its own address: agent settings set lan-addresses FIRST-LAST")
         .command(support::edit(key))
+    } else if items(&status["conditions"]).iter().any(|it| it["type"] == PORTS_REFUSED) {
+        Finding::problem("LoadBalancerNoAddress", key, format!("{name} gets no address."))
+            .evidence(message)
+            .command(support::describe(key))
     } else if condition["reason"] == "AllocationFailed" {
         Finding::problem("LoadBalancerNoAddress", key, format!("{name} gets no address because {message}."))
             .command("agent settings ls")
@@ -76,7 +80,7 @@ fn foreign(key: &Key, object: &Value) -> Finding {
 /// Reports ports that another program holds, on all nodes or on some.
 pub fn host_port_taken(key: &Key, message: &str, is_everywhere: bool) -> Finding {
     let summary = format!(
-        "{} is not reachable on every node, because another program on the machine has its port.",
+        "{} is not reachable on every node, because another program on the machine has or had its port.",
         text::name(key)
     );
     let make = if is_everywhere { Finding::problem } else { Finding::warning };

@@ -36,6 +36,7 @@ use upstream::pool::Pool;
 
 pub(super) use connection::{health, serve};
 pub use stats::{CERTIFICATE_EXPIRY, GatewayStats};
+pub use upstream::resolve::AddressRules;
 pub use upstream::trust::system_roots;
 
 /// Maximum number of event loops, however many cores there are.

@@ -196,6 +196,9 @@ impl Store {
         }
         self.check_finalizers(&key, found, &old, &intent)?;
         let mut plan = Plan::of(key.clone(), uid, found);
+        if is_client_edit && *key.kind == kinds::SERVICE && is_load_balancer(&old) != is_load_balancer(&intent) {
+            self.clear_load_balancer(&mut plan);
+        }
         if class::has_decided_spec(key.kind) {
             let spec = to_json(&intent.remove("spec").unwrap_or(Value::Null)).to_vec();
             if found.working.registers.get(&Slot::Spec).map_or(b"null".into(), Register::value) != spec {
@@ -219,6 +222,15 @@ impl Store {
             plan.delete();
         }
         Ok(plan.done())
+    }
+
+    /// Erases a Service's address, which is only hidden while it has another type. It may be another's by the time the
+    /// Service is a load balancer again.
+    fn clear_load_balancer(&self, plan: &mut Plan) {
+        let parts = ["field/loadBalancer".to_owned(), status::part_of_condition(class::LOAD_BALANCER_CONDITION)];
+        let is_set = |part: &String| plan.after.client_status.get(part).is_some_and(|field| field.value.is_some());
+        let fields = parts.into_iter().filter(is_set).map(|part| (part, None)).collect();
+        self.plan_client_fields(plan, fields);
     }
 
     /// Rebases the caller's edit of the published state onto the unpublished working state, so that neither change is
@@ -302,6 +314,10 @@ impl Plan {
     pub(super) fn planned(self) -> Planned {
         self.done()
     }
+}
+
+fn is_load_balancer(service: &Map<String, Value>) -> bool {
+    service.get("spec").is_some_and(|spec| spec["type"] == "LoadBalancer")
 }
 
 /// Returns whether an object is marked for deletion and nothing blocks its removal.

@@ -126,3 +126,21 @@ fn dry_run_allocates_nothing() {
     rig.create(service("other", json!({"clusterIP": "10.96.7.7"})));
     assert!(rig.store.dry_run(rig.now, Author::Client, Term(1), create(wanted)).is_err());
 }
+
+#[test]
+fn a_load_balancer_does_not_return_with_its_old_address() {
+    let (mut rig, key) = (Rig::new(1), Key::new(&kinds::SERVICE, "shop", "web"));
+    let of_type = |kind: &str| service("web", json!({"type": kind, "ports": ports()}));
+    let assigned = json!({"loadBalancer": {"ingress": [{"ip": "192.0.2.1"}]},
+        "conditions": [{"type": "skein.dev/LoadBalancer", "status": "True"}]});
+    rig.create(of_type("LoadBalancer"));
+    rig.commit(status(&key, assigned.clone())).unwrap();
+    assert_eq!(rig.update(of_type("LoadBalancer"))["status"], assigned);
+    rig.update(of_type("ClusterIP"));
+    // As an older build, or a late write of the leader, leaves it.
+    rig.commit(status(&key, assigned)).unwrap();
+    assert_eq!(rig.update(of_type("LoadBalancer"))["status"], json!({"loadBalancer": {}}));
+    rig.crash();
+    rig.flush();
+    assert_eq!(rig.get(&key).unwrap()["status"], json!({"loadBalancer": {}}));
+}

@@ -4,11 +4,12 @@
 
 use std::collections::BTreeMap;
 use std::io::{self, ErrorKind};
-use std::net::{Ipv4Addr, SocketAddr, SocketAddrV4, UdpSocket};
-use std::sync::Mutex;
+use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr, SocketAddrV4, UdpSocket};
+use std::sync::{Arc, Mutex};
 use std::time::{Duration, Instant};
 
-use tokio::sync::Notify;
+use ipnet::Ipv4Net;
+use tokio::sync::{Notify, watch};
 
 use skein_base::transport::Protocol;
 use skein_routing::Routes;
@@ -19,6 +20,8 @@ use crate::proxy::shared::lock;
 
 /// Interval after which a rejection is reported again if requests still hit it.
 const REPORT_INTERVAL: Duration = Duration::from_secs(600);
+/// The owner of loopback and link-local addresses.
+const ON_LINK: &str = "the node or its link";
 
 /// An external name resolved to an address that the gateway does not dial for tenants.
 #[derive(Debug, thiserror::Error)]
@@ -27,6 +30,29 @@ pub struct NotPermitted {
     host: String,
     address: Ipv4Addr,
     owner: &'static str,
+}
+
+/// The rules for an `auth-url`, for other clients that dial an address of a tenant's choice.
+pub struct AddressRules(Access);
+
+impl AddressRules {
+    /// Creates the rules for a cluster with these address ranges.
+    pub fn new(pods: Ipv4Net, services: Ipv4Net, routes: watch::Receiver<Arc<Routes>>) -> Self {
+        Self(Access::new(pods, pods, None, routes).with_services(services))
+    }
+
+    /// Names the part of the cluster that owns an address, or returns `None` if it may be dialled.
+    ///
+    /// # Errors
+    /// Fails if the host cannot tell whether the address is its own.
+    pub fn owner(&self, to: SocketAddr) -> io::Result<Option<&'static str>> {
+        let to = SocketAddr::new(to.ip().to_canonical(), to.port());
+        Ok(match to {
+            _ if is_on_link(to.ip()) => Some(ON_LINK),
+            SocketAddr::V4(v4) => owner(&self.0, v4, is_local(to)?, true),
+            SocketAddr::V6(_) => is_local(to)?.then_some("a node"),
+        })
+    }
 }
 
 /// Looks up a fully qualified name in the cluster's DNS.
@@ -44,7 +70,7 @@ pub async fn external(access: &Access, host: &str, port: u16, or_gateway: bool) 
     let mut all = tokio::net::lookup_host((host, port)).await?;
     let found = all.find_map(|at| if let SocketAddr::V4(at) = at { Some(at) } else { None });
     let found = found.ok_or_else(|| io::Error::other(format!("{host} has no IPv4 address")))?;
-    match owner(access, found, is_local(found)?, or_gateway) {
+    match owner(access, found, is_local(found.into())?, or_gateway) {
         Some(owner) => Err(io::Error::new(
             ErrorKind::NotFound,
             NotPermitted { host: host.to_owned(), address: *found.ip(), owner },
@@ -56,8 +82,8 @@ pub async fn external(access: &Access, host: &str, port: u16, or_gateway: bool) 
 /// Names the part of the cluster that owns an address, or returns `None` if it may be dialled.
 fn owner(access: &Access, to: SocketAddrV4, is_local: bool, or_gateway: bool) -> Option<&'static str> {
     let (routes, address, protocol) = (access.routes(), *to.ip(), Protocol::Tcp);
-    if address.is_loopback() || address.is_link_local() || address.octets()[0] == 0 {
-        return Some("the node or its link");
+    if is_on_link(address.into()) {
+        return Some(ON_LINK);
     }
     let (outer, on_nodes) = (Listen::Outer { protocol, address: to }, Listen::Node { protocol, port: to.port() });
     let is_node = is_local || routes.machine.addresses.contains(&address);
@@ -75,11 +101,19 @@ fn owner(access: &Access, to: SocketAddrV4, is_local: bool, or_gateway: bool) ->
     }
 }
 
+fn is_on_link(address: IpAddr) -> bool {
+    match address {
+        IpAddr::V4(address) => address.is_loopback() || address.is_link_local() || address.octets()[0] == 0,
+        IpAddr::V6(address) => address.is_loopback() || address.is_unicast_link_local() || address.is_unspecified(),
+    }
+}
+
 /// Returns whether an address belongs to any of this host's interfaces, in which case the kernel also picks it as the
 /// source. Connecting a UDP socket sends nothing.
-fn is_local(to: SocketAddrV4) -> io::Result<bool> {
-    let socket = UdpSocket::bind((Ipv4Addr::UNSPECIFIED, 0))?;
-    Ok(socket.connect(to).is_ok() && socket.local_addr()?.ip() == *to.ip())
+fn is_local(to: SocketAddr) -> io::Result<bool> {
+    let any: IpAddr = if to.is_ipv4() { Ipv4Addr::UNSPECIFIED.into() } else { Ipv6Addr::UNSPECIFIED.into() };
+    let socket = UdpSocket::bind((any, 0))?;
+    Ok(socket.connect(to).is_ok() && socket.local_addr()?.ip() == to.ip())
 }
 
 /// Recent [`NotPermitted`] errors, one per Ingress, which the agent turns into Events.
@@ -119,12 +153,21 @@ impl Refusals {
 
 #[cfg(test)]
 mod tests {
-    use std::sync::Arc;
-
     use skein_routing::http::{GatewayConfig, GatewayPort};
     use skein_routing::machine::Machine;
 
     use super::*;
+
+    #[test]
+    fn loopback_and_link_local_addresses_of_both_families_are_the_nodes() {
+        for address in ["127.0.0.2", "0.0.0.0", "169.254.7.7", "::1", "::", "fe80::7"] {
+            assert!(is_on_link(address.parse().unwrap()), "{address}");
+        }
+        assert!(!is_on_link("2001:db8::7".parse().unwrap()));
+        let range = "10.0.0.0/8".parse().unwrap();
+        let rules = AddressRules::new(range, range, watch::channel(Arc::default()).1);
+        assert_eq!(rules.owner("[::ffff:127.0.0.2]:80".parse().unwrap()).unwrap(), Some(ON_LINK));
+    }
 
     #[test]
     fn only_addresses_outside_the_cluster_are_dialled() {

@@ -2,10 +2,14 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::path::PathBuf;
+use std::sync::Arc;
 
 use serde_json::Value;
 
 use crate::diagnostic::{Position, Warning};
+
+/// The variables that one string refers to, each with the text that it has contributed.
+pub type Substituted = Arc<BTreeMap<String, String>>;
 
 /// The meaning of a set of Compose files.
 #[derive(Clone, Debug, Default)]
@@ -25,6 +29,8 @@ pub struct Project {
     pub environment: BTreeMap<String, String>,
     /// The places where the model's values were written, by their paths in the model. A list index is a decimal number.
     pub positions: BTreeMap<Vec<String>, Position>,
+    /// The model's scalars that refer to a variable, set or not, or come from an `env_file`, by the same paths.
+    pub substituted: BTreeMap<Vec<String>, Substituted>,
     /// The absolute forms of the bind sources that were written as relative paths. `~` is not relative.
     pub relative_binds: BTreeSet<PathBuf>,
     /// The loader's warnings.
@@ -32,6 +38,12 @@ pub struct Project {
 }
 
 impl Project {
+    /// Whether the value at `path` in the model, or a part of it, is among [`Self::substituted`].
+    pub fn uses_variables(&self, path: &[&str]) -> bool {
+        let path: Vec<String> = path.iter().map(|&key| key.to_owned()).collect();
+        self.substituted.range(path.clone()..).next().is_some_and(|(found, _)| found.starts_with(&path))
+    }
+
     /// Returns the place of the value at `path` in the model, or else of its nearest ancestor that has one.
     pub fn position(&self, path: &[&str]) -> Position {
         let path: Vec<String> = path.iter().map(|&key| key.to_owned()).collect();

@@ -2,8 +2,9 @@
 
 use std::collections::BTreeMap;
 
-use k8s_openapi::api::core::v1::{ConfigMap, Container, EnvFromSource, EnvVar, Secret, Service};
+use k8s_openapi::api::core::v1::{ConfigMap, Container, EnvFromSource, EnvVar, Secret, SecretKeySelector, Service};
 
+use skein_object::container_options::HIDDEN_VARIABLE_PREFIX;
 use skein_object::{Key, kinds};
 use skein_state::store::Snapshot;
 
@@ -63,10 +64,11 @@ impl Env {
         }
     }
 
-    /// Returns all variables: the container's own in order, then those of services that it did not set itself.
+    /// Returns all but the hidden variables: the container's own in order, then those of services that it did not set.
     pub fn variables(&self) -> Vec<(String, String)> {
         let services = self.services.iter().filter(|(name, _)| self.own.iter().all(|(own, _)| own != *name));
-        self.own.iter().cloned().chain(services.map(|(k, v)| (k.clone(), v.clone()))).collect()
+        let own = self.own.iter().filter(|(name, _)| !name.starts_with(HIDDEN_VARIABLE_PREFIX));
+        own.cloned().chain(services.map(|(k, v)| (k.clone(), v.clone()))).collect()
     }
 
     fn lookup(&self, name: &str) -> Option<&str> {
@@ -107,12 +109,7 @@ impl Env {
             return if value.is_none() && !optional { Err(missing()) } else { Ok(value) };
         }
         if let Some(r) = &from.secret_key_ref {
-            let optional = r.optional.unwrap_or(false);
-            let secret = require(secret(view, namespace, &r.name)?, optional, "secret", &r.name)?;
-            let value = secret.as_ref().and_then(|s| s.data.as_ref()?.get(&r.key));
-            let missing = || format!("couldn't find key {} in Secret {namespace}/{}", r.key, r.name);
-            let value = value.map(|bytes| String::from_utf8_lossy(&bytes.0).into_owned());
-            return if value.is_none() && !optional { Err(missing()) } else { Ok(value) };
+            return secret_value(view, namespace, r);
         }
         match &from.file_key_ref {
             Some(file) if file.optional == Some(true) => Ok(None),
@@ -140,6 +137,16 @@ pub(super) fn secret(view: &Snapshot, namespace: &str, name: &str) -> Result<Opt
         }
         entry => Ok(entry.and_then(|entry| entry.typed())),
     }
+}
+
+/// Returns one value of a Secret; `None` if it is optional and missing.
+pub(super) fn secret_value(view: &Snapshot, namespace: &str, r: &SecretKeySelector) -> Result<Option<String>, String> {
+    let optional = r.optional.unwrap_or(false);
+    let secret = require(secret(view, namespace, &r.name)?, optional, "secret", &r.name)?;
+    let value = secret.as_ref().and_then(|s| s.data.as_ref()?.get(&r.key));
+    let missing = || format!("couldn't find key {} in Secret {namespace}/{}", r.key, r.name);
+    let value = value.map(|bytes| String::from_utf8_lossy(&bytes.0).into_owned());
+    if value.is_none() && !optional { Err(missing()) } else { Ok(value) }
 }
 
 /// Returns upstream's "not found" error if `object` is `None` and not optional.

@@ -6,8 +6,10 @@ use k8s_openapi::api::core::v1::LifecycleHandler;
 
 use skein_base::time::Mono;
 use skein_object::NoteType::{Normal, Warning};
+use skein_state::store::Snapshot;
 
 use super::action::{PodStep, ProbeId, ProbeKind, ProbeSpec};
+use super::hidden::Hidden;
 use super::pod::{Context, Worker};
 use super::probes::{self, ProbeOutcome, ProbeTarget};
 use super::slot::{ContainerSlot, Hook, Kill, RestartMode};
@@ -30,6 +32,10 @@ impl Worker {
         }
     }
 
+    fn hidden<'a>(&'a self, view: &'a Snapshot, i: usize) -> Hidden<'a> {
+        Hidden { view, namespace: &self.pod.namespace, container: &self.slots[i].container }
+    }
+
     fn should_probe(&self, i: usize) -> bool {
         let slot = &self.slots[i];
         slot.kill.is_none() && slot.running().is_some_and(|run| run.post_start == Hook::Done)
@@ -45,16 +51,20 @@ impl Worker {
         let Some(run) = slot.run.as_mut() else { return };
         let target = ProbeTarget { container: &slot.container, id: &run.id, attempt: run.attempt, address, up: cx.up };
         let specs = run.probes.take_due(cx.now.mono, &target);
-        let (due, name) = (run.probes.due(cx.up), slot.container.name.clone());
+        let name = slot.container.name.clone();
         for spec in specs {
             match spec {
-                Ok(probe) => self.send(cx, PodStep::Probe(probe)),
+                Ok(probe) => match self.hidden(cx.view, i).reveal(probe.handler) {
+                    Ok(handler) => self.send(cx, PodStep::Probe(ProbeSpec { handler, ..probe })),
+                    Err(message) => self.record_probe_result(cx, i, probe.id.probe, false, &message),
+                },
                 Err((kind, message)) => {
                     let message = format!("{} probe errored: {message}", kind_name(kind));
                     self.note_on(cx, &name, Warning, "Unhealthy", message);
                 }
             }
         }
+        let due = self.slots[i].run.as_ref().and_then(|run| run.probes.due(cx.up));
         if let Some(due) = due.filter(|_| self.should_probe(i)) {
             self.probe_due = Some(self.probe_due.map_or(due, |other| other.min(due)));
         }
@@ -90,6 +100,7 @@ impl Worker {
         let outcome = run.probes.record(cx.now.mono, kind, ok, cx.up);
         self.dirty |= outcome != ProbeOutcome::Nothing;
         if was_in_flight && !ok {
+            let message = self.hidden(cx.view, i).redact(message);
             self.note_on(cx, &name, Warning, "Unhealthy", format!("{} probe failed: {message}", kind_name(kind)));
         }
         if was_in_flight && ok && !message.is_empty() && self.slots[i].running().is_some_and(|r| r.probes.is_http(kind))
@@ -199,6 +210,7 @@ impl Worker {
             address,
             "kube-lifecycle/1.37",
         );
+        let handler = handler.and_then(|handler| self.hidden(cx.view, i).reveal(handler));
         let id = ProbeId { container: slot.name().to_owned(), attempt: run.attempt, probe: kind };
         let timeout = limit.since(cx.now.mono);
         let probe = ProbeSpec { id, container: run.id.clone(), handler: handler.ok()?, timeout };

@@ -42,6 +42,7 @@ mod expansion;
 mod fencing;
 mod fields;
 pub mod gauges;
+mod hidden;
 mod hooks;
 mod host_device;
 mod image;

@@ -1,5 +1,6 @@
 """`agent compose` with real Docker: nginx, an app and PostgreSQL come up, are changed, lose a node and go down."""
 
+import base64
 import fcntl
 import json
 import os
@@ -237,9 +238,9 @@ class Laptop(unittest.TestCase):
         project = Project("tenant", """
             services:
               web: {image: web:1, stop_signal: SIGKILL, container_name: site, ports: ["8082:80"], volumes: ["cache:/cache"]}
-              client: {image: web:1, stop_signal: SIGKILL, volumes: ["./data:/data"]}
+              client: {image: web:1, stop_signal: SIGKILL, volumes: ["./data:/data"], env_file: .env}
             volumes: {cache: }
-            """, node=None, files={"data/row": "sent"})
+            """, node=None, files={"data/row": "sent", ".env": "WORD=hush"})
         kubectl("create", "namespace", "tenant")
         kubectl("create", "serviceaccount", "ann", "-n", "tenant")
         kubectl("create", "rolebinding", "ann", "-n", "tenant", "--clusterrole=edit", "--serviceaccount=tenant:ann")
@@ -259,6 +260,34 @@ class Laptop(unittest.TestCase):
         self.assertIn("client", Project("administrator", "")("-p", "tenant", "ps"))
         eventually("the other service", lambda: project.run("exec", "client", "curl", "-fsm2", "site").returncode == 0, 10)
         self.assertIn("persistentvolumeclaim/cache removed", project("down", "-v"))
+
+    def test_values_of_env_files_are_only_in_secrets(self):
+        password = 'hunter2 $$ $(MODE)\n"x'
+        project = Project("values", """
+            services:
+              app:
+                image: web:1
+                stop_signal: SIGKILL
+                env_file: app.env
+                environment: {MODE: good, URL: "db://u:${PASSWORD}@db"}
+                command: [sh, -c, 'printf %s "$$0" | cmp - /word && exec sleep 1000', $PASSWORD]
+                healthcheck: {test: [CMD, sh, -c, 'printf %s "$$0" | cmp - /word', $PASSWORD], interval: 300ms}
+                post_start: [{command: [ln, -s, $PASSWORD, /link]}]
+                configs: [word]
+            configs: {word: {content: $PASSWORD}}
+            """, node=None, files={".env": f"PASSWORD='{password}'", "app.env": "odd[0].name=hunter3\nEMPTY="})
+        project("up", "--wait")
+        seen = project("exec", "app", "env")
+        for line in (f"URL=db://u:{password}@db", "odd[0].name=hunter3", "EMPTY="):
+            self.assertIn(f"\n{line}\n", seen)
+        self.assertNotIn("skein", seen)
+        self.assertEqual(project("exec", "app", "readlink", "/link"), password + "\n")
+        self.assertIn("nothing to change", project("up", "-d"))
+
+        self.assertNotIn("hunter", kubectl("get", "all,configmaps,events", "-n", "values", "-o", "json"))
+        log = b"".join(path.read_bytes() for path in (RUN / "n2/data/log").glob("*.log"))
+        self.assertEqual([text in log for text in (b"odd[0].name", b"hunter", base64.b64encode(b"hunter"))], [True, False, False])
+        self.assertEqual(project("down").count("secret/app.env-"), 1)
 
     def test_a_failure_is_reported_with_its_reason_and_runs_again(self):
         project = Project("failing", """

@@ -1,5 +1,6 @@
 """A Compose project's files and data with real Docker: sent from a laptop, left on a node, and replicated."""
 
+import base64
 import json
 import sys
 import unittest
@@ -106,6 +107,59 @@ class Storage(unittest.TestCase):
         eventually("both pods on the other node", lambda: nodes(project) == [other, other], 60)
         self.assertEqual(shell(project, "reader", "cat /data/row"), "newer")
         self.assertEqual((project.dir / "data/row").read_text(), "new")
+
+
+class Variables(unittest.TestCase):
+    def test_each_revision_keeps_its_values(self):
+        project = Project("values", """
+            services:
+              app:
+                image: web:1
+                stop_signal: SIGKILL
+                environment: {MODE: good, WORD: $WORD}
+                command: [sh, -c, 'test $$MODE != bad && exec sleep 1000']
+                x-skein: {node: n1}
+            """, node=None, files={".env": "WORD=hush\nMODE=better"})
+        project("up", "-d")
+
+        def runs(mode):
+            eventually(f"mode {mode}", lambda: project.run("exec", "app", "sh", "-c", "echo $MODE").stdout == f"{mode}\n", 30)
+
+        project.edit("MODE: good", "MODE: $MODE")
+        project("up", "-d")
+        uid = get("deployment/app", "-n", "values")["metadata"]["uid"]
+        kubectl("rollout", "undo", "deployment/app", "-n", "values")
+        runs("good")
+        project("up", "--wait")
+        self.assertEqual(get("deployment/app", "-n", "values")["metadata"]["uid"], uid, "the revisions are kept")
+        project.edit("node: n1", "node: n1, rollback: spec")
+        project.edit("better", "bad", ".env")
+        self.assertIn("was rolled back", project.refused("up", "-d"))
+        runs("better")
+        project.edit("rollback: spec", "rollback: false")
+        project.edit("bad", "best", ".env")
+        project("up", "--wait")
+        eventually("the first revision to go", lambda: len(get("replicasets", "-n", "values")["items"]) == 3)
+        project("up", "-d")
+        modes = [base64.b64decode(secret["data"].get("app.MODE", "")) for secret in get("secrets", "-n", "values")["items"]]
+        self.assertCountEqual(modes, [b"better", b"bad", b"best"])
+        self.assertEqual(project("down").count("secret/app.env-"), 3)
+
+    def test_moving_a_value_into_a_secret_alone_restarts_nothing(self):
+        text = "services: {app: {image: web:1, stop_signal: SIGKILL, environment: [WORD=hush], x-skein: {rollback: spec}}}"
+        project = Project("moved", text, node=None, files={".env": "WORD=hush"})
+        project("up", "-d")
+        project.edit("=hush", "")
+        self.assertRegex(project("up", "-d"), "--force-recreate\nnothing to change")
+        # Only the very same template is the good version, to which a rollback also returns the data.
+        good = get("deployment/app", "-n", "moved")["spec"]["template"]
+        for word in ("other", "hush"):
+            project.write(".env", f"WORD={word}")
+            project.run("up", "-d", "--wait-timeout", "1")
+            self.assertEqual(get("deployment/app", "-n", "moved")["spec"]["template"] == good, word == "hush")
+        project.run("up", "-d", "--wait-timeout", "1", "--force-recreate")
+        self.assertNotIn("recreated", project("up", "--dry-run"))
+        self.assertNotIn("hush", kubectl("get", "deployments", "-n", "moved", "-o", "json"))
 
 
 if __name__ == "__main__":

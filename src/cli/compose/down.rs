@@ -13,7 +13,7 @@ use super::objects::{self, CLAIM};
 use super::session::Session;
 use super::snapshot::Snapshot;
 use super::target::Survey;
-use super::{lifecycle, plan, pull, record, report, sidecars, source};
+use super::{lifecycle, plan, pull, record, report, sidecars, source, values};
 
 /// The resources that only reflect other objects.
 const DERIVED_RESOURCES: [&str; 3] = ["events", "endpoints", "endpointslices"];
@@ -41,6 +41,7 @@ pub async fn run(
     let kept = kept_workloads(&survey, project, args)?;
     let kept: Vec<_> = kept.iter().collect();
     let mut doomed = plan::obsolete(&survey.contents, &[], &kept);
+    values::spare(&mut doomed, &survey.snapshot);
     let claims = survey.contents.iter().filter(|it| objects::kind(it) == CLAIM.1 && objects::is_managed(it));
     let named = &args.stop.services;
     // Naming a service activates its profile, and with it its volumes.

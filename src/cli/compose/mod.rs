@@ -28,6 +28,7 @@ mod target;
 mod tests;
 mod up;
 mod updates;
+mod values;
 mod wait;
 mod watch;
 
@@ -122,9 +123,23 @@ fn run_convert(
     let data_dir = args.connection.data_dir(settings_file.clone())?;
     let ask = || {
         let client = args.connection.client(settings_file)?;
-        let survey = super::client::wait(Survey::read(&Namespace::new(&client, &selection.project.name)))?;
+        let namespace = Namespace::new(&client, &selection.project.name);
+        let survey = super::client::wait(Survey::read(&namespace))?;
         let others = super::client::wait(target::others(&client, &selection.project))?;
-        anyhow::Ok(Target { others, ..survey.target(&selection.project, &data_dir) })
+        let secrecy = super::client::wait(values::secrecy(&client))?;
+        let mut target = Target { others, secrecy, is_preview: true, ..survey.target(&selection.project, &data_dir) };
+        let workloads: Vec<_> = survey.snapshot.workloads.iter().collect();
+        // A fault of the project is reported below, and is no reason to do without the cluster.
+        if selection.convert_all(&target).is_ok() {
+            super::client::wait(values::keep_unchanged(
+                &namespace,
+                &selection,
+                &survey.snapshot,
+                &workloads,
+                &mut target,
+            ))?;
+        }
+        anyhow::Ok(target)
     };
     let target = if convert.offline || convert.node.is_some() {
         Target { local_node: convert.node.clone(), ..Target::default() }

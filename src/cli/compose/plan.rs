@@ -128,6 +128,18 @@ pub async fn knows_container_options(namespace: &Namespace<'_>, workload: &Value
     Ok(dry_run(namespace, &probe).await?.is_err())
 }
 
+/// Returns the pod template that applying `wanted` would give, unless the server refuses it.
+///
+/// # Errors
+/// Fails if the server cannot tell.
+pub async fn applied_template(namespace: &Namespace<'_>, wanted: &Value) -> anyhow::Result<Option<Value>> {
+    match dry_run(namespace, wanted).await? {
+        Ok(mut result) => Ok(Some(result["spec"]["template"].take())),
+        Err((StatusCode::UNPROCESSABLE_ENTITY | StatusCode::FORBIDDEN, _)) => Ok(None),
+        Err((_, message)) => bail!("cannot apply {}: {message}", objects::title(wanted)),
+    }
+}
+
 async fn dry_run(namespace: &Namespace<'_>, object: &Value) -> anyhow::Result<Result<Value, (StatusCode, String)>> {
     let path = format!("{}?fieldManager={}&force=true&dryRun=All", objects::path(object), names::MANAGER);
     let client = namespace.client;

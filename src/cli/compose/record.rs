@@ -10,7 +10,7 @@ use skein_insight::text::string;
 use super::namespace::Namespace;
 use super::objects;
 
-/// The ConfigMap's name. Converted objects have no dots in theirs.
+/// The ConfigMap's name. Converted ConfigMaps have no dots in theirs.
 pub const NAME: &str = "compose.skein.dev";
 
 /// The entry with the project's exact name, as text.

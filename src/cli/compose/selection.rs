@@ -49,12 +49,20 @@ impl Selection {
         }
     }
 
+    /// Converts the whole project.
+    ///
+    /// # Errors
+    /// Fails if the project cannot run on the target.
+    pub fn convert_all(&self, target: &Target) -> anyhow::Result<Conversion> {
+        convert::convert(&self.project, target, &Disk).map_err(|error| source::failure(&error))
+    }
+
     /// Converts the project, and keeps the objects that the selected services need.
     ///
     /// # Errors
     /// Fails if the project cannot run on the target.
     pub fn convert(&self, target: &Target) -> anyhow::Result<Conversion> {
-        let mut conversion = convert::convert(&self.project, target, &Disk).map_err(|error| source::failure(&error))?;
+        let mut conversion = self.convert_all(target)?;
         let workloads = conversion.objects.iter().filter(|object| objects::is_workload(object)).cloned();
         let (selected, others): (Vec<_>, Vec<_>) = workloads.partition(|it| objects::runs_any(it, &self.services));
         if others.is_empty() {

@@ -147,6 +147,11 @@ impl Snapshot {
     }
 }
 
+/// Returns the number of a ReplicaSet or a ControllerRevision among its workload's revisions.
+pub fn revision_number(revision: &Value) -> Option<i64> {
+    revision["revision"].as_i64().or_else(|| objects::annotation(revision, DEPLOYMENT_REVISION)?.parse().ok())
+}
+
 /// Whether a ReplicaSet is its Deployment's newest. While `Recreate` stops the old pods, the Deployment still has the
 /// old set's number, but that set is scaled to 0.
 fn has_template_of(set: &Value, deployment: &Value) -> bool {

@@ -52,6 +52,8 @@ impl Survey {
         let mut target = Target { local_node: local_node(&self.nodes, data_dir), nodes, ..Target::default() };
         let claims = self.contents.iter().filter(|object| objects::kind(object) == CLAIM.1);
         claims.chain(&self.snapshot.workloads).for_each(|object| target.observe(object));
+        target.seed = Some(rand::random());
+        target.observe_salts(&self.contents);
         target.recall(project, record::read(&self.contents, record::HOST_PATHS));
         target
     }

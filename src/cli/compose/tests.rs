@@ -14,7 +14,7 @@ use skein_object::container_options::ANNOTATION;
 use super::down::VolumeScope;
 use super::snapshot::Snapshot;
 use super::wait::{Awaited, Goal, Verdict, judge};
-use super::{objects, plan, sidecars};
+use super::{objects, plan, sidecars, values};
 
 fn object(kind: &str, name: &str, service: Option<&str>) -> Value {
     let labels = json!({names::MANAGED_BY: names::MANAGER, names::SERVICE: service});
@@ -184,4 +184,14 @@ fn workloads_are_applied_together_unless_one_waits_for_another() {
     let names =
         |batch: &Vec<&plan::Step>| batch.iter().map(|it| objects::name(it.wanted)).collect::<Vec<_>>().join(" ");
     assert_eq!(plan.batches()[1..].iter().map(names).collect::<Vec<_>>(), ["db tool", "app"]);
+}
+
+#[test]
+fn a_secret_stays_while_a_revision_of_a_remaining_workload_names_it() {
+    let mut snapshot = snapshot(&json!({}), &json!({}));
+    snapshot.revisions[0]["spec"]["template"]["metadata"]["annotations"][names::VALUES] = "old".into();
+    let all = [("Secret", "old"), ("Secret", "web-key"), ("Secret", "web"), ("ConfigMap", "old")];
+    let all = all.map(|(kind, name)| object(kind, name, Some("web")));
+    assert_eq!(values::spare(&mut all.iter().collect(), &snapshot), [&all[0], &all[1]]);
+    assert!(values::spare(&mut all.iter().chain(&snapshot.workloads).collect(), &snapshot).is_empty());
 }

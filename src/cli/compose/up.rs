@@ -22,7 +22,7 @@ use super::snapshot::Snapshot;
 use super::target::{self, Survey};
 use super::updates::{self, Update};
 use super::wait::{self, Awaited, Goal, Verdict};
-use super::{adopt, down, lifecycle, networks, objects, pull, record, report, sidecars, source};
+use super::{adopt, down, lifecycle, networks, objects, pull, record, report, sidecars, source, values};
 
 /// The feature level from which all nodes heed what a conversion puts in annotations.
 const REQUIRED_LEVEL: u32 = 9;
@@ -52,10 +52,15 @@ pub async fn run(session: &Session, args: &Up) -> anyhow::Result<u8> {
     adoption.check_nodes(&run.selection.project, &host_paths, run.target.local_node.as_deref())?;
     networks::check_tenant(&run.namespace, &run.survey, &run.selection.project, &conversion).await?;
     tokio::try_join!(run.check_ports(&conversion), run.check_version(&conversion))?;
-    let conversion = if session.dry_run { conversion } else { run.provide_images(conversion).await? };
+    if !session.dry_run {
+        run.provide_images(&conversion).await?;
+    }
+    run.keep_unchanged().await?;
+    let conversion = run.selection.convert(&run.target)?;
     let kept = run.kept_workloads(&conversion);
     let wanted = run.wanted(&conversion, &kept);
-    let plan = run.plan(&wanted, &kept).await?;
+    let mut plan = run.plan(&wanted, &kept).await?;
+    let spared = values::spare(&mut plan.obsolete, &run.survey.snapshot);
     if session.dry_run {
         plan.show();
         return Ok(0);
@@ -64,7 +69,11 @@ pub async fn run(session: &Session, args: &Up) -> anyhow::Result<u8> {
     plan.open(&run.namespace).await?;
     let up = async |must_wait: bool| run.apply(&plan, &host_paths, must_wait).await;
     adoption.run(client, &docker, &conversion, up, async || run.undo().await).await?;
-    run.finish(&mut updates).await
+    let code = run.finish(&mut updates).await?;
+    if let Err(error) = values::prune(&run.namespace, spared).await {
+        report::warn(&format!("{error:#}; the next `up` removes what old revisions have left"));
+    }
+    Ok(code)
 }
 
 impl<'a> Run<'a> {
@@ -90,6 +99,7 @@ impl<'a> Run<'a> {
         }
         let mut target = Target { must_pin: true, ..survey.target(&selection.project, &session.data_dir) };
         target.others = target::others(&session.client, &selection.project).await?;
+        target.secrecy = values::secrecy(&session.client).await?;
         target.scale.extend(args.scale.iter().cloned());
         pull::mark_outdated(&survey, &mut target);
         Ok(Self { session, args, namespace, selection, survey, target })
@@ -125,8 +135,8 @@ impl<'a> Run<'a> {
         Ok(())
     }
 
-    /// Pulls, builds and pushes images, and returns the conversion with their IDs.
-    async fn provide_images(&mut self, conversion: Conversion) -> anyhow::Result<Conversion> {
+    /// Pulls, builds and pushes images, and adds their IDs to the target.
+    async fn provide_images(&mut self, conversion: &Conversion) -> anyhow::Result<()> {
         let Selection { project, services } = &self.selection;
         let spec = |service: &String| &project.model["services"][service];
         let is_pulled = |service: &&String| {
@@ -139,7 +149,7 @@ impl<'a> Run<'a> {
         }
         if !pulled.is_empty() {
             let selection = Selection { project: project.clone(), services: pulled };
-            pull::images(&self.namespace, &self.survey, &selection, &conversion, "Always", false).await?;
+            pull::images(&self.namespace, &self.survey, &selection, conversion, "Always", false).await?;
             self.survey = Survey::read(&self.namespace).await?;
             pull::mark_outdated(&self.survey, &mut self.target);
         }
@@ -150,9 +160,35 @@ impl<'a> Run<'a> {
         };
         let docker = self.session.docker(&self.target);
         let ids = build::images(self.namespace.client, &docker, project, services, policy).await?;
-        self.follow_pushed_images(&conversion).await?;
+        self.follow_pushed_images(conversion).await?;
         self.target.image_ids.extend(ids);
-        self.selection.convert(&self.target)
+        Ok(())
+    }
+
+    /// Leaves the values of variables in the workloads that have no other reason to restart, and names those.
+    async fn keep_unchanged(&mut self) -> anyhow::Result<()> {
+        let is_selected = |workload: &Value| objects::runs_any(workload, &self.selection.services);
+        let mut workloads: Vec<_> = self.survey.snapshot.workloads.iter().collect();
+        workloads.retain(|workload| !(is_selected(workload) && self.is_forced(workload)));
+        values::keep_unchanged(&self.namespace, &self.selection, &self.survey.snapshot, &workloads, &mut self.target)
+            .await?;
+        let Target { kept_secrecy, secrecy, .. } = &self.target;
+        workloads
+            .retain(|it| is_selected(it) && kept_secrecy.get(objects::name(it)).is_some_and(|kept| kept < secrecy));
+        if !workloads.is_empty() {
+            let titles: Vec<_> = workloads.into_iter().map(objects::title).collect();
+            report::progress(&format!(
+                "note: the variables of {} move into a Secret with the next change, or with --force-recreate",
+                titles.join(", ")
+            ));
+        }
+        Ok(())
+    }
+
+    /// Whether a flag asks for new pods of a selected workload.
+    fn is_forced(&self, workload: &Value) -> bool {
+        let is_named = self.args.services.is_empty() || objects::runs_any(workload, &self.args.services);
+        if is_named { self.args.force_recreate } else { self.args.always_recreate_deps }
     }
 
     /// Records the IDs of images from `agent image push`, so that a new push replaces their pods. A service that
@@ -225,9 +261,10 @@ impl<'a> Run<'a> {
             if args.no_recreate && matches!(step.action, Action::Recreate | Action::Replace) {
                 step.action = Action::Keep;
             }
-            let is_named = args.services.is_empty() || objects::runs_any(existing, &args.services);
-            let is_forced = if is_named { args.force_recreate } else { args.always_recreate_deps };
-            if is_forced || objects::runs_any(existing, &restarted) || needs_rerun(&self.survey.snapshot, step) {
+            if self.is_forced(existing)
+                || objects::runs_any(existing, &restarted)
+                || needs_rerun(&self.survey.snapshot, step)
+            {
                 step.restart();
             }
             if !matches!(step.action, Action::Keep | Action::Update) {

@@ -9,7 +9,7 @@ use super::pod::{self, lifecycle, process};
 use super::storage::{Source, Storage};
 use super::target::Target;
 use super::value::scalar;
-use super::{keys, network, placement, services, settings, traefik, updates, workload};
+use super::{keys, network, placement, services, settings, traefik, updates, values, workload};
 use crate::diagnostic::Error;
 use crate::files::Files;
 use crate::project::Project;
@@ -38,6 +38,7 @@ pub fn convert(project: &Project, target: &Target, files: &dyn Files) -> Result<
     let mut conversion = Conversion { namespace: namespace.clone(), ..Conversion::default() };
     let workloads = workloads(&mut cx, storage, &mut conversion)?;
     network::objects(&mut cx, &gateway_ports)?;
+    values::note_credentials(&mut cx, &workloads);
     for kind in FIRST_KINDS {
         conversion.objects.extend(cx.objects.extract_if(.., |object| object["kind"] == kind));
     }
@@ -72,6 +73,8 @@ fn workloads<'a>(cx: &mut Context<'a>, storage: Storage<'a>, conversion: &mut Co
         pods.push(pod);
     }
     let uses_host = placement::place(cx, &storage, &mut pods)?;
+    pods.iter_mut().for_each(|pod| values::extract(cx, pod));
+    values::remove_unmounted(cx, &pods);
     conversion.claims = storage.claims.clone();
     let (mut workloads, mut digests) = (Vec::new(), vec![String::new(); cx.services.len()]);
     for (pod, uses_host) in pods.iter().zip(uses_host) {

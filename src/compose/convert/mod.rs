@@ -23,11 +23,12 @@ mod tests;
 mod traefik;
 pub mod updates;
 mod value;
+mod values;
 mod workload;
 mod yaml;
 
 pub use assemble::convert;
 pub use conversion::{Claim, Conversion, Converted, Import, Origin, WorkloadKind};
 pub use network::check_ports;
-pub use target::{Node, Target};
+pub use target::{Node, Secrecy, Target};
 pub use yaml::to_yaml;

@@ -25,6 +25,10 @@ pub const PINNED: &str = "skein.dev/compose-node";
 pub const KEEP: &str = "skein.dev/compose-keep";
 /// The pod annotation that holds a digest of the ConfigMaps and Secrets that the pod uses.
 pub const FILES_DIGEST: &str = "skein.dev/compose-files";
+/// The pod annotation that names the Secret with the values of the pod's variables.
+pub const VALUES: &str = "skein.dev/compose-values";
+/// The key of the salt in that Secret.
+pub const SALT: &str = "salt";
 /// The pod annotation that maps containers' names to the target's image IDs, as a JSON object.
 pub const IMAGE_IDS: &str = "skein.dev/compose-images";
 /// The pod annotation that holds a digest of the dependencies with `restart: true`.

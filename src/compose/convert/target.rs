@@ -3,10 +3,12 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::IpAddr;
 
+use base64::Engine;
+use base64::engine::general_purpose::STANDARD;
 use serde_json::Value;
 
-use super::names::{IMAGE_IDS, PINNED, SERVICES};
-use super::value::{entries, text};
+use super::names::{IMAGE_IDS, PINNED, SALT, SERVICE, SERVICES, VALUES, digest};
+use super::value::{entries, items, text};
 
 /// The place where a project is to run. The default is a laptop that knows nothing about the cluster.
 #[derive(Clone, Debug, Default)]
@@ -35,6 +37,28 @@ pub struct Target {
     /// Whether the objects are only printed. A secret or config whose file or variable is missing is then left to the
     /// user, as an external one is, and is no error.
     pub is_preview: bool,
+    /// The values that the cluster can read from a Secret.
+    pub secrecy: Secrecy,
+    /// The secrecy that gives a workload a template which it has had, by name. It overrules `secret_variables` too.
+    pub kept_secrecy: BTreeMap<String, Secrecy>,
+    /// The salts that earlier runs chose, in Base64, by workload.
+    pub salts: BTreeMap<String, String>,
+    /// The variables that containers already read from their workload's Secret, each after its container's name.
+    pub secret_variables: BTreeSet<(String, String)>,
+    /// A random number for new salts. Without it there are none.
+    pub seed: Option<u128>,
+}
+
+/// The values of variables that go into a Secret.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord)]
+pub enum Secrecy {
+    /// None.
+    None,
+    /// Those in the environment, in commands and in files, which works on any cluster.
+    #[default]
+    Portable,
+    /// Also those in health checks and hooks, which needs hidden variables.
+    Full,
 }
 
 impl Target {
@@ -52,6 +76,14 @@ impl Target {
         if let Some(volume) = metadata["annotations"][Self::VOLUME_NAME].as_str() {
             self.volumes.insert(text(&metadata["name"]).to_owned(), volume.to_owned());
         }
+        if let Some(secret) = template["metadata"]["annotations"].get(VALUES) {
+            for container in ["initContainers", "containers"].iter().flat_map(|list| items(&template["spec"][list])) {
+                let read =
+                    items(&container["env"]).iter().filter(|it| it["valueFrom"]["secretKeyRef"]["name"] == *secret);
+                self.secret_variables
+                    .extend(read.map(|it| (text(&container["name"]).to_owned(), text(&it["name"]).to_owned())));
+            }
+        }
         let parse = |json: &Value| serde_json::from_str::<Value>(text(json)).unwrap_or_default();
         let image_ids = parse(&template["metadata"]["annotations"][IMAGE_IDS]);
         for (container, service) in entries(&parse(&metadata["annotations"][SERVICES])) {
@@ -62,6 +94,26 @@ impl Target {
                 self.pinned.insert(text(service).to_owned(), node.to_owned());
             }
         }
+    }
+
+    /// Finds the salts among the objects of the project's namespace. That of a workload's present Secret wins.
+    pub fn observe_salts(&mut self, objects: &[Value]) {
+        let templates = objects.iter().map(|object| &object["spec"]["template"]);
+        let in_use: Vec<_> = templates.filter_map(|it| it["metadata"]["annotations"].get(VALUES)).collect();
+        for secret in objects.iter().filter(|object| object["kind"] == "Secret") {
+            if let Some((workload, salt)) =
+                secret["metadata"]["labels"][SERVICE].as_str().zip(secret["data"][SALT].as_str())
+                && (in_use.contains(&&secret["metadata"]["name"]) || !self.salts.contains_key(workload))
+            {
+                self.salts.insert(workload.to_owned(), salt.to_owned());
+            }
+        }
+    }
+
+    /// Returns the salt of a workload's Secrets, or an empty one.
+    pub(super) fn salt(&self, workload: &str) -> String {
+        let new = || Some(STANDARD.encode(digest(format!("{} {workload}", self.seed?).as_bytes(), 32)));
+        self.salts.get(workload).cloned().or_else(new).unwrap_or_default()
     }
 
     /// Whether the node `name` exists, or the nodes are not known.

@@ -197,7 +197,7 @@ impl<'a, 'b> Assembler<'a, 'b> {
         base.settle();
         let (at, tag) = (service.at.clone(), std::mem::replace(&mut service.tag, Tag::Merge));
         merge(&mut base, service, &SERVICE);
-        Ok(Node { at, tag, data: base.data })
+        Ok(Node { at, tag, ..base })
     }
 
     /// Returns a service in long syntax. Only that service of another file has to be valid.
@@ -238,6 +238,7 @@ impl<'a, 'b> Assembler<'a, 'b> {
                     if let (Some(value), true) = (scope.variables.get(name), room.is_ok()) {
                         room = self.session.spend(&node.at, 0, value.len());
                         node.data = Data::Text(value.clone());
+                        node.substituted = Some(Variables::from([(name.clone(), value.clone())]).into());
                     }
                 }
             });

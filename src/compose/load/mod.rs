@@ -21,7 +21,6 @@ mod syntax;
 mod tests;
 pub mod units;
 
-use std::collections::BTreeMap;
 use std::path::Path;
 
 use assemble::{Assembler, Scope};
@@ -83,21 +82,13 @@ fn read(session: &mut Session<'_>) -> Result<Project, Error> {
     root.remove("version");
     root.set("name", root.with_text(&name));
     model::finish::finish(&mut root, &model::schema::PROJECT, "")?;
-    let mut positions = BTreeMap::new();
-    record_positions(session, &root, &mut Vec::new(), &mut positions)?;
     let mut model = root.to_json();
     json::set_default(&mut model, "services", serde_json::json!({}));
     found.files.retain(|file| file.is_absolute());
-    Ok(Project {
-        name,
-        dir: found.dir,
-        files: found.files,
-        model,
-        environment,
-        positions,
-        relative_binds,
-        ..Project::default()
-    })
+    let mut project =
+        Project { name, dir: found.dir, files: found.files, model, environment, relative_binds, ..Project::default() };
+    record_origins(session, &root, &mut Vec::new(), &mut project)?;
+    Ok(project)
 }
 
 fn parse(session: &mut Session<'_>, found: &Found) -> Result<Vec<Node>, Error> {
@@ -123,22 +114,23 @@ fn parse(session: &mut Session<'_>, found: &Found) -> Result<Vec<Node>, Error> {
     Ok(documents)
 }
 
-fn record_positions(
+fn record_origins(
     session: &mut Session<'_>,
     node: &Node,
     path: &mut Vec<String>,
-    out: &mut BTreeMap<Vec<String>, Position>,
+    out: &mut Project,
 ) -> Result<(), Error> {
     session.spend(&node.at, 0, path.iter().map(String::len).sum())?;
-    out.insert(path.clone(), node.at.clone());
+    out.positions.insert(path.clone(), node.at.clone());
     let children: Vec<(String, &Node)> = match &node.data {
         _ if path.len() == MAX_POSITION_DEPTH => Vec::new(),
         Data::Map(entries) => entries.iter().map(|(key, child)| (key.clone(), child)).collect(),
         _ => node.items().iter().enumerate().map(|(index, child)| (index.to_string(), child)).collect(),
     };
+    out.substituted.extend(node.substituted.clone().filter(|_| children.is_empty()).map(|used| (path.clone(), used)));
     for (key, child) in children {
         path.push(key);
-        record_positions(session, child, path, out)?;
+        record_origins(session, child, path, out)?;
         path.pop();
     }
     Ok(())
@@ -166,7 +158,7 @@ fn complete(session: &mut Session<'_>, mut project: Project) -> Result<Project, 
     }
     let mut services = project.model["services"].take();
     for (name, service) in services.as_object_mut().into_iter().flatten() {
-        normalize::read_files(session, &project, name, service)?;
+        normalize::read_files(session, &mut project, name, service)?;
     }
     project.model["services"] = services;
     Ok(project)

@@ -5,6 +5,7 @@ use std::collections::BTreeMap;
 use serde_json::Value;
 
 use crate::diagnostic::{Error, Position};
+use crate::project::Substituted;
 
 /// The characters of a user's value that a message repeats.
 const MAX_QUOTED_CHARS: usize = 120;
@@ -18,6 +19,8 @@ pub struct Node {
     pub tag: Tag,
     /// The value.
     pub data: Data,
+    /// The variables in the string that it was made from.
+    pub substituted: Option<Substituted>,
 }
 
 /// The effect of a value on the one that it is merged into.
@@ -58,12 +61,12 @@ pub enum Data {
 impl Node {
     /// Creates an untagged value.
     pub fn new(at: Position, data: Data) -> Self {
-        Self { at, tag: Tag::Merge, data }
+        Self { at, tag: Tag::Merge, data, substituted: None }
     }
 
-    /// Creates another value at the same place.
+    /// Creates another value at the same place, from the same variables.
     pub fn with(&self, data: Data) -> Self {
-        Self::new(self.at.clone(), data)
+        Self { substituted: self.substituted.clone(), ..Self::new(self.at.clone(), data) }
     }
 
     /// Creates a string at the same place.

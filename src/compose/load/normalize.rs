@@ -90,7 +90,12 @@ fn implied_dependencies(service: &Value) -> Vec<(String, bool)> {
 }
 
 /// Folds a service's `env_file` into `environment`, and its `label_file` into `labels`.
-pub fn read_files(session: &mut Session<'_>, project: &Project, name: &str, service: &mut Value) -> Result<(), Error> {
+pub fn read_files(
+    session: &mut Session<'_>,
+    project: &mut Project,
+    name: &str,
+    service: &mut Value,
+) -> Result<(), Error> {
     for (list, key) in [("env_file", "environment"), ("label_file", "labels")] {
         if service[list].is_null() || (list == "env_file" && session.options.no_env_resolution) {
             continue;
@@ -110,6 +115,10 @@ pub fn read_files(session: &mut Session<'_>, project: &Project, name: &str, serv
             remove(service, list);
         }
         for (variable, value) in read {
+            if list == "env_file" && service[key].get(&variable).is_none() {
+                let path = ["services", name, key, &variable].map(str::to_owned).to_vec();
+                project.substituted.insert(path, Variables::from([(variable.clone(), value.clone())]).into());
+            }
             set_default(service, key, json!({}));
             set_default(&mut service[key], &variable, value.into());
         }

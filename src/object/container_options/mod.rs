@@ -15,6 +15,8 @@ use crate::validation::quoted;
 
 /// The pod annotation that holds the options.
 pub const ANNOTATION: &str = "skein.dev/containers";
+/// The start of the name of a variable that only supplies a word of a command, and is not in the environment.
+pub const HIDDEN_VARIABLE_PREFIX: &str = "skein.dev.hidden.";
 /// The waiting reason of a container whose `waitFor` is not met yet.
 pub const WAITING: &str = "WaitingForDependency";
 /// The waiting reason of a container whose dependency has failed.

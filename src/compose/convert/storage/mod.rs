@@ -10,6 +10,8 @@ mod plan;
 mod secrets;
 mod volumes;
 
+pub use bundle::key as data_key;
+pub use claims::object_name;
 pub use mount::Source;
 pub use plan::Storage;
 pub use volumes::Volumes;

@@ -4,4 +4,5 @@ mod containers;
 mod fixture;
 mod storage;
 mod updates;
+mod values;
 mod workloads;

@@ -203,7 +203,7 @@ secrets: {key: {file: ./key.txt}, token: {environment: TOKEN}}
 configs: {motd: {content: hello}}";
     let conversion = try_convert(yaml, &[("key.txt", b"k")], &node()).unwrap();
     let data: Vec<_> = conversion.all("Secret").iter().map(|secret| &secret["data"]).collect();
-    assert_eq!(data, [&json!({ "key.txt": "aw==" }), &json!({ "token": "aHVzaA==" })]);
+    assert_eq!(data, [&json!({ "key.txt": "aw==" }), &json!({ "Secret.token": "aHVzaA==" })]);
     assert_eq!(conversion.mount("web", "/run/secrets/key").0["subPath"], "key.txt");
     assert_eq!(conversion.mount("web", "/run/secrets/t").1["secret"]["items"][0]["mode"], 0o400);
     assert_eq!(conversion.mount("web", "/motd").1["configMap"]["name"], "motd");

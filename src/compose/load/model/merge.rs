@@ -24,7 +24,7 @@ pub fn merge(base: &mut Node, over: Node, shape: &Shape) {
             }
         }
         (Data::List(items), Data::List(others)) => merge_lists(items, others, shape),
-        (_, data) => *base = Node::new(over.at, data),
+        (_, data) => *base = Node { substituted: over.substituted, ..Node::new(over.at, data) },
     }
 }
 

@@ -7,7 +7,13 @@ use crate::load::session::{Session, Variables, check_depth};
 /// Substitutes in every string of a document. Keys stay as they are.
 pub fn interpolate(session: &mut Session<'_>, node: &mut Node, variables: &Variables) -> Result<(), Error> {
     match &mut node.data {
-        Data::Text(text) if text.contains('$') => *text = substitute(session, &node.at, text, &[variables])?,
+        Data::Text(text) if text.contains('$') => {
+            let mut writer =
+                Writer { session, at: &node.at, scopes: &[variables], out: String::new(), used: Variables::new() };
+            writer.text(text, 0)?;
+            *text = writer.out;
+            node.substituted = (!writer.used.is_empty()).then(|| writer.used.into());
+        }
         _ => node.children_mut().into_iter().try_for_each(|child| interpolate(session, child, variables))?,
     }
     Ok(())
@@ -20,7 +26,7 @@ pub fn substitute(
     text: &str,
     scopes: &[&Variables],
 ) -> Result<String, Error> {
-    let mut writer = Writer { session, at, scopes, out: String::new() };
+    let mut writer = Writer { session, at, scopes, out: String::new(), used: Variables::new() };
     writer.text(text, 0)?;
     Ok(writer.out)
 }
@@ -35,6 +41,7 @@ struct Writer<'a, 'b> {
     at: &'a Position,
     scopes: &'a [&'a Variables],
     out: String,
+    used: Variables,
 }
 
 impl Writer<'_, '_> {
@@ -56,7 +63,9 @@ impl Writer<'_, '_> {
     }
 
     fn variable(&mut self, name: &str) -> Result<(), Error> {
-        let Some(value) = lookup(self.scopes, name) else {
+        let value = lookup(self.scopes, name);
+        self.used.insert(name.to_owned(), value.unwrap_or_default().to_owned());
+        let Some(value) = value else {
             self.session.warn(self.at, format!("the variable {name} is not set, so it is empty"));
             return Ok(());
         };
@@ -77,6 +86,7 @@ impl Writer<'_, '_> {
             let message = format!("`${{{name}` starts no valid variable; write `$$` for a dollar sign");
             return Err(Error::new(self.at.clone(), message));
         };
+        self.used.entry(name.to_owned()).or_default();
         let is_set = lookup(self.scopes, name).is_some_and(|value| !value.is_empty() || !tail.starts_with(':'));
         match (operation.as_bytes().first(), is_set) {
             (Some(b'+'), false) => {}

@@ -89,7 +89,7 @@ impl<'a> Reader<'a, '_> {
             _ => return Ok(None),
         };
         self.session.spend(&at, 1, 0)?;
-        let node = Node { at, tag, data: if tag == Tag::Reset { Data::Null } else { data } };
+        let node = Node { tag, ..Node::new(at, if tag == Tag::Reset { Data::Null } else { data }) };
         if let Some(id) = event.anchor_id().filter(|&id| id > 0) {
             self.anchors.insert(id, self.session.copy(&node.at, &node, depth)?);
         }

@@ -1,0 +1,143 @@
+//! The Secrets with the values of variables: when a service starts to use one, and how long each is kept.
+
+use std::cmp::Reverse;
+
+use serde::Deserialize;
+use serde_json::Value;
+
+use skein_base::features::Feature;
+use skein_compose::convert::{Secrecy, Target, names};
+use skein_updates::rollback::{Policy, version};
+
+use crate::cli::client::Client;
+
+use super::namespace::Namespace;
+use super::selection::Selection;
+use super::snapshot::{self, Snapshot};
+use super::{objects, plan, report};
+
+/// The answer to `/version?featureLevel`. Kubernetes and earlier builds give no level.
+#[derive(Deserialize)]
+struct Version {
+    #[serde(default, rename = "featureLevel")]
+    level: u32,
+}
+
+/// Returns what all nodes of the cluster can read from a Secret.
+pub async fn secrecy(client: &Client) -> anyhow::Result<Secrecy> {
+    let version: Version = serde_json::from_value(client.get("/version?featureLevel").await?)?;
+    // Hidden variables came with the same level.
+    Ok(if Feature::Grants.is_enabled(version.level) { Secrecy::Full } else { Secrecy::Portable })
+}
+
+/// Fills [`Target::kept_secrecy`] with those of `workloads` that would get a new version only by moving values into a
+/// Secret. That would restart them, and a rollback would not recognize its good or its failed version.
+pub async fn keep_unchanged(
+    namespace: &Namespace<'_>,
+    selection: &Selection,
+    snapshot: &Snapshot,
+    workloads: &[&Value],
+    target: &mut Target,
+) -> anyhow::Result<()> {
+    let mut current = selection.convert_all(target)?.objects;
+    // Dependencies come first, and their templates are a part of their dependents'.
+    let ordered: Vec<&Value> =
+        current.iter().filter_map(|it| workloads.iter().copied().find(|other| objects::is_same(it, other))).collect();
+    for existing in ordered {
+        let (name, known) = (objects::name(existing), known_templates(snapshot, existing));
+        let secret = secret_of(&counterpart(&current, existing)["spec"]["template"]);
+        if secret.is_none() || known.iter().all(|template| secret_of(template) == secret) {
+            continue;
+        }
+        let mut best = (rank(namespace, counterpart(&current, existing), &known).await?, None);
+        for secrecy in [Secrecy::Full, Secrecy::Portable, Secrecy::None] {
+            let is_possible = known.iter().any(|template| secret_of(template).is_none() == (secrecy == Secrecy::None));
+            if best.0 > 0 && is_possible && secrecy <= target.secrecy {
+                target.kept_secrecy.insert(name.to_owned(), secrecy);
+                let tried = selection.convert_all(target)?.objects;
+                let rank = rank(namespace, counterpart(&tried, existing), &known).await?;
+                if rank < best.0 {
+                    (best, current) = ((rank, Some(secrecy)), tried);
+                }
+            }
+        }
+        target.kept_secrecy.remove(name);
+        target.kept_secrecy.extend(best.1.map(|secrecy| (name.to_owned(), secrecy)));
+    }
+    Ok(())
+}
+
+/// Returns a workload's template and, if it rolls back, those of its revisions, newest first.
+fn known_templates(snapshot: &Snapshot, workload: &Value) -> Vec<Value> {
+    let mut known = vec![workload["spec"]["template"].clone()];
+    if matches!(Policy::of(workload), Ok(Some(_))) {
+        let mut revisions: Vec<_> = revisions_of(snapshot, workload).collect();
+        revisions.sort_by_key(|revision| Reverse(snapshot::revision_number(revision)));
+        for revision in revisions {
+            let mut template =
+                revision.get("data").unwrap_or(revision)["spec"]["template"].as_object().cloned().unwrap_or_default();
+            template.remove("$patch");
+            known.push(template.into());
+        }
+    }
+    known
+}
+
+/// Returns the index among `known` of the template that applying `wanted` would give, or else their number.
+async fn rank(namespace: &Namespace<'_>, wanted: &Value, known: &[Value]) -> anyhow::Result<usize> {
+    let applied = plan::applied_template(namespace, wanted).await?.as_ref().map(version);
+    Ok(known.iter().position(|template| Some(version(template)) == applied).unwrap_or(known.len()))
+}
+
+fn counterpart<'a>(converted: &'a [Value], workload: &Value) -> &'a Value {
+    converted
+        .iter()
+        .find(|it| objects::is_same(it, workload))
+        .expect("secrecy does not change a workload's name or kind")
+}
+
+fn secret_of(template: &Value) -> Option<&str> {
+    objects::annotation(template, names::VALUES)
+}
+
+fn revisions_of<'a>(snapshot: &'a Snapshot, workload: &'a Value) -> impl Iterator<Item = &'a Value> {
+    snapshot.revisions.iter().filter(move |it| objects::owner(it) == workload["metadata"]["uid"].as_str())
+}
+
+/// Takes the ConfigMaps and Secrets out of `doomed` that a remaining workload needs, for its pods or to roll back.
+pub fn spare<'a>(doomed: &mut Vec<&'a Value>, snapshot: &Snapshot) -> Vec<&'a Value> {
+    let mut users = Vec::new();
+    for workload in snapshot.workloads.iter().filter(|it| !doomed.iter().any(|other| objects::is_same(it, other))) {
+        users.push(workload);
+        users.extend(revisions_of(snapshot, workload));
+        users.extend(snapshot.pods.iter().filter(|pod| objects::is_pod_of(pod, workload)));
+    }
+    doomed.extract_if(.., |object| users.iter().any(|user| refers_to(user, object))).collect()
+}
+
+/// Deletes the objects that [`spare`] has returned and whose last revision has gone since.
+pub async fn prune(namespace: &Namespace<'_>, mut spared: Vec<&Value>) -> anyhow::Result<()> {
+    if !spared.is_empty() {
+        spare(&mut spared, &Snapshot::read(namespace).await?);
+    }
+    for object in spared {
+        namespace.delete(object, None).await?;
+        report::progress(&format!("{} removed", objects::title(object)));
+    }
+    Ok(())
+}
+
+/// Whether a pod or a template anywhere in `user` names a ConfigMap or a Secret.
+fn refers_to(user: &Value, object: &Value) -> bool {
+    let names_it = |key: &str, value: &Value| match (key, objects::kind(object)) {
+        ("secretName" | names::VALUES, "Secret") => value == objects::name(object),
+        ("secretKeyRef", "Secret") | ("configMap", "ConfigMap") => value["name"] == objects::name(object),
+        ("managedFields", _) => false,
+        _ => refers_to(value, object),
+    };
+    match user {
+        Value::Array(items) => items.iter().any(|item| refers_to(item, object)),
+        Value::Object(fields) => fields.iter().any(|(key, value)| names_it(key, value)),
+        _ => false,
+    }
+}

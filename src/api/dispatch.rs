@@ -172,6 +172,10 @@ impl Api {
             Route::Rollback => insight::rollback(self, &call.identity, &call.params).await,
             Route::Why => insight::why(self, &call.identity, &call.params).await,
             Route::Kubelet(page) => kubelet::direct(self, page, call).await,
+            // Only on request, so that other clients get exactly upstream's fields.
+            Route::Version if matches!(call.head.uri.query(), Some("featureLevel" | "featureLevel=")) => {
+                Ok(respond::value(&serde_json::json!({"featureLevel": self.handle.trust_state().level})))
+            }
             Route::Version => Ok(respond::value(&version::document())),
             Route::OpenIdConfiguration => Ok(respond::value(&service_account::discovery())),
             Route::OpenIdKeys => {

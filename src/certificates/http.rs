@@ -1,5 +1,6 @@
 //! One HTTP/1.1 request on a connection of its own, bounded in time and size. Redirects are not followed.
 
+use std::net::SocketAddr;
 use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
@@ -9,7 +10,7 @@ use hyper::header::{HOST, USER_AGENT};
 use hyper::{Request, Response};
 use hyper_util::rt::TokioIo;
 use rustls::ClientConfig;
-use tokio::net::TcpStream;
+use tokio::net::{TcpStream, lookup_host};
 use tokio_rustls::TlsConnector;
 use tokio_util::either::Either;
 use tokio_util::task::AbortOnDropHandle;
@@ -19,6 +20,9 @@ use skein_net::proxy::system_roots;
 const MAX_RESPONSE_BYTES: usize = 256 * 1024;
 
 pub(super) type Error = Box<dyn std::error::Error + Send + Sync>;
+
+/// Refuses an address, with the reason.
+type AddressCheck<'a> = &'a (dyn Fn(SocketAddr) -> Result<(), String> + Sync);
 
 /// A client that trusts the host's CAs, which it loads on its first HTTPS request.
 #[derive(Clone, Default)]
@@ -43,11 +47,24 @@ impl Http {
     /// # Errors
     /// Fails unless a whole response arrives within `limit`.
     pub async fn send(&self, request: Request<Bytes>, limit: Duration) -> Result<Response<Bytes>, Error> {
-        let response = tokio::time::timeout(limit, Box::pin(self.exchange(request))).await;
+        self.send_checked(request, limit, &|_| Ok(())).await
+    }
+
+    /// Sends a request to an address of its host that passes `check`.
+    ///
+    /// # Errors
+    /// As [`Self::send`], and if no address passes.
+    pub async fn send_checked(
+        &self,
+        request: Request<Bytes>,
+        limit: Duration,
+        check: AddressCheck<'_>,
+    ) -> Result<Response<Bytes>, Error> {
+        let response = tokio::time::timeout(limit, Box::pin(self.exchange(request, check))).await;
         response.unwrap_or_else(|_| Err(format!("no answer within {} s", limit.as_secs()).into()))
     }
 
-    async fn exchange(&self, request: Request<Bytes>) -> Result<Response<Bytes>, Error> {
+    async fn exchange(&self, request: Request<Bytes>, check: AddressCheck<'_>) -> Result<Response<Bytes>, Error> {
         let (mut head, body) = request.into_parts();
         let authority = head.uri.authority().ok_or("the URL has no host")?.clone();
         let is_plain = head.uri.scheme_str() == Some("http");
@@ -55,8 +72,7 @@ impl Http {
         head.headers.insert(HOST, authority.as_str().parse()?);
         head.headers.insert(USER_AGENT, concat!("skein/", env!("CARGO_PKG_VERSION"), " instant-acme").parse()?);
         let host = authority.host().trim_matches(['[', ']']);
-        let socket =
-            TcpStream::connect((host, authority.port_u16().unwrap_or(if is_plain { 80 } else { 443 }))).await?;
+        let socket = connect(host, authority.port_u16().unwrap_or(if is_plain { 80 } else { 443 }), check).await?;
         let stream = if is_plain {
             Either::Left(socket)
         } else {
@@ -67,6 +83,21 @@ impl Http {
         let (head, body) = sender.send_request(Request::from_parts(head, Full::new(body))).await?.into_parts();
         let body = Limited::new(body, self.max_bytes.unwrap_or(MAX_RESPONSE_BYTES));
         Ok(Response::from_parts(head, body.collect().await?.to_bytes()))
+    }
+}
+
+/// Dials the very addresses that were checked, which defeats DNS rebinding.
+async fn connect(host: &str, port: u16, check: AddressCheck<'_>) -> Result<TcpStream, Error> {
+    let (mut addresses, mut refusal) = (Vec::new(), None);
+    for address in lookup_host((host, port)).await? {
+        match check(address) {
+            Ok(()) => addresses.push(address),
+            Err(why) => refusal = Some(why),
+        }
+    }
+    match refusal {
+        Some(why) if addresses.is_empty() => Err(why.into()),
+        _ => Ok(TcpStream::connect(&addresses[..]).await?),
     }
 }
 

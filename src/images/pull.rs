@@ -277,6 +277,7 @@ impl Puller<'_> {
             return unconfirmed;
         }
         self.has_tried_workers = true;
+        let listing = self.images.vetted(&listing).await;
         let Some(manifest) = listing.manifest(&*self.images.http, &self.query.architecture).await else {
             return unconfirmed;
         };

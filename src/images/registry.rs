@@ -23,6 +23,8 @@ pub struct Listing {
     pub login: Option<String>,
     /// The pods that may use an image that is pulled with that login.
     pub access: Access,
+    /// The namespace that named the registry; `None` if the administrator has configured it.
+    pub chosen_by: Option<String>,
 }
 
 /// The manifest for one architecture.
@@ -38,8 +40,16 @@ impl Images {
     /// Returns whether a registry sends the document whose digest is Docker's `id` of an image: its configuration in
     /// the classic store, and its manifest in containerd's.
     pub async fn registry_has(&self, listing: &Listing, id: &str) -> bool {
+        let listing = self.vetted(listing).await;
         listing.read(&*self.http, "blobs", id).await.is_some()
             || listing.read(&*self.http, "manifests", id).await.is_some()
+    }
+
+    /// Counts a registry as the administrator's choice if Docker's `insecure-registries` have its name.
+    pub(crate) async fn vetted(&self, listing: &Listing) -> Listing {
+        let listed = async { self.store()?.insecure_registries().await }.await.unwrap_or_default();
+        let chosen_by = listing.chosen_by.clone().filter(|_| !listed.contains(&listing.registry));
+        Listing { chosen_by, ..listing.clone() }
     }
 }
 
@@ -55,7 +65,8 @@ impl Listing {
         for scheme in ["https", "http"] {
             let base = Repository::url(scheme, &self.registry, &self.repository)?;
             let is_secure = scheme == "https" || matches!(base.host_str(), Some("localhost" | "127.0.0.1"));
-            let mut repository = Repository::new(http, base, self.login.as_deref().filter(|_| is_secure));
+            let login = self.login.as_deref().filter(|_| is_secure);
+            let mut repository = Repository::new(http, base, login, self.chosen_by.as_deref());
             if let Ok(document) = repository.read(collection, digest).await {
                 return Some((repository, document));
             }

@@ -45,6 +45,7 @@ pub struct Repository<'a> {
     base: Url,
     /// `USER:PASSWORD`.
     login: Option<&'a str>,
+    chosen_by: Option<&'a str>,
     authorization: Option<String>,
 }
 
@@ -61,9 +62,10 @@ impl<'a> Repository<'a> {
             .filter(|url| url.path() == path && url.username().is_empty())
     }
 
-    /// Creates the client for the repository at a [URL](Self::url).
-    pub fn new(http: &'a dyn Http, base: Url, login: Option<&'a str>) -> Self {
-        Self { http, base, login, authorization: None }
+    /// Creates the client for the repository at a [URL](Self::url). `chosen_by` goes to [`Http::send`], also for
+    /// redirects and token realms.
+    pub fn new(http: &'a dyn Http, base: Url, login: Option<&'a str>, chosen_by: Option<&'a str>) -> Self {
+        Self { http, base, login, chosen_by, authorization: None }
     }
 
     /// Returns the digest of a tag. It asks with HEAD, which Docker Hub does not count as a pull.
@@ -160,7 +162,7 @@ impl<'a> Repository<'a> {
             request = request.header(AUTHORIZATION, login);
         }
         let request = request.body(Bytes::new()).map_err(|_| RegistryError::Invalid("an invalid link or token"))?;
-        self.http.send(request).await.map_err(RegistryError::Unreachable)
+        self.http.send(request, self.chosen_by).await.map_err(RegistryError::Unreachable)
     }
 }
 

@@ -125,6 +125,11 @@ impl Images {
         self.catalog.get().map(|catalog| catalog.resolve(&canonical(reference))).unwrap_or_default()
     }
 
+    /// Returns this node's name.
+    pub fn node(&self) -> &str {
+        &self.node
+    }
+
     pub(crate) fn store(&self) -> Result<&dyn Store, Error> {
         self.store.get().map(Arc::as_ref).ok_or_else(|| Error::Docker(format!("node {:?} runs no pods", self.node)))
     }

@@ -138,8 +138,13 @@ pub trait Cluster: Send + Sync {
 
 /// A client for registries.
 pub trait Http: Send + Sync {
-    /// Sends one request, with limits on time and size, and follows no redirect. Fails if there is no response.
-    fn send(&self, request: Request<Bytes>) -> BoxFuture<'_, Result<Response<Bytes>, String>>;
+    /// Sends one request, with limits on time and size, and follows no redirect. Fails if there is no response,
+    /// or if the registry was `chosen_by` a namespace that may not reach the address.
+    fn send<'a>(
+        &'a self,
+        request: Request<Bytes>,
+        chosen_by: Option<&'a str>,
+    ) -> BoxFuture<'a, Result<Response<Bytes>, String>>;
 }
 
 /// The names of pushed images.

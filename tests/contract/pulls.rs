@@ -1,6 +1,7 @@
 //! Mirrors, the node's logins, faulty registries, foreign architectures and the removal of pulled images.
 
 use std::fs;
+use std::path::PathBuf;
 use std::time::{Duration, Instant};
 
 use bollard::query_parameters::{ListImagesOptions, RemoveImageOptions, TagImageOptionsBuilder};
@@ -19,6 +20,8 @@ pub const SCENARIOS: &[(&str, DockerScenario)] = &[
     ("a_private_image_stays_in_its_namespaces", a_private_image_stays_in_its_namespaces),
     ("a_tag_does_not_open_a_private_image", a_tag_does_not_open_a_private_image),
     ("a_login_does_not_close_the_administrators_image", a_login_does_not_close_the_administrators_image),
+    ("a_login_does_not_close_an_image_without_a_tag", a_login_does_not_close_an_image_without_a_tag),
+    ("a_known_id_does_not_publish_the_nodes_image", a_known_id_does_not_publish_the_nodes_image),
     ("a_present_image_waits_for_no_pull", a_present_image_waits_for_no_pull),
     ("a_mirror_serves_tags_and_digests", a_mirror_serves_tags_and_digests),
     ("the_origin_stands_in_for_mirrors_and_bad_files", the_origin_stands_in_for_mirrors_and_bad_files),
@@ -51,6 +54,12 @@ fn configure(driver: &DockerDriver, registries: &str, docker_config: &str) {
     fs::write(files.registries, registries)
         .and_then(|()| fs::write(files.docker_config, docker_config))
         .expect("files");
+}
+
+/// Finds the marker of the image that was pulled under `name`.
+fn marker(driver: &DockerDriver, name: &str) -> PathBuf {
+    let mut markers = fs::read_dir(driver.dir.join("agent/pulled")).expect("markers").flatten().map(|file| file.path());
+    markers.find(|path| fs::read_to_string(path).is_ok_and(|lines| lines.contains(name))).expect("a marker")
 }
 
 /// Runs an image's own command, which exits with 7.
@@ -127,10 +136,7 @@ fn a_login_does_not_close_the_administrators_image(driver: &mut DockerDriver) {
     let (registry, mut pod) = (Registry::start("by-hand"), Pod::new(driver, "by-hand"));
     pull(&mut pod, &registry.image(), false, None).expect("an image");
     // Without its marker, it is an image from `docker pull`.
-    let markers = fs::read_dir(pod.driver.dir.join("agent/pulled")).expect("markers").flatten().map(|file| file.path());
-    for marker in markers.filter(|path| fs::read_to_string(path).is_ok_and(|lines| lines.contains("by-hand"))) {
-        fs::remove_file(marker).expect("removed");
-    }
+    fs::remove_file(marker(pod.driver, "by-hand")).expect("removed");
     pod.remove();
     registry.set(Mode::Private("pod:pw"));
     let pinned = format!("{}/mine@{}", registry.host, registry.digest());
@@ -142,6 +148,41 @@ fn a_login_does_not_close_the_administrators_image(driver: &mut DockerDriver) {
     }
     let (socket, image) = (host::socket(&driver.dir), registry.image());
     host::with_docker(&socket, async |docker| docker.remove_image(&image, None::<RemoveImageOptions>, None).await);
+}
+
+fn a_login_does_not_close_an_image_without_a_tag(driver: &mut DockerDriver) {
+    let (registry, mut pod) = (Registry::start("untagged"), Pod::new(driver, "untagged"));
+    let pinned = format!("{}/skein/untagged@{}", registry.host, registry.digest());
+    pull(&mut pod, &pinned, false, None).expect("an image");
+    fs::remove_file(marker(pod.driver, &pinned)).expect("removed");
+    pod.remove();
+    registry.set(Mode::Private("pod:pw"));
+    for (namespace, image, login) in [("tenant", registry.image(), Some("pod")), ("others", pinned, None)] {
+        let mut pod = Pod::new(driver, namespace);
+        pod.plan.pod.namespace = namespace.into();
+        assert_eq!(pull(&mut pod, &image, false, login), Ok(String::new()), "{namespace}");
+        pod.remove();
+    }
+}
+
+fn a_known_id_does_not_publish_the_nodes_image(driver: &mut DockerDriver) {
+    let ([registry, forger], mut pod) = (["licensed"; 2].map(Registry::start), Pod::new(driver, "forger"));
+    registry.set(Mode::Private("node:pw"));
+    forger.set(Mode::NoLayers);
+    configure(pod.driver, "", &json!({"auths": {&registry.host: {"username": "node", "password": "pw"}}}).to_string());
+    pull(&mut pod, &registry.image(), false, None).expect("an image");
+    configure(pod.driver, "", "");
+    let marker = marker(pod.driver, &registry.image());
+    let is_public = || fs::read_to_string(&marker).expect("a marker").contains("#public");
+    // The name from the first pull must not vouch for the later ones.
+    for image in [forger.image(), forger.image(), format!("{}/again:1", forger.host)] {
+        pull(&mut pod, &image, true, None).expect("all pods of this node may use it");
+        assert!(!is_public(), "{image}");
+    }
+    registry.set(Mode::Sound);
+    pull(&mut pod, &registry.image(), true, None).expect("an image");
+    assert!(is_public());
+    pod.remove();
 }
 
 fn a_present_image_waits_for_no_pull(driver: &mut DockerDriver) {

@@ -3,6 +3,7 @@
 import json
 import os
 import ssl
+import subprocess
 import sys
 import time
 import unittest
@@ -48,8 +49,8 @@ def manifest(name, image, rule, kind="Deployment", spec=(), **settings):
                        "spec": {"selector": {"matchLabels": {"app": name}}, "template": template, **claims}})
 
 
-def apply(text):
-    kubectl("apply", "--server-side", "-f", "-", stdin=text)
+def apply(text, namespace="default"):
+    kubectl("apply", "-n", namespace, "--server-side", "-f", "-", stdin=text)
 
 
 def updates(*args, node="n1"):
@@ -63,6 +64,13 @@ def state(name, expected):
         return row
 
     return eventually(f"{name} is {expected}", look, seconds=90, every=0.5)
+
+
+def failure(name, namespace):
+    """Requests the check of a Deployment whose pod cannot start, and returns its error."""
+    eventually("a pod with a node", lambda: any("nodeName" in pod["spec"] for pod in get("pods", "-n", namespace, "-l", f"app={name}")["items"]))
+    updates("check", "-n", namespace, f"deploy/{name}")
+    return state(name, "Failed")["detail"]
 
 
 def runs(name, says, count=1):
@@ -86,9 +94,72 @@ class Updates(unittest.TestCase):
         boot(dict.fromkeys(HOSTS, "voter"))
         cls.registry = Registry()
         cls.publish = cls.registry.publish
+        kubectl("create", "namespace", "tenant")
+        kubectl("label", "namespace", "tenant", "pod-security.kubernetes.io/enforce=baseline")
 
     def tearDown(self):
-        kubectl("delete", "deploy,sts,ds", "--all")
+        for namespace in ("default", "tenant"):
+            kubectl("delete", "deploy,sts,ds", "--all", "-n", namespace)
+
+    def test_a_tenant_cannot_name_the_leaders_loopback(self):
+        node, script = leader("n1"), Path(__file__).with_name("registry.py")
+        server = started(node, sys.executable, script, RUN / "registry/web", "", stdout=subprocess.PIPE)
+        self.addCleanup(server.communicate)
+        self.addCleanup(server.kill)
+        registry = f"localhost:{int(server.stdout.readline())}"
+        container = {"name": "app", "image": f"{registry}/local:1", "command": ["/bin/busybox", "sleep", "9999"]}
+        for namespace in ("default", "tenant"):
+            apply(manifest(namespace, None, "digest", spec={"nodeName": node, "containers": [container]}), namespace)
+        state("default", "UpToDate")
+        self.assertIn('the namespace "tenant" may not choose', state("tenant", "Failed")["detail"])
+        for value, code in (("on", 0), ("off", 1)):
+            on(node, "agent", "settings", "set", "grant-all", value)
+            self.assertEqual(updates("check", "-n", "tenant")[0], code, value)
+        (RUN / "registries.yaml").write_text(json.dumps({"mirrors": {registry: {}}}))
+        self.addCleanup((RUN / "registries.yaml").unlink)
+        self.assertEqual(updates("check", "-n", "tenant")[0], 0)
+
+    def test_a_tenants_silent_registry_delays_no_other_check(self):
+        front, digest = Front(self.registry), self.publish("shared:1", "one")
+        apply(manifest("prompt", f"{self.registry.address}/shared:1", "digest"))
+        state("prompt", "UpToDate")
+        front.answers.clear()
+        self.addCleanup(front.answers.set)
+        apply(manifest("silent", f"{front.address}/shared:1@{digest}", "digest"), "tenant")
+        eventually("the tenant's check", lambda: front.asked, seconds=60)
+        self.assertEqual(updates("check", "deploy/prompt")[0], 0)
+        self.assertNotIn("no answer", updates("-n", "tenant")[1], "the tenant's request had to time out first")
+
+    @long
+    def test_a_tenant_may_name_the_gateway_but_no_other_port_of_a_node(self):
+        kubectl("create", "ingress", "registry", "--rule=registry.example/*=registry:80,tls")
+        self.addCleanup(kubectl, "delete", "ingress", "registry")
+        own = leader("n1")
+        other = next(node for node in HOSTS if node != own)
+        for name, node, port, is_refused in (("api", other, 6443, True), ("gateway", own, 443, False)):
+            image = f"{function('address', node)}:{port}/app:1@sha256:{'0' * 64}"
+            apply(manifest(name, image, "digest"), "tenant")
+            detail = failure(name, "tenant")
+            self.assertEqual("may not choose" in detail, is_refused, detail)
+
+    @long
+    def test_a_rate_limit_holds_for_tenants_too(self):
+        front, digest = Front(self.registry), self.publish("limited:1", "one")
+        front.retry_after = "600"
+        for namespace in ("default", "tenant"):
+            apply(manifest(namespace, f"{front.address}/limited:1@{digest}", "digest"), namespace)
+            self.assertIn("429", failure(namespace, namespace))
+        self.assertEqual(len(front.asked), 1)
+
+    @long
+    def test_a_tenants_watch_period_delays_no_other_update(self):
+        for name, namespace in (("watched", "tenant"), ("next", "default")):
+            self.publish(f"{name}:1", "one")
+            apply(manifest(name, f"{self.registry.address}/{name}:1", "digest").replace(f'"{WATCH_SECONDS}s"', '"20m"'), namespace)
+            state(name, "UpToDate")
+            self.publish(f"{name}:1", "two")
+            updates("check", "-n", namespace)
+            eventually(f"the update of {name}", lambda n=name, ns=namespace: "two" in kubectl("logs", "-n", ns, f"deploy/{n}"), seconds=90)
 
     def test_a_rollback_from_a_moved_tag_gets_the_old_digest_and_data(self):
         one = "one $(/busybox ls /data)"

@@ -88,6 +88,9 @@ class Front(ThreadingHTTPServer):
         self.registry, self.login, self.address = registry, login, f"{registry.host}:{self.server_port}"
         self.origin = f"{'https' if tls else 'http'}://{self.address}"
         self.asked, self.retry_after, self.is_down = [], None, False
+        # While it is clear, the agents get no answer.
+        self.answers = threading.Event()
+        self.answers.set()
         threading.Thread(target=self.serve_forever, daemon=True).start()
         unittest.addModuleCleanup(self.server_close)
         unittest.addModuleCleanup(self.shutdown)
@@ -111,6 +114,7 @@ class Handler(BaseHTTPRequestHandler):
             return 401, {"WWW-Authenticate": f'Bearer realm="{front.origin}/token",service="tests"'}, b""
         if self.headers["User-Agent"].startswith("skein/") and url.path != "/v2/":
             front.asked.append((self.client_address[0], self.command, url.path))
+            front.answers.wait()
         if front.retry_after:
             return 429, {"Retry-After": front.retry_after}, b""
         accept = {"Accept": ", ".join(self.headers.get_all("Accept", []))}

@@ -1,8 +1,12 @@
 //! Finds the release that each followed container runs and the newest one, and records them on the workload.
 
+use std::collections::BTreeMap;
+use std::pin::pin;
 use std::sync::Arc;
 use std::time::Duration;
 
+use futures_util::stream::{FuturesUnordered, StreamExt as _};
+use tokio::sync::Semaphore;
 use tokio::time::{sleep, timeout};
 
 use skein_base::time::Wall;
@@ -15,10 +19,12 @@ use skein_state::store::Entry;
 use skein_updates::images::{Answer, CHECK, Container, Reference, Release, State, Track, Workload, rows};
 
 use super::Updater;
-use super::registries::{Failure, Registries};
+use super::registries::{Failure, Holds, Registries};
 use crate::agent::host::clock;
 
-/// Maximum time for the check of one workload, which delays those of the others.
+/// Maximum number of checks at a time, each of another namespace.
+const MAX_CHECKS: usize = 8;
+/// Maximum time for the check of one workload, which delays the others of its namespace.
 const CHECK_TIMEOUT: Duration = Duration::from_secs(120);
 /// Maximum time for a node to name an image's digests.
 const INSPECT_TIMEOUT: Duration = Duration::from_secs(10);
@@ -40,27 +46,65 @@ struct Check<'a, 'b> {
     pods: Vec<Arc<Entry>>,
 }
 
-/// Checks the workloads that are due, for as long as this node has any to follow.
+/// Checks the workloads that are due, for as long as this node has any to follow. Each namespace has its own rounds.
 pub async fn run(updater: &Updater) -> Option<()> {
-    let mut registries = Registries::new(updater);
+    let turns = &Semaphore::new(MAX_CHECKS);
+    let holds = Holds::default();
+    // A namespace has `None` while its round runs.
+    let mut namespaces = BTreeMap::<String, Option<Registries<'_>>>::new();
+    let mut rounds = FuturesUnordered::new();
     loop {
-        let ((entries, seen), offset, mut is_recorded) = (updater.followed()?, offset(updater), true);
-        registries.expire();
-        for entry in entries {
-            let Ok(workload) = Workload::of(entry.value()) else { continue };
-            if !workload.policy.containers.is_empty() && workload.is_check_due(clock::now().wall, offset) {
-                registries.begin(workload.request(CHECK));
-                let check =
-                    Check { updater, registries: &mut registries, workload: &workload, pods: updater.pods(&entry) };
-                let outcomes = check.run().await;
-                is_recorded &= record(updater, &entry, &workload, &outcomes).await.is_some()
-                    || updater.handle.snapshot().by_uid(entry.uid).is_none();
+        let (entries, seen) = updater.followed()?;
+        let followed = due_by_namespace(entries, offset(updater));
+        namespaces.retain(|name, idle| idle.is_none() || followed.contains_key(name));
+        for (name, due) in followed {
+            let idle =
+                namespaces.entry(name.clone()).or_insert_with(|| Some(Registries::new(updater, &holds, name.clone())));
+            let Some(mut registries) = idle.take() else { continue };
+            rounds.push(async move {
+                round(updater, &mut registries, due, turns).await;
+                (name, registries)
+            });
+        }
+        let mut pause = pin!(updater.pause(seen));
+        loop {
+            tokio::select! {
+                () = &mut pause => break,
+                Some((name, registries)) = rounds.next() => drop(namespaces.insert(name, Some(registries))),
             }
         }
-        if !is_recorded {
-            sleep(WRITE_BACKOFF).await;
+    }
+}
+
+/// Lists the workloads that are due, which may be none, for each namespace of `entries`.
+fn due_by_namespace(entries: Vec<Arc<Entry>>, offset: Duration) -> BTreeMap<String, Vec<Arc<Entry>>> {
+    let (mut all, now) = (BTreeMap::<_, Vec<_>>::new(), clock::now().wall);
+    for entry in entries {
+        let due = all.entry(entry.key.namespace.clone()).or_default();
+        if Workload::of(entry.value()).is_ok_and(|it| !it.policy.containers.is_empty() && it.is_check_due(now, offset))
+        {
+            due.push(entry);
         }
-        updater.pause(seen).await;
+    }
+    all
+}
+
+/// Checks the workloads of one namespace, one after another.
+async fn round(updater: &Updater, registries: &mut Registries<'_>, due: Vec<Arc<Entry>>, turns: &Semaphore) {
+    let mut is_recorded = true;
+    registries.expire();
+    for entry in due {
+        let _turn = turns.acquire().await;
+        let Ok(workload) = Workload::of(entry.value()) else { continue };
+        registries.begin(workload.request(CHECK));
+        let check = Check { updater, registries, workload: &workload, pods: updater.pods(&entry) };
+        let outcomes = Box::pin(check.run()).await;
+        registries.trim();
+        is_recorded &= record(updater, &entry, &workload, &outcomes).await.is_some()
+            || updater.handle.snapshot().by_uid(entry.uid).is_none();
+    }
+    if !is_recorded {
+        sleep(WRITE_BACKOFF).await;
     }
 }
 

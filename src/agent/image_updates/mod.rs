@@ -23,6 +23,8 @@ use skein_state::store::{Entry, Rejected, Snapshot};
 use skein_updates::annotation;
 use skein_updates::images::{KINDS, Workload, may_be_followed};
 
+use super::peer::tenants::Tenants;
+
 /// The longest pause between two looks at the workloads that are followed.
 const POLL_INTERVAL: Duration = Duration::from_secs(5);
 /// The shortest such pause, which batches changes.
@@ -36,14 +38,21 @@ struct Updater {
     handle: Handle,
     images: Arc<Images>,
     files: RegistryFiles,
+    tenants: Tenants,
     /// Notified when a pull ends.
     pulled: Notify,
 }
 
 /// Follows images whenever `node` is the leader. Returns when the event loop stops.
-pub async fn run(node: String, handle: Handle, images: Arc<Images>, files: RegistryFiles) -> Option<()> {
+pub async fn run(
+    node: String,
+    handle: Handle,
+    images: Arc<Images>,
+    files: RegistryFiles,
+    tenants: Tenants,
+) -> Option<()> {
     handle.trust_states().wait_for(|state| Feature::Updates.is_enabled(state.level)).await.ok()?;
-    let updater = Arc::new(Updater { node, handle, images, files, pulled: Notify::new() });
+    let updater = Arc::new(Updater { node, handle, images, files, tenants, pulled: Notify::new() });
     loop {
         let view = updater.handle.snapshot();
         let (seen, is_idle) = (view.revision(), candidates(&view).next().is_none());

@@ -1,5 +1,7 @@
-//! Asks an image's mirrors and registry. Each question goes out once for each repository and login.
+//! Asks an image's mirrors and registry. Each question goes out once for each namespace, repository and login.
 
+use std::collections::BTreeMap;
+use std::sync::{Mutex, MutexGuard, PoisonError};
 use std::time::{Duration, Instant};
 
 use hyper::StatusCode;
@@ -16,8 +18,8 @@ use crate::agent::host::clock;
 
 /// Time for which later rounds of checks reuse the answers.
 const ANSWER_LIFETIME: Duration = Duration::from_secs(30);
-/// Size of the kept answers at which they are dropped. A user chooses the registry and the number of repositories.
-const MAX_ANSWER_BYTES: usize = 16 << 20;
+/// Size of a namespace's answers at which they are dropped. A user chooses the registry and the number of repositories.
+const MAX_ANSWER_BYTES: usize = 2 << 20;
 /// The pause after a 429 without a `Retry-After`.
 const DEFAULT_HOLD: Duration = Duration::from_hours(1);
 /// The limits of that pause.
@@ -50,22 +52,35 @@ enum Question {
 type Account = (String, Option<String>);
 type Reply = Result<Vec<String>, Failure>;
 
-/// The registries' recent answers and rate limits.
+/// The registries' rate limits, which hold for all namespaces.
+#[derive(Default)]
+pub struct Holds(Mutex<BTreeMap<Account, Failure>>);
+
+impl Holds {
+    fn current(&self) -> MutexGuard<'_, BTreeMap<Account, Failure>> {
+        let mut all = self.0.lock().unwrap_or_else(PoisonError::into_inner);
+        all.retain(|_, hold| hold.not_before > Some(clock::now().wall));
+        all
+    }
+}
+
+/// The registries' recent answers for one namespace.
 pub struct Registries<'a> {
     updater: &'a Updater,
+    namespace: String,
     /// The user's request for which the answers were last dropped.
     request: String,
     since: Instant,
     answers: Vec<((Account, String, Question), Reply)>,
     /// A registry that is down costs one timeout, however many images it has.
-    transports: Vec<(String, Result<Transport, String>)>,
-    holds: Vec<(Account, Failure)>,
+    transports: Vec<((String, bool), Result<Transport, String>)>,
+    holds: &'a Holds,
 }
 
 impl<'a> Registries<'a> {
-    pub fn new(updater: &'a Updater) -> Self {
-        let (request, answers, transports, holds) = Default::default();
-        Self { updater, request, since: Instant::now(), answers, transports, holds }
+    pub fn new(updater: &'a Updater, holds: &'a Holds, namespace: String) -> Self {
+        let (request, answers, transports) = Default::default();
+        Self { updater, namespace, request, since: Instant::now(), answers, transports, holds }
     }
 
     /// Drops old answers, between two rounds.
@@ -89,6 +104,14 @@ impl<'a> Registries<'a> {
         let asked = Question::Digest(release.tag.clone());
         let is_same = |reply: &Reply| reply.as_ref().is_ok_and(|digests| digests.contains(&release.digest));
         self.answers.retain(|((.., question), reply)| *question != asked || is_same(reply));
+    }
+
+    /// Drops the answers if they take too much memory.
+    pub fn trim(&mut self) {
+        let kept = self.answers.iter().filter_map(|(_, reply)| reply.as_ref().ok()).flatten();
+        if kept.map(|text| size_of::<String>() + text.len()).sum::<usize>() > MAX_ANSWER_BYTES {
+            self.answers.clear();
+        }
     }
 
     fn forget(&mut self) {
@@ -122,7 +145,7 @@ impl<'a> Registries<'a> {
             let path = split_image(Reference::parse(&source.reference).repository).1;
             for login in &source.logins {
                 let login = login.as_ref().map(|login| format!("{}:{}", login.user, login.password));
-                match self.ask_once(((source.registry.clone(), login), path.into(), question.clone())).await {
+                match self.ask_once(source, ((source.registry.clone(), login), path.into(), question.clone())).await {
                     Ok(answer) => return Ok(answer),
                     Err(error) => failure = failure.or((!source.is_mirror).then_some(error)),
                 }
@@ -131,37 +154,40 @@ impl<'a> Registries<'a> {
         Err(failure.expect("the sources include the image's own registry"))
     }
 
-    async fn ask_once(&mut self, key: (Account, String, Question)) -> Reply {
+    async fn ask_once(&mut self, source: &Source, key: (Account, String, Question)) -> Reply {
         let (account, path, question) = &key;
         if let Some((_, reply)) = self.answers.iter().find(|(asked, _)| *asked == key) {
             return reply.clone();
         }
-        self.holds.retain(|(_, hold)| hold.not_before > Some(clock::now().wall));
-        if let Some((_, hold)) = self.holds.iter().find(|(held, _)| held == account) {
+        if let Some(hold) = self.holds.current().get(account) {
             return Err(hold.clone());
         }
-        let kept = self.answers.iter().filter_map(|(_, reply)| reply.as_ref().ok()).flatten();
-        if kept.map(|text| size_of::<String>() + text.len()).sum::<usize>() > MAX_ANSWER_BYTES {
-            self.answers.clear();
-        }
-        let reply = self.send(account, path, question).await.map_err(|error| failure(&account.0, &error));
+        self.trim();
+        let reply = self.send(source, account, path, question).await.map_err(|error| failure(&account.0, &error));
         match &reply {
-            Err(hold) if hold.not_before.is_some() => self.holds.push((key.0, hold.clone())),
+            Err(hold) if hold.not_before.is_some() => drop(self.holds.current().insert(key.0, hold.clone())),
             _ => self.answers.push((key, reply.clone())),
         }
         reply
     }
 
-    async fn send(&mut self, account: &Account, path: &str, question: &Question) -> Result<Vec<String>, RegistryError> {
+    async fn send(
+        &mut self,
+        source: &Source,
+        account: &Account,
+        path: &str,
+        question: &Question,
+    ) -> Result<Vec<String>, RegistryError> {
         let (registry, login) = account;
-        let at = self.transports.iter().position(|(known, _)| known == registry).unwrap_or(self.transports.len());
+        let key = (registry.clone(), source.is_configured);
+        let at = self.transports.iter().position(|(known, _)| *known == key).unwrap_or(self.transports.len());
         if at == self.transports.len() {
-            self.transports.push((registry.clone(), Transport::connect(self.updater, registry).await));
+            self.transports.push((key, Transport::connect(self.updater, source, &self.namespace).await));
         }
         let transport = self.transports[at].1.as_ref().map_err(|why| RegistryError::Unreachable(why.clone()))?;
         let url =
             Repository::url(transport.scheme, registry, path).ok_or(RegistryError::Status(StatusCode::NOT_FOUND))?;
-        let mut repository = Repository::new(transport, url, login.as_deref());
+        let mut repository = Repository::new(transport, url, login.as_deref(), transport.chosen_by.as_deref());
         match question {
             Question::Tags => repository.tags().await,
             Question::Digest(tag) => Ok(vec![repository.digest(tag).await?.to_string()]),

@@ -17,55 +17,80 @@ use url::Url;
 
 use skein_certificates::http::Http;
 use skein_images::{Repository, UpdateStep};
+use skein_runtime::docker::{RegistrySettings, Source};
 
 use super::Updater;
+use crate::agent::peer::tenants::Tenants;
 
 /// Timeout for one request.
 const REQUEST_TIMEOUT: Duration = Duration::from_secs(15);
 /// Maximum size of a response. Some registries list all tags on one page.
 const MAX_RESPONSE_BYTES: usize = 8 << 20;
-/// Docker's directory with the CAs of each registry.
-const CERTIFICATES: &str = "/etc/docker/certs.d";
 
 /// A way to reach a registry.
 pub struct Transport {
     pub scheme: &'static str,
+    /// The namespace that named the registry; `None` if the administrator has configured it.
+    pub chosen_by: Option<String>,
     http: Http,
+    tenants: Tenants,
+}
+
+/// The kind of entry by which a registry is among the `insecure-registries`.
+#[derive(PartialEq)]
+enum Listed {
+    ByName,
+    ByNetwork,
 }
 
 impl Transport {
-    /// Returns the most secure way by which the registry answers.
-    pub async fn connect(updater: &Updater, registry: &str) -> Result<Self, String> {
+    /// Returns the most secure way by which the registry answers the checks of a namespace.
+    pub async fn connect(updater: &Updater, source: &Source, namespace: &str) -> Result<Self, String> {
+        let registry = &source.registry;
         let url = Repository::url("https", registry, "any").ok_or("its name is invalid")?;
-        let directory = Path::new(CERTIFICATES).join(registry);
-        let verified =
-            tokio::task::spawn_blocking(move || tls_config(&directory)).await.map_err(|it| it.to_string())?;
-        let secure = Self::ping("https", registry, verified).await;
-        if secure.is_ok() || !is_insecure(updater, registry, &url).await {
-            return secure.map_err(|why| match why.contains("InvalidContentType") {
+        let directory = Path::new(RegistrySettings::CERTIFICATES).join(registry);
+        let read = tokio::task::spawn_blocking(move || tls_config(&directory));
+        let verified = read.await.map_err(|it| it.to_string())?;
+        let mut transport = Self {
+            scheme: "https",
+            chosen_by: (!source.is_configured).then(|| namespace.into()),
+            http: Http::with(verified, MAX_RESPONSE_BYTES),
+            tenants: updater.tenants.clone(),
+        };
+        let Err(why) = transport.ping(registry).await else { return Ok(transport) };
+        let chosen_by = transport.chosen_by.as_deref();
+        let Some(listed) = find_insecure(updater, registry, &url, chosen_by).await else {
+            return Err(match why.contains("InvalidContentType") {
                 true => "it speaks plain HTTP, and is not in the \"insecure-registries\" of a trusted node".into(),
                 false => why,
             });
+        };
+        transport.chosen_by.take_if(|_| listed == Listed::ByName);
+        transport.http = Http::with(skein_io::tls::insecure_client_config(), MAX_RESPONSE_BYTES);
+        if transport.ping(registry).await.is_err() {
+            transport.scheme = "http";
+            transport.ping(registry).await?;
         }
-        let unverified = skein_io::tls::insecure_client_config();
-        match Self::ping("https", registry, Arc::clone(&unverified)).await {
-            Err(_) => Self::ping("http", registry, unverified).await,
-            reached => reached,
-        }
+        Ok(transport)
     }
 
-    async fn ping(scheme: &'static str, registry: &str, tls: Arc<ClientConfig>) -> Result<Self, String> {
-        let url = Repository::url(scheme, registry, "any").and_then(|url| url.join("/v2/").ok());
+    async fn ping(&self, registry: &str) -> Result<(), String> {
+        let url = Repository::url(self.scheme, registry, "any").and_then(|url| url.join("/v2/").ok());
         let request = url.and_then(|url| Request::get(url.as_str()).body(Bytes::new()).ok());
-        let transport = Self { scheme, http: Http::with(tls, MAX_RESPONSE_BYTES) };
-        skein_images::Http::send(&transport, request.ok_or("its name is invalid")?).await?;
-        Ok(transport)
+        skein_images::Http::send(self, request.ok_or("its name is invalid")?, self.chosen_by.as_deref()).await.map(drop)
     }
 }
 
 impl skein_images::Http for Transport {
-    fn send(&self, request: Request<Bytes>) -> BoxFuture<'_, Result<Response<Bytes>, String>> {
-        Box::pin(async move { self.http.send(request, REQUEST_TIMEOUT).await.map_err(|error| error.to_string()) })
+    fn send<'a>(
+        &'a self,
+        request: Request<Bytes>,
+        chosen_by: Option<&'a str>,
+    ) -> BoxFuture<'a, Result<Response<Bytes>, String>> {
+        Box::pin(async move {
+            let check = |to| self.tenants.check(chosen_by, to);
+            self.http.send_checked(request, REQUEST_TIMEOUT, &check).await.map_err(|error| error.to_string())
+        })
     }
 }
 
@@ -82,8 +107,8 @@ fn tls_config(directory: &Path) -> Arc<ClientConfig> {
     Arc::new(builder.with_root_certificates(roots).with_no_client_auth())
 }
 
-/// Returns whether the Docker of a trusted node lists the registry, by name or by a network that has its addresses.
-async fn is_insecure(updater: &Updater, registry: &str, url: &Url) -> bool {
+/// Returns how the Docker of a trusted node lists the registry: by name or by a network that has its addresses.
+async fn find_insecure(updater: &Updater, registry: &str, url: &Url, chosen_by: Option<&str>) -> Option<Listed> {
     let host = url.host_str().unwrap_or_default();
     let addresses: Vec<_> = tokio::net::lookup_host((host, 0)).await.into_iter().flatten().map(|at| at.ip()).collect();
     // Docker always lists the loopback network, and a forged DNS answer could put any name there.
@@ -91,11 +116,22 @@ async fn is_insecure(updater: &Updater, registry: &str, url: &Url) -> bool {
     let covers = |network: IpNet| {
         !addresses.is_empty() && addresses.iter().all(|at| network.contains(at) && (is_literal || !at.is_loopback()))
     };
+    // Only its name, on any node, opens a forbidden address.
+    let port = url.port_or_known_default().unwrap_or_default();
+    let needs_name = addresses.iter().any(|at| updater.tenants.check(chosen_by, (*at, port).into()).is_err());
+    let mut found = None;
     for node in updater.trusted_nodes() {
         let listed = updater.images.step_on(&node, UpdateStep::InsecureRegistries, REQUEST_TIMEOUT).await;
-        if listed.unwrap_or_default().iter().any(|entry| entry == registry || entry.parse().is_ok_and(covers)) {
-            return true;
+        let listed = listed.unwrap_or_default();
+        if listed.iter().any(|entry| entry == registry) {
+            return Some(Listed::ByName);
+        }
+        if listed.iter().any(|entry| entry.parse().is_ok_and(covers)) {
+            found = Some(Listed::ByNetwork);
+            if !needs_name {
+                break;
+            }
         }
     }
-    false
+    found
 }

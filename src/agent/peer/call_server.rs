@@ -6,6 +6,7 @@ use std::net::IpAddr;
 use std::sync::Arc;
 use std::time::Duration;
 
+use k8s_openapi::api::core::v1::Pod;
 use tokio::sync::{Semaphore, watch};
 use tokio::time::timeout;
 use tokio_util::sync::CancellationToken;
@@ -15,9 +16,11 @@ use skein_api::{Api, Relay};
 use skein_base::ids::NodeId;
 use skein_handle::Handle;
 use skein_images::Images;
-use skein_io::{Call, Containers, Stream, VolumeOp};
+use skein_io::shares::Shares;
+use skein_io::{Call, Containers, Session, Stream, VolumeOp};
 use skein_net::datapath::DataPathClient;
 use skein_state::storage::VolumeBinding;
+use skein_state::store::Entry;
 use skein_volumes::VolumeManager;
 
 use crate::agent::admin::upgrade::Upgrader;
@@ -91,8 +94,8 @@ struct Inner {
     probe_permits: Arc<Semaphore>,
     join_server: JoinServer,
     address_book: watch::Receiver<AddressBook>,
-    log_permits: Arc<Semaphore>,
-    session_permits: Arc<Semaphore>,
+    log_permits: Shares,
+    session_permits: Shares,
     other_permits: Arc<Semaphore>,
     tasks: TaskTracker,
     shutdown: CancellationToken,
@@ -111,7 +114,7 @@ impl CallServer {
     ) -> Self {
         let permits = |count| Arc::new(Semaphore::new(count));
         let (log_permits, session_permits, other_permits) =
-            (permits(MAX_LOG_STREAMS), permits(MAX_SESSIONS), permits(MAX_OTHER_CALLS));
+            (Shares::new(MAX_LOG_STREAMS), Shares::new(MAX_SESSIONS), permits(MAX_OTHER_CALLS));
         Self(Arc::new(Inner {
             data_path,
             containers,
@@ -156,12 +159,15 @@ impl CallServer {
                 inner.data_path.call(from, call, stream);
             }
             Call::Log { container, options } => {
-                self.spawn(&self.0.log_permits, async move {
+                self.spawn_with(self.0.log_permits.try_acquire(&self.namespace_of(&container)), async move {
                     logs::serve(&*inner.containers, &container, options, stream).await
                 });
             }
             Call::Session(session) => {
-                self.spawn(&self.0.session_permits, async move {
+                let (Session::Exec { container, .. }
+                | Session::Attach { container, .. }
+                | Session::Forward { container, .. }) = &session;
+                self.spawn_with(self.0.session_permits.try_acquire(&self.namespace_of(container)), async move {
                     sessions::serve(&*inner.containers, session, stream).await
                 });
             }
@@ -224,8 +230,23 @@ impl CallServer {
         false
     }
 
+    /// Returns the namespace of a container on this node, which is empty if no pod's status names it.
+    fn namespace_of(&self, container: &str) -> String {
+        let (view, node) = (self.0.handle.snapshot(), self.0.images.as_ref().map_or("", |images| images.node()));
+        let pod = view.on_node(node).find(|pod| has_container(pod, container));
+        pod.map(|pod| pod.key.namespace.clone()).unwrap_or_default()
+    }
+
     fn spawn(&self, permits: &Arc<Semaphore>, work: impl Future<Output = io::Result<()>> + Send + 'static) {
-        let Ok(permit) = Arc::clone(permits).try_acquire_owned() else {
+        self.spawn_with(Arc::clone(permits).try_acquire_owned().ok(), work);
+    }
+
+    fn spawn_with(
+        &self,
+        permit: Option<impl Send + 'static>,
+        work: impl Future<Output = io::Result<()>> + Send + 'static,
+    ) {
+        let Some(permit) = permit else {
             return tracing::warn!("too many concurrent calls from other nodes; dropping one");
         };
         let shutdown = self.0.shutdown.clone();
@@ -236,6 +257,17 @@ impl CallServer {
             drop(permit);
         });
     }
+}
+
+/// Returns whether `id` is the current or the previous instance of one of a pod's containers.
+fn has_container(pod: &Entry, id: &str) -> bool {
+    // The search spares parsing the node's other pods.
+    let is_named = str::from_utf8(&pod.json.get()).is_ok_and(|json| json.contains(id));
+    let Some(status) = is_named.then(|| pod.typed::<Pod>()?.status).flatten() else { return false };
+    let lists = [status.container_statuses, status.init_container_statuses, status.ephemeral_container_statuses];
+    let all = lists.into_iter().flatten().flatten();
+    let ids = all.flat_map(|it| [it.container_id, it.last_state.and_then(|last| last.terminated?.container_id)]);
+    ids.flatten().any(|own| own.rsplit('/').next() == Some(id))
 }
 
 /// Returns a description of `call` if `worker` is not allowed to make it.
@@ -298,5 +330,15 @@ mod tests {
             assert!(forbidden(&view, "w", &call).is_some(), "{call:?}");
         }
         assert_eq!([Call::Packets, Call::Api].map(|call| forbidden(&view, "w", &call)), [None; 2]);
+    }
+
+    #[test]
+    fn only_a_pods_status_makes_a_container_count_for_its_namespace() {
+        let pod = serde_json::json!({"apiVersion": "v1", "kind": "Pod",
+            "metadata": {"name": "claimed", "namespace": "shop", "uid": "00000000-0000-4000-8000-000000000001"},
+            "status": {"initContainerStatuses": [
+                {"containerID": "docker://new", "lastState": {"terminated": {"containerID": "docker://old"}}}]}});
+        let pod = Entry::of(skein_object::Key::of(&pod).unwrap(), skein_base::ids::Revision(1), &pod);
+        assert_eq!(["new", "old", "claimed"].map(|id| has_container(&pod, id)), [true, true, false]);
     }
 }

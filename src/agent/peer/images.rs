@@ -14,18 +14,34 @@ use skein_object::{Key, kinds};
 use skein_routing::site;
 use skein_state::store::Snapshot;
 
+use super::tenants::Tenants;
+
 /// Timeout for one request to a registry.
 const REGISTRY_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// The client that reads manifests.
-#[derive(Default)]
-pub struct RegistryClient(skein_certificates::http::Http);
+pub struct RegistryClient {
+    http: skein_certificates::http::Http,
+    tenants: Tenants,
+}
+
+impl RegistryClient {
+    /// Creates a client that trusts the host's CAs.
+    pub fn new(tenants: Tenants) -> Self {
+        Self { http: skein_certificates::http::Http::new(), tenants }
+    }
+}
 
 impl Http for RegistryClient {
-    fn send(&self, request: Request<Bytes>) -> BoxFuture<'_, Result<Response<Bytes>, String>> {
+    fn send<'a>(
+        &'a self,
+        request: Request<Bytes>,
+        chosen_by: Option<&'a str>,
+    ) -> BoxFuture<'a, Result<Response<Bytes>, String>> {
         Box::pin(async move {
             let host = request.uri().host().unwrap_or_default().to_owned();
-            let response = self.0.send(request, REGISTRY_TIMEOUT).await;
+            let check = |to| self.tenants.check(chosen_by, to);
+            let response = self.http.send_checked(request, REGISTRY_TIMEOUT, &check).await;
             let response = response.map_err(|error| error.to_string());
             response.inspect_err(|error| tracing::info!(host, %error, "failed to ask a registry for a manifest"))
         })

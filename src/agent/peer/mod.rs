@@ -9,4 +9,5 @@ pub mod json_codec;
 pub mod logs;
 pub(crate) mod sessions;
 pub(crate) mod stats;
+pub(crate) mod tenants;
 pub(crate) mod usage;

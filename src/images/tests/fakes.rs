@@ -158,7 +158,8 @@ impl Net {
         let digest = enter(json!({"manifests": [entry("arm64", b""), entry("amd64", &content.config)]}));
         content.digests = vec![format!("app@{digest}")];
         let (login, access) = (Some("u:p".into()), Access::Namespaces(vec!["ns".into()]));
-        Listing { registry: "r.example".into(), repository: "app".into(), digest, login, access }
+        let chosen_by = Some("ns".into());
+        Listing { registry: "r.example".into(), repository: "app".into(), digest, login, access, chosen_by }
     }
 
     pub fn fail(&self, name: &str, fault: Fault) {
@@ -190,9 +191,14 @@ impl Node {
 
 /// A registry that wants a token and redirects to another host.
 impl Http for Net {
-    fn send(&self, request: Request<Bytes>) -> BoxFuture<'_, Result<Response<Bytes>, String>> {
+    fn send<'a>(
+        &'a self,
+        request: Request<Bytes>,
+        chosen_by: Option<&'a str>,
+    ) -> BoxFuture<'a, Result<Response<Bytes>, String>> {
         const CHALLENGE: &str = r#"Bearer realm="https://auth.example/token",service="r",scope="repository:app:pull""#;
         let (url, answer) = (request.uri().to_string(), Response::builder());
+        assert_eq!(chosen_by, Some("ns"), "the address of {url} goes unchecked");
         let (place, last) = url.rsplit_once('/').unwrap();
         let authorization = request.headers().get("authorization").map(|value| value.to_str().unwrap());
         assert_eq!(request.headers()["accept"] == "application/json", place == "https://auth.example");
@@ -347,7 +353,7 @@ impl Store for Docker {
     }
 
     fn insecure_registries(&self) -> BoxFuture<'_, Result<Vec<String>, Error>> {
-        Box::pin(std::future::ready(Ok(Vec::new())))
+        Box::pin(std::future::ready(Ok(vec!["localhost:5000".into(), "127.0.0.0/8".into()])))
     }
 
     fn ensure<'a>(&'a self, _: &'a str, _: &'a str) -> BoxFuture<'a, Result<(), Error>> {

@@ -379,3 +379,12 @@ async fn a_retry_waits_for_a_busy_holder() {
     assert!(is_nowhere(&b.pull(APP, "ns").await));
     imported(&b.pull(APP, "ns").await);
 }
+
+#[tokio::test]
+async fn only_an_insecure_registrys_name_makes_it_the_administrators() {
+    let node = net().add("a");
+    for (registry, is_checked) in [("localhost:5000", false), ("127.0.0.1:5001", true)] {
+        let listing = Listing { registry: registry.into(), chosen_by: Some("ns".into()), ..Listing::default() };
+        assert_eq!(node.images.vetted(&listing).await.chosen_by.is_some(), is_checked, "{registry}");
+    }
+}

@@ -210,17 +210,15 @@ async fn pull_from_registry(
     let (is_new, has_other_tags) = (origin.previous != found.id, tags > usize::from(!reference.contains('@')));
     let (found, pulled) = (image_info(found)?, engine.pulled());
     // Mirrors are the administrator's choice.
-    if origin.reference == reference {
-        engine.check_origin(client, &origin, &found.id, asker.namespace).await?;
-    }
+    let may_widen =
+        origin.reference != reference || engine.check_origin(client, &origin, &found.id, asker.namespace).await?;
     if is_new || pulled.is_unconfirmed(&found.id) {
         pulled.add(&found.id, &origin.reference);
     }
-    pulled.grant(
-        &found.id,
-        &access_of(origin.login.as_ref(), asker.logins, asker.namespace),
-        is_new && !has_other_tags,
-    );
+    let access = access_of(origin.login.as_ref(), asker.logins, asker.namespace);
+    if may_widen {
+        pulled.grant(&found.id, &access, is_new && !has_other_tags);
+    }
     // Docker cannot give an image a name with a digest, so `find` looks for that under the mirror's name.
     if origin.reference != reference && !reference.contains('@') {
         client.tag(&found.id, reference).await?;

@@ -14,11 +14,12 @@ use std::time::SystemTime;
 
 use skein_base::time::Wall;
 use skein_images::{Access, Digest};
+use skein_io::safe_fs::ignore_not_found;
 use skein_kubelet::pull_secrets::split_image;
 
 use super::Engine;
 use super::client::Client;
-use super::error::Error;
+use super::error::{Error, reason};
 
 /// The line in a marker for an image that its registry lists for this node's architecture, whatever it says itself.
 const NATIVE: &str = "#native";
@@ -36,6 +37,10 @@ const CONFIG: &str = "#config ";
 const DIGEST: &str = "#digest ";
 /// The start of a line with the name under which members were asked for an image.
 const REQUESTED: &str = "#requested ";
+/// The start of a line with a registry that has named the image's ID, but is not known to have the image.
+const UNPROVEN: &str = "#unproven ";
+/// A name that no namespace can have.
+pub const NOBODY: &str = "-";
 
 /// The directory of marker files.
 pub struct PulledImages(PathBuf);
@@ -74,6 +79,13 @@ impl PulledImages {
         fs::rename(marker, self.file(id)).or_else(|error| if self.file(id).exists() { Ok(()) } else { Err(error) })
     }
 
+    /// Keeps an image without a marker open to all, whatever login pulls it again.
+    pub fn keep_public(&self, id: &str) {
+        if self.lines(id).is_none() {
+            self.add(id, &format!("{ARRIVING}\n{PUBLIC}"));
+        }
+    }
+
     /// Returns whether an image has appeared after a pull was abandoned. It may be the administrator's.
     pub fn is_unconfirmed(&self, id: &str) -> bool {
         self.lines(id)
@@ -101,12 +113,23 @@ impl PulledImages {
         let lines = self.lines(id).unwrap_or_default();
         let names = lines.lines().map(|line| line.trim_start_matches(ARRIVING).trim_start_matches(REQUESTED));
         names.filter(|name| !name.starts_with('#')).any(|name| split_image(name).0 == registry)
+            && !self.is_unproven(id, registry)
+    }
+
+    /// Records that an image's names in `registry` do not show where it came from.
+    pub fn mark_unproven(&self, id: &str, registry: &str) {
+        self.add(id, &format!("{UNPROVEN}{registry}"));
+    }
+
+    /// Returns whether `registry` has named an image without sending it.
+    pub fn is_unproven(&self, id: &str, registry: &str) -> bool {
+        self.values(id, UNPROVEN).iter().any(|name| name == registry)
     }
 
     /// Records how an image has come. Only an image that `is_new`, and was never open to all, becomes private.
     pub fn grant(&self, id: &str, access: &Access, is_new: bool) {
-        let is_new =
-            is_new && !self.lines(id).unwrap_or_default().lines().any(|line| [PUBLIC, NODE_LOGIN].contains(&line));
+        let Ok(lines) = self.read(id) else { return };
+        let is_new = is_new && !lines.unwrap_or_default().lines().any(|line| [PUBLIC, NODE_LOGIN].contains(&line));
         match access {
             Access::Public => self.open_to_all(id, PUBLIC),
             Access::NodeLogin => self.open_to_all(id, NODE_LOGIN),
@@ -120,7 +143,7 @@ impl PulledImages {
     /// Opens an image to all pods of this node. `flag` says which other nodes get it.
     fn open_to_all(&self, id: &str, flag: &str) {
         self.annotate(id, flag);
-        if let Some(lines) = self.lines(id).filter(|lines| lines.contains(NAMESPACE)) {
+        if let Some(lines) = self.read(id).ok().flatten().filter(|lines| lines.contains(NAMESPACE)) {
             let kept: String = lines.split_inclusive('\n').filter(|line| !line.starts_with(NAMESPACE)).collect();
             let _ = fs::write(self.file(id), kept);
         }
@@ -212,8 +235,18 @@ impl PulledImages {
         Ok(())
     }
 
+    /// Reads an image's marker, if it has one.
+    pub fn read(&self, id: &str) -> Result<Option<String>, Error> {
+        let path = self.file(id);
+        ignore_not_found(fs::read_to_string(&path)).map_err(|error| {
+            let (path, why) = (path.display(), reason(&error));
+            Error::Files(format!("failed to read {path}: {why}; deleting it opens the image to all namespaces"))
+        })
+    }
+
+    /// A marker that cannot be read closes its image to all.
     fn lines(&self, id: &str) -> Option<String> {
-        fs::read_to_string(self.file(id)).ok()
+        self.read(id).unwrap_or_else(|_| Some(format!("{NAMESPACE}{NOBODY}\n")))
     }
 
     fn file(&self, id: &str) -> PathBuf {

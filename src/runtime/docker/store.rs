@@ -82,8 +82,8 @@ impl Store for DockerStore {
         Box::pin(async move {
             let (engine, client) = self.connect()?;
             let previous = engine.image(&client, name).await.ok().and_then(|image| image.id);
-            let arrival =
-                engine.arrivals().expect_load(name, previous.as_deref(), image, access).await.map_err(failed)?;
+            let arrivals = engine.arrivals().sparing_untagged(&client).await;
+            let arrival = arrivals.expect_load(name, previous.as_deref(), image, access).await.map_err(failed)?;
             let loaded = client.load(archive).await;
             engine.arrivals().finish(&client, arrival.filter(|_| loaded.is_ok())).await;
             loaded.map_err(|error| {

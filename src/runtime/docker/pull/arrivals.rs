@@ -17,7 +17,7 @@ use skein_io::safe_fs::ignore_not_found;
 
 use crate::docker::client::Client;
 use crate::docker::error::{Error, reason};
-use crate::docker::pulled::{ARRIVING, NAMESPACE, NODE_LOGIN, PulledImages};
+use crate::docker::pulled::{ARRIVING, NAMESPACE, NOBODY, NODE_LOGIN, PulledImages};
 use crate::docker::{Engine, blocking, now};
 
 /// Time within which Docker ends a pull that nobody follows.
@@ -28,13 +28,14 @@ const LOAD_LIFETIME: Duration = Duration::from_secs(6 * 3_600);
 const PREVIOUS: &str = "#previous ";
 /// The start of the line with the layers of an image that is loaded.
 const LAYERS: &str = "#layers ";
-/// A name that no namespace can have.
-const NOBODY: &str = "-";
+/// The start of the line with the IDs of the images that were here without a tag.
+const UNTAGGED: &str = "#untagged ";
 
 /// The directory of the markers that await their images.
 pub struct Arrivals {
     dir: PathBuf,
     pulled: PulledImages,
+    untagged: Vec<String>,
 }
 
 /// An awaited image. Its marker is locked until this is dropped, and expires some time after that.
@@ -61,7 +62,15 @@ impl Engine {
 
 impl Arrivals {
     fn of(dir: &Path) -> Self {
-        Self { dir: dir.join("arriving"), pulled: PulledImages::of(dir) }
+        Self { dir: dir.join("arriving"), pulled: PulledImages::of(dir), untagged: Vec::new() }
+    }
+
+    /// Notes the images without a tag, such as those that the administrator has pulled by digest, for the next
+    /// announcement. Under the awaited name they would look new.
+    pub async fn sparing_untagged(self, client: &Client) -> Self {
+        let mut images = client.images().await.unwrap_or_default();
+        images.retain(|image| image.repo_tags.iter().all(|tag| tag.contains('@') || tag == "<none>:<none>"));
+        Self { untagged: images.into_iter().map(|image| image.id).collect(), ..self }
     }
 
     /// Announces a pull with a login. The login may be wrong and the image another pod's, so nobody gets access yet.
@@ -108,7 +117,8 @@ impl Arrivals {
     }
 
     async fn add(self, name: &str, previous: Option<&str>, rest: &str) -> Result<Arrival, Error> {
-        let lines = format!("{ARRIVING}{}\n{PREVIOUS}{}\n{rest}", canonical(name), previous.unwrap_or_default());
+        let (name, previous, untagged) = (canonical(name), previous.unwrap_or_default(), self.untagged.join(" "));
+        let lines = format!("{ARRIVING}{name}\n{PREVIOUS}{previous}\n{UNTAGGED}{untagged}\n{rest}");
         let path = self.dir.join(format!("{}-{}", now().0, Digest::of(lines.as_bytes()).hex()));
         blocking(move || {
             let lock = self.write(&path, &lines).map_err(|error| self.failed(&error))?;
@@ -147,10 +157,14 @@ impl Arrivals {
         let awaiting = |name: &String| records.iter().find(|record| record.awaits(name, image));
         // An image with another tag was here before.
         let is_new = image.repo_tags.iter().flatten().all(|tag| awaiting(tag).is_some());
-        match image.repo_tags.iter().chain(&image.repo_digests).flatten().find_map(awaiting) {
-            Some(record) if is_new => self.pulled.adopt(image.id.as_deref().unwrap_or_default(), &record.path),
-            _ => Ok(()),
+        let (id, names) = (image.id.as_deref().unwrap_or_default(), image.repo_tags.iter().chain(&image.repo_digests));
+        let own: Vec<_> = names.flatten().flat_map(|name| records.iter().filter(|it| it.awaits(name, image))).collect();
+        match own.iter().find(|record| !record.spares(id)) {
+            Some(record) if is_new => self.pulled.adopt(id, &record.path)?,
+            None if !own.is_empty() => self.pulled.keep_public(id),
+            _ => {}
         }
+        Ok(())
     }
 
     fn records(&self) -> io::Result<Vec<Record>> {
@@ -178,6 +192,10 @@ impl Record {
             && self.value(LAYERS).map_or(is_pulled, |awaited| awaited == layers())
     }
 
+    fn spares(&self, id: &str) -> bool {
+        self.value(UNTAGGED).is_some_and(|ids| ids.split(' ').any(|untagged| untagged == id))
+    }
+
     fn value(&self, key: &str) -> Option<&str> {
         self.lines.lines().find_map(|line| line.strip_prefix(key))
     }
@@ -194,12 +212,14 @@ mod tests {
         let dir = tempfile::tempdir().unwrap();
         let arrivals = || Arrivals::of(dir.path());
         for name in ["docker.io/library/app:1", "app:2"] {
-            drop(arrivals().expect_pull(name, Some("old")).await.unwrap());
+            let sparing = Arrivals { untagged: vec!["pinned".into()], ..arrivals() };
+            drop(sparing.expect_pull(name, Some("old")).await.unwrap());
         }
         for (id, tags, digests, is_open) in [
             ("old", vec!["app:1"], vec!["app@sha256:1"], true),
             ("built", vec!["app:1"], vec![], true),
             ("known", vec!["app:1", "mine:1"], vec!["app@sha256:2"], true),
+            ("pinned", vec!["app:1"], vec!["app@sha256:4"], true),
             ("new", vec!["app:1", "app:2"], vec!["app@sha256:3"], false),
         ] {
             let image = json!({"Id": id, "RepoTags": tags, "RepoDigests": digests}).to_string();

@@ -33,6 +33,8 @@ pub struct Settings {
     registries: Registries,
     /// The logins of the Docker config, with their scopes.
     logins: Vec<(String, RegistryAuth)>,
+    /// The registries that have a directory in [`Self::CERTIFICATES`].
+    certified: Vec<String>,
     /// The faults, each with its file.
     pub problems: Vec<String>,
 }
@@ -48,9 +50,14 @@ pub struct Source {
     pub logins: Vec<Option<RegistryAuth>>,
     /// False for the image's own registry.
     pub is_mirror: bool,
+    /// Whether `registries.yaml` or [`Settings::CERTIFICATES`] names the host, which is then not only a pod's choice.
+    pub is_configured: bool,
 }
 
 impl Settings {
+    /// Docker's directory with the CAs of each registry.
+    pub const CERTIFICATES: &str = "/etc/docker/certs.d";
+
     /// Reads the files.
     pub fn load(files: &RegistryFiles) -> Self {
         let unreadable = |why| Registries { problems: vec![why], ..Registries::default() };
@@ -63,7 +70,9 @@ impl Settings {
         for (path, faults) in [(&files.registries, &registries.problems), (&files.docker_config, &faults)] {
             problems.extend(faults.iter().take(MAX_PROBLEMS).map(|fault| format!("{}: {fault}", path.display())));
         }
-        Self { registries, logins, problems }
+        let directories = fs::read_dir(Self::CERTIFICATES).into_iter().flatten().flatten();
+        let certified = directories.filter_map(|it| it.file_name().into_string().ok()).collect();
+        Self { registries, logins, certified, problems }
     }
 
     /// Lists the places to pull `reference` from, in order. `of_pod` go to the image's own registry only.
@@ -75,6 +84,9 @@ impl Settings {
             registry: registry.clone(),
             reference: reference.into(),
             is_mirror: false,
+            is_configured: self.registries.mirrors.contains_key(&registry)
+                || self.registries.logins.contains_key(&registry)
+                || self.certified.contains(&registry),
         };
         let mut sources = Vec::new();
         if let Some(mirror) = self.registries.mirrors.get(&registry).or(self.registries.mirrors.get("*")) {
@@ -99,6 +111,7 @@ impl Settings {
             logins: self.logins(&[], configured, &reference),
             reference,
             is_mirror: true,
+            is_configured: true,
         }
     }
 

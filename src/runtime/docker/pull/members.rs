@@ -81,6 +81,8 @@ impl Engine {
         let layers = image.root_fs.and_then(|root| root.layers).unwrap_or_default();
         let mut digests = image.repo_digests.unwrap_or_default();
         digests.extend(pulled.digests(&id));
+        let may_need_login =
+            pulled.is_unproven(&id, split_image(reference).0) || !self.node_logins(reference).await.is_empty();
         Ok(Held {
             config: pulled.config(&id),
             architecture,
@@ -88,7 +90,7 @@ impl Engine {
             size: image.size.and_then(|size| size.try_into().ok()).unwrap_or_default(),
             created: wall(image.created.as_deref()).0,
             digests,
-            access: pulled.access(&id, !self.node_logins(reference).await.is_empty()),
+            access: pulled.access(&id, may_need_login),
             id,
         })
     }
@@ -117,6 +119,7 @@ impl Engine {
                             digest: digest?,
                             login: login.as_ref().map(|login| format!("{}:{}", login.user, login.password)),
                             access: access_of(login.as_ref(), asker.logins, asker.namespace),
+                            chosen_by: (!source.is_configured).then(|| asker.namespace.into()),
                         });
                     }
                     // The pull that follows would wait as long again.

@@ -50,6 +50,8 @@ pub struct Origin {
     pub previous: Option<String>,
     /// The credentials that the registry accepted.
     pub login: Option<RegistryAuth>,
+    /// See [`Source::is_configured`].
+    pub is_configured: bool,
 }
 
 impl Engine {
@@ -77,7 +79,10 @@ impl Engine {
         for source in settings.sources(reference, logins) {
             let previous = self.image(&client, &source.reference).await.ok().and_then(|image| image.id);
             let error = match self.pull_from(&client, &source, previous.as_deref(), has_fallback).await {
-                Ok(login) => return Ok(Origin { reference: source.reference, previous, login }),
+                Ok(login) => {
+                    let Source { reference, is_configured, .. } = source;
+                    return Ok(Origin { reference, previous, login, is_configured });
+                }
                 Err(error) => error,
             };
             if !source.is_mirror {
@@ -111,7 +116,9 @@ impl Engine {
         let mut first = None;
         for login in &source.logins {
             let arrival = match login {
-                Some(_) => Some(self.arrivals().expect_pull(&source.reference, previous).await?),
+                Some(_) => {
+                    Some(self.arrivals().sparing_untagged(client).await.expect_pull(&source.reference, previous).await?)
+                }
                 None => None,
             };
             let started = Instant::now();

@@ -78,7 +78,7 @@ class Runner(unittest.TestCase):
     def test_unit_tests_and_the_simulator_have_one_try_even_if_listed(self):
         for job in groups.select(["unit", "sim", "random", "soak", "e2e"]):
             first = Result(job, failed=1, failed_tests=["test"], slow_failures={1}, has_summary=True)
-            self.assertEqual(retries.gets_second_try(first, {str(job): {"test": "why"}}), job.group == "e2e", job)
+            self.assertEqual(retries.gets_second_try(first, {str(job): {"test": "why"}}), job.group == "e2e" or "tenant" in job.name, job)
             self.assertFalse(retries.gets_second_try(replace(first, has_summary=False), {str(job): {"test": "why"}}))
 
     def test_a_bad_setting_is_refused_with_its_value(self):

@@ -103,6 +103,6 @@ CASES = [
     Case("passthrough-admin", [passthrough(), ingress(path("/admin", "secure"), name="@name@-admin", **LOGIN), USERS], None, [passed("closed")],
          events=("a guard of Ingress default/@name@-admin",)),
     Case("passthrough-tenant", [ingress(tls=True), *of_tenant(passthrough())], PLAIN, [Request(tls=True, status=200, compare=("certificate",))],
-         events=("the older Ingress default/@name@ of another namespace",)),
+         events=("another namespace's Ingress serves it and is older",)),
     Case("passthrough-subpath", [passthrough("/app", tls=True)], None, [passed("gateway", target="/app")], events=("it needs the path /",)),
 ]

@@ -43,7 +43,7 @@ fn pass(builder: &mut Builder, ingress: &Object, rule: &Value, older: &[Object])
     let host = rule["host"].as_str().filter(|host| !host.is_empty()).ok_or("the rule needs a host")?;
     let has_host = |other: &&Object| items(&other.spec()["rules"]).any(|rule| rule["host"] == host);
     if let Some(owner) = older.iter().filter(has_host).find(|other| other.namespace() != ingress.namespace()) {
-        return Err(format!("the older {} of another namespace serves it", owner.title()));
+        return Err(format!("{} serves it and is older", owner.title()));
     }
     let root = items(&rule["http"]["paths"]).find(|path| matches!(text(&path["path"]), "" | "/"));
     let backend = root.map(|path| &path["backend"]).or(ingress.spec().get("defaultBackend"));

@@ -6,6 +6,7 @@ use std::net::Ipv4Addr;
 use std::ops::RangeInclusive;
 
 use ipnet::Ipv4Net;
+use serde::Deserialize;
 use serde_json::{Map, Value, json};
 
 use skein_base::ids::Uid;
@@ -21,6 +22,8 @@ pub struct Allocations {
     reserved: BTreeSet<Ipv4Addr>,
     addresses: BTreeMap<Ipv4Addr, BTreeSet<Uid>>,
     node_ports: BTreeMap<u16, BTreeSet<Uid>>,
+    /// The ports of load balancers. On the nodes' addresses, they win over equal NodePorts.
+    balanced_ports: BTreeMap<u16, BTreeSet<Uid>>,
     /// Services that share an address or port with another Service, or lack a required address.
     contested: BTreeSet<Uid>,
 }
@@ -29,8 +32,8 @@ impl Allocations {
     /// Creates an empty table. `reserved` addresses are assigned only to Services that request them explicitly.
     pub fn new(range: Ipv4Net, ports: RangeInclusive<u16>, reserved: impl IntoIterator<Item = Ipv4Addr>) -> Self {
         let reserved = reserved.into_iter().collect();
-        let (addresses, node_ports, contested) = (BTreeMap::new(), BTreeMap::new(), BTreeSet::new());
-        Self { range, ports, reserved, addresses, node_ports, contested }
+        let (addresses, node_ports, balanced_ports, contested) = Default::default();
+        Self { range, ports, reserved, addresses, node_ports, balanced_ports, contested }
     }
 
     /// Records a Service's address and ports. Returns whether this reveals a new collision or a missing address, which
@@ -53,6 +56,9 @@ impl Allocations {
             if users.len() > 1 {
                 self.contested.extend(users.iter());
             }
+        }
+        for port in balanced_ports(intent) {
+            self.balanced_ports.entry(port).or_default().insert(uid);
         }
         self.contested.len() > before
     }
@@ -111,16 +117,9 @@ impl Allocations {
 
     /// Releases a Service's address and ports.
     pub fn release(&mut self, uid: Uid, intent: &Map<String, Value>) {
-        for address in addresses(intent) {
-            if self.addresses.get_mut(&address).is_some_and(|users| users.remove(&uid) && users.is_empty()) {
-                self.addresses.remove(&address);
-            }
-        }
-        for port in node_ports(intent) {
-            if self.node_ports.get_mut(&port).is_some_and(|users| users.remove(&uid) && users.is_empty()) {
-                self.node_ports.remove(&port);
-            }
-        }
+        release_all(&mut self.addresses, uid, addresses(intent));
+        release_all(&mut self.node_ports, uid, node_ports(intent));
+        release_all(&mut self.balanced_ports, uid, balanced_ports(intent));
     }
 
     /// Fills in a Service's address and ports, keeping those of `old` and allocating any that are missing.
@@ -287,10 +286,20 @@ impl Allocations {
         let start = hash(uid).wrapping_add(u32::try_from(i).unwrap_or(0).wrapping_mul(7_919)) % size;
         let candidates = (0..size).filter_map(|n| u16::try_from((start + n) % size).ok());
         let free = |port: &u16| !self.node_ports.contains_key(port) && !assigned.contains(port);
-        candidates.map(|n| self.ports.start() + n).find(free).ok_or_else(|| {
+        let mut free = candidates.map(|n| self.ports.start() + n).filter(free);
+        // A load balancer's port is the last resort: it may have another protocol or an address of its own.
+        free.clone().find(|port| !self.balanced_ports.contains_key(port)).or_else(|| free.next()).ok_or_else(|| {
             let message = "failed to allocate a nodePort: range is full".to_owned();
             invalid(key, &format!("spec.ports[{i}].nodePort"), "0".into(), message)
         })
+    }
+}
+
+fn release_all<T: Ord>(table: &mut BTreeMap<T, BTreeSet<Uid>>, uid: Uid, values: impl IntoIterator<Item = T>) {
+    for value in values {
+        if table.get_mut(&value).is_some_and(|users| users.remove(&uid) && users.is_empty()) {
+            table.remove(&value);
+        }
     }
 }
 
@@ -328,6 +337,20 @@ fn node_ports(intent: &Map<String, Value>) -> Vec<u16> {
     ports.into_iter().flatten().filter_map(number).chain(health).collect()
 }
 
+fn balanced_ports(intent: &Map<String, Value>) -> Vec<u16> {
+    #[derive(Deserialize)]
+    struct Spec<'a> {
+        r#type: &'a str,
+        ports: Vec<Port>,
+    }
+    #[derive(Deserialize)]
+    struct Port {
+        port: u16,
+    }
+    let spec = intent.get("spec").and_then(|spec| Spec::deserialize(spec).ok());
+    spec.into_iter().filter(|it| it.r#type == "LoadBalancer").flat_map(|it| it.ports).map(|it| it.port).collect()
+}
+
 const HEALTH_PORT_FIELD: &str = "healthCheckNodePort";
 
 fn health_port(spec: &Map<String, Value>) -> Option<u16> {
@@ -346,4 +369,27 @@ fn ports_by_name(spec: &Map<String, Value>) -> BTreeMap<String, u16> {
 fn hash(uid: Uid) -> u32 {
     let spread = Uid::derived(&[b"allocation", &uid.0]);
     u32::from_be_bytes([spread.0[0], spread.0[1], spread.0[2], spread.0[3]])
+}
+
+#[cfg(test)]
+mod tests {
+    use skein_object::kinds;
+
+    use super::*;
+
+    #[test]
+    fn the_port_of_a_load_balancer_is_drawn_last() {
+        let mut table = Allocations::new("10.96.0.0/24".parse().unwrap(), 30000..=30001, []);
+        let key = Key::new(&kinds::SERVICE, "shop", "web");
+        let drawn = |table: &Allocations, assigned: &[u16]| {
+            let assigned = assigned.iter().copied().collect();
+            BTreeSet::from_iter((1..20).map(|n| table.free_port(&key, Uid([n; 16]), 0, &assigned).unwrap()))
+        };
+        let balancer = json!({"spec": {"type": "LoadBalancer", "ports": [{"port": 30000}]}});
+        table.claim(Uid([0; 16]), balancer.as_object().unwrap());
+        assert_eq!(drawn(&table, &[]), [30001].into());
+        assert_eq!(drawn(&table, &[30001]), [30000].into());
+        table.release(Uid([0; 16]), balancer.as_object().unwrap());
+        assert_eq!(drawn(&table, &[]), [30000, 30001].into());
+    }
 }

@@ -30,7 +30,7 @@ pub(super) fn is_stale(class: Option<&str>, reason: Option<&str>) -> bool {
 }
 
 /// A request for a load balancer address.
-#[derive(Debug, Default)]
+#[derive(Debug, Default, PartialEq, Eq)]
 pub(super) struct AddressRequest {
     pub owner: String,
     /// The owner's namespace. Empty for the Ingresses.

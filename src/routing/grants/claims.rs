@@ -67,6 +67,14 @@ impl<'r, 'a> Claims<'r, 'a> {
         Ok(claims)
     }
 
+    /// Returns what an edit may keep without a check. A waiting Service is checked again when its request changes,
+    /// since that may end the wait, and another namespace may have come in the meantime.
+    pub fn kept(&self, key: &Key, new: &Value, old: &Value) -> BTreeSet<Grant> {
+        let request = |service| request_of(String::new(), &key.namespace, service);
+        let asks_anew = *key.kind == kinds::SERVICE && request(new) != request(old);
+        if asks_anew { held_by_service(key, old) } else { self.wanted(key, old) }.unwrap_or_default()
+    }
+
     fn named(&self, key: &Key, object: &Value) -> Named {
         match (key.kind.group, key.kind.kind) {
             _ if object.is_null() => Ok(BTreeSet::new()),

@@ -2,8 +2,6 @@
 //!
 //! Objects of every class count: another controller serves the same names, and a class can change hands.
 
-use std::collections::BTreeSet;
-
 use serde::Deserialize;
 use serde::de::IgnoredAny;
 use serde_json::Value;
@@ -132,6 +130,16 @@ struct ParentRef {
     namespace: Option<String>,
     name: String,
     section_name: Option<String>,
+    port: Option<u16>,
+}
+
+impl ParentRef {
+    /// Returns whether a route without host names gets the host of this listener of its parent.
+    fn inherits_from(&self, listener: &Listener) -> bool {
+        self.section_name.as_ref().is_none_or(|name| *name == listener.name)
+            && self.port.is_none_or(|port| port == listener.port)
+            && !listener.host_claims().is_empty()
+    }
 }
 
 /// A route without host names claims those of its shared listeners. Any other listener has claimed its host itself.
@@ -142,7 +150,7 @@ pub fn of_route(reader: &Reader, namespace: &str, route: &Value) -> Named {
         let place = parent.namespace.as_deref().unwrap_or(namespace);
         let Some(gateway) = reader.get(gateway::kind("Gateway"), place, &parent.name) else { continue };
         let mut listeners = spec::<GatewaySpec>(&gateway.value())?.listeners;
-        listeners.retain(|it| parent.section_name.as_ref().is_none_or(|name| *name == it.name));
+        listeners.retain(|it| parent.inherits_from(it));
         hostnames.extend(listeners.into_iter().filter(|it| it.is_shared_with(reader, namespace)).map(|it| it.hostname));
     }
     Ok(hostnames.iter().map(|host| Grant::Host(canonical(host))).collect())
@@ -152,15 +160,10 @@ pub fn of_route(reader: &Reader, namespace: &str, route: &Value) -> Named {
 pub fn inherited_by(routes: impl Iterator<Item = Value>, key: &Key, gateway: &Value) -> Named {
     let routes = routes.filter_map(|route| spec::<RouteSpec>(&route).ok()).filter(|it| it.hostnames.is_empty());
     let is_parent = |it: &ParentRef| it.name == key.name && it.namespace.iter().all(|name| *name == key.namespace);
-    let sections: BTreeSet<_> =
-        routes.flat_map(|it| it.parent_refs).filter(is_parent).map(|it| it.section_name).collect();
+    let parents: Vec<_> = routes.flat_map(|it| it.parent_refs).filter(is_parent).collect();
     let mut listeners = spec::<GatewaySpec>(gateway)?.listeners;
-    listeners.retain(|it| sections.contains(&None) || sections.contains(&Some(it.name.clone())));
-    Ok(listeners
-        .iter()
-        .filter(|it| !it.host_claims().is_empty())
-        .map(|it| Grant::Host(canonical(&it.hostname)))
-        .collect())
+    listeners.retain(|it| parents.iter().any(|parent| parent.inherits_from(it)));
+    Ok(listeners.iter().map(|it| Grant::Host(canonical(&it.hostname))).collect())
 }
 
 /// Gives one spelling to all names that the gateway or a CA takes for the same.

@@ -24,10 +24,11 @@ use skein_base::transport::Protocol;
 use skein_object::{Key, kinds};
 use skein_state::store::Snapshot;
 
+use crate::listen::Listen;
 use crate::reader::Reader;
 use crate::settings::Setting;
 
-use claims::Claims;
+use claims::{Claims, Held};
 use grant::Stored;
 pub use grant::{ANNOTATION, Grant, InvalidGrant, RECORDED, added};
 use owners::Owners;
@@ -57,6 +58,15 @@ pub(crate) fn takeable_ports(view: &Snapshot, namespace: &str) -> impl Fn(u16, P
     }
 }
 
+/// Lists the stored NodePorts and host ports, each with its namespace.
+pub(crate) fn host_ports<'a>(reader: &Reader<'a>) -> Vec<(Listen, &'a str)> {
+    let port = |held: Held<'a>| match held.claim {
+        Grant::HostPort(port, protocol) => Some((Listen::Node { protocol, port }, &*held.by.namespace)),
+        _ => None,
+    };
+    Claims::new(reader).held(|_| true).into_iter().filter_map(port).collect()
+}
+
 /// Returns the command that adds `grants` to those of a namespace.
 pub fn command(view: &Snapshot, namespace: &str, grants: &[Grant]) -> String {
     let mut all = stored(view, namespace).given;
@@ -80,7 +90,7 @@ pub fn missing(
         let mut added = claims.wanted(key, new)?;
         added.retain(is_checked);
         if !added.is_empty() {
-            added = &(&added - &claims.wanted(key, old).unwrap_or_default()) - &of_namespace(view, &key.namespace);
+            added = &(&added - &claims.kept(key, new, old)) - &of_namespace(view, &key.namespace);
         }
         if added.is_empty() || is_all_granted(reader) {
             return Ok(Vec::new());

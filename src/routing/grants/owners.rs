@@ -86,9 +86,10 @@ impl<'r, 'a> Owners<'r, 'a> {
         }
     }
 
-    /// Returns false for a port that a host program has on every node: its object only waits for it.
+    /// Returns false for a port that a host program has on every node: its object only waits for it. A host port
+    /// may be open beside the program, on another address.
     pub fn is_usable(&self, held: &Held) -> bool {
-        let (Grant::Port(port, protocol) | Grant::HostPort(port, protocol)) = held.claim else { return true };
+        let Grant::Port(port, protocol) = held.claim else { return true };
         self.listeners().iter().any(|ports| !ports.contains(&(port, protocol)))
     }
 

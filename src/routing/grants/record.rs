@@ -21,7 +21,7 @@ pub fn record(reader: &Reader) -> Vec<Change> {
         return Vec::new();
     }
     let held = Claims::new(reader).held(|_| true);
-    let owners = Owners::new(reader, &held);
+    let owners = Owners::new(reader, &held).with_reservations();
     let mut needed = BTreeMap::<&str, BTreeSet<Grant>>::new();
     for held in held.iter().filter(|it| owners.rival(&it.by.namespace, &it.claim).is_some() && owners.is_usable(it)) {
         needed.entry(&held.by.namespace).or_default().insert(held.claim.clone());

@@ -178,6 +178,43 @@ fn with_a_lan_range_any_port_is_free_but_not_any_address() {
 }
 
 #[test]
+fn a_route_claims_only_the_listeners_that_it_can_attach_to() {
+    let listeners = ["HTTP, port: 80, hostname: a.test", "HTTP, port: 81, hostname: b.test", "TCP, port: 82"]
+        .map(|it| format!("{{protocol: {it}, allowedRoutes: {{namespaces: {{from: All}}}}}}"));
+    let shared = yaml_object("Gateway", "shared", &format!("listeners: [{}]", listeners.join(",")));
+    let view = cluster([shared, ingress("a.test")]);
+    let route = |more| guest("HTTPRoute", &format!("parentRefs: [{{namespace: shop, name: shared, {more}}}]"));
+    assert_eq!(needs(&view, &route("")), ["host:a.test"]);
+    assert_eq!(needs(&view, &route("port: 81")), NONE);
+}
+
+#[test]
+fn an_edit_that_may_end_a_wait_is_checked_again() {
+    let range = annotated(namespace("kube-system"), LAN_ADDRESSES, "192.0.2.240-192.0.2.250");
+    let waiter = guest("Service", "type: LoadBalancer, loadBalancerIP: 192.0.2.240, ports: [{port: 81}]");
+    let view = cluster([range, annotated(waiter, "skein.dev/site", "nowhere"), balancer(1883)]);
+    let mut edited = annotated(named(&view, "new"), "note", "unrelated");
+    assert_eq!(needs(&view, &edited), NONE);
+    edited["metadata"]["annotations"] = json!({});
+    assert_eq!(needs(&view, &edited), ["address:192.0.2.240"]);
+}
+
+#[test]
+fn a_grant_does_not_lock_out_the_first_owner() {
+    let mut view = cluster([annotated(namespace("guest"), ANNOTATION, "host:a.test"), ingress("a.test")]);
+    lead(&mut view);
+    remove(&mut view, &key(&ingress("a.test")));
+    assert_eq!(needs(&view, &ingress("a.test")), NONE);
+}
+
+#[test]
+fn a_host_port_beside_a_program_is_recorded() {
+    let mut view = cluster([with_host_port(22)]);
+    lead(&mut view);
+    assert_eq!(listed(&view, "guest"), "host-port:22/TCP");
+}
+
+#[test]
 fn what_only_waits_for_a_port_gets_no_grant_for_it() {
     let mut view = cluster([balancer(1883), with_host_port(80), ingress("shop.test")]);
     for port in [22, 53, 1883] {

@@ -24,7 +24,7 @@ use super::http::{self, Condition};
 use super::listen::Listen;
 use super::members::{self, Member};
 use super::reader::{Object, Reader, items};
-use super::{certificates, port_claims, settings, sleep};
+use super::{certificates, grants, port_claims, settings, sleep};
 
 pub use displacement::displacement_warning;
 pub use redaction::{hide, mentions};
@@ -75,7 +75,11 @@ fn compute(reader: &Reader, now: Wall, is_redacted: bool) -> StatusPlan {
     let requests = balanced.iter().map(|service| services::address_request(reader, service));
     let requests: Vec<_> = requests.chain(web::address_requests(&report)).collect();
     let allocations = addresses::allocate(&requests, &members);
-    let owners = port_owners::PortOwners::of(&requests, &allocations, Pool::of(&members));
+    let mut owners = port_owners::PortOwners::of(&requests, &allocations, Pool::of(&members));
+    // Only while a Service waits, since the plan then depends on all workloads.
+    if allocations[..balanced.len()].iter().any(Result::is_err) {
+        owners.add_host_ports(grants::host_ports(reader));
+    }
     let mut results = requests.iter().zip(allocations);
     let mut on_nodes = Vec::new();
     for (service, (request, allocation)) in balanced.iter().zip(&mut results) {

@@ -118,6 +118,23 @@ fn a_waiting_service_does_not_displace_a_later_ingress() {
 }
 
 #[test]
+fn a_waiting_service_does_not_displace_a_later_node_port_or_host_port() {
+    let mut waiter = balancer("waiter", 81, "");
+    waiter["spec"]["ports"] = json!([{"port": 81}, {"port": 30080}]);
+    for later in [
+        yaml_object("Service", "later", "type: NodePort, ports: [{port: 1, nodePort: 30080}]"),
+        yaml_object("Pod", "later", "containers: [{ports: [{containerPort: 1, hostPort: 30080}]}]"),
+    ] {
+        for (later, goes_on) in [(later.clone(), true), (in_blog(later), false)] {
+            let mut view = view([node(1, json!({})), balancer("sibling", 81, ""), waiter.clone(), later]);
+            settle(&mut view, 0);
+            remove(&mut view, &service_key("sibling"));
+            assert_eq!(has_address(&mut view, "waiter"), goes_on);
+        }
+    }
+}
+
+#[test]
 fn a_sharing_key_does_not_lead_to_the_nodes() {
     let (mut pinned, mut sharer) = (balancer("a", 81, ""), balancer("b", 80, ""));
     pinned["metadata"]["annotations"]["skein.dev/allow-shared-ip"] = "key".into();

@@ -7,7 +7,7 @@ use crate::listen::Listen;
 
 /// The namespace that has each port of each address.
 pub struct PortOwners<'a> {
-    /// The name is empty for a port of the gateway that is not one namespace's.
+    /// The name is empty for a port that is not one namespace's.
     owners: BTreeMap<Listen, &'a str>,
     pool: Pool,
 }
@@ -30,14 +30,23 @@ impl<'a> PortOwners<'a> {
             // The Ingresses are served on the nodes even if they have an address.
             for place in result.iter().copied().chain(namespace.is_empty().then_some(Allocation::Nodes)) {
                 for port in &request.ports {
-                    let owner = all.entry(place.listen(*port)).or_insert(namespace);
-                    *owner = if *owner == namespace { namespace } else { "" };
+                    add_owner(all, place.listen(*port), namespace);
                 }
             }
         }
         // A Service displaces the gateway.
         owners.extend(services);
         Self { owners, pool }
+    }
+
+    /// Adds the owners of NodePorts and host ports. A load balancer that is already served there stays the owner.
+    pub fn add_host_ports(&mut self, ports: Vec<(Listen, &'a str)>) {
+        let mut owners = BTreeMap::new();
+        for (port, namespace) in ports {
+            add_owner(&mut owners, port, namespace);
+        }
+        owners.append(&mut self.owners);
+        self.owners = owners;
     }
 
     /// Sorts the ports of a request that has got no allocation.
@@ -64,4 +73,9 @@ impl<'a> PortOwners<'a> {
             None => Vec::new(),
         }
     }
+}
+
+fn add_owner<'a>(owners: &mut BTreeMap<Listen, &'a str>, port: Listen, namespace: &'a str) {
+    let owner = owners.entry(port).or_insert(namespace);
+    *owner = if *owner == namespace { namespace } else { "" };
 }

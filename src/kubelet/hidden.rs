@@ -33,11 +33,13 @@ impl Hidden<'_> {
         Ok(handler)
     }
 
-    /// Removes the values that probes use from a message for an Event. That of a timeout quotes the command.
+    /// Removes values from a message for an Event or a status. A probe's timeout quotes its command, and a failed start
+    /// quotes the first word of the container's.
     pub fn redact(&self, message: &str) -> String {
-        let Container { startup_probe, liveness_probe, readiness_probe, .. } = self.container;
+        let Container { startup_probe, liveness_probe, readiness_probe, command, args, .. } = self.container;
         let probes = [startup_probe, liveness_probe, readiness_probe].into_iter().flatten();
-        let words: Vec<_> = probes.filter_map(|probe| probe.exec.as_ref()?.command.as_ref()).flatten().collect();
+        let mut words: Vec<_> = probes.filter_map(|probe| probe.exec.as_ref()?.command.as_ref()).flatten().collect();
+        words.extend(command.iter().chain(args).flatten().next());
         let used = self.variables().filter(|variable| words.contains(&&reference(variable)));
         let mut values = match used.map(|variable| self.value(variable)).collect::<Result<Vec<_>, _>>() {
             Ok(values) => values,

@@ -32,7 +32,7 @@ impl Worker {
         }
     }
 
-    fn hidden<'a>(&'a self, view: &'a Snapshot, i: usize) -> Hidden<'a> {
+    pub(super) fn hidden<'a>(&'a self, view: &'a Snapshot, i: usize) -> Hidden<'a> {
         Hidden { view, namespace: &self.pod.namespace, container: &self.slots[i].container }
     }
 

@@ -203,7 +203,9 @@ impl Worker {
         if self.complete_step(expected).is_none() {
             return;
         }
-        let Some(slot) = self.slots.iter_mut().find(|s| s.name() == name) else { return };
+        let Some(i) = self.slots.iter().position(|s| s.name() == name) else { return };
+        let message = &self.hidden(cx.view, i).redact(message);
+        let slot = &mut self.slots[i];
         if slot.run.as_ref().is_some_and(|run| run.attempt >= attempt) {
             // A later listing showed that the container did start.
             return;

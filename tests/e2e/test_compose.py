@@ -289,6 +289,20 @@ class Laptop(unittest.TestCase):
         self.assertEqual([text in log for text in (b"odd[0].name", b"hunter", base64.b64encode(b"hunter"))], [True, False, False])
         self.assertEqual(project("down").count("secret/app.env-"), 1)
 
+    def test_a_failed_start_does_not_quote_a_value(self):
+        project = Project("quoted", """
+            services:
+              app: {image: web:1, entrypoint: ["server --password ${PASSWORD}"]}
+            """, node=None, files={".env": "PASSWORD=hunter2"})
+        project.run("up", "-d")
+
+        def visible():
+            return kubectl("get", "pods,events", "-n", "quoted", "-o", "json")
+
+        eventually("the failed start", lambda: "StartError" in visible() and "***" in visible(), 30)
+        self.assertNotIn("hunter", visible())
+        project("down")
+
     def test_a_failure_is_reported_with_its_reason_and_runs_again(self):
         project = Project("failing", """
             services:

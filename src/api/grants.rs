@@ -1,12 +1,14 @@
 //! Admission of [grants](skein_routing::grants): who may claim what another has, and who may give that right.
 
+use std::collections::BTreeSet;
+
 use skein_auth::authorization::Attributes;
 use skein_auth::trust::User;
 use skein_base::features::Feature;
 use skein_object::write::Part;
 use skein_object::{Kind, kinds};
-use skein_routing::grants::{self, Grant, InvalidGrant, Rival};
-use skein_state::store::Rejected;
+use skein_routing::grants::{self, Effects, Grant, InvalidGrant, Rival};
+use skein_state::store::{Rejected, Snapshot};
 
 use crate::admission::{Objects, ProposedWrite};
 use crate::state::Api;
@@ -23,7 +25,8 @@ impl Api {
     pub(super) fn check_grants(&self, write: &ProposedWrite<'_>, objects: Objects<'_>) -> Result<Vec<String>, Status> {
         let ProposedWrite { key, user, part, .. } = *write;
         if *key.kind == kinds::NAMESPACE {
-            return self.check_granting(write, objects).map(|()| Vec::new());
+            self.check_granting(write, objects)?;
+            return Ok(granting_warnings(&self.handle.snapshot(), &key.name, objects));
         }
         // Below this level the leader may be a build that records no grants for what is stored.
         if part == Part::Scale || !Feature::Grants.is_enabled(self.handle.trust_state().level) {
@@ -42,10 +45,14 @@ impl Api {
         if refused.is_empty() {
             return Ok(shared.iter().filter_map(sharing_warning).take(MAX_EXPLAINED).collect());
         }
-        let reasons = refused.iter().take(MAX_EXPLAINED).map(reason).collect::<Vec<_>>().join("; ");
+        let explain = |sentence: fn(&(Grant, Rival)) -> String, separator: &str| {
+            let distinct: BTreeSet<_> = refused.iter().map(sentence).collect();
+            Vec::from_iter(distinct.into_iter().take(MAX_EXPLAINED)).join(separator)
+        };
+        let (reasons, advice) = (explain(reason, "; "), explain(advice, " "));
         let claims: Vec<_> = refused.into_iter().map(|(claim, _)| claim).collect();
         let command = grants::command(&view, &key.namespace, &claims);
-        Err(Status::forbidden(key, &format!("{reasons}. An administrator can grant it: {command}")))
+        Err(Status::forbidden(key, &format!("{reasons}. {advice} An administrator can grant it: {command}")))
     }
 
     /// A user may give only the grants that they do not need themselves.
@@ -117,8 +124,48 @@ fn reason((claim, rival): &(Grant, Rival)) -> String {
     }
 }
 
+fn advice((claim, rival): &(Grant, Rival)) -> String {
+    let instead = match (claim, rival) {
+        (Grant::Host(_) | Grant::Certificate(_), _) => "Use a host name of your own",
+        (Grant::Port(..) | Grant::HostPort(..), Rival::Gateway) => "Use an Ingress or another port",
+        (Grant::Port(..) | Grant::HostPort(..), _) => "Use another port",
+        (Grant::Address(_), _) => "Use another address",
+        (Grant::BackupHook(_), _) => "Leave the hook out",
+    };
+    format!("{instead}: with a grant, this namespace can {}.", consequence(claim, rival))
+}
+
+/// Says what a grant costs the owner.
+fn consequence(claim: &Grant, rival: &Rival) -> &'static str {
+    match (claim, rival) {
+        (Grant::Host(_) | Grant::Certificate(_), _) => "take over the owner's paths and certificates",
+        (Grant::Port(..) | Grant::HostPort(..), Rival::Gateway) => {
+            "take the port from all Ingresses and Gateways at once"
+        }
+        (Grant::Port(..) | Grant::HostPort(..), _) => "take the port, at the latest when its owner stops",
+        (Grant::Address(_), _) => "use the ports of that address",
+        (Grant::BackupHook(_), _) => "run that command in its pods",
+    }
+}
+
+/// Warns of each added grant that costs somebody something, and of each removed one that stays in force.
+fn granting_warnings(view: &Snapshot, namespace: &str, objects: Objects<'_>) -> Vec<String> {
+    let Effects { contested, still_used } = grants::effects(view, namespace, objects.new, objects.old);
+    let given = contested.iter().map(|it @ (grant, rival)| {
+        format!("{}: with {grant}, namespace {namespace} can {}", reason(it), consequence(grant, rival))
+    });
+    let kept = still_used.iter().map(|grant| {
+        format!("{grant} is not revoked: delete the objects that use it, then remove it from {}", grants::RECORDED)
+    });
+    given.chain(kept).take(MAX_EXPLAINED).collect()
+}
+
 /// A tenant may have taken the host first, and keeps it.
 fn sharing_warning(shared: &(Grant, Rival)) -> Option<String> {
     let (Grant::Host(host), Rival::Namespace(other)) = shared else { return None };
-    Some(format!("namespace {other} also has the host {host:?}: each namespace can take over the other's paths there"))
+    Some(format!(
+        "namespace {other} also has the host {host:?}: each namespace can take over the other's paths there, \
+         until you remove the host from its annotation {}",
+        grants::RECORDED
+    ))
 }

@@ -8,6 +8,7 @@
 //! contested into grants ([`record()`]), so that their objects can be deleted and created again.
 
 mod claims;
+mod effects;
 mod grant;
 mod hosts;
 mod owners;
@@ -29,6 +30,7 @@ use crate::reader::Reader;
 use crate::settings::Setting;
 
 use claims::{Claims, Held};
+pub use effects::{Effects, effects};
 use grant::Stored;
 pub use grant::{ANNOTATION, Grant, InvalidGrant, RECORDED, added};
 use owners::Owners;

@@ -241,6 +241,15 @@ fn a_grant_allows_and_reserves_exactly_what_it_names() {
 }
 
 #[test]
+fn an_edit_of_grants_reports_those_that_are_contested_or_still_used() {
+    let view = cluster([ingress("a.test"), moved("guest", ingress("a.test"))]);
+    let with = |grants| annotated(namespace("guest"), ANNOTATION, grants);
+    let found = effects(&view, "guest", &with("port:80,port:8080"), &with("host:a.test,port:22"));
+    assert_eq!(found.contested, [(Grant::Port(80, Protocol::Tcp), Rival::Gateway)]);
+    assert_eq!(found.still_used, [Grant::Host("a.test".into())]);
+}
+
+#[test]
 fn grant_all_allows_everything_and_records_nothing() {
     let setting = annotated(namespace("kube-system"), Setting::GrantAll.annotation(), "on");
     let mut view = cluster([setting, ingress("a.test"), moved("third", ingress("a.test"))]);

@@ -300,7 +300,7 @@ impl Store {
         Ok((uid, object))
     }
 
-    /// Checks a precondition against the object `uid`. `pending` is whether it has unpublished changes to its intent.
+    /// Checks a precondition against the object `uid`. `pending` is whether an unpublished write outdates it.
     pub(super) fn check(&self, key: &Key, uid: Uid, pending: bool, when: &Precondition) -> Result<(), Rejected> {
         if let Some(given) = when.uid.filter(|given| *given != uid) {
             return Err(Rejected::UidMismatch { key: key.clone(), given, found: uid });

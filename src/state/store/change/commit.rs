@@ -71,7 +71,7 @@ impl Store {
         }
         match planned {
             Planned::Same(key, uid) => Ok(self.unchanged(&key, uid)),
-            Planned::Do(plan) => Ok(self.perform(*plan)),
+            Planned::Do(plan) => Ok(self.perform_for(*plan, author == Author::Client)),
         }
     }
 
@@ -153,14 +153,21 @@ impl Store {
     }
 
     pub(super) fn perform(&mut self, plan: Plan) -> Receipt {
+        self.perform_for(plan, false)
+    }
+
+    /// Executes a plan. Every write of a client uses up the published version. A controller's status does not, or a
+    /// busy controller would starve the clients on a slow disk.
+    fn perform_for(&mut self, plan: Plan, is_client: bool) -> Receipt {
         let Plan { key, uid, is_new, mut after, observed, writes } = plan;
         if is_new {
             self.objects.insert(uid, Object::new(after.clone()));
             self.register_birth(uid, &after.birth.clone());
         }
         self.reallocate(uid, &key, Some(&after));
-        let changes_intent = writes.iter().any(|write| {
-            !matches!(write, Write::Decide(Slot::Status | Slot::CaretakerStatus, ..) | Write::ClientStatus(..))
+        let outdates_version = writes.iter().any(|write| {
+            is_client
+                || !matches!(write, Write::Decide(Slot::Status | Slot::CaretakerStatus, ..) | Write::ClientStatus(..))
         });
         let durable = !writes.is_empty();
         for write in writes {
@@ -168,13 +175,13 @@ impl Store {
         }
         let object = self.objects.get_mut(&uid).expect("the planned object exists");
         object.working = after.clone();
-        object.pending += u32::from(changes_intent);
+        object.pending += u32::from(outdates_version);
         if let Some(value) = observed {
             self.observe(uid, value);
         }
         if durable {
             Receipt::Pending(
-                self.queue_publish(&key, PublishAction::Parts { uid, parts: Box::new(after), changes_intent }),
+                self.queue_publish(&key, PublishAction::Parts { uid, parts: Box::new(after), outdates_version }),
             )
         } else {
             self.publish_now(&key, uid)

@@ -21,7 +21,7 @@ use super::author::Author;
 use super::limits::split_fields;
 use super::plan::{Plan, Planned, Write, check_size, sized_json};
 use super::request::{Precondition, Rejected};
-use super::shared_status::{check_job_counts, without_client_conditions};
+use super::shared_status::{check_unpublished, without_client_conditions};
 use super::uid::NODE_ID;
 
 impl Store {
@@ -57,7 +57,7 @@ impl Store {
                 let given = Value::Object(given);
                 check_size(&plan.key, &given)?;
                 let given = given.as_object().expect("the status was just wrapped in an object");
-                check_job_counts(&plan.key, found, when)?;
+                check_unpublished(&plan.key, found, when)?;
                 let overruled = !class::has_kubelet_status(plan.key.kind) && self.override_status(&mut plan, given)?;
                 self.plan_client_status(&mut plan, found, given) || overruled
             }

@@ -15,7 +15,7 @@ use skein_base::ids::Term;
 use skein_object::{Key, kinds};
 
 use crate::store::parts::status::{is_field, is_same, part_of_condition};
-use crate::store::parts::{Object, Slot};
+use crate::store::parts::{Object, Parts, Slot};
 use crate::store::state::Store;
 
 use super::plan::Plan;
@@ -56,11 +56,15 @@ impl Store {
     }
 }
 
-/// Rejects a client's edit of a Job's published status while a newer one waits for the disk. That status is the only
-/// record of the Job's finished pods, and the edit would write the former counts back.
-pub(super) fn check_job_counts(key: &Key, found: &Object, when: &Precondition) -> Result<(), Rejected> {
-    let is_outdated = || found.published.as_ref().is_some_and(|it| it.elected_stamp() != found.working.elected_stamp());
-    if *key.kind == kinds::JOB && when.revision.is_some() && is_outdated() {
+/// Rejects an edit of the published status while a newer one waits for the disk, if the edit would write back former
+/// values that no controller recomputes: the fields of clients, and a Job's counts of its finished pods.
+pub(super) fn check_unpublished(key: &Key, found: &Object, when: &Precondition) -> Result<(), Rejected> {
+    let stamps = |parts: &Parts| Vec::from_iter(parts.client_status.values().map(|field| field.stamp));
+    let is_outdated = |published: &Parts| {
+        stamps(published) != stamps(&found.working)
+            || *key.kind == kinds::JOB && published.elected_stamp() != found.working.elected_stamp()
+    };
+    if when.revision.is_some() && found.published.as_ref().is_some_and(is_outdated) {
         return Err(Rejected::Stale { key: key.clone() });
     }
     Ok(())

@@ -263,14 +263,14 @@ impl Store {
     }
 
     /// Queues an object's merged parts for publication, and deletes the object if nothing blocks its deletion any more.
-    pub(in crate::store) fn commit_merged(&mut self, uid: Uid, after: Parts, changes_intent: bool) {
+    pub(in crate::store) fn commit_merged(&mut self, uid: Uid, after: Parts, outdates_version: bool) {
         let key = after.birth.key.clone();
         let Some(object) = self.objects.get_mut(&uid) else { return };
-        object.pending += u32::from(changes_intent);
+        object.pending += u32::from(outdates_version);
         object.working = after.clone();
         let finished = self.is_finished(&after);
         let held = after.mark.as_ref().is_some_and(|mark| !mark.finalizers.is_empty());
-        self.queue_publish_detached(&key, PublishAction::Parts { uid, parts: Box::new(after), changes_intent });
+        self.queue_publish_detached(&key, PublishAction::Parts { uid, parts: Box::new(after), outdates_version });
         if finished && held {
             // The finalizers may have been removed, or may not have arrived yet. The leader decides after syncing with
             // all members.
@@ -315,7 +315,7 @@ impl Store {
             }
             self.queue_publish_detached(
                 &key,
-                PublishAction::Parts { uid, parts: Box::new(after), changes_intent: true },
+                PublishAction::Parts { uid, parts: Box::new(after), outdates_version: true },
             );
         }
         Merged::New
@@ -352,9 +352,9 @@ impl Store {
             }
             _ => return false,
         }
-        let changes_intent = matches!(record.body, Body::Mark { .. });
+        let outdates_version = matches!(record.body, Body::Mark { .. });
         self.save(Arc::clone(&record.raw));
-        self.commit_merged(uid, after, changes_intent);
+        self.commit_merged(uid, after, outdates_version);
         true
     }
 

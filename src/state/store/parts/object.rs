@@ -226,7 +226,7 @@ pub struct Object {
     pub working: Parts,
     /// The durable state, or `None` until the object's creation is durable.
     pub published: Option<Parts>,
-    /// The number of changes to the intent that are not durable yet.
+    /// The number of changes to the intent, and of local clients' status writes, that are not durable yet.
     pub pending: u32,
     /// The document's epoch, or `None` for the first.
     pub epoch: Option<Arc<Epoch>>,

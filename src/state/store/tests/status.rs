@@ -297,3 +297,35 @@ fn new_objects_render_as_upstream_stores_them() {
         rig.create(json!({"apiVersion": "v1", "kind": "Namespace", "metadata": {"name": "b"}, "spec": spec}));
     assert_eq!(namespace["spec"], spec);
 }
+
+fn status_of_version(rig: &Rig, key: &Key, status: Value) -> Change {
+    Change::Status { key: key.clone(), status, when: Precondition::unchanged(rig.entry(key)) }
+}
+
+#[test]
+fn a_clients_status_uses_up_the_version_before_it_is_durable() {
+    // The first overrides the controller's field, and the second adds one.
+    for first in [json!({"replicas": 2}), json!({"replicas": 1, "collisionCount": 2})] {
+        let (mut rig, key) = (Rig::new(1), deployment_key("web"));
+        rig.create(deployment("web", 1, "a"));
+        rig.commit_as(Author::Leader, status(&key, json!({"replicas": 1}))).unwrap();
+        let when = Precondition::unchanged(rig.entry(&key));
+        let edit = Change::Update { key: key.clone(), object: deployment("web", 2, "a"), when };
+        let [first, other] = [first, json!({"replicas": 3})].map(|it| status_of_version(&rig, &key, it));
+        rig.submit_as(Author::Client, first.clone()).unwrap();
+        for second in [first, other, edit] {
+            assert_eq!(rig.submit_as(Author::Client, second), Err(Rejected::Stale { key: key.clone() }));
+        }
+        rig.flush();
+        rig.commit(status_of_version(&rig, &key, json!({"replicas": 3}))).unwrap();
+    }
+}
+
+#[test]
+fn a_status_edit_does_not_undo_a_field_that_is_not_published_yet() {
+    let (mut rig, key) = (Rig::new(1), Key::new(&kinds::RESOURCE_QUOTA, "default", "q"));
+    rig.create(json!({"apiVersion": "v1", "kind": "ResourceQuota", "metadata": {"namespace": "default", "name": "q"}}));
+    rig.submit_as(Author::Leader, status(&key, json!({"used": {"pods": "1"}}))).unwrap();
+    let edit = status_of_version(&rig, &key, json!({"hard": {"pods": "2"}}));
+    assert_eq!(rig.submit_as(Author::Client, edit), Err(Rejected::Stale { key }));
+}

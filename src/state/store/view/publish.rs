@@ -52,9 +52,9 @@ impl Store {
         let last = self.snapshot.get(&publication.key).cloned();
         let gone = |entry| Committed { entry, removed: true };
         match &publication.action {
-            PublishAction::Parts { uid, parts, changes_intent } => {
+            PublishAction::Parts { uid, parts, outdates_version } => {
                 let hidden = parts.gone.then(|| self.committed(&publication.key, *uid)).flatten();
-                self.apply_durable(*uid, parts, *changes_intent);
+                self.apply_durable(*uid, parts, *outdates_version);
                 self.publish(&publication.key);
                 publication.ticket?;
                 let published =
@@ -85,12 +85,12 @@ impl Store {
     }
 
     /// Makes newly durable parts the object's published state.
-    fn apply_durable(&mut self, uid: Uid, parts: &Parts, changes_intent: bool) {
+    fn apply_durable(&mut self, uid: Uid, parts: &Parts, outdates_version: bool) {
         if parts.gone {
             self.unindex_object(uid);
         }
         let Some(object) = self.objects.get_mut(&uid) else { return };
-        object.pending -= u32::from(changes_intent);
+        object.pending -= u32::from(outdates_version);
         if !parts.gone {
             let before = object.published.replace(parts.clone());
             self.packer.pack_published(object, before.as_ref().is_none_or(|before| before.intent != parts.intent));

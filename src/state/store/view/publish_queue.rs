@@ -32,8 +32,8 @@ pub enum PublishAction {
         uid: Uid,
         /// The object's parts after the change.
         parts: Box<Parts>,
-        /// Whether the change touched the intent, which makes the published revision stale until then.
-        changes_intent: bool,
+        /// Whether the change makes the published revision stale until then.
+        outdates_version: bool,
     },
     /// Responds with the object's state at that time.
     Current {

@@ -145,6 +145,19 @@ async fn every_verb_converts() {
 }
 
 #[tokio::test]
+async fn deletecollection_selects_by_converted_fields() {
+    for (selector, kept) in [("spec.host%3Da", "b"), ("spec.host!%3Da", "a")] {
+        let cluster = started("v1").await;
+        for host in ["a", "b"] {
+            cluster.create(V1, &peer("v1", host, &json!({"address": format!("{host}:1")}))).await;
+        }
+        cluster.delete(&format!("{V2}?fieldSelector={selector}")).await;
+        let left = cluster.get(V1).await.1["items"].take();
+        assert_eq!((&left[0]["metadata"]["name"], &left[1]), (&json!(kept), &Value::Null), "{selector}");
+    }
+}
+
+#[tokio::test]
 async fn a_watch_selects_by_converted_fields_and_ends_with_its_definition() {
     let cluster = started("v1").await;
     let mut events = watch(&cluster, "fieldSelector=spec.host%3Da").await;

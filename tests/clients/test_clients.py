@@ -433,6 +433,34 @@ class Consistency(unittest.TestCase):
         at_once(count, range(3))
         self.assertEqual(self.data("n1", "counter"), {"n": "30"})
 
+    def test_04_concurrent_status_writes_lose_nothing(self):
+        version = {"name": "v1", "served": True, "storage": True, "subresources": {"status": {}},
+                   "schema": {"openAPIV3Schema": {"type": "object", "x-kubernetes-preserve-unknown-fields": True}}}
+        asked("n1", "POST", "/apis/apiextensions.k8s.io/v1/customresourcedefinitions", {
+            "metadata": {"name": "tallies.consistency.test"},
+            "spec": {"group": "consistency.test", "scope": "Cluster", "names": {"kind": "Tally", "plural": "tallies"}, "versions": [version]}})
+        tallies, tally = "/apis/consistency.test/v1/tallies", {"apiVersion": "consistency.test/v1", "kind": "Tally", "metadata": {"name": "a"}}
+        eventually("the new kind", lambda: asked("n1", "POST", tallies, tally)[0] == 201)
+        path = f"{tallies}/a/status"
+
+        def patch(field):
+            asked("n1", "PATCH", path, {"status": {field: 0}}, "application/merge-patch+json")
+
+        def count(_):
+            done = 0
+            while done < 30:
+                held = asked("n1", "GET", path)[1]
+                held["status"]["n"] += 1
+                code = asked("n1", "PUT", path, held)[0]
+                self.assertIn(code, (200, 409))
+                done += code == 200
+
+        patch("n")
+        at_once(count, range(3))
+        fields = [f"f{n}" for n in range(40)]
+        at_once(patch, fields)
+        self.assertEqual(asked("n1", "GET", path)[1]["status"], dict.fromkeys(fields, 0) | {"n": 90})
+
     def test_05_pages_are_one_moment(self):
         for n in range(4):
             self.make(f"page-{n}")

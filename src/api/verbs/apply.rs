@@ -15,7 +15,7 @@ use crate::state::{Api, Call};
 use crate::status::Status;
 
 use super::admitted::Request;
-use super::commit::{MAX_ATTEMPTS, VISIBILITY_TIMEOUT, check_creatable};
+use super::commit::{attempts, check_creatable, pause};
 use super::options::Options;
 use super::persist::{insert, replace};
 
@@ -38,7 +38,7 @@ pub async fn apply(api: &Api, key: &Key, part: Part, call: Call) -> Result<Respo
     let annotations = call.head.extensions.get();
     let request = Request { api, renderer: &renderer, user: &call.identity, options: &options, annotations };
     let mut snapshots = api.handle.snapshots();
-    for _ in 0..MAX_ATTEMPTS {
+    for attempt in attempts() {
         let entry = snapshots.borrow_and_update().get(&key.stored()).cloned();
         let response = match entry {
             Some(entry) => update(&request, key, &entry, &bytes, apply_options).await?,
@@ -48,7 +48,7 @@ pub async fn apply(api: &Api, key: &Key, part: Part, call: Call) -> Result<Respo
             return Ok(response);
         }
         // A concurrent write won. Retry on the next snapshot.
-        drop(tokio::time::timeout(VISIBILITY_TIMEOUT, snapshots.changed()).await);
+        pause(&mut snapshots, attempt).await;
     }
     Err(Status::modified(key))
 }

@@ -21,7 +21,7 @@ use crate::state::{Api, Call};
 use crate::status::{self, Details, Status};
 use crate::{body, errors, respond};
 
-use super::commit::{MAX_ATTEMPTS, VISIBILITY_TIMEOUT};
+use super::commit::{attempts, pause};
 use super::options::{Options, cause, unsupported};
 
 const BINDING: Action = Action { subresource: "binding", group: "", kind: "Binding" };
@@ -38,13 +38,13 @@ pub async fn bind(api: &Api, namespace: &str, name: Option<&str>, call: Call) ->
     let admitted = api.admit_action(BINDING, &key, &call.identity, options.dry_run, &object).await?;
     let node = target_node(&admitted.object, &key)?;
     let mut snapshots = api.handle.snapshots();
-    for _ in 0..MAX_ATTEMPTS {
+    for attempt in attempts() {
         let pod = snapshots.borrow_and_update().get(&key).cloned().ok_or_else(|| Status::not_found(&key))?;
         check_bindable(&pod, &admitted.object["metadata"])?;
         check_trust(&api.handle.snapshot(), &pod, node)?;
         let described = with_metadata(&pod, &admitted.object["metadata"])?;
         match commit(api, &call.user, pod, described, node, options.dry_run).await {
-            Err(Rejected::Stale { .. }) => drop(tokio::time::timeout(VISIBILITY_TIMEOUT, snapshots.changed()).await),
+            Err(Rejected::Stale { .. }) => pause(&mut snapshots, attempt).await,
             answer => {
                 answer?;
                 let created = respond::with_type(StatusCode::CREATED, "application/json", status::created());

@@ -5,6 +5,7 @@ use std::time::Duration;
 use axum::body::Body;
 use axum::http::{Response, StatusCode};
 use serde_json::Value;
+use tokio::sync::watch;
 
 use skein_object::write::{self, Part};
 use skein_object::{Key, json};
@@ -15,14 +16,34 @@ use crate::respond;
 use crate::state::Api;
 use crate::status::Status;
 
-/// Maximum number of attempts of a write that conflicts with concurrent changes.
-pub const MAX_ATTEMPTS: usize = 20;
+/// The number of attempts that a conflicting write gets, however slow they are.
+const MIN_ATTEMPTS: usize = 20;
+
+/// The time for which a conflicting write is retried, however many attempts that takes.
+const RETRY_TIME: Duration = Duration::from_secs(20);
+
+/// Maximum added pause before a late attempt.
+const MAX_BACKOFF: Duration = Duration::from_millis(500);
 
 /// Maximum time that a stale write waits for the conflicting change to become visible.
 pub const VISIBILITY_TIMEOUT: Duration = Duration::from_secs(1);
 
 /// Maximum time that a create waits for the cluster's feature level.
 const FEATURE_LEVEL_TIMEOUT: Duration = Duration::from_secs(3);
+
+/// Counts the attempts of a write. Of concurrent writers one wins each round, so a fixed number would refuse the others.
+pub fn attempts() -> impl Iterator<Item = usize> {
+    let started = tokio::time::Instant::now();
+    (0..).take_while(move |attempt| *attempt < MIN_ATTEMPTS || started.elapsed() < RETRY_TIME)
+}
+
+/// Waits for the next snapshot. Late attempts wait longer, since each one calls the webhooks again.
+pub async fn pause<T>(snapshots: &mut watch::Receiver<T>, attempt: usize) {
+    drop(tokio::time::timeout(VISIBILITY_TIMEOUT, snapshots.changed()).await);
+    if attempt >= MIN_ATTEMPTS {
+        tokio::time::sleep(MAX_BACKOFF.mul_f64(rand::random())).await;
+    }
+}
 
 /// Rejects a create if the kind's CRD is terminating.
 pub fn check_creatable(renderer: &Renderer) -> Result<(), Status> {

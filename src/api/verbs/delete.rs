@@ -17,7 +17,6 @@ use skein_state::store::{Change, Committed, DeleteOptions, Entry, Precondition, 
 
 use crate::body;
 use crate::clock::now;
-use crate::filter::Filter;
 use crate::params::Params;
 use crate::present::ListMeta;
 use crate::respond::{self, warn};
@@ -25,8 +24,9 @@ use crate::state::Api;
 use crate::status::{self, Details, Status};
 
 use super::admitted::admit_delete;
-use super::commit::{MAX_ATTEMPTS, VISIBILITY_TIMEOUT};
+use super::commit::{attempts, pause};
 use super::options::{admission_options, cause, check_dry_run, reject, unsupported};
+use super::read::filters;
 
 /// Number of concurrent deletions in a deletecollection, so that they share disk writes.
 const MAX_CONCURRENT_DELETES: usize = 32;
@@ -253,10 +253,11 @@ pub async fn collection(
 ) -> Result<Response<Body>, Status> {
     let renderer = api.renderer(kind, headers, params)?;
     let options = Options::parse(headers, params, bytes)?;
-    let filter = Filter::with(kind, renderer.selectable(), params)?;
+    let (early, late) = filters(api, kind, &renderer, params)?;
     let snapshot = api.handle.snapshot();
-    let entries: Vec<_> = filter.select(&snapshot, kind.stored(), namespace).cloned().collect();
-    let entries = api.converted_all(&renderer, entries).await?;
+    let entries: Vec<_> = early.select(&snapshot, kind.stored(), namespace).cloned().collect();
+    let mut entries = api.converted_all(&renderer, entries).await?;
+    entries.retain(|entry| late.as_ref().is_none_or(|filter| filter.matches(entry)));
     let keys: Vec<Key> = entries.iter().map(|e| Key { kind, ..e.key.clone() }).collect();
     let deletions: Vec<_> = keys.iter().map(|key| commit_if_exists(api, key, &options, user)).collect();
     let deleted: Vec<_> = futures_util::stream::iter(deletions).buffered(MAX_CONCURRENT_DELETES).try_collect().await?;
@@ -289,7 +290,7 @@ pub(super) async fn commit(
         return Err(Status::forbidden(key, "this namespace may not be deleted"));
     }
     let mut snapshots = api.handle.snapshots();
-    for _ in 0..MAX_ATTEMPTS {
+    for attempt in attempts() {
         let snapshot = snapshots.borrow_and_update().clone();
         let entry = snapshot.get(&key.stored()).ok_or_else(|| Status::not_found(key))?;
         if key.kind == &NODE && is_public(entry) {
@@ -309,7 +310,7 @@ pub(super) async fn commit(
             (Change::Delete { key: key.stored(), options: deletion }, reviewed.unwrap_or_default());
         match api.handle.commit(change, options.dry_run).await {
             // Another change, perhaps another deletion, is accepted but not visible yet.
-            Err(Rejected::Stale { .. }) => drop(tokio::time::timeout(VISIBILITY_TIMEOUT, snapshots.changed()).await),
+            Err(Rejected::Stale { .. }) => pause(&mut snapshots, attempt).await,
             other => return other.map(|committed| (committed, warnings)).map_err(Status::from),
         }
     }

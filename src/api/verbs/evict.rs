@@ -23,7 +23,7 @@ use crate::state::{Api, Call};
 use crate::status::{self, Status};
 use crate::{body, respond};
 
-use super::commit::{MAX_ATTEMPTS, VISIBILITY_TIMEOUT};
+use super::commit::{attempts, pause};
 use super::delete;
 
 const EVICTION: Action = Action { subresource: "eviction", group: "policy", kind: "Eviction" };
@@ -44,7 +44,7 @@ pub async fn evict(api: &Api, key: &Key, call: Call) -> Result<Response<Body>, S
     let mut options = delete::Options::of(&admitted.object["deleteOptions"], &call.params)?;
     options.dry_run = dry_run;
     let mut snapshots = api.handle.snapshots();
-    for _ in 0..MAX_ATTEMPTS {
+    for attempt in attempts() {
         let snapshot = snapshots.borrow_and_update().clone();
         let pod = snapshot.get(key).ok_or_else(|| Status::not_found(key))?;
         options.check_preconditions(pod)?;
@@ -63,7 +63,7 @@ pub async fn evict(api: &Api, key: &Key, call: Call) -> Result<Response<Body>, S
                 return Ok(respond::warn(created, &[admitted.warnings, warnings].concat()));
             }
             // A concurrent eviction used this budget.
-            Err(SpendError::Retry) => drop(tokio::time::timeout(VISIBILITY_TIMEOUT, snapshots.changed()).await),
+            Err(SpendError::Retry) => pause(&mut snapshots, attempt).await,
             Err(SpendError::Failed(status)) => return Err(status),
         }
     }

@@ -58,11 +58,7 @@ pub async fn collection(
     params: &Params,
 ) -> Result<Response<Body>, Status> {
     let renderer = api.renderer(kind, headers, params)?;
-    let filter = Filter::with(kind, renderer.selectable(), params)?;
-    // Selectable fields are those of the requested version, so they are matched after a webhook's conversion.
-    let converter = api.converter(&renderer);
-    let is_late = converter.is_some() && !renderer.selectable().is_empty() && params.text("fieldSelector").is_some();
-    let (early, late) = if is_late { (filter.labels_only(), Some(filter)) } else { (filter, None) };
+    let (early, late) = filters(api, kind, &renderer, params)?;
     let scope = Scope { kind: kind.stored(), namespace, filter: early };
     if !params.flag("watch") {
         return list(api, &scope, late.as_ref(), renderer, params).await;
@@ -71,9 +67,26 @@ pub async fn collection(
     if options.needs_fresh() {
         fresh(api, params.revision()?).await?;
     }
-    Ok(match converter.map(|converter| Conversion { converter, filter: late }) {
+    Ok(match api.converter(&renderer).map(|converter| Conversion { converter, filter: late }) {
         Some(conversion) => watch::watch_converted(&api.hub, scope, options, (renderer, conversion), shutdown),
         None => watch::watch(&api.hub, scope, options, renderer, shutdown),
+    })
+}
+
+/// Returns the filter for stored objects, and the one for converted objects if that is needed too. Selectable fields are
+/// those of the requested version, so they are matched after a webhook's conversion.
+pub(super) fn filters(
+    api: &Api,
+    kind: &'static Kind,
+    renderer: &Renderer,
+    params: &Params,
+) -> Result<(Filter, Option<Filter>), Status> {
+    let filter = Filter::with(kind, renderer.selectable(), params)?;
+    let has_fields = !renderer.selectable().is_empty() && params.text("fieldSelector").is_some();
+    Ok(if has_fields && api.converter(renderer).is_some() {
+        (filter.labels_only(), Some(filter))
+    } else {
+        (filter, None)
     })
 }
 

@@ -17,7 +17,7 @@ use crate::status::Status;
 
 use super::admitted::Request;
 use super::apply::apply;
-use super::commit::{MAX_ATTEMPTS, VISIBILITY_TIMEOUT, check_creatable};
+use super::commit::{VISIBILITY_TIMEOUT, attempts, check_creatable, pause};
 use super::options::Options;
 use super::persist::{insert, replace};
 
@@ -143,7 +143,7 @@ async fn modify(
     compute: impl Fn(Rules<'_>, &Value) -> Result<Written, WriteError>,
 ) -> Result<Response<Body>, Status> {
     let mut snapshots = request.api.handle.snapshots();
-    for _ in 0..MAX_ATTEMPTS {
+    for attempt in attempts() {
         let entry = snapshots.borrow_and_update().get(&key.stored()).cloned().ok_or_else(|| Status::not_found(key))?;
         let current = request.value(&entry).await?;
         let written = request.admit_update(key, part, &current, &compute).await?;
@@ -151,7 +151,7 @@ async fn modify(
             return Ok(response);
         }
         // The conflicting change may be accepted but not yet durable, and so not visible.
-        drop(tokio::time::timeout(VISIBILITY_TIMEOUT, snapshots.changed()).await);
+        pause(&mut snapshots, attempt).await;
     }
     Err(Status::modified(key))
 }

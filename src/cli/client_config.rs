@@ -5,8 +5,9 @@ use std::process::{Command, Stdio};
 
 use anyhow::{Context as _, anyhow, bail, ensure};
 use base64::Engine as _;
-use base64::engine::general_purpose::STANDARD;
 use serde_json::{Value, json};
+
+use skein_object::go_base64::STANDARD;
 
 /// The server and credentials of one context.
 #[derive(Debug, Default, PartialEq, Eq)]

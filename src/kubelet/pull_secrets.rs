@@ -4,10 +4,10 @@
 use std::cmp::Reverse;
 
 use base64::Engine as _;
-use base64::engine::general_purpose::STANDARD_NO_PAD;
 use k8s_openapi::api::core::v1::{Pod, Secret};
 use serde_json::Value;
 
+use skein_object::go_base64::STANDARD_NO_PAD;
 use skein_state::store::{Entry, Snapshot};
 
 use super::action::RegistryAuth;

@@ -35,6 +35,7 @@ pub mod decode;
 pub mod disruption;
 pub mod flow_control;
 pub mod gateway;
+pub mod go_base64;
 pub mod go_regex;
 pub mod level;
 pub mod limits;

@@ -1,11 +1,11 @@
 //! Encodes and decodes AdmissionReviews, of `admission.k8s.io/v1` or `v1beta1`.
 
 use base64::Engine as _;
-use base64::engine::general_purpose::STANDARD;
 use serde_json::{Value, json};
 
 use skein_object::Kind;
 use skein_object::admission::Hook;
+use skein_object::go_base64::STANDARD;
 use skein_object::validation::names::qualified_name;
 use skein_object::write::Part;
 

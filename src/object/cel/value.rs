@@ -6,7 +6,6 @@ use std::ops::Deref;
 use std::rc::Rc;
 
 use base64::Engine as _;
-use base64::engine::general_purpose::STANDARD;
 use ipnet::IpNet;
 use jiff::Timestamp;
 use semver::Version;
@@ -14,6 +13,7 @@ use serde_json::Value;
 
 use crate::Quantity;
 use crate::custom::{Schema, Type, parse_duration};
+use crate::go_base64::STANDARD;
 use crate::schema::ListType;
 
 use super::authorizer::Authorizer;

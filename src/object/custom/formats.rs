@@ -4,10 +4,10 @@ use std::net::{IpAddr, Ipv6Addr};
 use std::sync::OnceLock;
 
 use base64::Engine as _;
-use base64::engine::general_purpose::STANDARD;
 use regex::Regex;
 use serde_json::Number;
 
+use crate::go_base64::STANDARD;
 use crate::go_regex;
 use crate::validation::names;
 

@@ -1,10 +1,10 @@
 //! Validation and canonical forms of scalar values.
 
 use base64::Engine;
-use base64::engine::general_purpose::STANDARD;
 use jiff::Timestamp;
 use serde_json::{Number, Value, json};
 
+use crate::go_base64::STANDARD;
 use crate::quantity::Quantity;
 use crate::raw::Raw;
 use crate::schema::Shape;

@@ -339,3 +339,10 @@ fn repeated_members_merge_in_json_but_not_in_yaml() {
     assert_eq!(yaml.object["spec"]["containers"], json!([{"image": "i"}]));
     assert_eq!(yaml.warnings, json.warnings);
 }
+
+#[test]
+fn base64_may_have_trailing_bits_and_is_stored_without_them() {
+    let body = b"data: {a: abc123==}\nstringData: {b: !!binary YR==}";
+    let read = decode(&Target::of(&kinds::SECRET), body, "application/yaml", FieldValidation::Strict).unwrap().object;
+    assert_eq!((&read["data"]["a"], &read["stringData"]["b"]), (&json!("abc12w=="), &json!("a")));
+}

@@ -3,11 +3,11 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use base64::Engine as _;
-use base64::engine::general_purpose::STANDARD;
 use granit_parser::{Event, Parser, ScalarStyle, ScanError, Span};
 use serde_json::Number;
 
 use super::{MAX_DEPTH, Raw, text};
+use crate::go_base64::STANDARD;
 
 /// Maximum size of a document after alias expansion, as the sum of nodes and string bytes. A larger document may expand
 /// to twice its own size.

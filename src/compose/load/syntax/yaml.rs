@@ -3,8 +3,9 @@
 use std::collections::BTreeMap;
 
 use base64::Engine;
-use base64::engine::general_purpose::STANDARD;
 use granit_parser::{Event, Parser, ScalarStyle, StrInput};
+
+use skein_object::go_base64::STANDARD;
 
 use super::{encoding, repair, scalar};
 use crate::diagnostic::{Error, Position};

@@ -3,9 +3,9 @@
 use std::borrow::Cow;
 
 use base64::Engine as _;
-use base64::engine::general_purpose::STANDARD_NO_PAD;
 use regex::{Regex, RegexBuilder};
 
+use crate::go_base64::STANDARD_NO_PAD;
 use crate::go_regex;
 
 use super::super::budget::{EvalError, EvalResult, no_overload};

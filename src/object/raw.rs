@@ -61,7 +61,16 @@ impl Raw {
     /// # Errors
     /// A message for a syntax error, excessive nesting or excessive alias expansion.
     pub fn yaml(body: &[u8]) -> Result<Self, String> {
-        yaml::parse(body, yaml::Dialect::Go).map(Self::last_wins)
+        yaml::parse(body, yaml::Dialect::Go).map(|(raw, _)| raw.last_wins())
+    }
+
+    /// Like [`Self::yaml`], but drops what a repeated key overrides, and returns go-yaml's message for each such key.
+    ///
+    /// # Errors
+    /// See [`Self::yaml`].
+    pub fn yaml_checked(body: &[u8]) -> Result<(Self, Vec<String>), String> {
+        let (raw, repeated) = yaml::parse(body, yaml::Dialect::Go)?;
+        Ok((if repeated.is_empty() { raw } else { raw.into_value().into() }, repeated))
     }
 
     /// Like [`Self::yaml`], but with the scalars of YAML 1.2, in which `no` and `0400` are strings. Files written for
@@ -70,7 +79,7 @@ impl Raw {
     /// # Errors
     /// See [`Self::yaml`].
     pub fn yaml_1_2(body: &[u8]) -> Result<Self, String> {
-        yaml::parse(body, yaml::Dialect::Core).map(Self::last_wins)
+        yaml::parse(body, yaml::Dialect::Core).map(|(raw, _)| raw.last_wins())
     }
 
     /// Replaces the value of each member that a later duplicate overrides with null. The typed decoder would merge the
@@ -170,6 +179,11 @@ pub(crate) fn report(found: &mut Vec<String>, what: &str, path: &str) {
     if found.len() < MAX_REPORTED && !found.contains(&text) {
         found.push(text);
     }
+}
+
+/// Joins the messages of [`Raw::yaml_checked`] into go-yaml's error.
+pub(crate) fn yaml_error(repeated: &[String]) -> String {
+    format!("yaml: unmarshal errors:\n  {}", repeated.join("\n  "))
 }
 
 /// Appends a field name to a path.

@@ -113,7 +113,7 @@ pub fn decode_with(
     validation: FieldValidation,
     typed: impl Fn(Raw) -> Result<(Value, Vec<String>), String>,
 ) -> Result<Decoded, DecodeError> {
-    let raw = read(target, body, content_type)?;
+    let (raw, mut repeated) = read(target, body, content_type)?;
     check_kind(target, &raw).map_err(DecodeError::Content)?;
     if &*target.shape.name == kinds::CUSTOM && raw.member("apiVersion").and_then(Raw::as_str).is_none_or(str::is_empty)
     {
@@ -123,7 +123,10 @@ pub fn decode_with(
     }
     let reject = |why: String| DecodeError::Content(target.type_error(target.kind, target.version, &why));
     let (object, field_errors) = typed(raw).map_err(reject)?;
-    let warnings = apply_field_validation(field_errors, validation).map_err(reject)?;
+    if validation == FieldValidation::Strict && !repeated.is_empty() {
+        repeated = vec![raw::yaml_error(&repeated)];
+    }
+    let warnings = apply_field_validation([repeated, field_errors].concat(), validation).map_err(reject)?;
     Ok(Decoded { object, warnings })
 }
 
@@ -141,11 +144,11 @@ pub fn apply_field_validation(field_errors: Vec<String>, validation: FieldValida
     }
 }
 
-/// Parses a body into an untyped object.
+/// Parses a body into an untyped object. Also returns a message for each repeated key of a YAML body.
 ///
 /// # Errors
 /// See [`decode`].
-fn read(target: &Target, body: &[u8], content_type: &str) -> Result<Raw, DecodeError> {
+fn read(target: &Target, body: &[u8], content_type: &str) -> Result<(Raw, Vec<String>), DecodeError> {
     let unrecognized = |why: String| {
         let summary = summary(body);
         DecodeError::Content(format!(
@@ -153,15 +156,16 @@ fn read(target: &Target, body: &[u8], content_type: &str) -> Result<Raw, DecodeE
             target.kind
         ))
     };
-    let raw = match &*media_type(content_type) {
+    let (raw, repeated) = match &*media_type(content_type) {
         "" | "application/json" => {
-            Raw::json(body).map_err(|e| unrecognized(format!("couldn't get version/kind; json parse error: {e}")))?
+            let malformed = |e| unrecognized(format!("couldn't get version/kind; json parse error: {e}"));
+            (Raw::json(body).map_err(malformed)?, Vec::new())
         }
         "application/yaml" | "application/x-yaml" | "text/yaml" => {
-            Raw::yaml(body).map_err(|e| unrecognized(format!("yaml: {e}")))?
+            Raw::yaml_checked(body).map_err(|e| unrecognized(format!("yaml: {e}")))?
         }
         protobuf::MEDIA_TYPE if &*target.shape.name != kinds::CUSTOM => {
-            read_protobuf(target, body).map_err(unrecognized)?
+            (read_protobuf(target, body).map_err(unrecognized)?, Vec::new())
         }
         _ => return Err(DecodeError::MediaType(UNKNOWN_FORMAT.into())),
     };
@@ -172,8 +176,8 @@ fn read(target: &Target, body: &[u8], content_type: &str) -> Result<Raw, DecodeE
             let start = String::from_utf8_lossy(&body[..body.len().min(MAX_QUOTED_BYTES)]);
             Err(unrecognized(format!("Object 'Kind' is missing in '{start}'")))
         }
-        Raw::Object(_) => Ok(raw),
-        Raw::Null if !body.trim_ascii().is_empty() => Ok(Raw::Object(Vec::new())),
+        Raw::Object(_) => Ok((raw, repeated)),
+        Raw::Null if !body.trim_ascii().is_empty() => Ok((Raw::Object(Vec::new()), repeated)),
         other => Err(unrecognized(format!(
             "couldn't get version/kind; json parse error: json: cannot unmarshal {} into Go value of type struct",
             scalar::go_value(&other)

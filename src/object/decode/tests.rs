@@ -235,7 +235,7 @@ fn yaml_decodes_like_json() {
         .object;
     assert_eq!(object["data"], json!({"1": "one", "b": "two\n"}));
     let twice = yaml("data:\n  a: x\n  a: z\n").unwrap_err().to_string();
-    assert!(twice.ends_with(r#"strict decoding error: duplicate field "data.a""#), "{twice}");
+    assert!(twice.ends_with("error: yaml: unmarshal errors:\n  line 3: key \"a\" already set in map"), "{twice}");
     for bad in ["a: [", "- a", "a: .nan"] {
         assert!(yaml(bad).is_err(), "{bad}");
     }
@@ -337,7 +337,10 @@ fn repeated_members_merge_in_json_but_not_in_yaml() {
     assert_eq!(json.warnings, [r#"duplicate field "metadata""#, r#"duplicate field "spec.containers""#]);
     assert_eq!(yaml.object["metadata"], json!({"labels": {"b": "2"}}));
     assert_eq!(yaml.object["spec"]["containers"], json!([{"image": "i"}]));
-    assert_eq!(yaml.warnings, json.warnings);
+    assert_eq!(
+        yaml.warnings,
+        [r#"line 2: key "metadata" already set in map"#, r#"line 3: key "containers" already set in map"#]
+    );
 }
 
 #[test]

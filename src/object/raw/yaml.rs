@@ -6,7 +6,7 @@ use base64::Engine as _;
 use granit_parser::{Event, Parser, ScalarStyle, ScanError, Span};
 use serde_json::Number;
 
-use super::{MAX_DEPTH, Raw, text};
+use super::{MAX_DEPTH, MAX_REPORTED, Raw, text};
 use crate::go_base64::STANDARD;
 
 /// Maximum size of a document after alias expansion, as the sum of nodes and string bytes. A larger document may expand
@@ -22,22 +22,23 @@ pub enum Dialect {
     Core,
 }
 
-/// Parses the first document of `body`.
-pub fn parse(body: &[u8], dialect: Dialect) -> Result<Raw, String> {
+/// Parses the first document of `body`. Also returns a message for each repeated key.
+pub fn parse(body: &[u8], dialect: Dialect) -> Result<(Raw, Vec<String>), String> {
     let text = text::of_yaml(body)?;
     let text = text.strip_prefix('\u{feff}').unwrap_or(&text);
     let options = granit_parser::options! { block_scalar_eof_without_line_feed: true };
     let mut events = Parser::new_from_str_with_options(text, options);
     let left = MAX_EXPANSION.max(2 * body.len());
-    let mut reader = Reader { events: &mut events, dialect, anchors: BTreeMap::new(), left };
+    let mut reader =
+        Reader { events: &mut events, dialect, anchors: BTreeMap::new(), left, line: 0, repeated: Vec::new() };
     loop {
         match reader.next()? {
             Event::StreamStart { .. } | Event::DocumentStart { .. } => {}
-            Event::StreamEnd { .. } => return Ok(Raw::Null),
+            Event::StreamEnd { .. } => return Ok((Raw::Null, Vec::new())),
             first => {
                 let root = reader.node(first, 0)?;
                 // Reports a syntax error after the root node.
-                return reader.next().map(|_| root);
+                return reader.next().map(|_| (root, reader.repeated));
             }
         }
     }
@@ -50,12 +51,17 @@ struct Reader<'a, 'text> {
     anchors: BTreeMap<usize, Raw>,
     /// Remaining budget of nodes and string bytes.
     left: usize,
+    /// The line on which the last event starts.
+    line: usize,
+    repeated: Vec<String>,
 }
 
 impl<'text> Reader<'_, 'text> {
     fn next(&mut self) -> Result<Event<'text>, String> {
         let event = self.events.next().ok_or("unexpected end of the document")?;
-        event.map(|(event, _)| event).map_err(|e| format!("line {}: {}", e.marker().line(), e.info()))
+        let (event, span) = event.map_err(|e| format!("line {}: {}", e.marker().line(), e.info()))?;
+        self.line = span.start.line();
+        Ok(event)
     }
 
     fn node(&mut self, first: Event<'text>, depth: usize) -> Result<Raw, String> {
@@ -92,7 +98,7 @@ impl<'text> Reader<'_, 'text> {
     }
 
     fn map(&mut self, depth: usize) -> Result<Raw, String> {
-        let (mut members, mut merged) = (Vec::new(), BTreeSet::new());
+        let (mut members, mut merged, mut seen) = (Vec::new(), BTreeSet::new(), BTreeSet::new());
         loop {
             let first = self.next()?;
             let is_merge = match &first {
@@ -100,14 +106,25 @@ impl<'text> Reader<'_, 'text> {
                 Event::Scalar { value, style, .. } => value == "<<" && matches!(style, ScalarStyle::Plain { .. }),
                 _ => false,
             };
-            let name = key(self.node(first, depth)?)?;
+            let (key_line, name) = (self.line, self.node(first, depth)?);
+            let (is_string, name) = (name.as_str().is_some(), key(name)?);
             let first = self.next()?;
+            // go-yaml names the line of the value. For it, an empty or a block scalar starts right after the key.
+            let line = match &first {
+                Event::Scalar { style: ScalarStyle::Literal { .. } | ScalarStyle::Folded { .. }, .. } => key_line,
+                Event::Scalar { value, .. } if matches!(&**value, "" | "~") => key_line,
+                _ => self.line,
+            };
             let value = self.node(first, depth)?;
             if is_merge {
                 let added = merge_sources(value)?;
                 merged.extend(added.iter().map(|(name, _)| name.clone()));
                 members.extend(added);
             } else {
+                if !seen.insert(name.clone()) && !merged.contains(&name) && self.repeated.len() < MAX_REPORTED {
+                    let shown = if is_string { format!("{name:?}") } else { name.clone() };
+                    self.repeated.push(format!("line {line}: key {shown} already set in map"));
+                }
                 members.push((name, value));
             }
         }
@@ -258,6 +275,15 @@ mod tests {
         let raw = Raw::yaml(b"a: &a {p: 1, q: 1}\nb: &b {q: 2, r: 2}\nc:\n  <<: [*a, *b]\n  p: 3\n").unwrap();
         assert_eq!(raw.duplicates(), [""; 0]);
         assert_eq!(raw.into_value()["c"], json!({"p": 3, "q": 1, "r": 2}));
+    }
+
+    #[test]
+    fn a_repeated_key_is_reported_at_the_line_of_its_value() {
+        let (raw, repeated) = Raw::yaml_checked(b"a: 1\na:\n  7: x\n  7:\n\na: |\n  text\n").unwrap();
+        let expected = ["4: key 7", "3: key \"a\"", "6: key \"a\""].map(|it| format!("line {it} already set in map"));
+        assert_eq!(repeated, expected);
+        assert_eq!(raw, Raw::from(json!({"a": "text\n"})));
+        assert_eq!(Raw::yaml_checked(b"a: 1\na:\n  2").unwrap().1, ["line 3: key \"a\" already set in map"]);
     }
 
     #[test]

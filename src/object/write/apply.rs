@@ -7,7 +7,7 @@ use serde_json::{Map, Value, json};
 
 use crate::decode::{self, FieldValidation};
 use crate::managed::{self, Applied, ApplyError, WriteInfo};
-use crate::raw::Raw;
+use crate::raw::{Raw, yaml_error};
 use crate::{Key, Kind, view};
 
 use super::parts::prepare_update;
@@ -146,12 +146,13 @@ fn read(
     options: ApplyOptions<'_>,
 ) -> Result<(Value, Vec<String>), WriteError> {
     let malformed = |why: String| WriteError::BadRequest(format!("error decoding YAML: {why}"));
-    let raw = if body.first() == Some(&b'{') {
-        Raw::json(body).map(Raw::last_wins).or_else(|_| Raw::yaml(body))
-    } else {
-        Raw::yaml(body)
+    // Upstream reads every body as YAML. The JSON parser is faster, but knows no line numbers.
+    let json = body.starts_with(b"{").then(|| Raw::json(body).ok()).flatten();
+    let (raw, repeated) = match json.map(|raw| (raw.duplicates(), raw)) {
+        Some((repeated, raw)) if repeated.is_empty() => (raw, repeated),
+        Some((repeated, raw)) => Raw::yaml_checked(body).unwrap_or_else(|_| (raw.last_wins(), repeated)),
+        None => Raw::yaml_checked(body).map_err(malformed)?,
     };
-    let raw = raw.map_err(malformed)?;
     let target = rules.target(options.part);
     let text = |name: &str| raw.member(name).and_then(Raw::as_str).unwrap_or_default();
     if text("kind") != target.kind || text("apiVersion") != target.api_version() {
@@ -159,14 +160,17 @@ fn read(
         return Err(WriteError::BadRequest(format!("invalid object type: {group}/{version}, Kind={}", text("kind"))));
     }
     let reject = |why: String| untyped(key, &why);
-    let (duplicates, mut object) = (raw.duplicates(), raw.clone().into_value());
+    let mut object = raw.clone().into_value();
     let (decoded, field_errors) = rules.typed(options.part, raw).map_err(reject)?;
     canonicalize(&mut object, &decoded);
     let unknown = |error: &String| error.strip_prefix("unknown field \"").map(|f| f.trim_end_matches('"').to_owned());
     if let Some(field) = field_errors.iter().find_map(unknown) {
         return Err(reject(format!(".{field}: field not declared in schema")));
     }
-    let warnings = decode::apply_field_validation(duplicates, options.validation).map_err(WriteError::BadRequest)?;
+    let warnings = decode::apply_field_validation(repeated.clone(), options.validation).map_err(|_| {
+        let why = yaml_error(&repeated);
+        WriteError::BadRequest(format!("error strict decoding YAML: error converting YAML to JSON: {why}"))
+    })?;
     if !object["metadata"]["managedFields"].is_null() {
         return Err(WriteError::BadRequest("metadata.managedFields must be nil".into()));
     }

@@ -26,14 +26,6 @@ def chain(name, *issuers):
     return whole, key
 
 
-def plain(name, days):
-    """A certificate as ingress-nginx's guide makes it, which is of version 1 before OpenSSL 3.2."""
-    crt, key, request = (pki.file(f"{name}.{kind}") for kind in ("crt", "key", "csr"))
-    sh("openssl", "req", "-new", "-newkey", *pki.P256, "-nodes", "-subj", f"/CN={name}", "-keyout", key, "-out", request)
-    sh("openssl", "x509", "-req", "-in", request, "-CA", CA[0], "-CAkey", CA[1], "-set_serial", "2", "-days", days, "-out", crt)
-    return crt, key
-
-
 def revocations(revoked):
     Path(index := pki.file("index")).touch()
     Path(config := pki.file("ca.conf")).write_text(f"[ca]\ndefault_ca=own\n[own]\ndatabase={index}\ndefault_md=sha256\n")
@@ -42,7 +34,7 @@ def revocations(revoked):
     return sh(*command, "-gencrl", "-crldays", "30") + "\n"
 
 
-OLD, EXPIRED, CRL = plain("old", "30"), plain("expired", "-1"), revocations(BOB)
+OLD, EXPIRED, CRL = pki.plain("old", CA), pki.plain("expired", CA, "-1"), revocations(BOB)
 SECOND, THIRD = chain("second", UPPER), chain("third", LOWER, UPPER)
 FORGED = {"ssl-client-verify": "SUCCESS", "ssl-client-subject-dn": "CN=root", "ssl-client-issuer-dn": "CN=root"}
 HEADERS = """include proxy.conf; proxy_set_header ssl-client-verify $ssl_client_verify;

@@ -37,3 +37,11 @@ def site():
 def backend():
     """The certificate of the backend `secure`."""
     return issue("secure", issue("backend-ca", authority=True), names=("secure.test",))
+
+
+def plain(name, by, days="30"):
+    """A certificate as ingress-nginx's guide makes it, which is of version 1 before OpenSSL 3.2."""
+    crt, key, request = (file(f"{name}.{kind}") for kind in ("crt", "key", "csr"))
+    sh("openssl", "req", "-new", "-newkey", *P256, "-nodes", "-subj", f"/CN={name}", "-keyout", key, "-out", request)
+    sh("openssl", "x509", "-req", "-in", request, "-CA", by[0], "-CAkey", by[1], "-set_serial", "2", "-days", days, "-out", crt)
+    return crt, key

@@ -21,6 +21,7 @@ mod middleware_auth;
 mod rate_limits;
 mod request_body;
 mod response;
+mod signature;
 mod stats;
 mod tls;
 mod upstream;

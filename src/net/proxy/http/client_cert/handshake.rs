@@ -6,12 +6,14 @@
 use std::sync::Mutex;
 
 use rustls::client::danger::HandshakeSignatureValid;
-use rustls::crypto::{self, WebPkiSupportedAlgorithms, ring};
+use rustls::crypto::{WebPkiSupportedAlgorithms, ring};
 use rustls::server::danger::{ClientCertVerified, ClientCertVerifier};
-use rustls::{CertificateError, DigitallySignedStruct, DistinguishedName, Error, SignatureScheme};
+use rustls::{DigitallySignedStruct, DistinguishedName, Error, SignatureScheme};
 use rustls_pki_types::pem::PemObject as _;
 use rustls_pki_types::{CertificateDer, UnixTime};
 use x509_parser::parse_x509_certificate;
+
+use crate::proxy::http::signature;
 
 use super::chain::{Failure, MAX_CHAIN};
 
@@ -57,7 +59,6 @@ impl KeyHolder {
     }
 }
 
-// The signature checks take the bare key, because rustls cannot parse a certificate of version 1.
 impl ClientCertVerifier for KeyHolder {
     fn client_auth_mandatory(&self) -> bool {
         false
@@ -82,17 +83,7 @@ impl ClientCertVerifier for KeyHolder {
         leaf: &CertificateDer,
         signed: &DigitallySignedStruct,
     ) -> Result<HandshakeSignatureValid, Error> {
-        let (_, leaf) = parse_x509_certificate(leaf).or(Err(CertificateError::BadEncoding))?;
-        let (info, schemes) = (leaf.public_key(), self.algorithms.mapping.iter());
-        let mut candidates = schemes.filter(|(scheme, _)| *scheme == signed.scheme).flat_map(|(_, all)| *all);
-        let is_valid = candidates.any(|algorithm| {
-            // The key's bytes must not be read as a key of another kind.
-            let kind = algorithm.public_key_alg_id();
-            let prefix = &info.raw[..info.raw.len().saturating_sub(info.subject_public_key.data.len())];
-            prefix.windows(kind.len()).any(|found| *found == *kind)
-                && algorithm.verify_signature(&info.subject_public_key.data, message, signed.signature()).is_ok()
-        });
-        if is_valid { Ok(HandshakeSignatureValid::assertion()) } else { Err(CertificateError::BadSignature.into()) }
+        signature::verify_tls12(message, leaf, signed, &self.algorithms)
     }
 
     fn verify_tls13_signature(
@@ -101,8 +92,7 @@ impl ClientCertVerifier for KeyHolder {
         leaf: &CertificateDer,
         signed: &DigitallySignedStruct,
     ) -> Result<HandshakeSignatureValid, Error> {
-        let (_, leaf) = parse_x509_certificate(leaf).or(Err(CertificateError::BadEncoding))?;
-        crypto::verify_tls13_signature_with_raw_key(message, &leaf.public_key().raw.into(), signed, &self.algorithms)
+        signature::verify_tls13(message, leaf, signed, &self.algorithms)
     }
 
     fn supported_verify_schemes(&self) -> Vec<SignatureScheme> {

@@ -11,8 +11,8 @@ import pki
 from case import Reply
 from wire import encoded, head_bytes, pairs, read_body, read_head
 
-# The endpoints of each Service. Nothing listens at `dead`, and `secure` speaks TLS.
-SERVICES = {name: [name] for name in ("echo", "other", "auth", "errors", "mirror", "secure", "dead")}
+# The endpoints of each Service. Nothing listens at `dead`, `secure` speaks TLS, and `dated` does with a certificate of version 1.
+SERVICES = {name: [name] for name in ("echo", "other", "auth", "errors", "mirror", "secure", "dated", "dead")}
 SERVICES |= {"pool": ["pool-0", "pool-1", "pool-2"], "empty": []}
 
 arrivals = []
@@ -37,7 +37,7 @@ def start(name, address):
     if name == "dead":
         return 9
     listener = socket.create_server((address, 0), backlog=256)
-    context = tls_context() if name == "secure" else None
+    context = tls_context(name) if name in ("secure", "dated") else None
 
     def accept():
         while True:
@@ -47,9 +47,9 @@ def start(name, address):
     return listener.getsockname()[1]
 
 
-def tls_context():
+def tls_context(backend):
     context = ssl.SSLContext(ssl.PROTOCOL_TLS_SERVER)
-    context.load_cert_chain(*pki.backend())
+    context.load_cert_chain(*pki.backend(backend))
     context.load_verify_locations(pki.file("backend-ca.crt"))
     context.verify_mode = ssl.CERT_OPTIONAL
     context.sni_callback = lambda connection, name, _: setattr(connection, "sni", name)

@@ -47,11 +47,11 @@ def handshake(send):
     return arrival.sni, arrival.certificate
 
 
-def verified(case, name, ca, status):
+def verified(case, name, ca, status, backend="secure"):
     """A case in which the backend's certificate must be for `name` and from `ca`."""
-    objects = [ingress(path("/", "secure"), backend_protocol="HTTPS", proxy_ssl_secret="default/@name@", proxy_ssl_verify="on", proxy_ssl_name=name),
+    objects = [ingress(path("/", backend), backend_protocol="HTTPS", proxy_ssl_secret="default/@name@", proxy_ssl_verify="on", proxy_ssl_name=name),
                secret({"ca.crt": pki.text(ca[0])})]
-    nginx = f"location / {{ proxy_pass https://secure; proxy_ssl_session_reuse off; proxy_ssl_verify on; proxy_ssl_name {name}; proxy_ssl_trusted_certificate {ca[0]}; }}"
+    nginx = f"location / {{ proxy_pass https://{backend}; proxy_ssl_session_reuse off; proxy_ssl_verify on; proxy_ssl_name {name}; proxy_ssl_trusted_certificate {ca[0]}; }}"
     return Case(case, objects, nginx, [Request(status=status)])
 
 
@@ -100,6 +100,15 @@ CASES = [
     verified("ssl-verified", "secure.test", CA, 200),
     verified("ssl-wrong-name", "other.test", CA, 502),
     verified("ssl-wrong-ca", "secure.test", STRANGER, 502),
+    verified("ssl-dated", "dated.test", CA, 200, "dated"),
+    verified("ssl-dated-wrong-name", "other.test", CA, 502, "dated"),
+    verified("ssl-dated-wrong-ca", "dated.test", STRANGER, 502, "dated"),
+    Case("ssl-dated-unverified", [ingress(path("/", "dated"), backend_protocol="HTTPS")],
+         "location / { proxy_pass https://dated; proxy_ssl_session_reuse off; }", [Request(status=200)]),
+    Case("ssl-dated-tls12",
+         [ingress(path("/", "dated"), backend_protocol="HTTPS", proxy_ssl_secret="default/@name@", proxy_ssl_protocols="TLSv1.2"),
+          secret({"ca.crt": pki.text(CA[0])})],
+         "location / { proxy_pass https://dated; proxy_ssl_session_reuse off; }", [Request(status=200)]),
     Case("ssl-client",
          [ingress(path("/", "secure"), backend_protocol="HTTPS", proxy_ssl_secret="default/@name@", proxy_ssl_name="named.test",
                   proxy_ssl_server_name="on", proxy_ssl_protocols="TLSv1.2"),

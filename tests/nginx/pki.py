@@ -34,9 +34,10 @@ def site():
     return issue("site", names=("*.test",))
 
 
-def backend():
-    """The certificate of the backend `secure`."""
-    return issue("secure", issue("backend-ca", authority=True), names=("secure.test",))
+def backend(name="secure"):
+    """The certificate of the backend `secure` or `dated`."""
+    ca = issue("backend-ca", authority=True)
+    return issue("secure", ca, names=("secure.test",)) if name == "secure" else plain("dated.test", ca)
 
 
 def plain(name, by, days="30"):

@@ -1,4 +1,4 @@
-//! Validation of a client's certificate chain (RFC 5280, section 6), with OpenSSL's rules and messages.
+//! Validation of a peer's certificate chain (RFC 5280, section 6), with OpenSSL's rules and messages.
 //!
 //! The verifier of rustls refuses version 1 certificates and revocation lists, which `openssl x509 -req` and
 //! `openssl ca -gencrl` write by default, and it has no depth limit. It is consulted only for name constraints.
@@ -29,16 +29,29 @@ pub enum Failure {
 
 use Failure::{Invalid, Untrusted};
 
+/// The side of the connection that presents a chain.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub enum Side {
+    Client,
+    Server,
+}
+
 /// Validates `presented`, leaf first, against the CAs and revocation lists in `bundle` (PEM). `depth` limits the
 /// intermediate CAs.
-pub fn validate(presented: &[CertificateDer], bundle: &str, depth: usize, now: UnixTime) -> Result<(), Failure> {
+pub fn validate(
+    side: Side,
+    presented: &[CertificateDer],
+    bundle: &str,
+    depth: usize,
+    now: UnixTime,
+) -> Result<(), Failure> {
     let roots: Vec<_> = CertificateDer::pem_slice_iter(bundle.as_bytes()).flatten().collect();
     let (sent, trusted, time) = (parsed(presented), parsed(&roots), now.as_secs().cast_signed());
     let leaf = sent.first().filter(|_| sent.len() == presented.len()).ok_or(Invalid("malformed certificate"))?;
     let (path, trust) = build_path(leaf, &sent, &trusted, depth);
     for (index, certificate) in path.iter().enumerate() {
         check_validity(certificate, time)?;
-        check_role(certificate, index, trusted.contains(certificate))?;
+        check_role(side, certificate, index, trusted.contains(certificate))?;
     }
     trust?;
     let lists: Vec<_> = CertificateRevocationListDer::pem_slice_iter(bundle.as_bytes()).flatten().collect();
@@ -106,7 +119,7 @@ fn check_validity(certificate: &X509Certificate, time: i64) -> Result<(), Failur
 }
 
 /// Checks that a certificate may be used at `index` of a path, where 0 is the leaf.
-fn check_role(certificate: &X509Certificate, index: usize, is_trusted: bool) -> Result<(), Failure> {
+fn check_role(side: Side, certificate: &X509Certificate, index: usize, is_trusted: bool) -> Result<(), Failure> {
     // Only a root of version 1, which has no extensions, is a CA without saying so.
     let is_old_root = is_trusted
         && certificate.version() == X509Version::V1
@@ -114,10 +127,10 @@ fn check_role(certificate: &X509Certificate, index: usize, is_trusted: bool) -> 
     if index > 0 && !certificate.is_ca() && !is_old_root {
         return Err(Invalid("invalid CA certificate"));
     }
-    certificate.extensions().iter().try_for_each(|extension| check_extension(extension, index))
+    certificate.extensions().iter().try_for_each(|extension| check_extension(side, extension, index))
 }
 
-fn check_extension(extension: &X509Extension, index: usize) -> Result<(), Failure> {
+fn check_extension(side: Side, extension: &X509Extension, index: usize) -> Result<(), Failure> {
     let (holds, why) = match extension.parsed_extension() {
         ParsedExtension::BasicConstraints(basic) => {
             let below = index.saturating_sub(1);
@@ -127,7 +140,9 @@ fn check_extension(extension: &X509Extension, index: usize) -> Result<(), Failur
         ParsedExtension::KeyUsage(usage) => {
             (usage.digital_signature() || usage.key_agreement(), "unsuitable certificate purpose")
         }
-        ParsedExtension::ExtendedKeyUsage(usage) => (usage.client_auth, "unsuitable certificate purpose"),
+        ParsedExtension::ExtendedKeyUsage(usage) => {
+            (if side == Side::Client { usage.client_auth } else { usage.server_auth }, "unsuitable certificate purpose")
+        }
         ParsedExtension::SubjectAlternativeName(_)
         | ParsedExtension::NameConstraints(_)
         | ParsedExtension::CertificatePolicies(_) => (true, ""),
@@ -189,7 +204,7 @@ mod tests {
 
     fn check(chain: &[&Party], bundle: &str, depth: usize) -> &'static str {
         let chain: Vec<_> = chain.iter().map(|party| party.0.der().clone()).collect();
-        match validate(&chain, bundle, depth, UnixTime::now()) {
+        match validate(Side::Client, &chain, bundle, depth, UnixTime::now()) {
             Ok(()) => "ok",
             Err(Untrusted(_)) => "untrusted",
             Err(Invalid(why)) => why,

@@ -12,7 +12,7 @@ use skein_routing::http::{ClientCert, VerifyClient};
 
 use crate::proxy::shared::lock;
 
-use super::chain::{Failure, validate};
+use super::chain::{Failure, Side, validate};
 use super::handshake::Presented;
 use super::names;
 use crate::proxy::http::auth::state::remove_forged;
@@ -58,7 +58,7 @@ async fn validation(
     }
     let web = Arc::clone(&record.connection.shared.access.routes().web);
     let (chain, key, depth) = (presented.chain.clone(), wanted.authorities.clone(), wanted.depth.into());
-    let check = move || Some(validate(&chain, web.authorities.get(&key)?, depth, UnixTime::now()));
+    let check = move || Some(validate(Side::Client, &chain, web.authorities.get(&key)?, depth, UnixTime::now()));
     let result = Turn::wait(record).await?.run(check).await?.ok_or(503_u16)?;
     *lock(&presented.validation) = Some((wanted.authorities.clone(), wanted.depth, result));
     Ok(result)

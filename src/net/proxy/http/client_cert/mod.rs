@@ -1,6 +1,6 @@
 //! Client certificates: the request in the handshake, and the check of each HTTP request.
 
-mod chain;
+pub(super) mod chain;
 mod filter;
 pub(super) mod handshake;
 mod names;

@@ -8,7 +8,7 @@ use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
 use rustls::client::danger::{HandshakeSignatureValid, ServerCertVerified, ServerCertVerifier};
-use rustls::crypto::{self, WebPkiSupportedAlgorithms, ring};
+use rustls::crypto::{WebPkiSupportedAlgorithms, ring};
 use rustls::sign::SingleCertAndKey;
 use rustls::{CertificateError, ClientConfig, DigitallySignedStruct, Error, RootCertStore, SignatureScheme, version};
 use rustls_pki_types::pem::PemObject as _;
@@ -16,12 +16,15 @@ use rustls_pki_types::{CertificateDer, ServerName, UnixTime};
 use tokio_rustls::TlsConnector;
 use x509_parser::certificate::X509Certificate;
 use x509_parser::extensions::GeneralName;
+use x509_parser::x509::X509Version;
 
 use skein_io::Stream;
 use skein_routing::http::{BackendTls, GatewayConfig, Roots, Upstream};
 
 use crate::proxy::shared::lock;
 
+use crate::proxy::http::client_cert::chain::{MAX_CHAIN, Side, validate};
+use crate::proxy::http::signature;
 use crate::proxy::http::tls::is_for;
 
 const HANDSHAKE_TIMEOUT: Duration = Duration::from_secs(10);
@@ -79,7 +82,9 @@ fn config(tls: &BackendTls, web: &GatewayConfig, h2: bool) -> io::Result<Arc<Cli
 #[derive(Debug)]
 struct BackendVerifier {
     roots: Option<RootCertStore>,
-    /// The certificates named by the policy. A backend may present one of them directly.
+    /// The certificates named by the policy, as PEM. A backend may present one of them directly.
+    bundle: String,
+    /// The same certificates, parsed.
     pinned: Vec<CertificateDer<'static>>,
     names: Vec<String>,
     /// Set for an Ingress, whose backend is verified as nginx does it: the maximum number of intermediate certificates.
@@ -90,21 +95,21 @@ struct BackendVerifier {
 impl BackendVerifier {
     /// Creates a verifier. Fails if the CA bundle has left the routes since the request matched its rule.
     fn of(tls: &BackendTls, web: &GatewayConfig) -> io::Result<Self> {
-        let mut pinned = Vec::new();
+        let mut bundle = String::new();
         let roots = match &tls.roots {
             Roots::Any => None,
             Roots::System => Some(system_roots()),
             Roots::Given(hash) => {
-                let (pem, mut roots) =
-                    (web.authorities.get(hash).ok_or(io::ErrorKind::NotFound)?, RootCertStore::empty());
-                pinned.extend(CertificateDer::pem_slice_iter(pem.as_bytes()).flatten());
-                roots.add_parsable_certificates(pinned.iter().cloned());
+                bundle.clone_from(web.authorities.get(hash).ok_or(io::ErrorKind::NotFound)?);
+                let mut roots = RootCertStore::empty();
+                roots.add_parsable_certificates(CertificateDer::pem_slice_iter(bundle.as_bytes()).flatten());
                 Some(roots)
             }
         };
         let names = if tls.alt_names.is_empty() { vec![tls.name.clone()] } else { tls.alt_names.clone() };
         let algorithms = ring::default_provider().signature_verification_algorithms;
-        Ok(Self { roots, pinned, names, depth: tls.options.depth, algorithms })
+        let pinned = CertificateDer::pem_slice_iter(bundle.as_bytes()).flatten().collect();
+        Ok(Self { roots, bundle, pinned, names, depth: tls.options.depth, algorithms })
     }
 
     /// Returns whether the policy names this exact certificate and it is currently valid. `openssl req -x509` marks its
@@ -116,6 +121,14 @@ impl BackendVerifier {
         };
         self.pinned.iter().any(|given| given[..] == leaf[..])
             && x509_parser::parse_x509_certificate(leaf).is_ok_and(is_valid)
+    }
+
+    /// Returns whether nginx would trust a certificate of version 1, which rustls cannot parse.
+    fn is_trusted_version_1(&self, leaf: &CertificateDer, others: &[CertificateDer], now: UnixTime) -> bool {
+        let Some(depth) = self.depth else { return false };
+        let chain = || Vec::from_iter([leaf].into_iter().chain(others).take(MAX_CHAIN).cloned());
+        x509_parser::parse_x509_certificate(leaf).is_ok_and(|(_, parsed)| parsed.version() == X509Version::V1)
+            && validate(Side::Server, &chain(), &self.bundle, depth, now).is_ok()
     }
 }
 
@@ -141,7 +154,7 @@ impl ServerCertVerifier for BackendVerifier {
         now: UnixTime,
     ) -> Result<ServerCertVerified, Error> {
         if let Some(roots) = &self.roots {
-            if !self.is_pinned(leaf, now) {
+            if !self.is_pinned(leaf, now) && !self.is_trusted_version_1(leaf, others, now) {
                 let leaf = leaf.try_into()?;
                 rustls::client::verify_server_cert_signed_by_trust_anchor(
                     &leaf,
@@ -167,7 +180,7 @@ impl ServerCertVerifier for BackendVerifier {
         leaf: &CertificateDer,
         signed: &DigitallySignedStruct,
     ) -> Result<HandshakeSignatureValid, Error> {
-        crypto::verify_tls12_signature(message, leaf, signed, &self.algorithms)
+        signature::verify_tls12(message, leaf, signed, &self.algorithms)
     }
 
     fn verify_tls13_signature(
@@ -176,7 +189,7 @@ impl ServerCertVerifier for BackendVerifier {
         leaf: &CertificateDer,
         signed: &DigitallySignedStruct,
     ) -> Result<HandshakeSignatureValid, Error> {
-        crypto::verify_tls13_signature(message, leaf, signed, &self.algorithms)
+        signature::verify_tls13(message, leaf, signed, &self.algorithms)
     }
 
     fn supported_verify_schemes(&self) -> Vec<SignatureScheme> {

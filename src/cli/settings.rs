@@ -18,7 +18,8 @@ pub enum Command {
     ///
     /// lan-addresses, acme and cloud-provider take the same values as the flags of `agent up`. trusted-proxies takes
     /// addresses, ranges and pods:NAMESPACE, separated by commas; default-certificate a Secret as NAMESPACE/NAME;
-    /// compression, image-prefetch and grant-all on or off.
+    /// compression, image-prefetch and grant-all on or off; cert-manager-issuers NAME=acme or NAME=cluster, separated by
+    /// commas.
     Set {
         /// The setting's name
         #[arg(value_parser = setting())]

@@ -16,7 +16,7 @@ use skein_object::{Note, kinds};
 use skein_state::store::{Change, Precondition};
 
 use super::addresses::Pool;
-use super::certificates::LETS_ENCRYPT;
+use super::certificates::{LETS_ENCRYPT, parse_issuers};
 use super::events::warning;
 use super::members::{self, ACME, CLOUD_PROVIDER, DATA_PATH, LAN_ADDRESSES, Member};
 use super::pool::unknown_sites;
@@ -46,11 +46,13 @@ pub enum Setting {
     ImagePrefetch,
     /// Whether every namespace has every [grant](crate::grants): `on` or `off`.
     GrantAll,
+    /// The built-in issuer for each issuer of cert-manager, as in `letsencrypt=acme,shop/ca=cluster`.
+    CertManagerIssuers,
 }
 
 impl Setting {
     /// All settings.
-    pub const ALL: [Self; 8] = [
+    pub const ALL: [Self; 9] = [
         Self::LanAddresses,
         Self::Acme,
         Self::CloudProvider,
@@ -59,6 +61,7 @@ impl Setting {
         Self::Compression,
         Self::ImagePrefetch,
         Self::GrantAll,
+        Self::CertManagerIssuers,
     ];
     /// The settings that are also flags of `agent up`.
     const FLAGS: [Self; 3] = [Self::LanAddresses, Self::Acme, Self::CloudProvider];
@@ -74,6 +77,7 @@ impl Setting {
             Self::Compression => "skein.dev/compression",
             Self::ImagePrefetch => "skein.dev/image-prefetch",
             Self::GrantAll => "skein.dev/grant-all",
+            Self::CertManagerIssuers => "skein.dev/cert-manager-issuers",
         }
     }
 
@@ -96,6 +100,7 @@ impl Setting {
             Self::CloudProvider if value == "external" => Ok(value),
             Self::CloudProvider => Err("the only supported value is external"),
             Self::TrustedProxies => ProxySource::list(value).map(|_| Ok(value)).map_err(|why| invalid(&why))?,
+            Self::CertManagerIssuers => parse_issuers(value).map(|_| Ok(value)).map_err(|why| invalid(&why))?,
             Self::DefaultCertificate if is_secret_name(value) => Ok(value),
             Self::DefaultCertificate => Err("expected the NAMESPACE/NAME of a Secret"),
             Self::Compression if matches!(value, "on" | "true" | "gzip") => Ok("on"),
@@ -167,7 +172,7 @@ fn is_secret_name(value: &str) -> bool {
     value.split_once('/').is_some_and(|(namespace, name)| is_name(namespace) && is_name(name))
 }
 
-fn is_name(name: &str) -> bool {
+pub(super) fn is_name(name: &str) -> bool {
     (1..=253).contains(&name.len()) && name.bytes().all(|byte| matches!(byte, b'a'..=b'z' | b'0'..=b'9' | b'-' | b'.'))
 }
 

@@ -393,6 +393,14 @@ class Story(unittest.TestCase):
         self.assertEqual(json.loads(answer)["pod"], "b")
         says("ingress", "music", "DefaultCertificate")
 
+    def test_10_a_mapped_issuer_of_cert_manager_is_served(self):
+        self.apply(*(ingress(name, "b", secret=name, annotations={"cert-manager.io/cluster-issuer": name}) for name in ("unmapped", "mapped")))
+        kubectl("annotate", "namespace", "kube-system", "skein.dev/cert-manager-issuers=mapped=cluster")
+        says("ingress", "mapped", "CertificateIssued")
+        (RUN / "gateway.crt").write_bytes(base64.b64decode(get("secret", "-n", "kube-system", "skein-gateway-ca")["data"]["tls.crt"]))
+        served(lan(1), 443, "mapped.example", trust=RUN / "gateway.crt")
+        self.assertEqual(kubectl("get", "secret", "unmapped", "--ignore-not-found"), "")
+
     def test_10_kubeconfigs_do_not_trust_certificates_of_ingresses(self):
         kubectl("annotate", "node", "n1", "skein.dev/api-names=nas.local")
         self.apply(ingress("nas", "b", "nas.local", secret="nas", annotations={"skein.dev/certificate": "cluster"}))

@@ -31,7 +31,14 @@ pub(super) fn request(reader: &Reader, secret: &Key, providers: &[Arc<DnsProvide
     let by = reader.get(&kinds::NAMESPACE, "", SYSTEM)?;
     let zones = providers.iter().flat_map(|provider| &provider.zones);
     let hosts = zones.flat_map(|zone| [zone.clone(), format!("*.{zone}")]).map(|host| (host, Arc::clone(by))).collect();
-    let request = CertRequest { by: Arc::clone(by), secret: secret.clone(), hosts, issuer: None, is_optional: false };
+    let request = CertRequest {
+        by: Arc::clone(by),
+        secret: secret.clone(),
+        hosts,
+        issuer: None,
+        cert_manager: None,
+        is_optional: false,
+    };
     (!request.hosts.is_empty()).then_some(request)
 }
 

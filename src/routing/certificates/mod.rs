@@ -4,6 +4,7 @@
 //! Pending challenges and failures are stored in the [`OrderState`], so that every node can answer challenges and
 //! rate limits survive a restart.
 
+mod cert_manager;
 mod default;
 mod issuers;
 mod names;
@@ -18,9 +19,11 @@ mod state;
 #[cfg(test)]
 mod tests;
 
+pub use cert_manager::CertManagerAnnotations;
 pub use default::{default_covers, default_secret};
 pub use names::{
-    GATEWAY_CA, INCOMPLETE, ISSUED_ANNOTATION, ISSUER_ANNOTATION, LETS_ENCRYPT, NAME, PROVIDER_TYPE, SERVED_API_NAMES,
+    GATEWAY_CA, INCOMPLETE, ISSUED_ANNOTATION, ISSUER_ANNOTATION, LETS_ENCRYPT, NAME, NOT_RENEWED, PROVIDER_TYPE,
+    SERVED_API_NAMES,
 };
 pub use order::{Current, Order, is_ours};
 pub use plan::orders;
@@ -28,6 +31,7 @@ pub use providers::{DnsApi, DnsProvider, DnsSettings, Endpoint, Tsig, provider};
 pub use renewal::{record_window, renewal};
 pub use state::{Failure, NameFailure, OrderState, Refusal, TxtRecord};
 
+pub(super) use cert_manager::parse_issuers;
 pub(super) use plan::plan;
 pub(super) use previous::previous_pair;
 pub(super) use request::CertRequest;

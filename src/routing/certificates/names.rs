@@ -16,6 +16,8 @@ pub const ISSUED_ANNOTATION: &str = "skein.dev/issued";
 pub const PROVIDER_TYPE: &str = "skein.dev/dns-provider";
 /// Event reason: a name is left out of a certificate.
 pub const INCOMPLETE: &str = "CertificateIncomplete";
+/// Event reason: the Secret of a mapped cert-manager issuer exists, and is not Skein's.
+pub const NOT_RENEWED: &str = "CertificateNotRenewed";
 
 /// Event reason: no certificate is issued.
 pub(super) const FAILED: &str = "CertificateFailed";

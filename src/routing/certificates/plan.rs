@@ -11,13 +11,13 @@ use crate::members;
 use crate::reader::Reader;
 
 use super::issuers::{Issuers, Skipped, has_current_ca};
-use super::names::{FAILED, INCOMPLETE, ISSUED_ANNOTATION, SYSTEM, covers};
+use super::names::{FAILED, INCOMPLETE, ISSUED_ANNOTATION, NOT_RENEWED, SYSTEM, covers};
 use super::order::{Current, Order, is_ours, issued};
 use super::previous::{Coverage, previous_pair};
 use super::renewal::{Lifetime, renewal};
 use super::request::CertRequest;
 use super::state::OrderState;
-use super::{default, providers};
+use super::{cert_manager, default, providers};
 
 /// Maximum number of Events about single names of one certificate. One more counts the others.
 const MAX_NAME_EVENTS: usize = 20;
@@ -31,10 +31,13 @@ pub fn orders(reader: &Reader) -> Vec<Order> {
 pub(crate) fn plan(reader: &Reader, requests: Vec<CertRequest>) -> (Vec<Order>, Vec<Note>) {
     let (default_secret, providers) = (default::default_secret(reader), providers::all(reader));
     let for_default = default_secret.as_ref().and_then(|secret| default::request(reader, secret, &providers));
+    let mapped = cert_manager::mapped_issuers(reader);
+    let mut requests: Vec<_> = requests.into_iter().filter_map(|it| it.resolve(&mapped)).collect();
+    let mut notes = CertRequest::keep_private(&mut requests);
     let mut requests = CertRequest::merge(requests.into_iter().chain(for_default));
     let members = if requests.is_empty() { Vec::new() } else { members::all(reader) };
     let invalid = providers.iter().filter_map(|provider| Some((&provider.entry, provider.settings.as_ref().err()?)));
-    let notes = invalid.map(|(entry, why)| warning(entry, "InvalidDnsProvider", why.clone())).collect();
+    notes.extend(invalid.map(|(entry, why)| warning(entry, "InvalidDnsProvider", why.clone())));
     let issuers = Issuers { members, providers, default_secret: default_secret.clone() };
     let mut planner = Planner { reader, issuers, state: OrderState::read(reader), orders: Vec::new(), notes };
     let covered = default_secret.map(|secret| planner.add_default(&secret, requests.remove(&secret)));
@@ -85,6 +88,12 @@ impl Planner<'_> {
         let is_covered = !covered.is_empty() && request.hosts.keys().all(|host| covers(covered, host));
         let is_needless = is_covered && request.is_optional && request.issuer.is_none();
         if secret.as_ref().map_or(is_needless, |secret| !is_ours(secret)) {
+            if request.cert_manager.is_some() {
+                let why = format!(
+                    "Skein did not issue Secret {name} and will not renew it; delete it to get one that is renewed"
+                );
+                self.notes.push(warning(&request.by, NOT_RENEWED, why));
+            }
             return;
         }
         match self.issuers.order(request, secret.as_ref()) {

@@ -149,6 +149,17 @@ fn a_policy_that_omits_the_gateway_gets_a_command_that_admits_it() {
 }
 
 #[test]
+fn an_issuer_of_cert_manager_gets_the_setting_that_maps_it() {
+    let mut world = served();
+    world.patch("ns/kube-system", "metadata: {annotations: {skein.dev/cert-manager-issuers: public=acme}}");
+    tls_secret(&mut world, "copied", "copied.example.com", ((YEAR - 1, 1, 1), (YEAR + 1, 1, 1)));
+    secured(&mut world, "copied", "cert-manager.io/cluster-issuer: public");
+    secured(&mut world, "new", "cert-manager.io/issuer: own");
+    expect(&world.why("ing/new"), "TlsSecretMissing", &["cert-manager-issuers", "public=acme,default/own=cluster"]);
+    assert_eq!(causes(&world.why("ing/copied")), ["CertificateNotRenewed"]);
+}
+
+#[test]
 fn bad_certificates_are_explained_without_their_keys() {
     let mut world = served();
     let valid = ((YEAR - 1, 1, 1), (YEAR + 1, 1, 1));

@@ -5,9 +5,12 @@ use std::time::Duration;
 use serde_json::Value;
 
 use skein_object::{Key, kinds};
-use skein_routing::certificates::{INCOMPLETE, ISSUED_ANNOTATION, ISSUER_ANNOTATION, default_covers};
+use skein_routing::certificates::{
+    CertManagerAnnotations, INCOMPLETE, ISSUED_ANNOTATION, ISSUER_ANNOTATION, NOT_RENEWED, default_covers,
+};
 use skein_routing::http::{Leaf, TlsPair};
 use skein_routing::reader::Reader;
+use skein_routing::settings::{self, Setting};
 use skein_state::store::Entry;
 
 use crate::finding::{Finding, Severity};
@@ -23,8 +26,6 @@ const HOP: &str = "client -> TLS";
 const EXPIRY_NOTICE: Duration = Duration::from_secs(14 * 86_400);
 /// A certificate that is renewed automatically is overdue in this last fraction of its lifetime, if that is shorter.
 const OVERDUE_DIVISOR: u32 = 5;
-/// Annotations that ask cert-manager for a certificate.
-const CERT_MANAGER: [&str; 3] = ["cert-manager.io/issuer", "cert-manager.io/cluster-issuer", "kubernetes.io/tls-acme"];
 
 /// A reference to a TLS Secret, with the hosts that it must cover.
 pub struct SecretUse {
@@ -44,6 +45,7 @@ pub fn check(context: &Context<'_>, user: &Key, object: &Value, usage: &SecretUs
     let mut findings = Vec::from_iter(failed_order(context, user));
     let has_failed = !findings.is_empty();
     findings.extend(left_out(context, user));
+    findings.extend(not_renewed(context, user));
     match context.scope.get(&usage.secret) {
         Lookup::Absent if !has_failed && !uses_default(context, user, usage) => {
             findings.push(missing(context, user, object, usage));
@@ -220,14 +222,38 @@ fn missing(context: &Context<'_>, user: &Key, object: &Value, usage: &SecretUse)
         format!("{name} has no trusted certificate because {secret} does not exist."),
     )
     .hop(HOP);
-    if CERT_MANAGER.iter().any(|annotation| object["metadata"]["annotations"][annotation].is_string()) {
-        let command = format!("kubectl events -n {}", text::quote(&user.namespace));
-        return finding
-            .evidence("Its annotations ask cert-manager for the Secret: check that it runs, and its orders.")
-            .command(command);
+    if let Some(annotations) = CertManagerAnnotations::of(object) {
+        let finding =
+            finding.evidence("Its annotations ask cert-manager for the Secret: check that it runs, and its orders.");
+        return match annotations.issuer(&user.namespace).and_then(|issuer| mapping_command(context, &issuer)) {
+            Some(command) => finding
+                .evidence(
+                    "Without cert-manager, Skein can stand in for its issuer. The command uses the cluster's own CA.",
+                )
+                .evidence("If the issuer is a public CA such as Let's Encrypt, write acme instead of cluster.")
+                .command(command),
+            None => finding.command(format!("kubectl events -n {}", text::quote(&user.namespace))),
+        };
     }
     finding
         .evidence("No issuer is configured for it. Create the Secret, or have Skein issue it.")
         .evidence("The command uses the cluster's own CA. For a public host name, write acme instead of cluster.")
         .command(format!("kubectl annotate {} {ISSUER_ANNOTATION}=cluster --overwrite", text::arguments(user)))
+}
+
+/// Returns the command that adds an issuer of cert-manager to the setting, if the user may read the other entries.
+fn mapping_command(context: &Context<'_>, issuer: &str) -> Option<String> {
+    let setting = Setting::CertManagerIssuers;
+    let stored = Reader::track(context.scope.snapshot, |reader| setting.value(reader)).0;
+    let list = Vec::from_iter(stored.into_iter().chain([format!("{issuer}=cluster")])).join(",");
+    let may_read = context.scope.may_get(&Key::cluster(&kinds::NAMESPACE, settings::NAMESPACE));
+    (may_read && setting.parse(&list).is_ok())
+        .then(|| format!("agent settings set {} {}", setting.name(), text::quote(&list)))
+}
+
+fn not_renewed(context: &Context<'_>, user: &Key) -> Option<Finding> {
+    let messages = Some(warnings(context, user, NOT_RENEWED)).filter(|messages| !messages.is_empty())?;
+    let summary = format!("The certificate of {} will expire unless cert-manager renews it.", text::name(user));
+    let finding = Finding::warning("CertificateNotRenewed", user, summary).hop(HOP).command(support::describe(user));
+    Some(support::with_evidence(finding, messages.into_iter().map(str::to_owned)))
 }

@@ -132,7 +132,7 @@ fn of_note(context: &Context<'_>, key: &Key, ingress: &Value, note: &Note) -> Op
             ));
         }
         "BackendNotFound" => return Some(backend::not_found(context, key, &note.message)),
-        "CertificateFailed" | "CertificateIncomplete" => return None,
+        "CertificateFailed" | "CertificateIncomplete" | "CertificateNotRenewed" => return None,
         "InvalidCertificate" => {
             let is_hidden = mentions(&note.message).first().is_some_and(|secret| !context.scope.may_get(secret));
             return is_hidden.then(|| certificate::unusable(context, key, &note.message));

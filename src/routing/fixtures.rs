@@ -116,7 +116,7 @@ pub(super) fn slice(name: &str, service: &str, endpoints: Value) -> Value {
 /// An object in namespace `shop`, with its spec given in YAML.
 pub(super) fn yaml_object(kind: &str, name: &str, spec: &str) -> Value {
     let version = match kind {
-        "Service" => "v1",
+        "Service" | "Pod" => "v1",
         "Deployment" => "apps/v1",
         "Ingress" | "NetworkPolicy" => "networking.k8s.io/v1",
         _ => "gateway.networking.k8s.io/v1",

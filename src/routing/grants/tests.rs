@@ -190,9 +190,10 @@ fn a_route_claims_only_the_listeners_that_it_can_attach_to() {
 
 #[test]
 fn an_edit_that_may_end_a_wait_is_checked_again() {
-    let range = annotated(namespace("kube-system"), LAN_ADDRESSES, "192.0.2.240-192.0.2.250");
+    let range = annotated(namespace("kube-system"), LAN_ADDRESSES, "home=192.0.2.240-192.0.2.250");
     let waiter = guest("Service", "type: LoadBalancer, loadBalancerIP: 192.0.2.240, ports: [{port: 81}]");
     let view = cluster([range, annotated(waiter, "skein.dev/site", "nowhere"), balancer(1883)]);
+    assert!(named(&view, "new").to_string().contains("AllocationFailed"));
     let mut edited = annotated(named(&view, "new"), "note", "unrelated");
     assert_eq!(needs(&view, &edited), NONE);
     edited["metadata"]["annotations"] = json!({});

@@ -1,4 +1,4 @@
-//! What an edit of a Namespace's grants does, for warnings.
+//! Finds the added and removed grants of a Namespace that need a warning.
 
 use std::collections::BTreeSet;
 

@@ -53,6 +53,11 @@ def whole_modules(names: str) -> list[Job]:
     return modules(names, SKEIN_LONG="1")
 
 
+def with_go(name: str, *programs: str) -> Job:
+    """Runs tests/operators/test_NAME.py, which needs these programs of tests/go."""
+    return python(f"operators/{name}", builds=(AGENT, *(f"python3 tests/lib/golang.py {it}" for it in programs)))
+
+
 def script(path: str) -> Job:
     return Job(path.rpartition("/")[2], (path,))
 
@@ -111,6 +116,8 @@ LONG = {
         *whole_modules("differential/live clients/tools compose/compose_config monitoring certificates"),
         python("kubectl/kubectl", "Kubectl133", SKEIN_LONG="1"),
         python("clients/clients", lane=Lane.ALONE, SKEIN_LONG="1"),
+    ],
+    "operators": [
     ],
     "random": [
         rust("sim", "invariants_hold_for_every_seed", name="seeds", SKEIN_FIRST_SEED=DRAWN_SEED, SKEIN_SEEDS=300),

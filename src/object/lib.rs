@@ -48,6 +48,7 @@ pub mod quota;
 pub mod raw;
 pub mod replication;
 pub mod schema;
+pub mod shell;
 pub mod sysctl;
 pub mod time;
 pub mod view;

@@ -69,7 +69,7 @@ const STORE_FIELDS: &[(&str, &str)] = &[
     (
         "change",
         "names clock documents allocations decided unresolved tombstones batches snapshot revisions publish_queue \
-         projections reachability packer",
+         projections reachability packer prepared",
     ),
     ("conflicts", "names allocations unresolved notices tombstones snapshot"),
     ("epoch", "documents waiting quarantine epochs notices"),

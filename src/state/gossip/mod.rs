@@ -291,6 +291,11 @@ impl Gossip {
         self.sites = sites;
     }
 
+    /// Returns whether there is a connection to `peer`.
+    pub fn is_connected(&self, peer: &NodeId) -> bool {
+        self.connected.contains(peer)
+    }
+
     /// Returns the members' sites.
     pub fn sites(&self) -> &Sites {
         &self.sites

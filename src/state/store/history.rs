@@ -11,7 +11,9 @@ use serde_json::Value;
 use skein_base::ids::NodeId;
 use skein_object::Key;
 
-use super::document::{Chunk, Delta, Hash, Leaf, Leaves, ListKeys, Segment, Shape, flatten, inflate, leaves, path};
+use super::document::{
+    Chunk, Delta, Hash, Leaf, Leaves, ListKeys, Segment, Shape, flatten, inflate, leaves, path, ranked,
+};
 use super::record::{Attribution, Record};
 use super::state::Store;
 
@@ -129,7 +131,7 @@ impl Store {
     fn decrypt_leaves(&self, parts: &crate::store::parts::Parts, leaves: Leaves) -> Leaves {
         let shape = self.shape(&parts.birth.key);
         if *shape.kind != skein_object::kinds::SECRET || leaves.is_empty() {
-            return leaves;
+            return ranked::resolve(&leaves).into_owned();
         }
         flatten(shape, &self.decrypted(parts, inflate(shape, &leaves)))
     }

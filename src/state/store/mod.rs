@@ -97,8 +97,8 @@ mod view;
 mod tests;
 
 pub use change::{
-    Author, Change, Committed, DeleteOptions, MAX_OBJECT_BYTES, Precondition, Propagation, QuorumEffect, QuorumWrite,
-    Rejected, has_random_uid,
+    Author, Change, Committed, DeleteOptions, HistoryPosition, MAX_OBJECT_BYTES, Precondition, Propagation, Proposal,
+    QuorumEffect, QuorumWrite, Rejected, has_random_uid,
 };
 pub use conflicts::{Resolution, displaced};
 pub use document::{DocumentError, ListKeys};

@@ -17,7 +17,7 @@ use skein_base::time::Now;
 use skein_object::{Key, kinds};
 use skein_packed::Packed;
 
-use super::change::{Allocations, Committed, Precondition, QuorumObjects, Rejected};
+use super::change::{Allocations, Committed, Precondition, PreparedWrites, QuorumObjects, Rejected};
 use super::conflicts::{Notices, Unresolved};
 use super::document::{Actor, Cache, ListKeys, Shape};
 use super::epoch::EpochState;
@@ -114,6 +114,7 @@ pub struct Store {
     // Owned by `change`.
     pub(super) allocations: Allocations,
     pub(super) decided: QuorumObjects,
+    pub(super) prepared: PreparedWrites,
 
     // Owned by `intake`.
     pub(super) waiting: WaitQueue,
@@ -174,6 +175,7 @@ impl Store {
             ephemerals: Ephemerals::default(),
             projections: Projections::default(),
             decided: QuorumObjects::default(),
+            prepared: PreparedWrites::default(),
             reachability: Reachability::default(),
             waiting: WaitQueue::default(),
             quarantine: Quarantine::default(),

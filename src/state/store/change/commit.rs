@@ -9,7 +9,7 @@ use skein_object::kinds;
 
 use crate::store::class::{self, Class};
 use crate::store::conflicts::materialize;
-use crate::store::document::{Chunk, Document, Hash, Leaves, LocalChange, MAX_PARENTS, leaves};
+use crate::store::document::{Chunk, Document, Hash, Leaves, LocalChange, MAX_PARENTS, ranked};
 use crate::store::epoch::Serial;
 use crate::store::parts::{
     Birth, DeletionMark, Object, Register, Slot, Stamp, StoredChange, observation, render, to_json,
@@ -53,11 +53,7 @@ impl Store {
         if self.edits_projection(author, &change) {
             return self.edit_projection(change).map(Receipt::Published);
         }
-        let fresh = match &change {
-            Change::Create { object, .. } => self.fresh_uid(object),
-            Change::Update { key, .. } if self.is_replaceable_projection(key) => self.random_uid(),
-            _ => Uid([0; 16]),
-        };
+        let fresh = self.uid_for(&change);
         if class::of_object(change.key(), None) == Class::Ephemeral {
             return self.commit_ephemeral(fresh, change);
         }
@@ -65,6 +61,7 @@ impl Store {
         match &planned {
             Planned::Same(key, uid) => self.override_conditions(key, *uid, overrides),
             Planned::Do(plan) => {
+                self.check_reserved(plan)?;
                 self.check_history(plan)?;
                 self.override_conditions(&plan.key, plan.uid, overrides);
             }
@@ -72,6 +69,15 @@ impl Store {
         match planned {
             Planned::Same(key, uid) => Ok(self.unchanged(&key, uid)),
             Planned::Do(plan) => Ok(self.perform_for(*plan, author == Author::Client)),
+        }
+    }
+
+    /// Returns the uid for the object that `change` may create.
+    pub(super) fn uid_for(&mut self, change: &Change) -> Uid {
+        match change {
+            Change::Create { object, .. } => self.fresh_uid(object),
+            Change::Update { key, .. } if self.is_replaceable_projection(key) => self.random_uid(),
+            _ => Uid([0; 16]),
         }
     }
 
@@ -122,7 +128,7 @@ impl Store {
         Committed { entry, removed: plan.after.gone }
     }
 
-    fn unchanged(&mut self, key: &skein_object::Key, uid: Uid) -> Receipt {
+    pub(super) fn unchanged(&mut self, key: &skein_object::Key, uid: Uid) -> Receipt {
         let is_pending = self.publish_queue.has(uid);
         match self.committed(key, uid) {
             Some(committed) if !is_pending => Receipt::Unchanged(committed),
@@ -221,7 +227,7 @@ impl Store {
     /// Writes an empty change. A history needs at least one change before it can be compacted.
     pub(in crate::store) fn write_empty(&mut self, uid: Uid) {
         let mut document = self.document(uid);
-        let written = document.write_empty(&self.actor());
+        let written = document.write_empty(&self.actor_for(uid));
         self.store_written(uid, None, false, written);
         self.documents.put(uid, document);
     }
@@ -298,20 +304,15 @@ impl Store {
         }
     }
 
-    fn write_intent(&mut self, uid: Uid, birth: Option<&Birth>, leaves: &Leaves, spec: bool) {
+    fn write_intent(&mut self, uid: Uid, birth: Option<&Birth>, leaves: &Leaves, mut spec: bool) {
         let mut document = self.document(uid);
-        let mut delta = leaves::diff(document.leaves(), leaves);
-        if delta.is_empty() && (birth.is_some() || document.is_forked()) {
-            // The object is new and has no fields, or a forked document already has the desired state.
-            let written = document.write_empty(&self.actor());
-            self.store_written(uid, birth, spec, written);
-        }
-        // Split a large delta into several changes. A new object within the user limits always fits into one.
-        let mut spec = spec;
-        while !delta.is_empty() {
-            let rest = delta.split_off(document.affordable(&delta).min(delta.len()));
-            let Some(written) = document.write(&self.actor(), std::mem::replace(&mut delta, rest)) else { break };
-            self.store_written(uid, birth, std::mem::take(&mut spec), written);
+        let delta = ranked::diff(document.leaves(), leaves, None);
+        // An empty change creates an object without fields, or joins a fork that already has the desired state.
+        if !delta.is_empty() || birth.is_some() || document.is_forked() {
+            // A new object within the user limits always fits into one change.
+            for written in document.write_all(&self.actor_for(uid), delta) {
+                self.store_written(uid, birth, std::mem::take(&mut spec), written);
+            }
         }
         // Most objects are never edited, so don't cache the document of a new one.
         if birth.is_none() {
@@ -329,10 +330,10 @@ impl Store {
             return false;
         };
         let (mut document, key) = (self.document(uid), &parts.birth.key);
-        if !document.is_forked() || !document.can_write(document.leaves()) {
+        if !document.is_forked() || !document.can_write(&ranked::resolve(document.leaves())) {
             return false;
         }
-        let written = document.write_empty(&self.actor());
+        let written = document.write_empty(&self.actor_for(uid));
         // Merge repairs apply only while the document is forked, so joining could undo them.
         let is_unchanged = to_json(&materialize(self.shape(key), key, &document).intent) == parts.intent;
         if is_unchanged {
@@ -358,7 +359,7 @@ impl Store {
     ///
     /// A dependency on the start of an epoch is replaced by the epoch's heads, but only by those that this node held. A
     /// faulty decision can name a record that was never written, and new changes must not wait for it.
-    fn parents_of(&self, uid: Uid, hashes: Vec<Hash>) -> Vec<Serial> {
+    pub(super) fn parents_of(&self, uid: Uid, hashes: Vec<Hash>) -> Vec<Serial> {
         let Some(object) = self.objects.get(&uid) else { return Vec::new() };
         let mut parents = BTreeSet::new();
         for hash in hashes {

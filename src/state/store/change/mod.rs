@@ -9,6 +9,7 @@
 //! dry run and a commit always agree. `decide` does the same for status and bindings, `delete` for deletions, and
 //! `quorum` for objects stored in quorum registers. `shared_status` handles status that both a controller and clients
 //! write. `uid` derives uids, and `allocate` assigns ClusterIPs and NodePorts. `commit` executes a plan.
+//! `prepare` signs a plan that the leader has to decide first, and `proposal` is the leader's check of it.
 //! `author` names the originator of a change, and `limits` keeps its records acceptable to the intake.
 //!
 //! Invariants:
@@ -23,6 +24,8 @@ mod decide;
 mod delete;
 mod limits;
 mod plan;
+mod prepare;
+mod proposal;
 mod quorum;
 mod request;
 mod shared_status;
@@ -33,6 +36,8 @@ pub use author::Author;
 pub(super) use limits::check_name;
 pub use plan::MAX_OBJECT_BYTES;
 pub(super) use plan::check_size;
+pub(super) use prepare::PreparedWrites;
+pub use proposal::{HistoryPosition, Proposal};
 pub(super) use quorum::QuorumObjects;
 pub use quorum::{QuorumEffect, QuorumWrite};
 pub use request::{Change, Committed, DeleteOptions, Precondition, Propagation, Rejected};

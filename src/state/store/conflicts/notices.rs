@@ -3,10 +3,13 @@
 //! Every node computes the same merge, but each loss is reported only once: by the node that wrote the losing edit,
 //! when it receives the winning one.
 
+use std::sync::Arc;
+
 use skein_base::ids::Uid;
 use skein_object::{Key, Note, NoteType, kinds};
 
-use crate::store::document::{Actor, Chunk, Document, FieldConflict, Leaf, Segment, Shape, parse};
+use crate::store::document::{Actor, Chunk, Document, Leaf, Leaves, Segment, Shape, parse, ranked};
+use crate::store::parts::{Parts, is_unseen_by};
 use crate::store::record::Record;
 use crate::store::state::Store;
 
@@ -18,6 +21,8 @@ pub(super) const COMPONENT: &str = "skein-merge";
 const MAX_VALUE_CHARS: usize = 60;
 /// Maximum number of lost fields reported for one merge.
 const MAX_LOSSES: usize = 10;
+/// The leaf that changes with every edit, and is not an edit of its own.
+const MANAGED_FIELDS: &str = "/metadata/managedFields";
 
 /// Merge warnings that have not been reported yet.
 #[derive(Debug, Default)]
@@ -51,6 +56,7 @@ impl Store {
         if !after.0.is_forked() {
             return;
         }
+        self.note_outranked(key, uid, before.0.leaves(), after.0);
         let ours = self.own_actors(uid);
         let reported = before.0.loaded().conflicts();
         let merged = after.0.loaded();
@@ -58,11 +64,13 @@ impl Store {
             .conflicts()
             .into_iter()
             .filter(|lost_edit| ours.contains(&lost_edit.loser) && !reported.contains(lost_edit));
-        let overridden =
-            conflicts.map(|lost_edit| (lost_edit.path.clone(), "MergeConflict", conflict_message(key, &lost_edit)));
+        let overridden = conflicts
+            .map(|it| (it.path.clone(), "MergeConflict", conflict_message(key, &it.path, Some(&it.kept), &it.lost)));
         let shape = self.shape(key);
         let dropped = after.1.dropped.difference(&before.1.dropped);
-        let dropped = dropped.filter(|path| merged.author(path).is_some_and(|author| ours.contains(&author)));
+        let dropped = dropped.filter(|path| {
+            merged.author(ranked::name_of(merged.leaves(), path)).is_some_and(|author| ours.contains(&author))
+        });
         let dropped = dropped.map(|path| (path.clone(), "MergeRepaired", dropped_message(shape, path, after.0)));
         let mut losses: Vec<_> =
             overridden.filter(|(path, ..)| !is_order_leaf(path)).chain(dropped).take(MAX_LOSSES).collect();
@@ -76,6 +84,44 @@ impl Store {
         }
         for (path, reason, message) in losses {
             self.notices.add(key, uid, format_path(&path), reason, message);
+        }
+    }
+
+    /// Queues a warning for each edit by this node that has lost to a decided write since the document had `before`.
+    pub(in crate::store) fn note_outranked(&mut self, key: &Key, uid: Uid, before: &Leaves, after: &Document) {
+        let (reported, mut lost) = (ranked::hidden(before), ranked::hidden(after.leaves()));
+        lost.retain(|path, _| !reported.contains_key(path) && !is_order_leaf(path) && *path != MANAGED_FIELDS);
+        if lost.is_empty() {
+            return;
+        }
+        let (ours, merged) = (self.own_actors(uid), after.loaded());
+        lost.retain(|path, _| merged.author(path).is_some_and(|author| ours.contains(&author)));
+        for (path, (kept, lost)) in lost.into_iter().take(MAX_LOSSES) {
+            self.notices.add(key, uid, format_path(path), "MergeConflict", conflict_message(key, path, kept, lost));
+        }
+    }
+
+    /// Queues a warning for each status field of this node that the concurrent `fields`, written at `time`, replace.
+    pub(in crate::store) fn note_lost_status(
+        &mut self,
+        uid: Uid,
+        parts: &Parts,
+        time: u64,
+        fields: &[(String, Option<Arc<[u8]>>)],
+    ) {
+        let (key, me) = (&parts.birth.key, self.record_writer.node);
+        let leaf = |json: &Arc<[u8]>| Leaf::Json(json.to_vec());
+        let losses = fields.iter().filter_map(|(part, kept)| {
+            let own = parts.client_status.get(part).filter(|own| own.stamp.author == me && own.value != *kept)?;
+            let lost = own.value.as_ref().filter(|_| is_unseen_by(own.stamp.major, time))?;
+            let path = match part.split_once('/')? {
+                ("condition", name) => format!("/status/conditions#{name}"),
+                (_, name) => format!("/status/{name}"),
+            };
+            Some((format_path(&path), conflict_message(key, &path, kept.as_ref().map(leaf).as_ref(), &leaf(lost))))
+        });
+        for (path, message) in losses.take(MAX_LOSSES) {
+            self.notices.add(key, uid, path, "MergeConflict", message);
         }
     }
 
@@ -101,19 +147,19 @@ impl Store {
     }
 }
 
-fn conflict_message(key: &Key, lost_edit: &FieldConflict) -> String {
-    let path = format_path(&lost_edit.path);
+fn conflict_message(key: &Key, path: &str, kept: Option<&Leaf>, lost: &Leaf) -> String {
+    let path = format_path(path);
     if *key.kind == kinds::SECRET {
         // Never quote any value from a Secret.
         return format!("concurrent changes to {path}: the other node's value is kept, this node's is dropped");
     }
-    let (winner, lost) = (format_value(&lost_edit.kept), format_value(&lost_edit.lost));
+    let (winner, lost) = (kept.map_or_else(|| "its removal".to_owned(), format_value), format_value(lost));
     format!("concurrent changes to {path}: {winner} is kept, {lost} is dropped")
 }
 
 fn dropped_message(shape: Shape, path: &str, document: &Document) -> String {
     let field_path = format_path(path);
-    match document.leaves().get(path).filter(|_| *shape.kind != kinds::SECRET) {
+    match document.leaves().get(ranked::name_of(document.leaves(), path)).filter(|_| *shape.kind != kinds::SECRET) {
         Some(leaf) => format!("{field_path} is invalid after a merge: {} is dropped", format_value(leaf)),
         None => format!("{field_path} is invalid after a merge and is dropped"),
     }

@@ -15,7 +15,7 @@ use skein_object::validation::{self, Cause, CauseReason};
 use skein_object::{Key, defaults, kinds};
 
 use crate::store::class;
-use crate::store::document::{Document, Hash, Leaf, Leaves, Segment, Shape, flatten, inflate, parse};
+use crate::store::document::{Document, Hash, Leaf, Leaves, Segment, Shape, flatten, inflate, parse, ranked};
 use crate::store::parts::intent_of;
 use crate::store::secrets::ENCRYPTED_FIELD;
 
@@ -42,7 +42,7 @@ pub fn materialize(shape: Shape, key: &Key, document: &Document) -> Repaired {
         return Repaired { intent: merged, dropped: BTreeSet::new(), fallback: None };
     }
     if let Some(intent) = repaired(key, merged.clone()) {
-        let dropped = dropped_leaves(shape, document.leaves(), &intent);
+        let dropped = dropped_leaves(shape, &ranked::resolve(document.leaves()), &intent);
         return Repaired { intent, dropped, fallback: None };
     }
     let valid =

@@ -79,6 +79,12 @@ pub struct LocalChange {
     pub parents: Vec<Hash>,
 }
 
+impl LocalChange {
+    pub(super) fn of(chunk: &Chunk) -> Self {
+        Self { chunk: chunk.bytes().to_vec(), hash: chunk.hash(), parents: chunk.parents().collect() }
+    }
+}
+
 /// A change that Automerge can parse. Cheap to clone.
 #[derive(Clone, Debug)]
 pub struct Chunk {

@@ -19,8 +19,9 @@ use super::path::{self, MAX_DEPTH, Segment};
 
 /// Builds the object that `leaves` describe.
 pub fn inflate(shape: Shape, leaves: &Leaves) -> Value {
+    let leaves = super::ranked::resolve(leaves);
     let mut root = Node::default();
-    for (path, leaf) in leaves {
+    for (path, leaf) in &*leaves {
         if let Some(segments) = path::parse(path) {
             root.insert(&segments, leaf);
         }

@@ -5,9 +5,10 @@ use std::collections::BTreeSet;
 
 use super::chunk::{Actor, Chunk, DocumentError, LocalChange, MAX_COST};
 use super::hash::Hash;
-use super::leaves::{self, Delta, Leaf, Leaves, leaf_size};
+use super::leaves::{Delta, Leaf, Leaves, leaf_size};
 use super::linear::Linear;
 use super::live::Loaded;
+use super::ranked;
 use super::scan::{MAX_ACTORS, MAX_PARENTS};
 
 /// Maximum total [`leaf_size`] of a local change. It is more than any new object has, and leaves a quarter of a record
@@ -109,7 +110,9 @@ impl Document {
         let Self::Loaded(loaded) = self else { return true };
         // The actor's previous change is a parent too.
         loaded.doc.get_heads().len() < MAX_PARENTS
-            && leaves::diff(loaded.leaves(), target).iter().all(|(path, _)| loaded.authors(path).len() <= MAX_ACTORS)
+            && ranked::diff(loaded.leaves(), target, None)
+                .iter()
+                .all(|(path, _)| loaded.authors(path).len() <= MAX_ACTORS)
     }
 
     /// Returns how many leading entries of `delta` fit into one change, whose cost, actors and size peers limit. The
@@ -134,6 +137,27 @@ impl Document {
         (!delta.is_empty()).then(|| self.commit(actor, delta))
     }
 
+    /// Writes `delta` as one change, or as several if it is too large for one.
+    pub fn write_all(&mut self, actor: &Actor, mut delta: Delta) -> Vec<LocalChange> {
+        let mut changes = Vec::new();
+        while changes.is_empty() || !delta.is_empty() {
+            let rest = delta.split_off(self.affordable(&delta).min(delta.len()));
+            changes.push(self.commit(actor, std::mem::replace(&mut delta, rest)));
+        }
+        changes
+    }
+
+    /// Returns the changes that [`Document::write_all`] would write.
+    pub fn draft(&self, actor: &Actor, delta: Delta) -> Vec<LocalChange> {
+        if let Self::Linear(linear) = self
+            && self.affordable(&delta) >= delta.len()
+            && let Some(chunk) = linear.draft(actor, &delta)
+        {
+            return vec![LocalChange::of(&chunk)];
+        }
+        self.clone().write_all(actor, delta)
+    }
+
     /// Writes exactly one change for `delta`, which is empty if nothing differs.
     pub fn write_once(&mut self, actor: &Actor, mut delta: Delta) -> LocalChange {
         delta.retain(|(path, leaf)| self.leaves().get(path) != leaf.as_ref());
@@ -151,9 +175,7 @@ impl Document {
             Self::Loaded(_) => Err(delta),
         };
         match written {
-            Ok(chunk) => {
-                LocalChange { chunk: chunk.bytes().to_vec(), hash: chunk.hash(), parents: chunk.parents().collect() }
-            }
+            Ok(chunk) => LocalChange::of(&chunk),
             Err(delta) => self.load().write(actor, delta),
         }
     }

@@ -60,12 +60,19 @@ impl Linear {
     /// # Errors
     /// Returns `delta` if only Automerge can write it.
     pub fn write(&mut self, actor: &Actor, delta: Delta) -> Result<Chunk, Delta> {
-        let (Ok(actor), true) = (actor.0.to_bytes().try_into(), self.admits(&delta)) else { return Err(delta) };
+        let (Ok(id), Some(chunk)) = (actor.0.to_bytes().try_into(), self.draft(actor, &delta)) else {
+            return Err(delta);
+        };
+        self.push(id, chunk.clone(), delta);
+        Ok(chunk)
+    }
+
+    /// Returns the change that [`Linear::write`] would write.
+    pub fn draft(&self, actor: &Actor, delta: &Delta) -> Option<Chunk> {
+        let actor = actor.0.to_bytes().try_into().ok().filter(|_| self.admits(delta))?;
         let values: Vec<_> = delta.iter().map(|(path, leaf)| (path.as_str(), leaf.as_ref().map(put_of))).collect();
         let ops = values.iter().map(|(path, put)| (*path, put.as_ref().map(|(kind, bytes)| (*kind, &**bytes))));
-        let Some(chunk) = Chunk::encode(&self.next(&actor, ops)) else { return Err(delta) };
-        self.push(actor, chunk.clone(), delta);
-        Ok(chunk)
+        Chunk::encode(&self.next(&actor, ops))
     }
 
     /// Returns the change with which `actor` would perform these operations next.

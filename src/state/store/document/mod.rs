@@ -12,7 +12,7 @@
 //! `leaves` flattens an object into scalars keyed by `path`, and `inflate` rebuilds an object from any set of leaves. A
 //! `chunk` is one encoded change. A document (`lazy`) starts as `linear`, which writes (`encode`) and appends changes
 //! without Automerge. The first change that is concurrent or unusual loads it into Automerge (`live`). `cache` keeps the
-//! recently used documents, and `fork` inspects concurrent branches.
+//! recently used documents, `fork` inspects concurrent branches, and `ranked` lets the leader's decisions win.
 //!
 //! Invariants:
 //! - Input from peers is untrusted. `scan` parses a change before Automerge does, and rejects it if it is too expensive
@@ -38,13 +38,14 @@ mod lineage;
 mod linear;
 mod live;
 pub(super) mod path;
+pub(super) mod ranked;
 mod scan;
 mod scan_error;
 
 pub(super) use cache::Cache;
 pub use chunk::DocumentError;
 pub(super) use chunk::{Actor, Chunk, LocalChange};
-pub(super) use fork::{Branch, FieldConflict};
+pub(super) use fork::Branch;
 pub use guard::guarded;
 pub(super) use hash::Hash;
 pub(super) use inflate::inflate;

@@ -8,7 +8,7 @@ use serde_json::{Map, Value};
 use skein_base::ids::{NodeId, Uid};
 
 use crate::store::conflicts::materialize;
-use crate::store::document::{Chunk, DocumentError};
+use crate::store::document::{Chunk, DocumentError, Leaves};
 use crate::store::intake::{MergeError, Merged};
 use crate::store::parts::{Object, Parts, StoredChange, to_json};
 use crate::store::record::Record;
@@ -159,7 +159,12 @@ impl Store {
         // A record rejected in one epoch may be valid in the next.
         self.quarantine.forget_object(uid);
         let raw = Arc::clone(&epoch.record);
+        let key = epoch.birth.key.clone();
         self.rebuild(uid, vec![epoch], Vec::new());
+        // Only a late change can still have this node as its author, so no loss is reported at every compaction.
+        let document = self.document(uid);
+        self.note_outranked(&key, uid, &Leaves::new(), &document);
+        self.documents.put(uid, document);
         self.save(raw);
         self.publish_rebuilt(uid);
     }

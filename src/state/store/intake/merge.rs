@@ -102,6 +102,9 @@ impl Store {
             return Ok(Merged::Known);
         }
         let record = record.into_record();
+        if self.commit_if_prepared(&record) {
+            return Ok(Merged::New);
+        }
         let uid = record.body.uid();
         let merged = self.apply_or_refuse(&record);
         if record.author == self.record_writer.node
@@ -136,7 +139,7 @@ impl Store {
     }
 
     /// Retries the waiting records of an object until no more can be merged.
-    fn retry(&mut self, uid: Uid) {
+    pub(in crate::store) fn retry(&mut self, uid: Uid) {
         loop {
             let mut progressed = false;
             for record in self.waiting.take(uid) {
@@ -148,7 +151,7 @@ impl Store {
         }
     }
 
-    fn apply_or_refuse(&mut self, record: &Record) -> Result<Merged, MergeError> {
+    pub(in crate::store) fn apply_or_refuse(&mut self, record: &Record) -> Result<Merged, MergeError> {
         let within = bounds::within(record).map_err(MergeError::Bounds);
         within.and_then(|()| self.apply_record(record.clone())).map_err(|error| self.refused(record, error))
     }
@@ -340,6 +343,7 @@ impl Store {
             }
             Body::ClientStatus { time, fields, .. } => {
                 self.clock.observe(*time, self.now.wall);
+                self.note_lost_status(uid, &after, *time, fields);
                 if !merge_client_status(&mut after, record, *time, fields) {
                     return false;
                 }

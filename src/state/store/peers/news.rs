@@ -129,6 +129,11 @@ impl Store {
         self.outbox.unsaved()
     }
 
+    /// Returns the batch that makes all those records durable, if there are any.
+    pub fn last_unsaved_batch(&self) -> Option<PersistId> {
+        self.outbox.last_unsaved()
+    }
+
     /// Returns the number of large records written in this run.
     pub fn large_records(&self) -> u64 {
         self.outbox.large_records()

@@ -89,6 +89,11 @@ impl Outbox {
         (self.unsaved.order.len(), self.unsaved.bytes)
     }
 
+    /// Returns the batch of the newest unsaved record.
+    pub fn last_unsaved(&self) -> Option<PersistId> {
+        self.unsaved.order.back().map(|(batch, _)| *batch)
+    }
+
     /// Returns the number of large records added so far.
     pub fn large_records(&self) -> u64 {
         self.unsaved.large

@@ -21,6 +21,7 @@ mod leaves;
 mod limits;
 mod merge;
 mod news;
+mod prepared;
 mod reach;
 mod records;
 #[path = "../../../../tests/harness/sample.rs"]

@@ -77,6 +77,7 @@ impl Store {
                 let published = published.map(|entry| Committed { entry, removed: false });
                 published.or_else(|| Some(gone(last.unwrap_or_else(|| Arc::clone(before)))))
             }
+            PublishAction::Respond(committed) => Some(committed.clone()),
             PublishAction::Refresh => {
                 self.publish(&publication.key);
                 None

@@ -6,6 +6,7 @@ use std::sync::Arc;
 use skein_base::ids::{PersistId, Uid};
 use skein_object::Key;
 
+use crate::store::change::Committed;
 use crate::store::parts::Parts;
 use crate::store::state::Ticket;
 
@@ -46,6 +47,8 @@ pub enum PublishAction {
     Ephemeral(Arc<Entry>),
     /// Publishes whatever is at the key at that time, without a response.
     Refresh,
+    /// Only responds.
+    Respond(Committed),
 }
 
 impl Publication {
@@ -86,6 +89,22 @@ impl PublishQueue {
     /// Takes the next publication whose batch is durable.
     pub fn pop(&mut self, durable: PersistId) -> Option<Publication> {
         self.queue.pop_front_if(|publication| publication.batch <= durable)
+    }
+
+    /// Removes the states of `uid` that were queued after the first `count` publications. Returns the last of them, and
+    /// how many outdated the published revision.
+    pub fn take_last_state(&mut self, count: usize, uid: Uid) -> Option<(Box<Parts>, u32)> {
+        let (mut last, mut outdating) = (None, 0);
+        for publication in self.queue.split_off(count) {
+            match publication.action {
+                PublishAction::Parts { uid: of, parts, outdates_version } if of == uid => {
+                    last = Some(parts);
+                    outdating += u32::from(outdates_version);
+                }
+                _ => self.queue.push_back(publication),
+            }
+        }
+        Some((last?, outdating))
     }
 
     /// Returns the number of queued publications.

@@ -16,7 +16,7 @@
 //! | 7 | [`Feature::Guard`] |
 //! | 8 | [`Feature::RemovalDigests`] to [`Feature::JoinProofs`] |
 //! | 9 | [`Feature::Kubernetes137`], [`Feature::Updates`], [`Feature::DeferredSandboxes`] |
-//! | 10 | [`Feature::Grants`] |
+//! | 10 | [`Feature::Grants`], [`Feature::ConditionalWrites`] |
 
 /// This build's level.
 pub const LEVEL: u32 = 10;
@@ -67,6 +67,8 @@ pub enum Feature {
     /// Grants for hosts, ports and backup hooks, host programs' ports and kept data on Nodes, and hidden variables in
     /// probes and hooks.
     Grants,
+    /// Conditional writes that the leader decides, and locks that are not granted without one.
+    ConditionalWrites,
 }
 
 impl Feature {
@@ -84,7 +86,7 @@ impl Feature {
             | Self::ClusterSettings
             | Self::JoinProofs => 8,
             Self::Kubernetes137 | Self::Updates | Self::DeferredSandboxes => 9,
-            Self::Grants => 10,
+            Self::Grants | Self::ConditionalWrites => 10,
         }
     }
 

@@ -2,8 +2,8 @@
 //!
 //! A register's value is serialized as a list of numbers, which takes about 14 bytes on disk per byte. Thousands of
 //! volume bindings would take tens of megabytes, so when there are many Leases they are packed into one field,
-//! `leases`, as base64 of CBOR. All other registers keep their form, so that an older build still finds the feature
-//! level and refuses to start.
+//! `leases`, as base64 of CBOR. So is the log of conditional writes. All other registers keep their form, so that an
+//! older build still finds the feature level and refuses to start.
 
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
@@ -30,10 +30,11 @@ pub(super) struct StoredRegistry {
 
 impl From<Registry> for StoredRegistry {
     fn from(Registry { voters, mut registers }: Registry) -> Self {
-        let leases = should_pack(&registers).then(|| {
-            let leases: Registers = registers.extract_if(.., |name, _| is_lease(name)).collect();
-            STANDARD.encode(minicbor::to_vec(leases).expect("encoding into a Vec cannot fail"))
-        });
+        let packs_leases = should_pack(&registers);
+        let packed: Registers =
+            registers.extract_if(.., |name, _| packs_leases && is_lease(name) || is_write(name)).collect();
+        let leases = (!packed.is_empty())
+            .then(|| STANDARD.encode(minicbor::to_vec(packed).expect("encoding into a Vec cannot fail")));
         Self { voters, registers, leases }
     }
 }
@@ -49,6 +50,10 @@ impl TryFrom<StoredRegistry> for Registry {
         }
         Ok(Self { voters, registers })
     }
+}
+
+fn is_write(name: &str) -> bool {
+    election::settled_name(name).unwrap_or(name).starts_with(skein_node::WRITE_LOG)
 }
 
 fn is_lease(name: &str) -> bool {

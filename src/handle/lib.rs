@@ -177,7 +177,7 @@ impl Handle {
     /// Returns [`Rejected`] with the reason. After [`Rejected::Stale`], reading the object again and retrying may
     /// succeed.
     pub async fn commit(&self, change: Change, dry_run: bool) -> CommitResult {
-        self.request(Request { change, dry_run, user: None }).await
+        self.request(Request { dry_run, ..change.into() }).await
     }
 
     /// Commits a change on behalf of `user`, whose name is recorded in the object's history.
@@ -185,7 +185,7 @@ impl Handle {
     /// # Errors
     /// Same as [`Handle::commit`].
     pub async fn commit_for(&self, user: &str, change: Change, dry_run: bool) -> CommitResult {
-        self.request(Request { change, dry_run, user: Some(user.to_owned()) }).await
+        self.request(Request { dry_run, user: Some(user.to_owned()), ..change.into() }).await
     }
 
     /// Emits a Kubernetes Event. The Event is dropped if the queue is full.
@@ -220,7 +220,11 @@ impl Handle {
         reply_rx.await.map_err(|error| stopping(error.to_string()))?
     }
 
-    async fn request(&self, request: Request) -> CommitResult {
+    /// Submits a write and waits for its result.
+    ///
+    /// # Errors
+    /// Same as [`Handle::commit`].
+    pub async fn request(&self, request: Request) -> CommitResult {
         let stopping = || Rejected::Unavailable { message: "the agent is shutting down".into() };
         let (reply_tx, reply_rx) = oneshot::channel();
         self.requests.send((request, reply_tx)).await.map_err(|_| stopping())?;

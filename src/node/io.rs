@@ -138,6 +138,23 @@ pub struct Request {
     pub dry_run: bool,
     /// The requesting user, for the object's history.
     pub user: Option<String>,
+    /// The handling of a conditional write. By default this node decides.
+    pub conditional: Conditional,
+}
+
+impl From<Change> for Request {
+    fn from(change: Change) -> Self {
+        Self { change, dry_run: false, user: None, conditional: Conditional::default() }
+    }
+}
+
+/// The handling of a write whose client relies on compare-and-swap.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub struct Conditional {
+    /// Whether the leader decides. [`Rejected::NoLeader`] then means that the write has no effect and may be repeated.
+    pub by_leader: bool,
+    /// If a pod writes an object that may be an unmarked lock: the name of its node, or an empty one for this node.
+    pub pod_node: Option<String>,
 }
 
 /// A controller's change, submitted for admission review.

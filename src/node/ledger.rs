@@ -95,12 +95,18 @@ impl Ledger {
             return forwarded_writes.add(now.mono, self.store.snapshot(), change, waiter).map(|()| None);
         }
         let term = if author == Author::Caretaker { Term(self.round) } else { self.term };
-        match self.store.commit_for(now, author, user, term, change)? {
+        let receipt = self.store.commit_for(now, author, user, term, change)?;
+        Ok(self.wait_for(receipt, waiter))
+    }
+
+    /// Returns the waiter and its result if the change of `receipt` is visible. Otherwise keeps the waiter until it is.
+    pub fn wait_for(&mut self, receipt: Receipt, waiter: Waiter) -> Option<(Waiter, Committed)> {
+        match receipt {
             Receipt::Pending(ticket) => {
                 self.waiting.insert(ticket, waiter);
-                Ok(None)
+                None
             }
-            Receipt::Unchanged(committed) | Receipt::Published(committed) => Ok(Some((waiter, committed))),
+            Receipt::Unchanged(committed) | Receipt::Published(committed) => Some((waiter, committed)),
         }
     }
 

@@ -24,7 +24,8 @@
 //!   the caretaker (acting leader without a quorum) of a partition that has none.
 //! * *The event loop never stalls*: merging, reconciling and scheduling get a bounded time slice per iteration. While
 //!   [`Node::is_busy`] or [`Node::has_work`] holds, iterations follow each other without a pause.
-//! * *Durable before replicated*: a write is sent to peers only once it is on this node's disk.
+//! * *Durable before replicated*: a write is sent to peers only once it is on this node's disk. A conditional write is
+//!   the exception: it reaches the voters' disks first.
 
 pub mod images;
 pub mod input_order;
@@ -75,9 +76,9 @@ use slice::Slice;
 use ticks::Ticks;
 
 pub use addresses::DiscoveredAddresses;
-pub use cluster::{CARETAKER, LEADER, VOTERS, leads, leases, partition};
+pub use cluster::{CARETAKER, LEADER, VOTERS, WRITE_LOG, leads, leases, partition};
 pub use guard::{CaRotation, ForwardedWrite, Order, OrderResult, granted_report, keys_in};
-pub use io::{Effect, Input, PeerAddresses, Request, Review};
+pub use io::{Conditional, Effect, Input, PeerAddresses, Request, Review};
 pub use leader::classify;
 pub use stats::Stats;
 
@@ -281,6 +282,7 @@ impl Node {
     /// Ends an iteration: lets all parts react to its input, and collects the effects.
     fn finish(&mut self, now: Now) -> Vec<Effect> {
         self.merge_received(now);
+        self.advance_writes(now);
         self.settle(now);
         self.outputs(now)
     }

@@ -22,6 +22,7 @@ use skein_state::store::WatermarkProgress;
 use super::cluster::leases::record;
 use super::{Order, OrderResult, run_leases};
 
+pub use super::cluster::conditional::{EntryId, WriteMessage, WriteRefusal, WriteRequest};
 pub use super::cluster::leases::record::{LeaseWrite, Refusal};
 pub use super::run_leases::{RunLease, SlotReport};
 
@@ -75,6 +76,8 @@ pub enum Message {
         /// The stamp at which the write was committed, or the reason it was not.
         answer: Result<election::Stamp, Refusal>,
     },
+    /// A message about conditional writes. Sent on the bulk lane, behind the records that a write builds on.
+    Write(WriteMessage),
     /// A command for the leader. Answered, if at all, by a [`Message::Done`] with the same ID.
     Order {
         /// The request ID.
@@ -163,7 +166,7 @@ impl Message {
     /// Returns the lane on which the message is sent.
     pub fn lane(&self) -> Lane {
         match self {
-            Self::Gossip(_) | Self::Progress { .. } | Self::Grant(_) => Lane::Bulk,
+            Self::Gossip(_) | Self::Progress { .. } | Self::Grant(_) | Self::Write(_) => Lane::Bulk,
             _ => Lane::Control,
         }
     }
@@ -201,6 +204,7 @@ const VOUCH: u8 = 34;
 const VOUCHED: u8 = 35;
 const CLOCK: u8 = 42;
 const GRANT: u8 = 45;
+const WRITE: u8 = 46;
 const ORDER: u8 = 50;
 const DONE: u8 = 51;
 
@@ -262,7 +266,7 @@ fn list(
 /// # Errors
 /// [`BadFrame`] if the frame is too long, has another version, or is not a list of at most [`MAX_MESSAGES`] messages.
 pub fn decode_on(lane: Lane, frame: &[u8]) -> Result<Vec<Message>, BadFrame> {
-    let is_bulk = |kind| [GOSSIP, PROGRESS, GRANT].map(u64::from).contains(&kind);
+    let is_bulk = |kind| [GOSSIP, PROGRESS, GRANT, WRITE].map(u64::from).contains(&kind);
     // A large register state uses the bulk lane, so that heartbeats can overtake it.
     let is_state = |kind, length| {
         (kind == u64::from(ELECTION) || kind == u64::from(ELECTION_OF)) && length > election::LARGE_PAYLOAD
@@ -345,6 +349,7 @@ impl Message {
             Self::Progress { report, ask } => (PROGRESS, encode_progress(*report, *ask)),
             Self::LeaseRequest { id, write } => (LEASE_REQUEST, record::encode_request(*id, write)),
             Self::LeaseResponse { id, answer } => (LEASE_RESPONSE, record::encode_response(*id, answer)),
+            Self::Write(message) => (WRITE, minicbor::to_vec(message).expect("writing to a Vec cannot fail")),
             Self::Order { id, order } => (ORDER, numbered(*id, order)),
             Self::Done { id, done } => (DONE, numbered(*id, done)),
             Self::Grant(message) => (GRANT, skein_auth::trust::ring::json(message)),
@@ -410,6 +415,7 @@ impl Message {
                 let (term, at) = run_leases::decode_vouch(bytes).map_err(bad)?;
                 Self::Vouched { term, at }
             }
+            WRITE => Self::Write(minicbor::decode(bytes).map_err(bad)?),
             ORDER => read_numbered(bytes).map(|(id, order)| Self::Order { id, order })?,
             DONE => read_numbered(bytes).map(|(id, done)| Self::Done { id, done })?,
             GRANT => Self::Grant(serde_json::from_slice(bytes).map_err(bad)?),

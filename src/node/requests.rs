@@ -27,16 +27,20 @@ impl Node {
                 .and_then(|change| self.ledger.store.dry_run(now, Author::Client, self.ledger.term, change));
             dry_run_result.map(|c| self.ledger.out.answer(id, Ok(c)))
         } else {
-            let change = request.change;
-            // A Lease is stored on the voters' disks, so the local disk does not matter.
-            let disk = if self.cluster.is_quorum_lease(change.key()) {
-                Ok(())
-            } else {
-                self.host.health.check(&self.ledger.name)
-            };
-            disk.and_then(|()| self.commit(now, Author::Client, request.user, change, Waiter::Request(id)))
+            return self.submit_write(now, id, request);
         };
         if let Err(rejected) = result {
+            self.ledger.out.answer(id, Err(rejected));
+        }
+    }
+
+    /// Commits a client's write that needs no decision by the leader, or that is a Lease's.
+    pub(super) fn commit_request(&mut self, now: Now, id: RequestId, request: Request) {
+        let Request { change, user, .. } = request;
+        // A Lease is stored on the voters' disks, so the local disk does not matter.
+        let disk =
+            if self.cluster.is_quorum_lease(change.key()) { Ok(()) } else { self.host.health.check(&self.ledger.name) };
+        if let Err(rejected) = disk.and_then(|()| self.commit(now, Author::Client, user, change, Waiter::Request(id))) {
             self.ledger.out.answer(id, Err(rejected));
         }
     }

@@ -306,8 +306,7 @@ async fn drive(mut inbox: Inbox, machine: Arc<Mutex<Machine>>, api: Arc<Api>) {
                 }
                 Effect::Sign(unsigned) => {
                     next = next.next();
-                    let request =
-                        node::Request { change: unsigned.filled("signed", "authority"), dry_run: false, user: None };
+                    let request = node::Request::from(unsigned.filled("signed", "authority"));
                     machine.handle(Input::Request { id: next, request });
                 }
                 Effect::Send { .. }

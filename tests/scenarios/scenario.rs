@@ -144,7 +144,7 @@ impl Scenario {
     fn request(&mut self, change: Change) {
         self.next = self.next.next();
         let answers = self.output.len();
-        self.machine.handle(Input::Request { id: self.next, request: Request { change, dry_run: false, user: None } });
+        self.machine.handle(Input::Request { id: self.next, request: Request::from(change) });
         let limit = self.machine.clock().mono.0 + Duration::from_secs(1);
         self.record_effects();
         while !self.output[answers..].iter().any(|line| line.starts_with("answer: ")) {

@@ -49,7 +49,7 @@ impl Crowd {
 
     fn request(&mut self, change: Change) {
         self.next = self.next.next();
-        self.machine.handle(Input::Request { id: self.next, request: Request { change, dry_run: false, user: None } });
+        self.machine.handle(Input::Request { id: self.next, request: Request::from(change) });
     }
 
     fn create(&mut self, kind: &'static Kind, name: &str, object: Value) {

@@ -123,7 +123,7 @@ impl World {
     #[track_caller]
     pub fn request(&mut self, change: Change) {
         self.next = self.next.next();
-        self.machine.handle(Input::Request { id: self.next, request: Request { change, dry_run: false, user: None } });
+        self.machine.handle(Input::Request { id: self.next, request: Request::from(change) });
         for _ in 0..500 {
             self.machine.run(Duration::from_millis(10));
             if let Some(result) = self.take_effects() {

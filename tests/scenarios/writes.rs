@@ -33,7 +33,7 @@ impl Bench {
 
     fn request(&mut self, change: Change) {
         self.next = self.next.next();
-        self.machine.handle(Input::Request { id: self.next, request: Request { change, dry_run: false, user: None } });
+        self.machine.handle(Input::Request { id: self.next, request: Request::from(change) });
     }
 
     pub fn create(&mut self, key: &Key, object: Value) {

@@ -27,7 +27,7 @@ fn submit(world: &mut World, host: usize, changes: impl IntoIterator<Item = Chan
     let mut count = 0;
     for change in changes {
         count += 1;
-        let request = Request { change, dry_run: false, user: None };
+        let request = Request::from(change);
         world
             .deliver(host, Input::Request { id: RequestId(SCENARIO_REQUEST_BASE + count as u64), request })
             .expect("no invariant breaks");

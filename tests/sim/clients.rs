@@ -59,7 +59,7 @@ impl World {
         drop(entries);
         let Some(key) = copy else { return Ok(()) };
         let change = Change::Delete { key, options: DeleteOptions::default() };
-        let request = Request { change, dry_run: false, user: None };
+        let request = Request::from(change);
         self.deliver(index, Input::Request { id: RequestId(u64::MAX), request })
     }
 

@@ -49,7 +49,7 @@ fn backlog_for_full_disk_is_bounded_and_eventually_saved() {
         let object = json!({"apiVersion": "v1", "kind": "ConfigMap", "metadata": {"name": key(n).name, "namespace": "default"},
             "data": {"text": n.to_string().repeat(LARGE_OBJECT_BYTES / n.to_string().len())}});
         let change = Change::Create { key: key(n), object };
-        let request = Request { change, dry_run: false, user: None };
+        let request = Request::from(change);
         world.deliver(0, Input::Request { id: RequestId(1_000_000 + n), request }).expect("invariants hold");
         pass(&mut world, Duration::from_millis(200));
         peak = peak.max(world.hosts[2].node.as_ref().map_or(0, Node::unsaved_bytes));

@@ -23,7 +23,7 @@ fn key() -> Key {
 }
 
 fn submit(world: &mut World, host: usize, number: u64, change: Change) {
-    let request = Request { change, dry_run: false, user: None };
+    let request = Request::from(change);
     world.deliver(host, Input::Request { id: RequestId((1 << 40) + number), request }).expect("invariants hold");
 }
 

@@ -50,7 +50,7 @@ fn create_pod(world: &mut World, host: usize) -> Key {
     });
     let object = write::create_value(key.kind, &key.namespace, manifest).expect("valid manifest").object;
     let change = Change::Create { key: key.clone(), object };
-    let request = Request { change, dry_run: false, user: None };
+    let request = Request::from(change);
     world.deliver(host, Input::Request { id: RequestId(u64::MAX), request }).expect("invariants hold");
     key
 }

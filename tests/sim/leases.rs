@@ -146,7 +146,7 @@ impl Contest {
             candidate.held_until = Duration::ZERO;
         }
         let host = candidate.host;
-        self.world.deliver(host, Input::Request { id, request: Request { change, dry_run: false, user: None } })?;
+        self.world.deliver(host, Input::Request { id, request: Request::from(change) })?;
         for (host, id, result) in std::mem::take(&mut self.world.responses) {
             self.on_response(host, id, result)?;
         }
@@ -327,7 +327,7 @@ impl QuietCluster {
     fn submit(&mut self, host: usize, change: Change) -> Result<Committed, Rejected> {
         self.last_request += 1;
         let id = RequestId(self.last_request);
-        let request = Request { change, dry_run: false, user: None };
+        let request = Request::from(change);
         self.world.deliver(host, Input::Request { id, request }).expect("invariants hold");
         for _ in 0..100 {
             if let Some(at) = self.world.responses.iter().position(|(_, responses, _)| *responses == id) {
@@ -421,7 +421,7 @@ fn of_two_writes_on_the_same_state_one_is_refused() {
         let mut object = entry.value();
         object["spec"]["holderIdentity"] = format!("at-once-{host}").into();
         let change = Change::Update { key: key("a"), object, when: Precondition::unchanged(&entry) };
-        let request = Request { change, dry_run: false, user: None };
+        let request = Request::from(change);
         cluster
             .world
             .deliver(host, Input::Request { id: RequestId(2 * SCENARIO_REQUEST_BASE + host as u64), request })

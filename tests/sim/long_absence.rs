@@ -44,7 +44,7 @@ impl Absence {
 
     fn submit(&mut self, host: usize, change: Change) {
         self.last_request += 1;
-        let request = Request { change, dry_run: false, user: None };
+        let request = Request::from(change);
         self.world
             .deliver(host, Input::Request { id: RequestId(self.last_request), request })
             .expect("invariants hold");

@@ -54,8 +54,7 @@ pub fn create(world: &mut World, key: &Key, mut object: Value) {
     object["kind"] = key.kind.kind.into();
     object["metadata"] = json!({"name": key.name, "namespace": key.namespace});
     let written = write::create_value(key.kind, &key.namespace, object).expect("valid object");
-    let request =
-        Request { change: Change::Create { key: key.clone(), object: written.object }, dry_run: false, user: None };
+    let request = Request::from(Change::Create { key: key.clone(), object: written.object });
     world.deliver(0, Input::Request { id: RequestId(1 << 40), request }).expect("invariants hold");
 }
 

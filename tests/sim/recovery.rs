@@ -25,7 +25,7 @@ fn generations(world: &World) -> Vec<u64> {
 }
 
 fn submit(world: &mut World, host: usize, change: Change) {
-    let request = Request { change, dry_run: false, user: None };
+    let request = Request::from(change);
     world.deliver(host, Input::Request { id: RequestId(1 << 40), request }).expect("invariants hold");
 }
 

@@ -27,7 +27,7 @@ pub fn pass(world: &mut World, seconds: u64) {
 
 /// Submits a change to a host and ignores the response.
 pub fn submit_change(world: &mut World, host: usize, change: Change) {
-    let request = Request { change, dry_run: false, user: None };
+    let request = Request::from(change);
     world.deliver(host, Input::Request { id: RequestId(1 << 40), request }).expect("invariants hold");
 }
 

@@ -78,7 +78,7 @@ impl Users {
         };
         self.next = self.next.next();
         self.in_flight.insert(self.next, (key.clone(), desired));
-        Some((self.next, Request { change, dry_run: false, user: None }, format!("user: {key} = {desired:?}")))
+        Some((self.next, Request::from(change), format!("user: {key} = {desired:?}")))
     }
 
     /// Generates a request to delete a random pod.
@@ -88,7 +88,7 @@ impl Users {
         self.next = self.next.next();
         let options = DeleteOptions { when: Precondition::same(pod), grace_seconds: Some(1), propagation: None };
         let change = Change::Delete { key: pod.key.clone(), options };
-        Some((self.next, Request { change, dry_run: false, user: None }, format!("user: delete {}", pod.key)))
+        Some((self.next, Request::from(change), format!("user: delete {}", pod.key)))
     }
 
     /// Records a response. Returns `None` if the request is not tracked.

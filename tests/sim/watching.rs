@@ -211,7 +211,7 @@ impl Scenario {
             }
         };
         self.last_request += 1;
-        let request = Request { change, dry_run: false, user: None };
+        let request = Request::from(change);
         self.world.deliver(host, Input::Request { id: RequestId(self.last_request), request })
     }
 

@@ -27,7 +27,7 @@ fn world() -> World {
 }
 
 fn submit(world: &mut World, host: usize, change: Change) {
-    let request = Request { change, dry_run: false, user: None };
+    let request = Request::from(change);
     world.deliver(host, Input::Request { id: RequestId(1 << 40), request }).expect("invariants hold");
 }
 

@@ -28,6 +28,8 @@ pub struct User {
     pub extra: BTreeMap<String, Vec<String>>,
 }
 
+/// The start of a ServiceAccount's user name.
+pub const SERVICE_ACCOUNT_PREFIX: &str = "system:serviceaccount:";
 /// The user name of clients without credentials.
 pub const ANONYMOUS: &str = "system:anonymous";
 /// The group of all authenticated users.
@@ -73,8 +75,18 @@ impl User {
     /// Returns the name under which the user's part of a shared limit counts. The ServiceAccounts of a namespace count
     /// as one, since its editor can create any number of them.
     pub fn share(&self) -> &str {
-        let account = self.name.rsplit_once(':').filter(|_| self.name.starts_with("system:serviceaccount:"));
+        let account = self.name.rsplit_once(':').filter(|_| self.is_service_account());
         account.map_or(&self.name, |(namespace, _)| namespace)
+    }
+
+    /// Returns whether the user is a ServiceAccount.
+    pub fn is_service_account(&self) -> bool {
+        self.name.starts_with(SERVICE_ACCOUNT_PREFIX)
+    }
+
+    /// Returns the node that the user's token, or the pod of that token, is bound to.
+    pub fn node_name(&self) -> Option<&str> {
+        self.extra.get("authentication.kubernetes.io/node-name")?.first().map(String::as_str)
     }
 
     /// Returns whether the user is in [`ADMINS`].

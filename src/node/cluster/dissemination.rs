@@ -98,6 +98,11 @@ impl Dissemination {
         self.gossip.set_sites(Sites::new(self.me.node, sites, &|id| members.is_trusted(id)));
     }
 
+    /// Returns whether there is a connection to `peer`.
+    pub fn is_connected(&self, peer: &NodeId) -> bool {
+        self.gossip.is_connected(peer)
+    }
+
     /// Sets whether the cluster runs at the slow pace.
     pub fn set_slow(&mut self, is_slow: bool) {
         self.gossip.set_slow(is_slow);

@@ -12,7 +12,7 @@ use skein_base::time::{Mono, Now, Wall};
 use skein_object::{Key, Note, NoteType, kinds};
 use skein_state::gossip::{self, Relay, Source};
 use skein_state::store::record::{Body, Record};
-use skein_state::store::{Merged, Quarantined, Slot, Store, Verified};
+use skein_state::store::{Merged, Quarantined, RecordId, Slot, Store, Verified};
 
 use crate::host::DiskHealth;
 use crate::ledger::Ledger;
@@ -160,6 +160,9 @@ impl Cluster {
                     }
                     spent += cost;
                     let checked = self.check_author(now, ledger, from, record.record(), is_from_session);
+                    if checked.is_none() {
+                        self.note_rival(now, ledger, &record);
+                    }
                     match checked.unwrap_or_else(|| self.merge_record(now, ledger, from, *record)) {
                         Outcome::Accepted => {}
                         Outcome::Waiting => drop(missing_dependencies.insert(from)),
@@ -180,6 +183,30 @@ impl Cluster {
             self.gossip(now, ledger, gossip::Input::Exchange(from));
         }
         state_replaced
+    }
+
+    /// Reports a new record from across a partition, if pods have written its object on both sides.
+    fn note_rival(&mut self, now: Now, ledger: &mut Ledger, record: &Verified) {
+        if let Some((key, written)) = self.conditional.hints.rival_of(&ledger.store, record.record())
+            && record.record().author != ledger.store.node_id()
+            && !self.peers.is_alive_since_before(&record.record().author, written)
+            && !self.peers.is_back(&record.record().author)
+            && ledger.store.held().get(&record.id()).is_none()
+        {
+            self.conditional.hints.on_rival(now, ledger, key);
+        }
+    }
+
+    /// Merges a record from the log of conditional writes, which `leader` vouches for. Returns `false` while it waits
+    /// for a dependency or for its author's membership record.
+    pub(super) fn merge_committed(&mut self, now: Now, ledger: &mut Ledger, leader: NodeId, raw: &[u8]) -> bool {
+        let is_new = ledger.store.held().get(&RecordId::of(raw)).is_none();
+        let Some(Ok(record)) = is_new.then(|| Verified::read(raw)) else { return true };
+        if self.peers.members.current_or_removed(&record.record().author).is_none() {
+            return false;
+        }
+        let checked = self.check_author(now, ledger, leader, record.record(), true);
+        checked.unwrap_or_else(|| self.merge_record(now, ledger, leader, record)) != Outcome::Waiting
     }
 
     /// Merges one record whose author has been authorized.

@@ -6,12 +6,14 @@
 //! frames -> dissemination -> gossip -> merge_queue -> store     peers' records, one time slice per iteration
 //! new nodes -> join ──┐
 //! Leases -> leases ───┼─proposals─> leadership (election) -> committed registers -> members, levels, watermark
+//! conditional ────────┤
 //! levels, watermark ──┘
 //! ```
 
 pub(super) mod budget;
 mod caretaker;
 mod clock;
+pub(super) mod conditional;
 mod dissemination;
 mod former_names;
 mod join;
@@ -48,6 +50,7 @@ use super::{Config, Effect, Node};
 
 use caretaker::CaretakerState;
 use clock::Clock;
+use conditional::ConditionalWrites;
 use dissemination::Dissemination;
 use join::JoinQueue;
 use leases::Leases;
@@ -61,6 +64,7 @@ use watermark::Watermarks;
 
 pub use caretaker::CARETAKER;
 pub(super) use caretaker::{ActingAs, mark_caretaker_pod};
+pub use conditional::WRITE_LOG;
 pub(super) use join::JoinRequester;
 pub(super) use leadership::Leadership;
 pub use leadership::{LEADER, VOTERS, leads};
@@ -83,6 +87,7 @@ pub(super) struct Cluster {
     removal_review: RemovalReview,
     levels: Levels,
     leases: Leases,
+    conditional: ConditionalWrites,
     clock: Clock,
 }
 
@@ -103,6 +108,7 @@ impl Cluster {
             removal_review: RemovalReview::default(),
             levels: Levels::new(config.level),
             leases: Leases::new(run),
+            conditional: ConditionalWrites::new(run),
             clock: Clock::default(),
         }
     }
@@ -176,6 +182,7 @@ impl Cluster {
             && self.removal_review.is_idle()
             && self.joins.is_idle()
             && !self.joins.awaits_leader()
+            && self.conditional.is_idle()
             && !may_raise_level;
         self.leases
             .deadline(self.leadership.is_leader())
@@ -261,6 +268,7 @@ impl Node {
                 Message::Response { id, answer } => self.cluster.joins.on_response(&mut self.ledger.out, id, answer),
                 Message::LeaseRequest { id, write } => self.on_lease_request(now, from, id, write),
                 Message::LeaseResponse { id, answer } => self.on_lease_response(now, from, id, answer),
+                Message::Write(message) => self.on_write_message(now, from, message),
                 Message::Order { id, order } => self.on_peer_order(now, from, id, *order),
                 Message::Done { id, done } => self.on_order_response(now, id, done),
                 Message::Grant(message) => self.on_grant_message(now, from, message),
@@ -409,7 +417,8 @@ impl Node {
     /// Applies newly committed registers to the modules.
     fn on_committed(&mut self, now: Now, new: &Registers) {
         self.cluster.publish_leases(now, &mut self.ledger, new);
-        if new.keys().all(|key| key.starts_with(leases::record::REGISTERS) || key.starts_with(budget::SLOT_REGISTERS)) {
+        let frequent = [leases::record::REGISTERS, budget::SLOT_REGISTERS, WRITE_LOG];
+        if new.keys().all(|key| frequent.iter().any(|prefix| key.starts_with(prefix))) {
             // Tenants write these constantly, and they affect neither the members nor the GC watermark.
             return;
         }

@@ -123,6 +123,11 @@ impl Peers {
         self.contacts.get(peer).is_some_and(|contact| contact.exchanged >= Some(contact.reachable_since))
     }
 
+    /// Returns whether `peer` is reachable and synced, so that its further records are from after any partition.
+    pub(super) fn is_back(&self, peer: &NodeId) -> bool {
+        self.is_alive(peer) && self.is_synced(peer)
+    }
+
     /// Returns a member's name.
     pub fn name_of(&self, id: &NodeId) -> String {
         self.members.current_or_removed(id).map_or_else(|| id.to_string(), |member| member.name.clone())
@@ -449,6 +454,13 @@ impl Cluster {
         let known =
             self.peers.contacts.values().filter(|s| s.exchanged.is_some() && s.exchanged >= acting_since).count();
         (known + 1) * 2 > self.peers.contacts.len() + 1
+    }
+
+    /// Returns whether this node has the records that a majority of the voters held when it became the leader.
+    pub(super) fn has_synced_voters(&self, me: NodeId) -> bool {
+        let Some(since) = self.leadership.since() else { return false };
+        let is_synced = |voter: &NodeId| self.peers.contacts.get(voter).is_some_and(|it| it.exchanged >= Some(since));
+        self.leadership.voters().has_majority(|voter| *voter == me || is_synced(voter))
     }
 
     /// Projects the members' reachability onto their Nodes and pods.

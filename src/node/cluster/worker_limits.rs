@@ -158,6 +158,7 @@ impl Cluster {
                     .filter_election_message(now, ledger, from, inner)
                     .map(|inner| Message::ElectionOf(generation, inner));
             }
+            Message::Write(_) => "a worker takes no part in conditional writes",
             Message::Request { .. } => "a worker may not forward join requests",
             Message::Response { .. } | Message::LeaseResponse { .. } | Message::Done { .. } => {
                 "a worker may not answer for the leader"

@@ -12,7 +12,8 @@ use skein_consensus::election::{self, AckedState, Register, Registers, Stamp, Vo
 use skein_consensus::membership::{self, Rumour};
 use skein_node::leases::record;
 use skein_node::message::{
-    Heartbeat, LeaderRequest, LeaseWrite, Message, ProgressReport, Refusal, RunLease, SlotReport,
+    Heartbeat, LeaderRequest, LeaseWrite, Message, ProgressReport, Refusal, RunLease, SlotReport, WriteMessage,
+    WriteRefusal, WriteRequest,
 };
 use skein_node::{CaRotation, ForwardedWrite};
 use skein_object::hold::Slot;
@@ -27,7 +28,7 @@ type MembershipMessage = membership::Message;
 type GossipMessage = gossip::Message;
 
 kinds_of!(Message as MessageKind: Membership, Election, ElectionOf, Recovery, Gossip, Progress, Request, Response, LeaseRequest, LeaseResponse,
-    Order, Done, Grant, Level, Heartbeat, Clock, Members, Held, Leased, Vouch, Vouched);
+    Order, Done, Grant, Level, Heartbeat, Clock, Members, Held, Leased, Vouch, Vouched, Write);
 kinds_of!(ElectionMessage as ElectionKind: PreVote, PreVoted, Vote, Voted, Heartbeat, Ack, Read, Held, Write, Newer, HandOver, Recall,
     Recalled, KeepAlive);
 kinds_of!(MembershipMessage as MembershipKind: Probe, Ack, IndirectProbe, IndirectAck, News, Alert, Stopped);
@@ -99,6 +100,11 @@ impl Attacker {
             MessageKind::Leased => {
                 let leased = vec![RunLease { slot, pod: self.uid(world), millis: self.number() }];
                 vec![Message::Leased { term, run: 1, number, leased }]
+            }
+            MessageKind::Write => {
+                let request = Box::new(WriteRequest { id, uid: self.uid(world).0, ..WriteRequest::default() });
+                let refused = WriteMessage::Refused { term: term.0, id: number, refusal: WriteRefusal::Unable };
+                vec![Message::Write(WriteMessage::Request { term: term.0, request }), Message::Write(refused)]
             }
             MessageKind::Vouch => vec![Message::Vouch { term, at: number }],
             MessageKind::Vouched => vec![Message::Vouched { term, at: number }],

@@ -65,7 +65,7 @@ async fn create(
     }
     check_creatable(request.renderer)?;
     request.api.authorize(request.user, &RequestInfo::of_key("create", key))?;
-    insert(request, key, request.admit_apply(key, None, body, options).await?).await
+    insert(request, key, true, request.admit_apply(key, None, body, options).await?).await
 }
 
 /// Applies to `entry`. Returns `None` if a concurrent write has changed it.

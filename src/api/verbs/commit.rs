@@ -13,8 +13,9 @@ use skein_state::store::{Change, Committed, Entry, Precondition, Rejected};
 
 use crate::present::Renderer;
 use crate::respond;
-use crate::state::Api;
 use crate::status::Status;
+
+use super::decide::Write;
 
 /// The number of attempts that a conflicting write gets, however slow they are.
 const MIN_ATTEMPTS: usize = 20;
@@ -52,18 +53,23 @@ pub fn check_creatable(renderer: &Renderer) -> Result<(), Status> {
 
 /// Commits a create, retrying until all members can read the object. A new cluster briefly does not know its feature
 /// level.
-pub async fn commit_new(api: &Api, user: &str, change: Change, dry_run: bool) -> Result<Committed, Rejected> {
+pub(super) async fn commit_new(
+    write: Write<'_>,
+    change: Change,
+    warnings: &mut Vec<String>,
+) -> Result<Committed, Rejected> {
     let started = tokio::time::Instant::now();
     loop {
-        match api.handle.commit_for(user, change.clone(), dry_run).await {
+        match write.commit(change.clone(), warnings).await {
             Err(Rejected::NotYet { .. }) if started.elapsed() < FEATURE_LEVEL_TIMEOUT => {
                 tokio::time::sleep(FEATURE_LEVEL_TIMEOUT / 30).await;
             }
             answer => {
-                if answer.is_err()
+                // A create whose outcome is unknown keeps its quota until the reservation expires.
+                if !matches!(answer, Ok(_) | Err(Rejected::Unknown { .. }))
                     && let Change::Create { key, object } = &change
                 {
-                    api.cancel_charge(key, object);
+                    write.api.cancel_charge(key, object);
                 }
                 return answer;
             }

@@ -25,6 +25,7 @@ use crate::status::{self, Details, Status};
 
 use super::admitted::admit_delete;
 use super::commit::{attempts, pause};
+use super::decide::Write;
 use super::options::{admission_options, cause, check_dry_run, reject, unsupported};
 use super::read::filters;
 
@@ -306,11 +307,14 @@ pub(super) async fn commit(
             // Admission allowed the deletion of this revision, not of any later one.
             deletion.when = Precondition::unchanged(entry);
         }
-        let (change, warnings) =
+        let (change, mut warnings) =
             (Change::Delete { key: key.stored(), options: deletion }, reviewed.unwrap_or_default());
-        match api.handle.commit(change, options.dry_run).await {
+        let is_conditional = options.uid.is_some() || options.revision.is_some();
+        let (write, started) =
+            (Write { api, user, is_conditional, dry_run: options.dry_run }, tokio::time::Instant::now());
+        match write.commit(change, &mut warnings).await {
             // Another change, perhaps another deletion, is accepted but not visible yet.
-            Err(Rejected::Stale { .. }) => pause(&mut snapshots, attempt).await,
+            Err(Rejected::Stale { .. }) if write.may_retry(started) => pause(&mut snapshots, attempt).await,
             other => return other.map(|committed| (committed, warnings)).map_err(Status::from),
         }
     }

@@ -4,6 +4,7 @@ mod admitted;
 mod apply;
 pub mod bind;
 mod commit;
+mod decide;
 pub mod delete;
 pub mod evict;
 mod options;

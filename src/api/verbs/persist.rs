@@ -13,18 +13,21 @@ use crate::status::Status;
 
 use super::admitted::Request;
 use super::commit::{change_of, commit_new, whole_change, write_response};
+use super::decide::Write;
 
 /// Stores an admitted new object, and returns the response. Returns `None` if its name is taken.
 pub(super) async fn insert(
     request: &Request<'_>,
     key: &Key,
+    has_fixed_name: bool,
     written: Written,
 ) -> Result<Option<Response<Body>>, Status> {
-    let (Request { api, renderer, user, options, .. }, Written { mut object, warnings, .. }) = (request, written);
+    let (Request { api, renderer, user, options, .. }, Written { mut object, mut warnings, .. }) = (request, written);
     api.check_escalation(user, key, None, &object)?;
     api.to_storage(renderer, None, &mut object).await?;
     write::to_store(key.kind, &mut object);
-    match commit_new(api, &user.name, Change::Create { key: key.stored(), object }, options.dry_run).await {
+    let write = Write { api, user, is_conditional: has_fixed_name, dry_run: options.dry_run };
+    match commit_new(write, Change::Create { key: key.stored(), object }, &mut warnings).await {
         Err(Rejected::AlreadyExists { .. }) => Ok(None),
         answer => {
             let created = api.converted(renderer, &answer?.entry).await?;
@@ -53,7 +56,8 @@ pub(super) async fn replace(
     current: &Value,
     written: Written,
 ) -> Result<Option<Response<Body>>, Status> {
-    let (Request { api, renderer, user, options, .. }, Written { mut object, warnings, revision }) = (request, written);
+    let (Request { api, renderer, user, options, .. }, Written { mut object, mut warnings, revision }) =
+        (request, written);
     api.check_escalation(user, key, Some(current), &object)?;
     if revision.is_some_and(|revision| revision != entry.revision) {
         return Err(Status::modified(key));
@@ -64,8 +68,10 @@ pub(super) async fn replace(
     } else {
         change_of(key.stored(), part, entry, object)
     };
-    match api.handle.commit_for(&user.name, change, options.dry_run).await {
-        Err(Rejected::Stale { .. }) => Ok(None),
+    let write = Write { api, user, is_conditional: revision.is_some(), dry_run: options.dry_run };
+    let started = tokio::time::Instant::now();
+    match write.commit(change, &mut warnings).await {
+        Err(Rejected::Stale { .. }) if write.may_retry(started) => Ok(None),
         answer => {
             let committed = answer?;
             // An update that removes the last finalizer is answered with the object as it was written.

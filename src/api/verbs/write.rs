@@ -46,11 +46,11 @@ pub async fn create(api: &Api, kind: &'static Kind, namespace: &str, call: Call)
             Err(status) => return with_warnings(status),
         };
         let name = written.object["metadata"]["name"].as_str().unwrap_or_default();
-        let generated = attempt < MAX_NAME_ATTEMPTS && name.ends_with(&suffix);
+        let generated = name.ends_with(&suffix);
         let key = Key::new(kind, namespace, name);
-        match insert(&request, &key, written).await? {
+        match insert(&request, &key, !generated, written).await? {
             Some(response) => return Ok(response),
-            None if generated => {}
+            None if generated && attempt < MAX_NAME_ATTEMPTS => {}
             None => return Err(name_taken(api, &key)),
         }
     }
@@ -113,7 +113,7 @@ async fn create_if_missing(
     if written.object["metadata"]["name"] != *key.name {
         return Err(Status::bad_request("admission webhooks may not change the name of an updated object"));
     }
-    let response = insert(request, key, written).await?;
+    let response = insert(request, key, true, written).await?;
     if response.is_none() {
         // A concurrent create won, but may not be visible yet.
         drop(

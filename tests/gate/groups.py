@@ -122,7 +122,7 @@ LONG = {
     "random": [
         rust("sim", "invariants_hold_for_every_seed", name="seeds", SKEIN_FIRST_SEED=DRAWN_SEED, SKEIN_SEEDS=300),
         rust("sim", "hostile_worker_changes_only", "key_rotation_loses_no_secret", "heal_creates_no_extra_pod", "never_two_holders",
-             "drain_partitioned", "by_a_superseded_volume", name="scenarios", SKEIN_FIRST_SEED=DRAWN_SEED, SKEIN_SEEDS=24),
+             "drain_partitioned", "are_linearizable", "by_a_superseded_volume", name="scenarios", SKEIN_FIRST_SEED=DRAWN_SEED, SKEIN_SEEDS=24),
         *(job for crate in CRATES for job in properties(crate)),
         *(replace(python("tenant", "-k", "random_objects", SKEIN_SEED=str(DRAWN_SEED + n), SKEIN_ROUNDS="6"), name=f"tenant-{n}")
           for n in range(PROPERTY_ROUNDS)),

@@ -16,6 +16,7 @@ mod budgets;
 mod busy;
 mod caretakers;
 mod clients;
+mod conditional;
 #[path = "../harness/config.rs"]
 mod config;
 mod crons;

@@ -11,6 +11,7 @@ pub mod exclusive;
 pub mod kept;
 mod leaders;
 mod level;
+pub mod linearizable;
 mod once;
 mod replicas;
 pub mod spurious;

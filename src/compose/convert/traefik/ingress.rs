@@ -2,9 +2,10 @@
 
 use serde_json::{Value, json};
 
+use skein_routing::http::traefik::rule::{Alternative, PathKind};
+
 use super::backend::PREFIX;
 use super::router::Router;
-use super::rule::{Alternative, PathKind};
 use crate::convert::context::{Context, Service};
 use crate::convert::names::{MAX_LABEL_BYTES, dns_label, with_digest};
 

@@ -14,7 +14,6 @@ mod options;
 mod overlap;
 mod proxy;
 mod router;
-mod rule;
 mod settings;
 #[cfg(test)]
 mod tests;

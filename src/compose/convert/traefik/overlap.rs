@@ -5,8 +5,9 @@
 
 use std::collections::BTreeMap;
 
+use skein_routing::http::traefik::rule::Alternative;
+
 use super::router::Router;
-use super::rule::Alternative;
 
 /// Maximum number of a project's guarded paths without a host. Each is repeated for every host.
 const MAX_HOSTLESS_GUARDS: usize = 32;

@@ -2,9 +2,10 @@
 
 use std::collections::BTreeMap;
 
+use skein_routing::http::traefik::rule::{self, Alternative, PathKind};
+
 use super::labels::{Section, is_true, list};
 use super::middleware::HTTPS_REDIRECT;
-use super::rule::{self, Alternative, PathKind};
 use super::settings::Settings;
 
 /// The options that are read, or that have no bearing on who reaches a route. An entry that ends in a dot is a prefix.

@@ -5,10 +5,11 @@ use std::path::Path;
 
 use serde::{Deserialize, Serialize};
 
+use skein_routing::http::traefik::rule;
+
 use super::labels::{self, Labels, Section, is_true, list};
 use super::middleware::local_name;
 use super::proxy::Proxy;
-use super::rule;
 use crate::convert::context::Context;
 use crate::convert::value::{integer, items, text};
 use crate::diagnostic::Warning;

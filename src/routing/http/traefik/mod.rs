@@ -10,6 +10,7 @@ mod fields;
 mod headers;
 mod references;
 mod router;
+pub mod rule;
 mod service;
 #[cfg(test)]
 mod tests;

@@ -5,7 +5,8 @@ use std::path::PathBuf;
 
 use serde_json::{Value, json};
 
-use super::rule::{self, PathKind};
+use skein_routing::http::traefik::rule::{self, PathKind};
+
 use crate::convert::context::{Context, Service};
 use crate::convert::target::Target;
 use crate::project::Project;

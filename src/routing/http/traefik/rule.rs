@@ -1,5 +1,7 @@
 //! Parses the rule of a Traefik router into hosts and paths.
 
+use crate::settings::is_name;
+
 /// Maximum number of alternatives that a rule expands to.
 const MAX_ALTERNATIVES: usize = 256;
 /// Maximum nesting of parentheses and negations.
@@ -8,15 +10,20 @@ const MAX_DEPTH: usize = 16;
 /// The way in which a path is matched.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum PathKind {
+    /// `PathPrefix`.
     Prefix,
+    /// `Path`.
     Exact,
+    /// `PathRegexp`.
     Expression,
 }
 
 /// One alternative of a rule. A request has to match all of its parts.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Alternative {
+    /// The host in lower case, which may be a wildcard.
     pub host: Option<String>,
+    /// The condition on the path.
     pub path: Option<(PathKind, String)>,
     /// A condition that an Ingress cannot express. Without it, the alternative matches too many requests.
     pub unsupported: Option<String>,
@@ -123,7 +130,7 @@ fn matcher(name: &str, value: &str) -> Alternative {
 
 fn host(value: &str) -> Alternative {
     let name = value.trim_end_matches('.').to_ascii_lowercase();
-    let is_label = |label: &str| crate::convert::names::is_dns_label(label);
+    let is_label = |label: &str| label.len() <= 63 && is_name(label) && label.trim_matches('-') == label;
     let labels_are_valid = name.strip_prefix("*.").unwrap_or(&name).split('.').all(is_label);
     if name.len() > 253 || !labels_are_valid || name.parse::<std::net::Ipv4Addr>().is_ok() {
         return unsupported(&format!("the host {value:?}, which is not a DNS name"));

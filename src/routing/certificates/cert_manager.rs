@@ -79,7 +79,7 @@ mod tests {
 
     use skein_state::store::Snapshot;
 
-    use crate::certificates::orders;
+    use crate::certificates::{ISSUER_ANNOTATION, orders};
     use crate::fixtures::{namespace, node, settle, view, yaml_object};
     use crate::members::ACME;
 
@@ -126,17 +126,32 @@ mod tests {
 
     #[test]
     fn a_shared_secret_takes_no_private_name_to_a_public_ca() {
-        for (annotations, is_told) in [("cluster-issuer=private", true), ("", true), ("cluster-issuer=other", false)] {
-            for (public, private) in [("a", "b"), ("b", "a")] {
-                let mut objects = [ingress(public, "cluster-issuer=public"), ingress(private, annotations)];
-                objects.rotate_left(usize::from(public == "b"));
-                let mut view = cluster(objects);
-                assert_eq!(Reader::track(&view, orders).0[0].hosts, [format!("{public}.example.org")]);
-                assert_eq!(
-                    settle(&mut view, 0).concat().contains(&format!("{private}.example.org is left out")),
-                    is_told
-                );
+        let object = |name: &str, issuer: &str| {
+            let mut object = ingress(name, issuer);
+            if ["acme", "cluster", "none"].contains(&issuer) {
+                object["metadata"]["annotations"][ISSUER_ANNOTATION] = issuer.into();
             }
+            object
+        };
+        let (public, private) = ("cluster-issuer=public", "cluster-issuer=private");
+        for (a, b, published, left_out) in [
+            (public, private, "a", "b"),
+            (public, "", "a", "b"),
+            ("", public, "b", "a"),
+            (public, "cluster-issuer=other", "a", ""),
+            (private, public, "", ""),
+            ("acme", "cluster", "a", "b"),
+            ("acme", "none", "a", "b"),
+            ("acme", private, "a", "b"),
+            ("acme", "", "ab", ""),
+            ("cluster", "acme", "", ""),
+            ("", "cluster", "", ""),
+        ] {
+            let mut view = cluster([object("a", a), object("b", b)]);
+            let (order, notes) = (Reader::track(&view, orders).0.remove(0), settle(&mut view, 0));
+            let hosts: String = order.hosts.iter().filter(|_| order.acme.is_some()).map(|host| &host[..1]).collect();
+            let warned: String = notes.iter().filter(|it| it.contains("is left out")).map(|it| &it[..1]).collect();
+            assert_eq!((&*hosts, &*warned), (published, left_out), "{a:?} and {b:?}");
         }
     }
 

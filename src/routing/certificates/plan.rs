@@ -32,9 +32,8 @@ pub(crate) fn plan(reader: &Reader, requests: Vec<CertRequest>) -> (Vec<Order>, 
     let (default_secret, providers) = (default::default_secret(reader), providers::all(reader));
     let for_default = default_secret.as_ref().and_then(|secret| default::request(reader, secret, &providers));
     let mapped = cert_manager::mapped_issuers(reader);
-    let mut requests: Vec<_> = requests.into_iter().filter_map(|it| it.resolve(&mapped)).collect();
-    let mut notes = CertRequest::keep_private(&mut requests);
-    let mut requests = CertRequest::merge(requests.into_iter().chain(for_default));
+    let requests = requests.into_iter().filter_map(|it| it.resolve(&mapped));
+    let (mut requests, mut notes) = CertRequest::merge(requests.chain(for_default).collect());
     let members = if requests.is_empty() { Vec::new() } else { members::all(reader) };
     let invalid = providers.iter().filter_map(|provider| Some((&provider.entry, provider.settings.as_ref().err()?)));
     notes.extend(invalid.map(|(entry, why)| warning(entry, "InvalidDnsProvider", why.clone())));

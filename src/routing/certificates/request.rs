@@ -1,6 +1,6 @@
 //! References to TLS Secrets, from which certificates are planned.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use skein_object::{Key, Note, kinds};
@@ -51,45 +51,49 @@ impl CertRequest {
         Some(self)
     }
 
-    /// Removes the requests that do not ask for ACME, but would reach it through a Secret that a mapped issuer shares.
-    /// Their names may be meant for a private CA. Returns a warning for each that loses a host.
-    pub(super) fn keep_private(requests: &mut Vec<Self>) -> Vec<Note> {
-        let is_public = |request: &Self| request.issuer.as_deref() == Some("acme");
-        let mapped: BTreeSet<_> = requests.iter().filter(|it| it.cert_manager.is_some()).map(|it| &it.secret).collect();
-        let mut public = BTreeMap::<Key, BTreeSet<String>>::new();
-        for request in requests.iter().filter(|it| is_public(it) && mapped.contains(&it.secret)) {
-            public.entry(request.secret.clone()).or_default().extend(request.hosts.keys().cloned());
+    /// Combines the requests for each Secret. The earliest that names an issuer decides. If that is ACME, requests whose
+    /// names may be meant for a private CA are left out, with a warning for each that loses a host.
+    pub(super) fn merge(mut requests: Vec<Self>) -> (BTreeMap<Key, Self>, Vec<Note>) {
+        let mut deciders = BTreeMap::new();
+        for request in requests.iter().filter(|it| it.issuer.is_some()) {
+            deciders.entry(request.secret.clone()).or_insert((request.is_public(), request.cert_manager.is_some()));
         }
-        let public: BTreeMap<_, _> =
-            public.into_iter().map(|(secret, hosts)| (secret, Vec::from_iter(hosts))).collect();
-        let left_out = |request: Self| {
-            let host = request.hosts.keys().find(|host| !covers(&public[&request.secret], host))?;
-            let why = "a public CA issues it for another object; name the same issuer, or another Secret";
-            Some(warning(
-                &request.by,
-                INCOMPLETE,
-                format!("{host} is left out of Secret {}, since {why}", request.secret.name),
-            ))
+        let stays_private = |request: &mut Self| match deciders.get(&request.secret) {
+            Some((true, _)) if request.issuer.is_some() => !request.is_public(),
+            // cert-manager issues only for the annotated object. A Namespace asks for the default certificate.
+            Some((true, is_mapped)) => *is_mapped && *request.by.key.kind != kinds::NAMESPACE,
+            _ => false,
         };
-        requests.extract_if(.., |it| !is_public(it) && public.contains_key(&it.secret)).filter_map(left_out).collect()
-    }
-
-    /// Combines the requests for each Secret. Earlier ones take precedence.
-    pub(super) fn merge(requests: impl Iterator<Item = Self>) -> BTreeMap<Key, Self> {
+        let private: Vec<_> = requests.extract_if(.., stays_private).collect();
         let mut merged = BTreeMap::<Key, Self>::new();
         for request in requests {
-            let Some(older) = merged.get_mut(&request.secret) else {
-                merged.insert(request.secret.clone(), request);
-                continue;
-            };
-            for (host, by) in request.hosts {
-                older.hosts.entry(host).or_insert(by);
+            match merged.get_mut(&request.secret) {
+                Some(older) => older.absorb(request),
+                None => drop(merged.insert(request.secret.clone(), request)),
             }
-            if older.issuer.is_none() {
-                (older.issuer, older.cert_manager) = (request.issuer, request.cert_manager);
-            }
-            older.is_optional &= request.is_optional;
         }
-        merged
+        let notes = private.iter().filter_map(|it| it.left_out_of(merged.get(&it.secret)?)).collect();
+        (merged, notes)
+    }
+
+    fn is_public(&self) -> bool {
+        self.issuer.as_deref() == Some("acme")
+    }
+
+    fn absorb(&mut self, newer: Self) {
+        for (host, by) in newer.hosts {
+            self.hosts.entry(host).or_insert(by);
+        }
+        if self.issuer.is_none() {
+            (self.issuer, self.cert_manager) = (newer.issuer, newer.cert_manager);
+        }
+        self.is_optional &= newer.is_optional;
+    }
+
+    fn left_out_of(&self, public: &Self) -> Option<Note> {
+        let names = Vec::from_iter(public.hosts.keys().cloned());
+        let host = self.hosts.keys().find(|host| !covers(&names, host))?;
+        let why = "a public CA issues it for another object; name the same issuer, or another Secret";
+        Some(warning(&self.by, INCOMPLETE, format!("{host} is left out of Secret {}, since {why}", self.secret.name)))
     }
 }

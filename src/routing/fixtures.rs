@@ -11,6 +11,7 @@ use skein_base::time::Wall;
 use skein_object::{Key, gateway, kinds};
 use skein_state::store::{Change, Entry, Snapshot, WatchEvent};
 
+use super::http::traefik::ingress_route;
 use super::reader::{Reader, text};
 use super::status;
 
@@ -21,7 +22,9 @@ pub(super) const CREATED: &str = "2025-11-23T07:25:30Z";
 pub(super) fn upsert(view: &mut Snapshot, object: Value) -> Arc<WatchEvent> {
     let key = Key::of(&object).unwrap_or_else(|| {
         let meta = &object["metadata"];
-        Key::new(gateway::kind(text(&object["kind"])), text(&meta["namespace"]), text(&meta["name"]))
+        let name = text(&object["kind"]);
+        let kind = ingress_route::kinds().find(|it| it.kind == name).unwrap_or_else(|| gateway::kind(name));
+        Key::new(kind, text(&meta["namespace"]), text(&meta["name"]))
     });
     upsert_at(view, key, object)
 }
@@ -119,6 +122,7 @@ pub(super) fn yaml_object(kind: &str, name: &str, spec: &str) -> Value {
         "Service" | "Pod" => "v1",
         "Deployment" => "apps/v1",
         "Ingress" | "NetworkPolicy" => "networking.k8s.io/v1",
+        "IngressRoute" => "traefik.io/v1alpha1",
         _ => "gateway.networking.k8s.io/v1",
     };
     let spec: Value = serde_yaml_ng::from_str(&format!("{{{spec}}}")).expect("YAML");

@@ -1,4 +1,4 @@
-"""Manifests written for k3s: the classes that it preinstalls, Traefik's annotations and Middlewares, and HelmChart.
+"""Manifests written for k3s: the classes that it preinstalls, Traefik's annotations, Middlewares and IngressRoutes, and HelmChart.
 
 With SKEIN_TRAEFIK set to a Traefik 3 binary, that must pass the table of cases too, configured as k3s configures it.
 """
@@ -7,6 +7,7 @@ import base64
 import hashlib
 import json
 import os
+import ssl
 import subprocess
 import sys
 import unittest
@@ -17,6 +18,7 @@ from types import SimpleNamespace
 sys.path[:0] = [str(Path(__file__).resolve().parents[1] / name) for name in ("lib", "nginx")]
 import backends
 import gateways
+import pki
 import wire
 from case import Reply, Request, ingress, path, secret
 from commands import eventually
@@ -159,6 +161,22 @@ def routed(name, *paths, of=None, kind="traefik", **router):
     return ingress(*paths, name=name, host=f"{of or name}.test", annotations=annotations, spec={"ingressClassName": kind})
 
 
+def ingress_route(name, *routes, group="traefik.io", metadata=None, **spec):
+    return {"apiVersion": f"{group}/v1alpha1", "kind": "IngressRoute", "metadata": {"name": name} | (metadata or {}), "spec": {"routes": routes} | spec}
+
+
+def rule(match, *services, **more):
+    return {"kind": "Rule", "match": match, "services": services or [to("echo")]} | more
+
+
+def to(service, **more):
+    return {"name": service, "port": 80} | more
+
+
+def why(subject):
+    return on("n1", "sh", "-c", f"agent why {subject} || true")
+
+
 def send(name, request=None, gateway="skein"):
     request = fill(request or Request(), name)
     backends.arrivals.clear()
@@ -287,7 +305,7 @@ class Habits(unittest.TestCase):
         apply(routed("closed", middlewares="default-waf@kubernetescrd"))
         self.assertEqual(send("closed").status, 503)
         self.assert_warned("closed", "Middleware default/waf cannot be applied: spec.plugin is not supported")
-        self.assertIn("spec.plugin", on("n1", "sh", "-c", "agent why ingress/closed || true"))
+        self.assertIn("spec.plugin", why("ingress/closed"))
         apply(middleware("waf", {"addPrefix": {"prefix": "/x"}}))
         self.assertEqual(send("closed").status, 200)
         self.assertIn("basic-0", kubectl("get", "middlewares"))
@@ -308,12 +326,72 @@ class Habits(unittest.TestCase):
         apply(shared, routed("shared", middlewares="sso-login@kubernetescrd"))
         self.assertEqual([send("shared", Request(replies={"auth": Reply(status)})).status for status in (200, 403)], [200, 403])
 
+    def test_4_ingress_route_rules_priorities_and_weights(self):
+        apply(ingress_route(
+            "rules", rule("Host(`rules.test`) || Host(`alias.test`)", priority=2),
+            rule("Host(`rules.test`) && PathPrefix(`/low`)", to("other"), priority=1),
+            rule("Host(`rules.test`) && (Path(`/one`) || PathRegexp(`^/v[0-9]+$`))", to("other", port="web")),
+            rule("Host(`rules.test`) && PathPrefix(`/api`)", to("secure", scheme="https"), middlewares=[{"name": "strip-0"}]),
+            rule("Host(`split.test`)", to("errors", weight=0), to("echo", weight=4), to("other")),
+            rule("Host(`sticky.test`)", to("pool", passHostHeader=False, sticky={"cookie": {"name": "own", "httpOnly": True}}))))
+        wanted = {"/low": b"echo", "/one": b"other", "/one/": b"echo", "/v12": b"other", "/api/x": b"secure"}
+        self.assertEqual({target: send("rules", Request(target)).body for target in wanted}, wanted)
+        self.assertEqual(backends.arrivals[0].target, "/x")
+        self.assertEqual(send("alias", Request("/one", tls=True)).body, b"echo")
+        shares = [send("split").body for _ in range(150)]
+        self.assertEqual(set(shares), {b"echo", b"other"})
+        self.assertGreater(shares.count(b"echo"), 90)
+        first = send("sticky")
+        self.assertEqual(backends.arrivals[0].headers["host"], gateways.words[first.body.decode()])
+        self.assertRegex(first.headers["set-cookie"], "^own=.*HttpOnly")
+        cookie = {"Cookie": first.headers["set-cookie"].split(";")[0]}
+        self.assertEqual({send("sticky", Request("/", cookie)).body for _ in range(12)}, {first.body})
+        self.assertEqual(gateways.warnings(["rules"]), [])
+        self.assertIn("is served", why("ingressroute/rules"))
+
+    def test_4_ingress_route_entry_points_and_certificates(self):
+        chain, key = map(pki.text, pki.issue("own", names=["own.test"]))
+        noop = {"name": "noop@internal", "kind": "TraefikService"}
+        apply(secret({"tls.crt": chain, "tls.key": key}, "own", "kubernetes.io/tls"),
+              ingress_route("own", rule("Host(`own.test`)", middlewares=[{"name": "basic-0"}]), entryPoints=["websecure"], tls={"secretName": "own"}),
+              ingress_route("own-web", rule("Host(`own.test`)", noop, middlewares=[{"name": "scheme-0"}]), entryPoints=["web"], group="traefik.containo.us"),
+              ingress_route("issued", rule("Host(`issued.test`)"), tls={"certResolver": "le"}, metadata={"annotations": {"skein.dev/certificate": "cluster"}}))
+        answers = [send("own", request) for request in (Request(), Request(tls=True), Request("/", LOGIN, tls=True))]
+        self.assertEqual([answer.status for answer in answers], [301, 401, 200])
+        self.assertEqual(answers[2].certificate, ssl.PEM_cert_to_DER_cert(chain))
+        self.assertEqual(send("issued").status, 404)
+        eventually("the issued certificate", lambda: ssl.DER_cert_to_PEM_cert(send("issued", Request(tls=True)).certificate)
+                   in base64.b64decode(get("secret", "issued-certresolver")["data"]["tls.crt"]).decode())
+
+    def test_4_ingress_route_fails_closed(self):
+        faulty = ingress_route("faulty", rule("Host(`faulty.test`)"), rule("Host(`faulty.test`) && Path(`/a`) && ClientIP(`192.0.2.1`)"),
+                               rule("Host(`faulty.test`) && Path(`/b`)", middlewares=[{"name": "sso@file"}]))
+        self.assertIn("Warning: spec.routes[1] fails closed", kubectl_said("apply", "-f", "-", stdin=listed([faulty]))[1])
+        apply(ingress_route("mutual", rule("Host(`mutual.test`)"), tls={"options": {"name": "mtls"}}))
+        self.assertEqual([send("faulty", Request(target)).status for target in ("/", "/a", "/b", "//%62")], [200, 503, 503, 503])
+        self.assertEqual(send("mutual", Request(tls=True)).status, 503)
+        for name, text in [("faulty", "cannot match ClientIP"), ("faulty", "sso@file is not a Middleware"), ("mutual", "spec.tls.options")]:
+            self.assert_warned(name, text)
+            self.assertIn(text, why(f"ingressroute/{name}"))
+
+    def test_4_ingress_route_stays_in_its_namespace(self):
+        kubectl("create", "namespace", "guest")
+        kubectl("-n", "guest", "create", "role", "routes", "--verb=create", "--resource=ingressroutes.traefik.io")
+        kubectl("-n", "guest", "create", "rolebinding", "bob", "--role=routes", "--user=bob")
+        create = "--as=bob", "-n", "guest", "create", "--validate=false", "-f", "-"
+        eventually("the right", lambda: kubectl(*create, stdin=listed([ingress_route("guest", rule("Host(`guest.test`)", to("echo", namespace="default")))])))
+        self.assertIn("belongs to another namespace", kubectl_said(*create, stdin=listed([ingress_route("taken", rule("Host(`plain.test`)"))]))[1])
+        eventually("the refusal", lambda: send("guest").status == 503)
+        apply({"apiVersion": "gateway.networking.k8s.io/v1beta1", "kind": "ReferenceGrant", "metadata": {"name": "guest"},
+               "spec": {"from": [{"group": "traefik.io", "kind": "IngressRoute", "namespace": "guest"}], "to": [{"group": "", "kind": "Service"}]}})
+        self.assertEqual(send("guest").status, 200)
+
     def test_5_kinds_without_a_controller_are_refused_with_their_replacement(self):
         for version, kind, spec, answer in [
             ("helm.cattle.io/v1", "HelmChart", {"chart": "oci://r.test/c", "version": "1 2"},
              "helm upgrade --install app oci://r.test/c --namespace=default --version='1 2'"),
             ("helm.cattle.io/v1", "HelmChartConfig", {"valuesContent": "a: b"}, "--reuse-values"),
-            ("traefik.io/v1alpha1", "IngressRoute", {"routes": []}, "write it as an Ingress or an HTTPRoute"),
+            ("traefik.io/v1alpha1", "IngressRouteTCP", {"routes": []}, "a TCPRoute or a TLSRoute"),
             ("traefik.io/v1alpha1", "TLSStore", {"defaultCertificate": {"secretName": "all"}}, "set default-certificate default/all"),
             ("traefik.io/v1alpha1", "ServersTransport", {"rootCAsSecrets": ["ca"]}, "use a BackendTLSPolicy"),
         ]:
@@ -333,16 +411,24 @@ class Habits(unittest.TestCase):
                     "spec": {"group": "traefik.io", "scope": "Namespaced", "names": {"kind": kind, "plural": f"{kind.lower()}s"},
                              "versions": [{"name": "v1alpha1", "served": True, "storage": True, "schema": schema}]}}
 
-        gateways.create([definition("Middleware"), definition("IngressRoute")])
+        apply(ingress_route("theirs", rule("Host(`theirs.test`)")))
+        self.assertEqual(send("theirs").status, 200)
+        output = kubectl_said("create", "-f", "-", stdin=listed([definition("Middleware"), definition("IngressRoute")]))[1]
+        self.assertIn("Warning: the gateway now leaves all IngressRoutes to Traefik", output)
+        eventually("the handover", lambda: send("theirs").status == 404)
         route = {"apiVersion": "traefik.io/v1alpha1", "kind": "IngressRoute", "metadata": {"name": "dashboard"}, "spec": {}}
         code, output = kubectl_said("create", "-f", "-", stdin=listed([route, middleware("digest", {"digestAuth": {}})]))
         self.assertEqual(code, 0, output)
-        self.assertIn("Warning: Traefik is not installed", output)
+        self.assertIn("Warning: Traefik's CRD is installed", output)
         self.assertIn("spec.digestAuth is not supported", output)
         self.assertEqual(send("basic").status, 401)
+        command = "annotate --overwrite crd ingressroutes.traefik.io skein.dev/serve=true"
+        self.assertIn(command, why("ingressroute/theirs"))
+        kubectl(*command.split())
+        eventually("the route", lambda: send("theirs").status == 200)
         apply({"apiVersion": "networking.k8s.io/v1", "kind": "IngressClass", "metadata": {"name": "traefik"},
                "spec": {"controller": "traefik.io/ingress-controller"}})
-        self.assertEqual(send("plain").status, 404)
+        self.assertEqual([send(name).status for name in ("plain", "theirs")], [404, 404])
         self.assertNotIn("Warning", kubectl_said("create", "-f", "-", stdin=listed([route | {"metadata": {"name": "app"}}]))[1])
         self.assertTrue(get("ingress", "from-nginx")["status"]["loadBalancer"])
         code, output = kubectl_said("create", "service", "loadbalancer", "traefik", "--tcp=80:8000", "--tcp=443:8443")

@@ -1,34 +1,34 @@
 //! The custom kinds that k3s preinstalls: Traefik's and those of its Helm controller.
 //!
 //! They are served from built-in CRDs that are not stored, so the real ones can be installed at any time. The gateway
-//! applies Middlewares. Creating any other kind is refused with its replacement, until its real CRD exists;
-//! from then on it gets a warning, until Traefik's IngressClass exists too.
+//! applies Middlewares and IngressRoutes. Creating any other kind is refused with its replacement, until its real CRD
+//! exists; from then on it gets a warning, until Traefik's IngressClass exists too.
 
 mod helm;
+mod ingress_routes;
 
 use serde_json::{Value, json};
 
 use skein_insight::text::quote;
 use skein_object::Key;
 use skein_object::admission::Operation;
-use skein_object::kinds::{CUSTOM_RESOURCE_DEFINITION, INGRESS_CLASS};
+use skein_object::kinds::CUSTOM_RESOURCE_DEFINITION;
 use skein_object::write::Part;
-use skein_routing::http::traefik::{self, GROUP as TRAEFIK, LEGACY_GROUP};
+use skein_routing::http::traefik::{self, GROUP as TRAEFIK, LEGACY_GROUP, ingress_route};
+use skein_routing::reader::Reader;
 use skein_state::store::Snapshot;
 
 use super::admission::ProposedWrite;
 use super::status::Status;
 
 const HELM: &str = "helm.cattle.io";
-const TRAEFIK_CONTROLLER: &str = "traefik.io/ingress-controller";
-const USE_INGRESS: &str = "write it as an Ingress or an HTTPRoute, which can use the same Middlewares";
 
 /// The group, kind and replacement of each kind.
 const KINDS: [(&str, &str, &str); 14] = [
     (HELM, "HelmChart", ""),
     (HELM, "HelmChartConfig", ""),
     (TRAEFIK, "Middleware", ""),
-    (TRAEFIK, "IngressRoute", USE_INGRESS),
+    (TRAEFIK, "IngressRoute", ""),
     (TRAEFIK, "IngressRouteTCP", "use a Service of type LoadBalancer, a TCPRoute or a TLSRoute"),
     (TRAEFIK, "IngressRouteUDP", "use a Service of type LoadBalancer or a UDPRoute"),
     (TRAEFIK, "MiddlewareTCP", "restrict clients with loadBalancerSourceRanges on a Service of type LoadBalancer"),
@@ -42,7 +42,7 @@ const KINDS: [(&str, &str, &str); 14] = [
     (TRAEFIK, "TLSStore", "name the Secret in spec.tls of the Ingress, or make it the gateway's default certificate"),
     (TRAEFIK, "TraefikService", "use the weighted backendRefs and the RequestMirror filter of an HTTPRoute"),
     (LEGACY_GROUP, "Middleware", ""),
-    (LEGACY_GROUP, "IngressRoute", USE_INGRESS),
+    (LEGACY_GROUP, "IngressRoute", ""),
 ];
 
 /// Iterates over the built-in CRDs. They keep all fields, so that the gateway can refuse those that it does not know.
@@ -64,14 +64,22 @@ pub fn definitions() -> impl Iterator<Item = Value> {
 ///
 /// # Errors
 /// 403 for a new object of a built-in CRD that nothing would act on.
-pub fn check(view: &Snapshot, proposed: &ProposedWrite<'_>, object: &Value) -> Result<Option<String>, Status> {
+pub fn check(
+    view: &Snapshot,
+    level: u32,
+    proposed: &ProposedWrite<'_>,
+    object: &Value,
+) -> Result<Option<String>, Status> {
     let (key, kind) = (proposed.key, proposed.key.kind);
+    if *kind == CUSTOM_RESOURCE_DEFINITION && proposed.operation == Operation::Create {
+        return Ok(ingress_routes::definition_warning(view, &key.name, object));
+    }
     let found = KINDS.into_iter().find(|(group, name, _)| (*group, *name) == (kind.group, kind.kind));
     let Some((.., replacement)) = found.filter(|_| proposed.part == Part::Spec) else { return Ok(None) };
     let definition = Key::cluster(&CUSTOM_RESOURCE_DEFINITION, format!("{}.{}", kind.plural, kind.group));
     let is_stored = view.get(&definition).is_some();
     // Traefik's CRDs are often applied without Traefik, because manifests need them elsewhere.
-    if is_stored && (kind.group == HELM || has_traefik(view)) {
+    if is_stored && (kind.group == HELM || Reader::track(view, ingress_route::has_traefik).0) {
         return Ok(None);
     }
     let why = match kind.kind {
@@ -79,16 +87,13 @@ pub fn check(view: &Snapshot, proposed: &ProposedWrite<'_>, object: &Value) -> R
             let why = traefik::check_fields(&object["spec"]).err();
             return Ok(why.map(|why| format!("routes that use this Middleware will answer 503: {why}")));
         }
+        ingress_route::KIND => return ingress_routes::check(view, level, proposed, object),
         "ServersTransport" if only_skips_verification(&object["spec"]) => return Ok(None),
         "HelmChart" => helm::chart_refusal(&key.namespace, object),
         "HelmChartConfig" => helm::config_refusal(&key.namespace, object),
         _ => traefik_refusal(key, &object["spec"], replacement),
     };
     if is_stored || proposed.operation != Operation::Create { Ok(Some(why)) } else { Err(Status::forbidden(key, &why)) }
-}
-
-fn has_traefik(view: &Snapshot) -> bool {
-    view.list(&INGRESS_CLASS, None).any(|class| class.value()["spec"]["controller"] == TRAEFIK_CONTROLLER)
 }
 
 /// Returns whether a ServersTransport asks for no more than the gateway does with Traefik's HTTPS backends anyway.

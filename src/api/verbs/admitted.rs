@@ -228,7 +228,12 @@ impl Request<'_> {
             self.api.check_pod_security(proposed, Objects { new: &written.object, old: current }, self.annotations)?;
         written.warnings.extend(warnings);
         let view = self.api.handle.snapshot();
-        written.warnings.extend(crate::k3s::check(&view, proposed, &written.object)?);
+        written.warnings.extend(crate::k3s::check(
+            &view,
+            self.api.handle.trust_state().level,
+            proposed,
+            &written.object,
+        )?);
         if *proposed.key.kind == skein_object::kinds::SERVICE && proposed.part == Part::Spec {
             if let Some(index) = taken_port(&view, proposed.key, &written.object, current) {
                 let port = &written.object["spec"]["ports"][index];

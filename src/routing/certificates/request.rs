@@ -7,6 +7,7 @@ use skein_object::{Key, Note, kinds};
 use skein_state::store::Entry;
 
 use crate::events::warning;
+use crate::http::traefik::ingress_route;
 use crate::reader::Object;
 
 use super::cert_manager::CertManagerAnnotations;
@@ -39,7 +40,7 @@ impl CertRequest {
             hosts: hosts.filter(|host| !host.is_empty()).map(|host| (host, Arc::clone(&object.entry))).collect(),
             issuer,
             cert_manager,
-            is_optional: *object.entry.key.kind == kinds::INGRESS,
+            is_optional: *object.entry.key.kind == kinds::INGRESS || ingress_route::is_kind(object.entry.key.kind),
         })
     }
 

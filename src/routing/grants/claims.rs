@@ -15,6 +15,7 @@ use skein_state::store::Entry;
 use skein_updates::backups::HOOK;
 
 use crate::addresses::{AddressRequest, Allocation, Pool};
+use crate::http::traefik::ingress_route::{self, IngressRoute};
 use crate::members::{self, Member};
 use crate::reader::Reader;
 use crate::status::{is_managed, request_of};
@@ -79,6 +80,9 @@ impl<'r, 'a> Claims<'r, 'a> {
         match (key.kind.group, key.kind.kind) {
             _ if object.is_null() => Ok(BTreeSet::new()),
             _ if *key.kind == kinds::INGRESS => hosts::of_ingress(object),
+            _ if ingress_route::is_kind(key.kind) && !ingress_route::is_left_to_traefik(self.reader, key.kind) => {
+                hosts::of_ingress(&IngressRoute::of(object).outline())
+            }
             _ if *key.kind == kinds::SERVICE => self.of_service(key, object),
             _ if *key.kind == kinds::POD => of_pod(object),
             (gateway::GROUP, "Gateway") => self.of_gateway(object),
@@ -90,7 +94,7 @@ impl<'r, 'a> Claims<'r, 'a> {
     /// Lists what the stored objects of some namespaces hold.
     pub fn held(&self, includes: impl Fn(&str) -> bool) -> Vec<Held<'a>> {
         let web = ROUTES.into_iter().chain(["Gateway"]).map(gateway::kind);
-        let all = web.chain([&kinds::INGRESS, &kinds::SERVICE]).chain(WORKLOADS);
+        let all = web.chain([&kinds::INGRESS, &kinds::SERVICE]).chain(ingress_route::kinds()).chain(WORKLOADS);
         let entries = all.flat_map(|kind| self.reader.any(kind).list(kind, None));
         let mut held = Vec::new();
         for entry in entries.filter(|entry| includes(&entry.key.namespace) && may_hold(entry)) {

@@ -313,3 +313,20 @@ proptest! {
         }
     }
 }
+
+#[test]
+fn an_ingress_route_claims_and_holds_hosts() {
+    let route = |rule: &str| guest("IngressRoute", &format!("routes: [{{match: '{rule}'}}]"));
+    let view = cluster([moved("shop", route("Host(`a.test`)"))]);
+    assert_eq!(needs(&view, &moved("guest", ingress("a.test"))), ["host:a.test"]);
+    let key = Key::new(crate::http::traefik::ingress_route::kinds().next().unwrap(), "guest", "new");
+    for (rule, wanted) in [
+        ("Host(`b.test`) || Host(`A.test.`)", "host:a.test"),
+        ("Host(`a.test`) && Method(`GET`)", "host:a.test"),
+        ("PathPrefix(`/`)", "host:*"),
+        ("Host(`b.test`)", ""),
+    ] {
+        let found = missing(&view, &key, (&route(rule), &Value::Null), |_| true).unwrap();
+        assert_eq!(found.iter().map(|it| it.0.to_string()).collect::<String>(), wanted, "{rule}");
+    }
+}

@@ -34,6 +34,7 @@ pub(crate) struct Report {
     pub gateways: Vec<Gateway>,
     pub routes: Vec<(Object, ParentStatuses)>,
     pub policies: Vec<(Object, ParentStatuses)>,
+    /// The Ingresses, followed by the outlines of the IngressRoutes.
     pub ingresses: Vec<Object>,
     /// The LAN address shared by all Ingresses.
     pub ingress_address: Option<Ipv4Addr>,

@@ -185,12 +185,15 @@ pub struct RouteMatch {
     pub(super) yields: bool,
     /// The path as an Ingress has it. Of two expressions of one length, ingress-nginx tries the greater text first.
     pub(super) written: String,
+    /// The priority of an IngressRoute's rule. It orders the matches of rank 0, which come after all paths of Ingresses.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub(super) priority: Option<i64>,
 }
 
 impl RouteMatch {
     pub(super) fn of(rule: usize, path: Matcher) -> Self {
         let (method, headers, query, is_guarded, yields, written) = Default::default();
-        Self { rule, path, method, headers, query, is_guarded, yields, written }
+        Self { rule, path, method, headers, query, is_guarded, yields, written, priority: None }
     }
 
     /// Returns the expression that the path must match as well. If it does not, the request has to be routed again
@@ -223,14 +226,22 @@ impl RouteMatch {
                 .all(|(name, matcher)| parameter(name).is_some_and(|(_, value)| matcher.matches(&value, &[])))
     }
 
-    fn rank(&self) -> Reverse<(usize, bool, &str, bool, usize, usize)> {
+    fn rank(&self) -> impl Ord {
         let Self { path, written, method, headers, query, .. } = self;
-        Reverse((path.length(), written.is_empty(), written, method.is_some(), headers.len(), query.len()))
+        Reverse((
+            path.length(),
+            self.priority,
+            written.is_empty(),
+            written,
+            method.is_some(),
+            headers.len(),
+            query.len(),
+        ))
     }
 
     fn has_same_conditions(&self, other: &Self) -> bool {
-        (&self.path, &self.method, &self.headers, &self.query, self.yields)
-            == (&other.path, &other.method, &other.headers, &other.query, other.yields)
+        (&self.path, &self.method, &self.headers, &self.query, self.yields, self.priority)
+            == (&other.path, &other.method, &other.headers, &other.query, other.yields, other.priority)
     }
 }
 
@@ -257,6 +268,7 @@ impl Paths {
     /// Inserts a match after those of equal rank. If an identical one exists, returns its rule instead.
     pub(super) fn add(&mut self, route_match: RouteMatch) -> Option<usize> {
         let list = match &route_match.path {
+            path if route_match.priority.is_some() && path.length() == 0 => &mut self.rest,
             Matcher::Exact(path) => self.exact.entry(path.clone()).or_default(),
             Matcher::Prefix(path) => self.prefixes.entry(path.clone()).or_default(),
             Matcher::TextPrefix(path) => {

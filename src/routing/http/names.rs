@@ -8,13 +8,15 @@ use std::net::Ipv4Addr;
 
 use serde_json::{Value, json};
 
+use skein_base::transport::Protocol;
 use skein_object::{Key, Selector, kinds};
 
 use crate::networks::NETWORK_PREFIX;
 use crate::reader::{Object, items, text};
 
 use super::builder::Builder;
-use super::rule::BackendAddress;
+use super::conditions::Rejection;
+use super::rule::{BackendAddress, Upstream};
 
 /// Maximum length of a chain of ExternalName Services.
 const MAX_ALIASES: usize = 8;
@@ -58,6 +60,22 @@ impl Builder<'_> {
             host = text(&spec["externalName"]).to_owned();
         }
         Err(format!("{host} leads through more than {MAX_ALIASES} ExternalName Services"))
+    }
+
+    /// Resolves a Service's port for an Ingress or IngressRoute of the namespace `user`.
+    pub(super) fn ingress_backend(
+        &mut self,
+        user: &str,
+        (namespace, name): (&str, &str),
+        port: &Value,
+    ) -> Result<Upstream, Rejection> {
+        let (mut upstream, _) = self.backends.service(namespace, name, port, Protocol::Tcp)?;
+        if let BackendAddress::Named(host, port) = &upstream.destination {
+            let refused = |why| format!("the ExternalName of Service {name} is not permitted: {why}");
+            let place = self.resolve(user, host, *port, Purpose::Backend);
+            upstream.destination = place.map_err(|why| ("BackendNotPermitted", refused(why)))?;
+        }
+        Ok(upstream)
     }
 
     /// Returns the Service that a host or ClusterIP belongs to, and the host's full name in the cluster's DNS.

@@ -15,6 +15,7 @@ use crate::routes::{Backends, Routes};
 
 use super::matching::Paths;
 use super::rule::{Filter, Rule};
+use super::traefik::ingress_route;
 use super::web::{GatewayConfig, GatewayPort};
 
 /// The Node annotation that lists its advertised addresses, each `HOST:PORT`.
@@ -37,7 +38,7 @@ pub fn gateway_config(reader: &Reader, node: &str) -> GatewayConfig {
         return web;
     }
     let mut published = BTreeSet::new();
-    for kind in ROUTE_KINDS.map(gateway::kind).into_iter().chain([&kinds::INGRESS]) {
+    for kind in ROUTE_KINDS.map(gateway::kind).into_iter().chain([&kinds::INGRESS]).chain(ingress_route::kinds()) {
         published.extend(reader.labelled(kind, PUBLIC).iter().filter(|it| is_published(it)).map(Object::title));
     }
     // Private matches stay, or a published `/` would serve the `/admin` that a private Ingress guards.

@@ -5,6 +5,8 @@ use serde_json::Value;
 use skein_object::{Key, gateway, kinds};
 use skein_state::store::Entry;
 
+use crate::http::traefik::ingress_route;
+
 /// Lists the objects that a message names as `Kind namespace/name`.
 pub fn mentions(message: &str) -> Vec<Key> {
     let words: Vec<&str> = message.split(' ').collect();
@@ -13,6 +15,7 @@ pub fn mentions(message: &str) -> Vec<Key> {
             "Service" => &kinds::SERVICE,
             "Secret" => &kinds::SECRET,
             "Ingress" => &kinds::INGRESS,
+            ingress_route::KIND => ingress_route::kinds().next()?,
             "NetworkPolicy" => &kinds::NETWORK_POLICY,
             name @ ("Gateway" | "HTTPRoute" | "GRPCRoute" | "TLSRoute" | "TCPRoute" | "UDPRoute"
             | "BackendTLSPolicy") => gateway::kind(name),

@@ -58,10 +58,12 @@ pub fn address_requests(report: &Report) -> Vec<AddressRequest> {
         is_web: true,
         ..AddressRequest::default()
     });
-    let ingresses = report.ingresses.first().map(|_| AddressRequest {
+    let ingresses = report.ingresses.first().map(|first| AddressRequest {
         owner: "the Ingresses".into(),
         ports: INGRESS_PORTS.into(),
         current: report.ingress_address.map(Allocation::Lan),
+        // An IngressRoute has no status in which to store an address.
+        stays_on_nodes: *first.entry.key.kind != kinds::INGRESS,
         is_web: true,
         ..AddressRequest::default()
     });
@@ -134,7 +136,9 @@ fn write_ingress_statuses(
     for ingress in ingresses {
         let (balancer, problem) = if ingress.spec()["tls"][0].is_null() { &plain } else { &secured };
         let balancer = http::publish::ingress_status(ingress, balancer, allocation, members);
-        plan.set_status(ingress, [("loadBalancer", balancer)]);
+        if *ingress.entry.key.kind == kinds::INGRESS {
+            plan.set_status(ingress, [("loadBalancer", balancer)]);
+        }
         problem.iter().for_each(|why| plan.warn(&ingress.entry, "PortUnavailable", why.clone()));
     }
 }

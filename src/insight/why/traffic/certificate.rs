@@ -168,9 +168,9 @@ fn other_names(user: &Key, usage: &SecretUse, leaf: &Leaf) -> Option<Finding> {
     (!uncovered.is_empty()).then(|| finding.hop(HOP).command(replace(&usage.secret)))
 }
 
-/// Returns whether the default certificate stands in for a missing Secret, which only an Ingress allows.
+/// Returns whether the default certificate stands in for a missing Secret, which a Gateway does not allow.
 fn uses_default(context: &Context<'_>, user: &Key, usage: &SecretUse) -> bool {
-    *user.kind == kinds::INGRESS && Reader::track(context.scope.snapshot, |it| default_covers(it, &usage.hosts)).0
+    user.kind.kind != "Gateway" && Reader::track(context.scope.snapshot, |it| default_covers(it, &usage.hosts)).0
 }
 
 /// Returns the messages of routing's warnings about `user` with one reason, if the user may read Events.

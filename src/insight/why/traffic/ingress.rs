@@ -24,14 +24,24 @@ pub fn explain(context: &Context<'_>, ingress: &Entry) -> Vec<Finding> {
     if let Some(finding) = class(context, key, &object) {
         return vec![finding];
     }
+    follow(context, key, &object, &secrets(key, &object), &backends(key, &object))
+}
+
+/// Explains an Ingress or IngressRoute that is not left to another controller.
+pub fn follow(
+    context: &Context<'_>,
+    key: &Key,
+    object: &Value,
+    secrets: &[SecretUse],
+    backends: &[Backend],
+) -> Vec<Finding> {
     let notes = context.notes(key).iter().filter(|note| may_tell(context, key, note));
-    let mut findings: Vec<_> = notes.filter_map(|note| of_note(context, key, &object, note)).collect();
-    let secrets = secrets(key, &object);
-    findings.extend(secrets.iter().flat_map(|usage| certificate::check(context, key, &object, usage)));
-    let (behind, lines) = backend::follow(context, key, &backends(key, &object));
+    let mut findings: Vec<_> = notes.filter_map(|note| of_note(context, key, object, note)).collect();
+    findings.extend(secrets.iter().flat_map(|usage| certificate::check(context, key, object, usage)));
+    let (behind, lines) = backend::follow(context, key, backends);
     findings.extend(behind);
     if findings.is_empty() && context.is_full() {
-        let addresses = exposure::addresses(context.status(key, &object));
+        let addresses = exposure::addresses(context.status(key, object));
         let at = if addresses.is_empty() { String::new() } else { format!(" at {}", support::list(&addresses)) };
         let summary = format!("{} is served{at}, and nothing that you may read is wrong on its path.", text::name(key));
         let certificates = secrets.iter().map(|usage| certificate::line(context, usage));
@@ -138,7 +148,8 @@ fn of_note(context: &Context<'_>, key: &Key, ingress: &Value, note: &Note) -> Op
             return is_hidden.then(|| certificate::unusable(context, key, &note.message));
         }
         "PortUnavailable" if !message.contains("is taken by") => {
-            let is_everywhere = exposure::addresses(context.status(key, ingress)).is_empty();
+            let is_everywhere =
+                *key.kind == kinds::INGRESS && exposure::addresses(context.status(key, ingress)).is_empty();
             return Some(exposure::host_port_taken(key, &message, is_everywhere).hop("client -> gateway"));
         }
         "PortUnavailable" => Finding::problem(
@@ -154,6 +165,11 @@ fn of_note(context: &Context<'_>, key: &Key, ingress: &Value, note: &Note) -> Op
         "InvalidRule" => {
             Finding::problem("RuleInvalid", key, format!("A rule of {name} is not served because it is invalid."))
         }
+        "UnsupportedRule" => Finding::problem(
+            "RuleInvalid",
+            key,
+            format!("A rule of {name} is not served because Skein cannot match it."),
+        ),
         "Unguarded" => Finding::problem(
             "AccessControlUnsupported",
             key,

@@ -6,6 +6,7 @@ mod context;
 mod exposure;
 mod gateway;
 mod ingress;
+mod ingress_route;
 mod policy;
 mod ports;
 mod route;
@@ -32,6 +33,7 @@ pub fn explain(scope: &Scope<'_>, entry: &Entry) -> Option<Vec<Finding>> {
     let findings = match kind.kind {
         _ if *kind == SERVICE => service::explain(context, entry),
         _ if *kind == INGRESS => ingress::explain(context, entry),
+        _ if ingress_route::is_kind(kind) => ingress_route::explain(context, entry),
         _ if *kind == SECRET => {
             let own = certificate::explain(context, entry)?;
             let mut findings = of_users(context, &entry.key);
@@ -59,7 +61,9 @@ pub fn problems(scope: &Scope<'_>, namespace: Option<&str>) -> Vec<Finding> {
     let gateways = scope.list(api::kind("Gateway"), namespace).into_iter().flat_map(|it| gateway::explain(context, it));
     let routes = ROUTE_KINDS.into_iter().flat_map(|kind| scope.list(api::kind(kind), namespace));
     let routes = routes.flat_map(|it| route::explain(context, it));
-    support::merged(services.chain(ingresses).chain(gateways).chain(routes))
+    let of_traefik = ingress_route::kinds().flat_map(|kind| scope.list(kind, namespace));
+    let of_traefik = of_traefik.flat_map(|it| ingress_route::explain(context, it));
+    support::merged(services.chain(ingresses).chain(of_traefik).chain(gateways).chain(routes))
 }
 
 /// Returns whether a Service is known to have no ready endpoint, or not to exist.
@@ -71,11 +75,13 @@ pub fn is_down(scope: &Scope<'_>, service: &Key) -> bool {
 /// Checks a TLS Secret for each Ingress and Gateway in its namespace that names it.
 fn of_users(context: &Context<'_>, secret: &Key) -> Vec<Finding> {
     let (scope, mut findings) = (context.scope, Vec::new());
-    for kind in [&INGRESS, api::kind("Gateway")] {
+    for kind in [&INGRESS, api::kind("Gateway")].into_iter().chain(ingress_route::kinds()) {
         for user in scope.list(kind, Some(&secret.namespace)) {
             let object = user.value();
             let uses = if *kind == INGRESS {
                 ingress::secrets(&user.key, &object)
+            } else if ingress_route::is_kind(kind) {
+                ingress_route::secrets(context, &user.key, &object)
             } else {
                 gateway::secrets(&user.key, &object)
             };

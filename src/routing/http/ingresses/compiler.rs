@@ -41,7 +41,7 @@ pub struct IngressCompiler<'a, 'b> {
     /// Hosts with a path that is a regular expression.
     expression_hosts: BTreeSet<Place>,
     /// The ports of the Ingresses that follow Traefik's rules, by [`Object::title`].
-    routers: BTreeMap<String, Router>,
+    pub routers: BTreeMap<String, Router>,
 }
 
 pub fn place(ingress: &Object, host: &str) -> Place {

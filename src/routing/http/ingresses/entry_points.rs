@@ -1,4 +1,4 @@
-//! Port 80 for the Ingresses that Traefik's annotations keep on port 443.
+//! Port 80 for the Ingresses and IngressRoutes that Traefik's entry points keep on port 443.
 //!
 //! Many k3s clusters redirect all of port 80 in Traefik's own settings, which do not come along. Without that redirect,
 //! an open `/` of the same host would serve a guarded `/admin` there.
@@ -13,31 +13,44 @@ use crate::http::web::Mode;
 use crate::reader::Object;
 
 use super::compiler::{IngressCompiler, Place, place};
+use super::ingress_routes::Served;
 use super::paths::{ingress_paths, wildcard};
 
 impl IngressCompiler<'_, '_> {
     /// Opens port 80, which HTTP-01 challenges need, and keeps guarded paths from other rules there.
-    pub(super) fn cover_plain_port(&mut self, all: &[(&Object, Annotations)]) {
+    pub(super) fn cover_plain_port(&mut self, all: &[(&Object, Annotations)], routes: &[Served]) {
         let (plain, secure): (Vec<_>, Vec<_>) = all.iter().partition(|(_, it)| it.router.serves(false));
+        let (plain_routes, secure_routes): (Vec<_>, Vec<_>) =
+            routes.iter().partition(|it| it.spec.router.serves(false));
+        if secure.is_empty() && secure_routes.is_empty() {
+            return;
+        }
+        self.add_plain("", None);
         let mut served = BTreeSet::new();
-        for (ingress, _) in plain.into_iter().filter(|_| !secure.is_empty()) {
+        for ingress in plain.into_iter().map(|it| it.0).chain(plain_routes.into_iter().map(|it| &it.object)) {
             served.extend(ingress_paths(ingress).iter().map(|entry| place(ingress, entry.host)));
             served.extend(ingress.spec().get("defaultBackend").map(|_| place(ingress, "")));
         }
-        for (ingress, annotations) in secure {
-            self.add_plain("", None);
-            if annotations.is_guarded() {
-                self.redirect_guarded(ingress, annotations, &served);
+        for (ingress, annotations) in secure.into_iter().filter(|(_, it)| it.is_guarded()) {
+            self.redirect_guarded(ingress, annotations, &served);
+        }
+        for Served { object, guarded, .. } in secure_routes {
+            for (host, route_match) in guarded.iter().filter(|(host, _)| is_served(&served, object, host)) {
+                let rule = self.redirect_rule(object);
+                self.add_plain(host, Some(&RouteMatch { rule, ..route_match.clone() }));
             }
         }
     }
 
-    fn redirect_guarded(&mut self, ingress: &Object, annotations: &Annotations, served: &BTreeSet<Place>) {
+    fn redirect_rule(&mut self, source: &Object) -> usize {
         // Behind a trusted proxy that has terminated TLS, there is no redirect.
         let filters = vec![Filter::Secure, Filter::Fail(404)];
-        let rule = self.builder.rule(Rule { source: ingress.title(), filters, ..Rule::default() });
-        let is_served = |host: &str| [host, &wildcard(host), ""].iter().any(|it| served.contains(&place(ingress, it)));
-        for entry in ingress_paths(ingress).iter().filter(|entry| is_served(entry.host)) {
+        self.builder.rule(Rule { source: source.title(), filters, ..Rule::default() })
+    }
+
+    fn redirect_guarded(&mut self, ingress: &Object, annotations: &Annotations, served: &BTreeSet<Place>) {
+        let rule = self.redirect_rule(ingress);
+        for entry in ingress_paths(ingress).iter().filter(|entry| is_served(served, ingress, entry.host)) {
             let test = entry.matcher(annotations).unwrap_or_else(|_| entry.widest_matcher());
             for path in Router::string_prefix(&test).into_iter().chain([test]) {
                 self.add_plain(entry.host, Some(&RouteMatch::of(rule, path)));
@@ -53,4 +66,8 @@ impl IngressCompiler<'_, '_> {
             }
         }
     }
+}
+
+fn is_served(served: &BTreeSet<Place>, object: &Object, host: &str) -> bool {
+    [host, &wildcard(host), ""].iter().any(|it| served.contains(&place(object, it)))
 }

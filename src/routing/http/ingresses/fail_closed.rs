@@ -36,12 +36,12 @@ impl IngressCompiler<'_, '_> {
 
     /// Closes the paths of a guarded Ingress whose class does not exist, if other Ingresses in its namespace would
     /// serve them.
-    pub(super) fn close_classless(&mut self, ingress: &Object, served: &[Object]) {
+    pub(super) fn close_classless(&mut self, ingress: &Object, served: &[&Object]) {
         let annotations = Annotations::of(ingress, self.builder);
         if !annotations.is_guarded() {
             return;
         }
-        let neighbours = || served.iter().filter(|other| other.namespace() == ingress.namespace());
+        let neighbours = || served.iter().copied().filter(|other| other.namespace() == ingress.namespace());
         let has_default = neighbours().any(|other| other.spec()["defaultBackend"].is_object());
         let hosts: BTreeSet<_> = neighbours().flat_map(ingress_paths).map(|entry| entry.host).collect();
         let is_served = |host: &str| has_default || hosts.iter().any(|other| intersection(other, host).is_some());

@@ -2,16 +2,13 @@
 
 use serde_json::Value;
 
-use skein_base::transport::Protocol;
-
 use crate::http::annotations::parser::{Location, Phase};
 use crate::http::annotations::{Annotations, Canary, balance_canary};
 use crate::http::expression;
 use crate::http::matching::{Matcher, RouteMatch};
-use crate::http::names::Purpose;
-use crate::http::rule::{BackendAddress, Filter, Rule, Upstream, WeightedBackend};
+use crate::http::rule::{Filter, Rule, Upstream, WeightedBackend};
 use crate::http::traefik::Router;
-use crate::reader::{Object, text};
+use crate::reader::Object;
 
 use super::compiler::{IngressCompiler, MainPath, place};
 use super::paths::IngressPath;
@@ -131,18 +128,9 @@ impl IngressCompiler<'_, '_> {
     fn upstream(&mut self, ingress: &Object, service: &Value) -> Result<Upstream, u16> {
         let port = service["port"].get("name").filter(|name| *name != "").unwrap_or(&service["port"]["number"]);
         let found = match service["name"].as_str() {
-            Some(name) => self.builder.backends.service(ingress.namespace(), name, port, Protocol::Tcp),
+            Some(name) => self.builder.ingress_backend(ingress.namespace(), (ingress.namespace(), name), port),
             None => Err(("BackendNotFound", "the backend must be a Service".into())),
         };
-        let found = found.and_then(|(mut upstream, _)| {
-            if let BackendAddress::Named(host, port) = &upstream.destination {
-                let place = self.builder.resolve(ingress.namespace(), host, *port, Purpose::Backend);
-                let refused =
-                    |why| format!("the ExternalName of Service {} is not permitted: {why}", text(&service["name"]));
-                upstream.destination = place.map_err(|why| ("BackendNotPermitted", refused(why)))?;
-            }
-            Ok(upstream)
-        });
         found.map_err(|(reason, why)| self.builder.warn(ingress, reason, why)).or(Err(503))
     }
 

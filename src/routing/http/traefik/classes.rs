@@ -55,9 +55,12 @@ fn request_certificate(ingress: &mut Object) {
     let hosts = items(&ingress.spec()["rules"]).filter_map(|rule| rule["host"].as_str());
     let hosts: BTreeSet<_> = hosts.filter(|host| !host.is_empty() && !covered.contains(host)).collect();
     if !hosts.is_empty() && tls.iter().all(|tls| !tls["hosts"][0].is_null()) {
-        let name = &ingress.entry.key.name;
-        let name = name.get(..MAX_NAME_BYTES).unwrap_or(name).trim_end_matches(['.', '-']);
-        tls.push(json!({"hosts": hosts, "secretName": format!("{name}-certresolver")}));
+        tls.push(json!({"hosts": hosts, "secretName": resolver_secret(&ingress.entry.key.name)}));
         ingress.value["spec"]["tls"] = tls.into();
     }
+}
+
+/// Returns the name of the Secret for an object that names a certificate resolver.
+pub fn resolver_secret(name: &str) -> String {
+    format!("{}-certresolver", name.get(..MAX_NAME_BYTES).unwrap_or(name).trim_end_matches(['.', '-']))
 }

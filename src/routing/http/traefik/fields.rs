@@ -1,9 +1,10 @@
-//! The types and fields of Middlewares that are implemented.
+//! The types and fields of Middlewares and IngressRoutes that are implemented.
 
 use serde_json::Value;
 
-/// The fields of each type of Middleware, as `NAME:TYPE`. A type is `string`, `bool`, `count`, `scalar`, `list` (of
-/// strings), `map` (of strings), `counts` (a map of them), an entry of [`PARTS`], or a list of one, written with a leading `*`.
+/// The fields of each type of Middleware, as `NAME:TYPE`. A type is `string`, `bool`, `count`, `integer`, `scalar`,
+/// `list` (of strings), `map` (of strings), `counts` (a map of them), `any`, an entry of [`PARTS`], or a list of one,
+/// written with a leading `*`.
 const TYPES: [(&str, &str); 19] = [
     ("addPrefix", "prefix:string"),
     ("basicAuth", "secret:string realm:string removeHeader:bool headerField:string"),
@@ -50,13 +51,28 @@ const TYPES: [(&str, &str); 19] = [
     ("stripPrefixRegex", "regex:list"),
 ];
 
-/// The fields of nested objects.
-const PARTS: [(&str, &str); 5] = [
+/// The fields of nested objects, and those of an IngressRoute.
+const PARTS: [(&str, &str); 11] = [
     ("reference", "name:string namespace:string"),
     ("service", "name:string namespace:string port:scalar kind:string"),
     ("source", "ipStrategy:strategy requestHeaderName:string requestHost:bool"),
     ("strategy", "depth:count excludedIPs:list"),
     ("tls", "insecureSkipVerify:bool"),
+    ("ingressRoute", "entryPoints:list ingressClassName:string routes:*any tls:routeTls"),
+    ("routeTls", "secretName:string certResolver:string domains:*any options:reference store:reference"),
+    (
+        "route",
+        "match:string kind:string priority:integer syntax:string middlewares:*reference services:*backend \
+         observability:any",
+    ),
+    (
+        "backend",
+        "name:string namespace:string port:scalar kind:string weight:count scheme:string passHostHeader:bool \
+         sticky:sticky strategy:string serversTransport:string nativeLB:bool nodePortLB:bool responseForwarding:any \
+         healthCheck:any passiveHealthCheck:any",
+    ),
+    ("sticky", "cookie:cookie"),
+    ("cookie", "name:string path:string domain:string maxAge:integer secure:bool httpOnly:bool sameSite:string"),
 ];
 
 /// Returns the type of a Middleware and its settings.
@@ -89,12 +105,15 @@ fn check_object(path: &str, object: &Value, fields: &str) -> Result<(), String> 
     Ok(())
 }
 
-fn check_value(path: &str, value: &Value, kind: &str) -> Result<(), String> {
+/// Checks that the field at `path` has the type `kind`.
+pub fn check_value(path: &str, value: &Value, kind: &str) -> Result<(), String> {
     if let Some((_, fields)) = PARTS.iter().find(|(name, _)| *name == kind) {
         return check_object(path, value, fields);
     }
     let (is_valid, expected) = match (kind, kind.strip_prefix('*').zip(value.as_array())) {
         (_, Some((kind, all))) => return all.iter().try_for_each(|item| check_value(path, item, kind)),
+        ("any", _) => return Ok(()),
+        ("integer", _) => (value.is_i64(), "a whole number"),
         ("string", _) => (value.is_string(), "a string"),
         ("bool", _) => (value.is_boolean(), "true or false"),
         ("count", _) => (value.is_u64(), "a whole number that is not negative"),

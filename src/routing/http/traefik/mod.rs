@@ -1,4 +1,4 @@
-//! Compiles Traefik's Ingress annotations, Service annotations and Middlewares, as k3s users write them.
+//! Compiles Traefik's Ingress annotations, Service annotations, Middlewares and IngressRoutes, as k3s users write them.
 //!
 //! Any Middleware may be a guard, so a route answers 503 if one of its Middlewares is missing or has a type or field
 //! that is not implemented.
@@ -8,6 +8,7 @@ mod classes;
 mod compile;
 mod fields;
 mod headers;
+pub mod ingress_route;
 mod references;
 mod router;
 pub mod rule;
@@ -22,5 +23,6 @@ pub use super::traefik_middleware::{
 pub use fields::check_fields;
 
 pub(super) use classes::{adapt, is_implied};
-pub(super) use references::{Extensions, of_route};
-pub(super) use router::{Router, precedence, read};
+pub(super) use references::{Extensions, of_ingress_route, of_route};
+pub(super) use router::{Router, precedence, ranked_matcher, read};
+pub(super) use service::backend_of_route;

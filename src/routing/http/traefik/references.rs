@@ -38,6 +38,26 @@ pub fn of_ingress<'a>(
     Ok(resolver.steps)
 }
 
+/// Compiles the Middlewares of the route at `index` of an IngressRoute, each given by namespace and name.
+pub fn of_ingress_route(
+    builder: &mut Builder,
+    user: &Object,
+    index: usize,
+    references: &[(String, String)],
+) -> Result<Steps, String> {
+    let mut resolver = Resolver::new(builder, user);
+    for (namespace, name) in references {
+        let middleware = resolver.find(namespace, name)?;
+        resolver.add(&middleware)?;
+    }
+    for filter in &mut resolver.steps.filters {
+        if let Filter::Limit(limits) = filter {
+            limits.zone = format!("{} {index}", limits.zone);
+        }
+    }
+    Ok(resolver.steps)
+}
+
 /// The Middlewares that the `ExtensionRef` filters of a route name.
 pub struct Extensions(BTreeMap<String, Result<Steps, String>>);
 
@@ -85,6 +105,10 @@ struct Resolver<'a, 'b> {
 impl<'a, 'b> Resolver<'a, 'b> {
     fn new(builder: &'a mut Builder<'b>, user: &'a Object) -> Self {
         Self { builder, user, chains: Vec::new(), count: 0, steps: Steps::default() }
+    }
+
+    fn find(&mut self, namespace: &str, name: &str) -> Result<Rc<Object>, String> {
+        if name.contains('@') { self.by_reference(name) } else { self.by_name(namespace, name) }
     }
 
     /// Finds `NAMESPACE-NAME@kubernetescrd`. If dashes make it ambiguous, only the user's own namespace can decide:
@@ -145,8 +169,7 @@ impl<'a, 'b> Resolver<'a, 'b> {
         self.chains.push(Rc::clone(chain));
         for member in items(&chain.spec()["chain"]["middlewares"]) {
             let namespace = member["namespace"].as_str().filter(|it| !it.is_empty()).unwrap_or(chain.namespace());
-            let name = text(&member["name"]);
-            let found = if name.contains('@') { self.by_reference(name) } else { self.by_name(namespace, name) };
+            let found = self.find(namespace, text(&member["name"]));
             self.add(&found.map_err(|why| format!("{} cannot be applied: spec.chain: {why}", chain.title()))?)?;
         }
         self.chains.pop();

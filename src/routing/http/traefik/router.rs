@@ -12,6 +12,7 @@ use crate::http::path;
 use crate::reader::{Object, items, text};
 
 use super::classes::{PREFIX, annotation, has_implied_class};
+use super::rule::PathKind;
 use super::{references, service};
 
 /// Prefixes of the annotations that are applied or need no action. `router.tls.options` is neither: it is a guard.
@@ -83,17 +84,36 @@ fn rank(priority: i64, host: &str) -> usize {
     usize::try_from(priority).unwrap_or(0).saturating_sub(host + "PathPrefix(``)".len())
 }
 
+/// Compiles the path of a rule's alternative, so that it has `priority` on `host`.
+pub(in crate::http) fn ranked_matcher(
+    path: Option<&(PathKind, String)>,
+    priority: i64,
+    host: &str,
+) -> Result<Matcher, String> {
+    let pattern = match path {
+        Some((PathKind::Expression, written)) => Pattern::try_from(written.clone())?,
+        Some((kind, written)) if *kind == PathKind::Exact || written != "/" => {
+            let plain =
+                path::normalize(written).ok_or_else(|| format!("the path {written:?} has a . or .. segment"))?;
+            literal_pattern(&canonical(&plain), *kind == PathKind::Exact)?
+        }
+        _ => return Ok(Matcher::Begins(String::new(), rank(priority, host))),
+    };
+    Ok(Matcher::Pattern(pattern, rank(priority, host)))
+}
+
+fn literal_pattern(literal: &str, is_exact: bool) -> Result<Pattern, String> {
+    format!("^{}{}", regex::escape(literal), if is_exact { "$" } else { "" }).try_into()
+}
+
 fn read_entry_points(parser: &mut Parser, router: &mut Router) {
     let ingress = &parser.ingress.value;
-    let names = annotation(ingress, "router.entrypoints");
-    let has = |known: [&str; 2]| names.is_none_or(|names| list(names).any(|name| known.contains(&name)));
-    let (has_http, has_https) = (has(["web", "http"]), has(["websecure", "https"]));
-    // With only other entry points, the Ingress was not meant for the public ports and stays closed.
-    if has_http || has_https {
+    let names = annotation(ingress, "router.entrypoints").map(|names| Vec::from_iter(list(names)));
+    let wants_tls = annotation(ingress, "router.tls").is_some_and(|on| !on.eq_ignore_ascii_case("false"))
+        || annotation(ingress, "router.tls.certresolver").is_some();
+    if let Some(ports) = Router::on_entry_points(names.as_deref(), wants_tls) {
         mark_applied(parser, "router.entrypoints");
-        let wants_tls = annotation(ingress, "router.tls").is_some_and(|on| !on.eq_ignore_ascii_case("false"))
-            || annotation(ingress, "router.tls.certresolver").is_some();
-        (router.skips_http, router.skips_https) = (!has_http || wants_tls, !has_https && !wants_tls);
+        (router.skips_http, router.skips_https) = (ports.skips_http, ports.skips_https);
     }
 }
 
@@ -145,6 +165,20 @@ fn report_unknown(parser: &mut Parser) {
 }
 
 impl Router {
+    /// Returns a router that follows Traefik's rules on both ports.
+    pub(super) fn native() -> Self {
+        Self { is_native: true, ..Self::default() }
+    }
+
+    /// Returns a router for the named entry points, or else for all. With only unknown names there is none: the routes
+    /// were not meant for the public ports, and stay closed.
+    pub(super) fn on_entry_points(names: Option<&[&str]>, wants_tls: bool) -> Option<Self> {
+        let has = |known: [&str; 2]| names.is_none_or(|names| names.iter().any(|name| known.contains(name)));
+        let (has_http, has_https) = (has(["web", "http"]), has(["websecure", "https"]));
+        let (skips_http, skips_https) = (!has_http || wants_tls, !has_https && !wants_tls);
+        (has_http || has_https).then(|| Self { skips_http, skips_https, ..Self::native() })
+    }
+
     /// Returns whether the Ingress is served on a port with or without TLS.
     pub fn serves(self, tls: bool) -> bool {
         !self.is_native || !if tls { self.skips_https } else { self.skips_http }
@@ -177,10 +211,7 @@ impl Router {
         let literal = canonical(&path::normalize(written).unwrap_or_default()).into_owned();
         Ok(match (ranked, matching) {
             (Some(0), Matching::Prefix) if literal == "/" => Matcher::Rest,
-            (Some(rank), _) => {
-                let end = if matching == Matching::Exact { "$" } else { "" };
-                Matcher::Pattern(Pattern::try_from(format!("^{}{end}", regex::escape(&literal)))?, rank)
-            }
+            (Some(rank), _) => Matcher::Pattern(literal_pattern(&literal, matching == Matching::Exact)?, rank),
             (None, Matching::Prefix) if literal != "/" && literal.ends_with('/') => Matcher::TextPrefix(literal),
             (None, _) => plain,
         })

@@ -29,6 +29,13 @@ pub struct Alternative {
     pub unsupported: Option<String>,
 }
 
+impl Alternative {
+    /// Returns the host, which is empty for all hosts, or `None` if the unsupported condition may be the one on the host.
+    pub(crate) fn known_host(&self) -> Option<&str> {
+        self.host.as_deref().or(self.unsupported.is_none().then_some(""))
+    }
+}
+
 /// Returns the alternatives of `rule`, or the reason why it is invalid.
 pub fn parse(rule: &str) -> Result<Vec<Alternative>, String> {
     let mut parser = Parser { rest: rule };
@@ -138,7 +145,7 @@ fn host(value: &str) -> Alternative {
     Alternative { host: Some(name), ..Alternative::default() }
 }
 
-fn unsupported(what: &str) -> Alternative {
+pub(super) fn unsupported(what: &str) -> Alternative {
     Alternative { unsupported: Some(what.to_owned()), ..Alternative::default() }
 }
 

@@ -1,4 +1,4 @@
-//! Traefik's `service.*` annotations of a Service.
+//! Traefik's settings for a backend: the `service.*` annotations of a Service, and `services` of an IngressRoute.
 
 use serde_json::Value;
 
@@ -6,12 +6,15 @@ use skein_object::kinds::SERVICE;
 use skein_state::store::Entry;
 
 use crate::http::builder::Builder;
-use crate::http::rule::{BackendTls, Roots, Rule};
+use crate::http::conditions::Rejection;
+use crate::http::rule::{BackendTls, Roots, Rule, Upstream};
 use crate::http::upstream::options::{Affinity, Balance};
 use crate::reader::{Object, items, mentions, text};
 
 use super::classes::{PREFIX, annotation};
+use super::fields::printable;
 use super::headers::is_token;
+use super::ingress_route::{KIND, ServiceRef};
 
 const COOKIE: &str = "service.sticky.cookie";
 
@@ -20,13 +23,15 @@ pub fn configure(builder: &mut Builder, ingress: &Object, backend: &Value, is_na
     let entry = builder.reader.get(&SERVICE, ingress.namespace(), text(&backend["name"]));
     let Some(entry) = entry.filter(|entry| is_native || mentions(entry, PREFIX)) else { return };
     let service = entry.value();
-    let host = match service["spec"]["externalName"].as_str() {
-        Some(name) => name.trim_end_matches('.').to_owned(),
-        None => format!("{}.{}.svc", entry.key.name, entry.key.namespace),
-    };
-    let implied = (is_native && is_https_port(&service, &backend["port"])).then_some("https");
+    let port = backend["port"].get("name").filter(|name| *name != "").unwrap_or(&backend["port"]["number"]);
+    let implied = (is_native && is_https_port(&service, port)).then_some("https");
     let scheme = annotation(&service, "service.serversscheme").or(implied);
-    let outcome = set_scheme(rule, scheme, &host).and_then(|()| set_affinity(rule, entry, &service));
+    let upstream = rule.backends.first_mut().and_then(|backend| backend.to.as_mut().ok());
+    let outcome = upstream
+        .filter(|upstream| upstream.tls.is_none())
+        .map_or(Ok(()), |upstream| set_scheme(upstream, scheme, entry, &service))
+        .map_err(|why| format!("service.serversscheme {why}"))
+        .and_then(|()| read_affinity(rule, entry, &service));
     if let Err(why) = outcome {
         builder.warn(ingress, "InvalidAnnotation", format!("Service {}: {PREFIX}{why}", entry.key.name));
     }
@@ -35,39 +40,80 @@ pub fn configure(builder: &mut Builder, ingress: &Object, backend: &Value, is_na
     }
 }
 
-/// Returns whether Traefik takes a Service's port for HTTPS.
-fn is_https_port(service: &Value, wanted: &Value) -> bool {
-    let is_wanted =
-        |port: &&Value| port["port"] == wanted["number"] || port["name"].is_string() && port["name"] == wanted["name"];
-    let found = items(&service["spec"]["ports"]).find(is_wanted).unwrap_or(&Value::Null);
-    found["port"] == 443 || wanted["number"] == 443 || text(&found["name"]).starts_with("https")
+/// Resolves a backend of an IngressRoute, and applies its affinity to `rule`.
+pub(in crate::http) fn backend_of_route(
+    builder: &mut Builder,
+    route: &Object,
+    to: &ServiceRef,
+    rule: &mut Rule,
+) -> Result<Upstream, Rejection> {
+    let ServiceRef { namespace, name, port, .. } = to;
+    if !to.is_service {
+        return Err((
+            "BackendNotFound",
+            format!("{} is not a Service, and no other kind is supported", printable(name)),
+        ));
+    }
+    let from = (route.entry.key.kind.group, KIND, route.namespace());
+    if namespace != route.namespace() && !builder.backends.is_granted(from, ("Service", namespace, name)) {
+        return Err((
+            "BackendNotPermitted",
+            format!("no ReferenceGrant permits a reference to Service {namespace}/{name}"),
+        ));
+    }
+    let mut upstream = builder.ingress_backend(route.namespace(), (namespace, name), port)?;
+    if let Some(entry) = builder.reader.get(&SERVICE, namespace, name) {
+        let (service, invalid) = (entry.value(), |why: String| ("InvalidRule", format!("backend {name}: {why}")));
+        let scheme = to.scheme.as_deref().or(is_https_port(&service, port).then_some("https"));
+        set_scheme(&mut upstream, scheme, entry, &service).map_err(|why| invalid(format!("scheme {why}")))?;
+        if let Some(cookie) = &to.cookie {
+            set_affinity(rule, entry, &|name| cookie.get(name).map(String::as_str)).map_err(invalid)?;
+        }
+    }
+    Ok(upstream)
 }
 
-fn set_scheme(rule: &mut Rule, scheme: Option<&str>, host: &str) -> Result<(), String> {
-    let upstream = rule.backends.first_mut().and_then(|backend| backend.to.as_mut().ok());
-    let Some(upstream) = upstream.filter(|upstream| upstream.tls.is_none()) else { return Ok(()) };
+/// Returns whether Traefik takes a Service's port, given by number or name, for HTTPS.
+fn is_https_port(service: &Value, wanted: &Value) -> bool {
+    let is_wanted = |port: &&Value| [&port["port"], &port["name"]].contains(&wanted);
+    let found = items(&service["spec"]["ports"]).find(is_wanted).unwrap_or(&Value::Null);
+    found["port"] == 443 || *wanted == 443 || text(&found["name"]).starts_with("https")
+}
+
+fn set_scheme(upstream: &mut Upstream, scheme: Option<&str>, entry: &Entry, service: &Value) -> Result<(), String> {
+    let host = match service["spec"]["externalName"].as_str() {
+        Some(name) => name.trim_end_matches('.').to_owned(),
+        None => format!("{}.{}.svc", entry.key.name, entry.key.namespace),
+    };
     match scheme {
         None | Some("http") => {}
-        Some("https") => upstream.tls = Some(Box::new(BackendTls::new(host.to_owned(), Roots::Any))),
+        Some("https") => upstream.tls = Some(Box::new(BackendTls::new(host, Roots::Any))),
         Some("h2c") => upstream.h2 = true,
-        Some(other) => return Err(format!("service.serversscheme is {other:?}; expected http, https or h2c")),
+        Some(other) => return Err(format!("is {other:?}; expected http, https or h2c")),
     }
     Ok(())
 }
 
-fn set_affinity(rule: &mut Rule, entry: &Entry, service: &Value) -> Result<(), String> {
+fn is_on(value: Option<&str>) -> bool {
+    value.is_some_and(|on| on.eq_ignore_ascii_case("true"))
+}
+
+fn read_affinity(rule: &mut Rule, entry: &Entry, service: &Value) -> Result<(), String> {
     let option = |name: &str| annotation(service, &format!("{COOKIE}.{name}"));
-    let is_on = |value: Option<&str>| value.is_some_and(|on| on.eq_ignore_ascii_case("true"));
     let has_options = ["name", "secure", "httponly", "samesite", "maxage"].into_iter().any(|it| option(it).is_some());
     if !annotation(service, COOKIE).map_or(has_options, |on| is_on(Some(on))) {
         return Ok(());
     }
+    set_affinity(rule, entry, &option).map_err(|why| format!("{COOKIE}: {why}"))
+}
+
+fn set_affinity<'a>(rule: &mut Rule, entry: &Entry, option: &dyn Fn(&str) -> Option<&'a str>) -> Result<(), String> {
     let derived = || format!("_{}", &blake3::hash(entry.key.name.as_bytes()).to_hex()[..5]);
     let name = option("name").map_or_else(derived, str::to_owned);
     let mut attributes = String::new();
     for (attribute, value) in [("Path", option("path").or(Some("/"))), ("Domain", option("domain"))] {
         if !is_token(&name) || value.is_some_and(|it| it.contains(|c: char| c == ';' || !c.is_ascii_graphic())) {
-            return Err(format!("{COOKIE}: the cookie's name, path or domain is invalid"));
+            return Err("the cookie's name, path or domain is invalid".into());
         }
         attributes.extend(value.map(|value| format!("; {attribute}={value}")));
     }

@@ -235,3 +235,73 @@ fn a_replacement_cannot_grow_without_bound() {
     assert_eq!(change.apply(&"a".repeat(60)), Err(414));
     assert_eq!(change.apply("/c"), Ok(None));
 }
+
+const HOST: &str = "Host(`a.test`)";
+const ADMIN: &str = "Host(`a.test`) && PathPrefix(`/admin`)";
+const GUARD: &str = "middlewares: [{name: lan}]";
+
+/// An IngressRoute with one route to `web`. `fields` are further fields of that route, and `spec` of the spec.
+fn route(name: &str, rule: &str, fields: &str, spec: &str) -> Value {
+    let route = format!("match: '{rule}', services: [{{name: web, port: 80}}], {fields}");
+    yaml_object("IngressRoute", name, &format!("routes: [{{{route}}}], {spec}"))
+}
+
+#[test]
+fn ingress_routes_are_ordered_by_priority_or_else_by_length() {
+    for (whole, admin, winner) in
+        [(0, 0, "admin"), (2, 1, "whole"), (1, 2, "admin"), (99, 0, "whole"), (0, -1, "whole")]
+    {
+        let routes = [("whole", HOST, whole), ("admin", ADMIN, admin)];
+        let routes = routes.map(|(name, rule, priority)| route(name, rule, &format!("priority: {priority}"), ""));
+        let compiled = Compiled::of(&routes, &[]);
+        assert_eq!([compiled.source("/adminer"), compiled.source("/Admin")], [winner, "whole"], "{whole} {admin}");
+    }
+    let mixed =
+        Compiled::of(&[route("whole", HOST, "", ""), route("admin", ADMIN, "", ""), ingress("i", "/", &[])], &[]);
+    assert_eq!([mixed.source("/"), mixed.source("/admin")], ["i", "admin"]);
+}
+
+#[test]
+fn an_ingress_route_that_is_not_understood_leaves_nothing_to_an_open_one() {
+    for (rule, fields, spec, why) in [
+        (ADMIN, "middlewares: [{name: gone}]", "", "shop/gone does not exist"),
+        (ADMIN, "middlewares: [lan]", "", "middlewares must be an object"),
+        (ADMIN, "middleware: [{name: lan}]", "", "middleware is not supported"),
+        (ADMIN, "", "parentRefs: [{name: p}]", "spec.parentRefs is not supported"),
+        (ADMIN, "", "entryPoints: [vpn]", "neither web nor websecure: vpn"),
+        ("Host(`a.test`) && Path(`/else`)", "", "tls: {options: {name: mtls}}", "spec.tls.options"),
+        ("Host(`a.test`) && ClientIP(`192.0.2.1`)", "", "", "cannot match ClientIP"),
+        ("Host(`a.test`) && PathRegexp(`(`)", "", "", "invalid expression"),
+        ("HostRegexp(`.+`) && Path(`/admin`)", GUARD, "", "cannot match HostRegexp"),
+        ("Host(`a.test`) & Path(`/admin`)", GUARD, "", "expected && or ||"),
+    ] {
+        let compiled =
+            Compiled::of(&[route("a", HOST, "", ""), route("b", rule, fields, spec)], &[("shop/lan", ALLOW)]);
+        for port in [80, 443] {
+            assert_eq!(compiled.rule(port, "/admin").unwrap().filters, [Filter::Fail(503)], "{why}");
+        }
+        assert!(compiled.1.contains(why), "{why}: {}", compiled.1);
+    }
+}
+
+#[test]
+fn a_rule_without_a_host_competes_only_in_its_namespace() {
+    for rule in ["PathPrefix(`/admin`)", "Host(`*.test`)", "HostRegexp(`.+`)"] {
+        for (namespace, winner) in [("shop", "wide"), ("guest", "named")] {
+            let mut wide = route("wide", rule, &format!("priority: 999, {GUARD}"), "");
+            wide["metadata"]["namespace"] = namespace.into();
+            let compiled = Compiled::of(&[route("named", HOST, "", ""), wide], &[("shop/lan", ALLOW)]);
+            assert_eq!(compiled.source("/admin"), winner, "{rule}");
+        }
+    }
+}
+
+#[test]
+fn a_stored_crd_leaves_ingress_routes_to_traefik() {
+    for (annotations, source) in [(json!({}), ""), (json!({ingress_route::SERVE: "true"}), "a")] {
+        let definition = json!({"apiVersion": "apiextensions.k8s.io/v1", "kind": "CustomResourceDefinition",
+            "metadata": {"name": "ingressroutes.traefik.io", "annotations": annotations}});
+        let compiled = Compiled::of(&[definition, route("a", HOST, "", "")], &[]);
+        assert_eq!((compiled.source("/"), compiled.0.ports.is_empty(), &*compiled.1), (source, source.is_empty(), ""));
+    }
+}

@@ -298,6 +298,13 @@ class Habits(unittest.TestCase):
         self.assertEqual({send("services", Request("/", cookie)).body for _ in range(12)}, {first.body})
         self.assertEqual(send("services", Request("/tls")).body, b"secure")
 
+    def test_3_a_failed_handshake_with_a_backend_gets_an_event(self):
+        apply(secret({"ca.crt": pki.text(pki.issue("unrelated", authority=True)[0])}, "unrelated"),
+              ingress(path("/", "secure"), name="untrusted", host="untrusted.test", backend_protocol="HTTPS", proxy_ssl_verify="on",
+                      proxy_ssl_secret="default/unrelated"))
+        self.assertEqual(send("untrusted").status, 502)
+        self.assert_warned("untrusted", "BackendTLSFailed: failed to start TLS")
+
     def test_4_an_unknown_middleware_closes_its_route_until_it_is_mended(self):
         code, output = kubectl_said("apply", "-f", "-", stdin=listed([middleware("waf", {"plugin": {"bouncer": {}}}, "traefik.containo.us")]))
         self.assertEqual(code, 0, output)

@@ -15,6 +15,7 @@ use skein_handle::Handle;
 use skein_net::proxy::ApplyErrors;
 use skein_node::leads;
 use skein_object::{Key, Note, kinds};
+use skein_routing::http::traefik::ingress_route;
 use skein_routing::reader::Reader;
 use skein_routing::status::{self, warning};
 use skein_routing::{self as routing, host_listeners, members};
@@ -166,16 +167,22 @@ fn error_events(node: &Entry, errors: &ApplyErrors) -> Vec<Note> {
     closed.chain(errors.firewall.clone().map(|why| warning(node, "FirewallFailed", why))).collect()
 }
 
-/// Returns an Event for each Ingress whose backend or `auth-url` the data path has refused to dial, or whose path
-/// expression has reached its limit.
+/// Returns an Event for each route whose backend or `auth-url` the data path has refused to dial or failed to start TLS
+/// with, or whose path expression has reached its limit.
 fn refusals(view: &Snapshot, errors: &ApplyErrors) -> Vec<Note> {
-    let note = |(source, why): (&String, &String)| {
-        let (namespace, name) = source.strip_prefix("Ingress ")?.split_once('/')?;
+    let refused = errors.refused.iter().map(|(source, why)| {
         let is_slow = why.starts_with(skein_routing::http::TOO_MANY_STEPS);
-        let reason = if is_slow { "ExpressionTooSlow" } else { "BackendNotPermitted" };
-        Some(warning(view.get(&Key::new(&kinds::INGRESS, namespace, name))?, reason, why.clone()))
-    };
-    errors.refused.iter().filter_map(note).collect()
+        (source, if is_slow { "ExpressionTooSlow" } else { "BackendNotPermitted" }, why)
+    });
+    let all = refused.chain(errors.handshakes.iter().map(|(source, why)| (source, "BackendTLSFailed", why)));
+    all.filter_map(|(source, reason, why)| Some(warning(route_of(view, source)?, reason, why.clone()))).collect()
+}
+
+/// Finds the object that a rule names as its source.
+fn route_of<'a>(view: &'a Snapshot, source: &str) -> Option<&'a Arc<Entry>> {
+    let Key { kind, namespace, name } = status::mentions(source).pop()?;
+    let namesakes = ingress_route::kinds().filter(|_| ingress_route::is_kind(kind));
+    [kind].into_iter().chain(namesakes).find_map(|kind| view.get(&Key::new(kind, &*namespace, &*name)))
 }
 
 /// The Events recorded so far and their times, for deduplication.

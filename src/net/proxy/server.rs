@@ -57,6 +57,9 @@ pub struct ApplyErrors {
     /// Backends that the gateway refused to dial: one message per [`Rule::source`](skein_routing::http::Rule).
     #[serde(default)]
     pub refused: BTreeMap<String, String>,
+    /// Failed TLS handshakes with backends, keyed like `refused`.
+    #[serde(default)]
+    pub handshakes: BTreeMap<String, String>,
     /// The ports that are unavailable because the agent or a host program has them, once they are known.
     #[serde(default)]
     pub host_listeners: Option<Ports>,
@@ -248,7 +251,9 @@ impl Proxy {
         let reserved = self.shared.config.reserved.iter().map(|port| (*port, Protocol::Tcp));
         let host_listeners =
             self.host_ports.as_ref().map(|it| it.listeners().iter().copied().chain(reserved).collect());
-        ApplyErrors { closed, firewall, refused: self.shared.gateway.refusals.current(), host_listeners }
+        let recent = &self.shared.gateway.refusals;
+        let (refused, handshakes) = (recent.refused.current(), recent.handshakes.current());
+        ApplyErrors { closed, firewall, refused, handshakes, host_listeners }
     }
 
     async fn housekeeping(&mut self) {

@@ -18,8 +18,12 @@ use skein_routing::routes::{Listen, Name};
 use crate::proxy::access::Access;
 use crate::proxy::shared::lock;
 
+use super::trust::HandshakeFailed;
+
 /// Interval after which a rejection is reported again if requests still hit it.
 const REPORT_INTERVAL: Duration = Duration::from_secs(600);
+/// Maximum length of a reported message, which may quote a backend's certificate.
+const MAX_MESSAGE_CHARS: usize = 1024;
 /// The owner of loopback and link-local addresses.
 const ON_LINK: &str = "the node or its link";
 
@@ -116,36 +120,49 @@ fn is_local(to: SocketAddr) -> io::Result<bool> {
     Ok(socket.connect(to).is_ok() && socket.local_addr()?.ip() == to.ip())
 }
 
-/// Recent [`NotPermitted`] errors, one per Ingress, which the agent turns into Events.
+/// Recent errors of routes, which the agent turns into Events.
 #[derive(Default)]
 pub(in crate::proxy) struct Refusals {
-    by_source: Mutex<BTreeMap<String, (String, Instant)>>,
+    pub refused: Messages,
+    pub handshakes: Messages,
     /// Notified when an error is added.
     pub added: Notify,
 }
 
 impl Refusals {
-    /// Records `error` if it is a [`NotPermitted`], and returns whether it is.
+    /// Records `error` if it is a [`NotPermitted`] or a [`HandshakeFailed`], and returns whether it is the former.
     pub fn record(&self, source: &str, error: &io::Error) -> bool {
-        let Some(refusal) = error.get_ref().and_then(|inner| inner.downcast_ref::<NotPermitted>()) else {
-            return false;
-        };
-        self.report(source, &refusal.to_string());
-        true
+        let Some(inner) = error.get_ref() else { return false };
+        if inner.is::<NotPermitted>() {
+            self.report(source, &inner.to_string());
+        } else if inner.is::<HandshakeFailed>() {
+            self.add(&self.handshakes, source, &inner.to_string());
+        }
+        inner.is::<NotPermitted>()
     }
 
     /// Records a message for an Event on the object `source`, unless it has one.
     pub fn report(&self, source: &str, why: &str) {
-        let mut all = lock(&self.by_source);
+        self.add(&self.refused, source, why);
+    }
+
+    fn add(&self, messages: &Messages, source: &str, why: &str) {
+        let mut all = lock(&messages.0);
         if !all.contains_key(source) {
-            all.insert(source.to_owned(), (why.to_owned(), Instant::now()));
+            all.insert(source.to_owned(), (why.chars().take(MAX_MESSAGE_CHARS).collect(), Instant::now()));
             self.added.notify_one();
         }
     }
+}
 
-    /// Drops expired entries and returns the remaining messages, keyed by the source of their rule.
+/// One message and its time for each source of a rule.
+#[derive(Default)]
+pub(in crate::proxy) struct Messages(Mutex<BTreeMap<String, (String, Instant)>>);
+
+impl Messages {
+    /// Drops expired entries and returns the remaining messages.
     pub fn current(&self) -> BTreeMap<String, String> {
-        let mut all = lock(&self.by_source);
+        let mut all = lock(&self.0);
         all.retain(|_, (_, since)| since.elapsed() < REPORT_INTERVAL);
         all.iter().map(|(source, (why, _))| (source.clone(), why.clone())).collect()
     }

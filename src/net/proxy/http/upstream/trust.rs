@@ -29,6 +29,14 @@ use crate::proxy::http::tls::is_for;
 
 const HANDSHAKE_TIMEOUT: Duration = Duration::from_secs(10);
 
+/// The TLS handshake with a backend failed.
+#[derive(Debug, thiserror::Error)]
+#[error("failed to start TLS with the backend {name:?}: {cause}; check that its port speaks TLS, and its certificate")]
+pub struct HandshakeFailed {
+    name: String,
+    cause: io::Error,
+}
+
 /// Loads the host's trusted CAs. `SSL_CERT_FILE` overrides them.
 pub fn system_roots() -> RootCertStore {
     let mut roots = RootCertStore::empty();
@@ -49,7 +57,11 @@ impl Connectors {
         };
         // rustls sends no SNI for an IP address.
         let name = ServerName::try_from(tls.name.clone()).unwrap_or_else(|_| Ipv4Addr::UNSPECIFIED.into());
-        Ok(Box::new(tokio::time::timeout(HANDSHAKE_TIMEOUT, TlsConnector::from(config).connect(name, stream)).await??))
+        let outcome = tokio::time::timeout(HANDSHAKE_TIMEOUT, TlsConnector::from(config).connect(name, stream)).await;
+        let outcome = outcome.unwrap_or_else(|_| Err(io::ErrorKind::TimedOut.into()));
+        let name = tls.alt_names.first().unwrap_or(&tls.name);
+        let failed = |cause: io::Error| io::Error::new(cause.kind(), HandshakeFailed { name: name.clone(), cause });
+        Ok(Box::new(outcome.map_err(failed)?))
     }
 
     pub fn prune(&self) {

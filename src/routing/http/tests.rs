@@ -271,6 +271,8 @@ fn class_features_are_sorted_and_bounded() {
     assert!(
         ["Gateway", "HTTPRoute", "GRPCRoute", "TLSRoute", "ReferenceGrant"].iter().all(|core| names.contains(core))
     );
+    assert!(names.contains(&"HTTPRouteRetryCodes") && names.contains(&"GRPCRouteRequestHeaderModifier"));
+    assert!(!names.contains(&"HTTPRouteBackendRequestRedirect"), "upstream has withdrawn this name");
 }
 
 #[test]

@@ -75,6 +75,16 @@ fn check_supported(spec: &Value) -> Result<(), Rejection> {
     if spec["tls"].as_object().is_some_and(|tls| !tls.is_empty()) {
         return Err(("Invalid", "spec.tls: client certificates are not supported".into()));
     }
+    // Upstream's experimental CRDs add the next two fields. Either may be what keeps strangers out.
+    let mut scopes = items(&spec["addresses"]).map(|address| text(&address["routability"]));
+    if let Some(scope) = scopes.find(|scope| !scope.is_empty()) {
+        return Err(("UnsupportedAddress", format!("spec.addresses: routability {scope:?} is not supported")));
+    }
+    // If only this listener were closed, one with a wildcard would serve its requests unfiltered.
+    let has_filters = |listener: &&Value| listener["filters"].as_object().is_some_and(|lists| !lists.is_empty());
+    if let Some(listener) = items(&spec["listeners"]).find(has_filters) {
+        return Err(("Invalid", format!("listener {}: filters are not supported", listener["name"])));
+    }
     without_parameters(&spec["infrastructure"])
 }
 

@@ -264,6 +264,23 @@ fn gateway_status_reports_usable_addresses() {
 }
 
 #[test]
+fn gateway_with_an_unsupported_restriction_opens_no_port() {
+    for (address, filters, expected) in [
+        ("routability: ''", "", ""),
+        ("routability: Cluster", "", "UnsupportedAddress Invalid"),
+        ("", "requests: [{type: ExternalAuth}]", "Invalid Invalid"),
+    ] {
+        let listener = format!("{{name: a, hostname: a.test, port: 80, protocol: HTTP, filters: {{{filters}}}}}");
+        let spec = format!("gatewayClassName: skein, addresses: [{{{address}}}], listeners: [{HTTP}, {listener}]");
+        let view = cluster([yaml_object("Gateway", "door", &spec)]);
+        assert_eq!(faults(&named(&view, "door")["status"]), expected, "{spec}");
+        let web = Reader::track(&view, GatewayConfig::of).0;
+        let is_open = web.port(Listen::Node { protocol: Protocol::Tcp, port: 80 }).is_some();
+        assert_eq!(is_open, expected.is_empty(), "{spec}");
+    }
+}
+
+#[test]
 fn class_features_are_sorted_and_bounded() {
     let class = cluster([]).list(skein_object::gateway::kind("GatewayClass"), None).next().unwrap().value();
     let names: Vec<_> = items(&class["status"]["supportedFeatures"]).map(|feature| text(&feature["name"])).collect();

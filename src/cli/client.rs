@@ -33,6 +33,9 @@ use super::client_config::ClientConfig;
 /// Timeout for API requests.
 const REQUEST_TIMEOUT: Duration = Duration::from_secs(10);
 
+/// Maximum number of times that a write with an unknown outcome is repeated.
+const MAX_RETRIES: u32 = 3;
+
 /// Timeout for opening a connection, with its TLS handshake.
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(15);
 
@@ -162,6 +165,7 @@ impl Client {
     }
 
     /// Sends a request and reads the whole response, whatever its status. The connection is kept for the next request.
+    /// A write to an object is repeated after a 504 with `Retry-After`, which a node returns when it loses its leader.
     ///
     /// # Errors
     /// Fails if the agent is unreachable.
@@ -172,13 +176,20 @@ impl Client {
         content_type: &str,
         body: Bytes,
     ) -> anyhow::Result<(StatusCode, Bytes)> {
-        let request = self.head(method, path).header("Content-Type", content_type).body(full(body))?;
-        let mut sender = self.connection().await?;
-        let response = sender.send_request(request).await.with_context(|| self.unreachable())?;
-        let status = response.status();
-        let body = response.into_body().collect().await.with_context(|| self.unreachable())?.to_bytes();
-        self.idle.lock().unwrap_or_else(PoisonError::into_inner).push((sender, Instant::now()));
-        Ok((status, body))
+        // Skein's own paths start actions that are not safe to repeat.
+        let mut retries = if path.starts_with("/api") && method != Method::GET { MAX_RETRIES } else { 0 };
+        loop {
+            let request =
+                self.head(method.clone(), path).header("Content-Type", content_type).body(full(body.clone()))?;
+            let mut sender = self.connection().await?;
+            let response = sender.send_request(request).await.with_context(|| self.unreachable())?;
+            let (status, delay) = (response.status(), retry_delay(&response));
+            let answer = response.into_body().collect().await.with_context(|| self.unreachable())?.to_bytes();
+            self.idle.lock().unwrap_or_else(PoisonError::into_inner).push((sender, Instant::now()));
+            let Some(delay) = delay.filter(|_| retries > 0) else { return Ok((status, answer)) };
+            retries -= 1;
+            tokio::time::sleep(delay).await;
+        }
     }
 
     /// Sends a request whose body may be a stream, and returns a successful response as soon as its head arrives.
@@ -287,6 +298,11 @@ pub fn full(bytes: Bytes) -> Body {
 /// Wraps a stream as the body of a request. An error in the stream aborts the request.
 pub fn streamed(chunks: impl Stream<Item = io::Result<Bytes>> + Send + 'static) -> Body {
     StreamBody::new(chunks.map_ok(Frame::data)).boxed_unsync()
+}
+
+fn retry_delay(response: &Response<Incoming>) -> Option<Duration> {
+    let delay = Duration::from_secs(response.headers().get("retry-after")?.to_str().ok()?.parse().ok()?);
+    (response.status() == StatusCode::GATEWAY_TIMEOUT && delay < REQUEST_TIMEOUT).then_some(delay)
 }
 
 fn tls(config: &ClientConfig) -> anyhow::Result<rustls::ClientConfig> {

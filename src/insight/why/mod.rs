@@ -5,6 +5,7 @@
 
 mod cluster;
 mod image_updates;
+mod locks;
 mod notes;
 mod other;
 mod storage;
@@ -37,6 +38,10 @@ pub fn explain(scope: &Scope<'_>, key: &Key) -> Option<Report> {
             .unwrap_or_else(|| other::explain(scope, entry)),
     };
     findings.extend(scope.get(key).found().into_iter().flat_map(|entry| image_updates::explain(scope, entry)));
+    for lock in scope.get(key).found().into_iter().flat_map(|entry| locks::explain(scope, entry)) {
+        findings.retain(|finding| *finding != lock && !(finding.cause == "Healthy" && finding.object == lock.object));
+        findings.push(lock);
+    }
     let notes = if *key.kind == kinds::NAMESPACE { notes::list(scope, Some(&key.name)) } else { Vec::new() };
     Some(Report { notes, ..report(findings) })
 }
@@ -68,6 +73,7 @@ pub fn all_problems(scope: &Scope<'_>, namespace: Option<&str>) -> Vec<Finding> 
         workloads::problems,
         traffic::problems,
         image_updates::problems,
+        locks::problems,
         other::problems,
     ];
     let findings = areas.iter().flat_map(|problems| problems(scope, namespace));

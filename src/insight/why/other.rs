@@ -9,6 +9,7 @@ use skein_object::kinds::{
     CONFIG_MAP, CRON_JOB, DAEMON_SET, DEPLOYMENT, INGRESS, JOB, NAMESPACE, POD, SECRET, SERVICE, STATEFUL_SET,
 };
 use skein_object::{Key, Kind};
+use skein_state::locks::POSSIBLE_LOCK;
 use skein_state::store::Entry;
 
 use super::workloads::{ask, cite, deletion, events, gone, kubectl, pods_of, some_of};
@@ -183,6 +184,8 @@ fn unobserved(object: &Value) -> String {
 
 fn warnings(scope: &Scope<'_>, entry: &Entry) -> Option<Finding> {
     let mut events = events::about(scope, entry);
+    // This Event has a finding of its own, which ends when the object is marked.
+    events.retain(|event| event.reason != POSSIBLE_LOCK);
     events.retain(|event| event.is_warning && event.at.is_none_or(|at| scope.now.since(at) < MAX_WARNING_AGE));
     let summary = format!("{} has recently had the warning {}.", text::name(&entry.key), events.first()?.reason);
     let mut finding = Finding::warning("WarningEvents", &entry.key, summary);

@@ -4,5 +4,6 @@ mod containers;
 mod controllers;
 mod endings;
 mod listing;
+mod locks;
 mod scheduling;
 mod support;

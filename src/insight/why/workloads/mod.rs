@@ -43,6 +43,11 @@ const WORKLOADS: [&Kind; 8] = [
     &HORIZONTAL_POD_AUTOSCALER,
 ];
 
+/// Returns whether a kind belongs to this area.
+pub fn has_kind(kind: &Kind) -> bool {
+    *kind == POD || WORKLOADS.contains(&kind)
+}
+
 /// Explains an object with at least one finding. Returns `None` if its kind belongs to another area.
 pub fn explain(scope: &Scope<'_>, entry: &Entry) -> Option<Vec<Finding>> {
     Some(match entry.key.kind {

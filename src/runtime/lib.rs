@@ -17,6 +17,7 @@ use skein_kubelet::gauges::HostAction;
 use skein_kubelet::persistent::PersistentSource;
 
 pub mod docker;
+pub mod grpc;
 mod host;
 mod noop;
 

@@ -194,7 +194,7 @@ pub struct Settings {
     /// Maximum bytes per second that this node sends for volume replication; 0 for no limit [default: 20Mi]
     #[arg(long, env = "SKEIN_COPY_BANDWIDTH", value_name = "SIZE")]
     pub copy_bandwidth: Option<String>,
-    /// Directory in which CSI drivers register and mount volumes [default: /var/lib/kubelet]
+    /// Directory in which CSI drivers and device plugins register [default: /var/lib/kubelet]
     #[arg(long, env = "SKEIN_KUBELET_DIR", value_name = "DIR")]
     pub kubelet_dir: Option<PathBuf>,
     /// Registry mirrors and logins, in the format of k3s [default: /etc/skein/registries.yaml, if it exists]

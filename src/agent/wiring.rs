@@ -376,6 +376,8 @@ impl StartupContext<'_> {
         docker.set_probe_executor(mesh_thread.runtime.clone());
         docker.share_images(images);
         docker.set_registry_files(component_config::registry_files(self.config));
+        let config = component_config::volumes_config(self.config);
+        docker.enable_device_plugins(&config.kubelet);
         self.tasks.spawn(Arc::clone(&docker).run());
         self.tasks.spawn(Arc::clone(&docker).report_gauges());
         if let Some(dir) = &self.config.pod_log_dir {
@@ -383,7 +385,6 @@ impl StartupContext<'_> {
         } else {
             skein_runtime::docker::remove_log_links(&self.config.data);
         }
-        let config = component_config::volumes_config(self.config);
         let mounter = Arc::new(Mounter::new(&config));
         docker.set_mounter(Arc::clone(&mounter) as _);
         let volume_manager = Arc::new(VolumeManager::new(

@@ -13,6 +13,7 @@ use std::time::Duration;
 use skein_base::time::Wall;
 use skein_object::container_options::ContainerOptions;
 
+use super::device_plugins::{Assignment, PluginEvent};
 use super::gauges::{Gauges, PodUsage};
 use super::host_device::Device;
 use super::persistent_source::PersistentSource;
@@ -236,6 +237,8 @@ pub struct ContainerSpec {
     pub resources: ResourceSpec,
     /// Host devices.
     pub devices: Vec<Device>,
+    /// The devices that plugins must allocate before the start.
+    pub plugin_devices: Assignment,
     /// The resolved security context.
     pub security: SecuritySpec,
     /// `stdin`.
@@ -345,6 +348,13 @@ pub enum Observation {
     Gauged(Gauges),
     /// Measured resource usage of pods.
     Measured(PodUsage),
+    /// An event for one device plugin.
+    DevicePlugin {
+        /// The name of the plugin's resource.
+        resource: String,
+        /// The event.
+        event: PluginEvent,
+    },
     /// An event for one pod.
     Pod {
         /// The pod.
@@ -424,6 +434,8 @@ pub struct ListedContainer {
     pub image_id: String,
     /// The assigned devices, from the label.
     pub devices: Vec<Device>,
+    /// The assigned devices of plugins, from the label.
+    pub plugin_devices: Assignment,
     /// The container's state.
     pub state: ContainerState,
 }
@@ -604,6 +616,8 @@ pub mod labels {
     pub const TYPE: &str = "skein.dev/type";
     /// A container's devices, comma-separated.
     pub const DEVICES: &str = "skein.dev/devices";
+    /// The IDs of a container's devices from plugins, as a JSON object by resource.
+    pub const PLUGIN_DEVICES: &str = "skein.dev/plugin-devices";
     /// The attempt.
     pub const ATTEMPT: &str = "skein.dev/attempt";
     /// The image as the pod names it, on a container. Docker may know it only under a mirror's name.

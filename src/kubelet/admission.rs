@@ -10,12 +10,19 @@ use skein_object::{Key, Quantity, kinds, sysctl};
 use skein_state::store::Snapshot;
 
 use super::Config;
+use super::device_plugins::DevicePlugins;
 use super::pod::{Refusal, Worker};
 use super::resources::Capacity;
 use super::sandbox::sysctls;
 
 /// Checks a new pod against the pods already admitted. Returns the rejection, if any.
-pub(super) fn refusal(view: &Snapshot, config: &Config, workers: &BTreeMap<Uid, Worker>, pod: &Pod) -> Option<Refusal> {
+pub(super) fn refusal(
+    view: &Snapshot,
+    config: &Config,
+    plugins: &DevicePlugins,
+    workers: &BTreeMap<Uid, Worker>,
+    pod: &Pod,
+) -> Option<Refusal> {
     if let Some(entry) =
         sysctls(pod.spec.as_ref()?).find(|entry| !sysctl::is_allowed(&entry.name, &config.options.sysctls))
     {
@@ -31,7 +38,9 @@ pub(super) fn refusal(view: &Snapshot, config: &Config, workers: &BTreeMap<Uid, 
         return None;
     }
     let usage = usage_of(workers.values());
-    let misfit = fit::misfits(pod, &node, &usage).into_iter().next()?;
+    // A pod waits for a plugin that is restarting, as every plugin does with the agent.
+    let can_wait = |misfit: &Misfit| matches!(misfit, Misfit::Insufficient(name) if plugins.is_disconnected(name));
+    let misfit = fit::misfits(pod, &node, &usage).into_iter().find(|misfit| !can_wait(misfit))?;
     let requested = pod.spec.as_ref().map(fit::requests).unwrap_or_default();
     Some(to_refusal(&misfit, &requested, &usage, &allocatable))
 }

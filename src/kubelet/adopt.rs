@@ -5,7 +5,7 @@ use k8s_openapi::api::core::v1::{ContainerState, ContainerStateTerminated, Conta
 use skein_base::time::{Now, Wall};
 use skein_object::time::KubeTime;
 
-use super::action::{ListedContainer, ListedPod};
+use super::action::{self, ListedContainer, ListedPod};
 use super::pod::{Context, Worker};
 use super::probes::Probes;
 use super::slot::{self, ContainerSlot, PastRun, Run, RunEnd, failed_run, mono_of};
@@ -20,6 +20,10 @@ impl Worker {
         let in_sandbox = listed.is_some_and(|l| l.sandbox.is_some());
         self.set_sandbox(cx, listed.and_then(|l| l.sandbox.as_ref()));
         let containers: &[ListedContainer] = listed.map_or(&[], |l| &l.containers);
+        let orphans = containers
+            .iter()
+            .filter(|c| self.slots.is_empty() && !matches!(c.state, action::ContainerState::Exited(_)));
+        self.orphaned_devices = orphans.map(|c| c.plugin_devices.clone()).collect();
         for slot in &mut self.slots {
             let own: Vec<&ListedContainer> = containers.iter().filter(|c| c.name == slot.container.name).collect();
             slot.adopt(&own, in_sandbox, cx.now);

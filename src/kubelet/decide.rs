@@ -203,7 +203,7 @@ impl Worker {
         }
         let mut sandbox = SandboxSpec { at_most_once: self.slot.is_some(), runtime, ..sandbox };
         sandbox.may_defer = Feature::DeferredSandboxes.is_enabled(cx.config.level)
-            && matches!(&self.slots[..], [only] if !only.options.is_set())
+            && matches!(&self.slots[..], [only] if !only.options.is_set() && only.claim.is_empty())
             && !needs_pause(spec, &sandbox);
         Some((PendingStep::Sandbox, PodStep::CreateSandbox(sandbox)))
     }
@@ -336,7 +336,7 @@ impl Worker {
         if !slot.puller.is_ready() {
             return self.pull_image(cx, i, pod);
         }
-        if self.slots[i].ask_for_claims(pod) || self.must_wait(cx, i) {
+        if self.slots[i].ask_for_claims(pod) || self.must_wait(cx, i) || !self.slots[i].claim.is_satisfied() {
             return None;
         }
         let slot = &self.slots[i];
@@ -348,6 +348,7 @@ impl Worker {
                 at_most_once: self.slot.is_some(),
                 pid_namespace_of,
                 devices: slot.devices.clone(),
+                plugin_devices: slot.claim.assigned.clone(),
                 ..built
             })
         });

@@ -5,6 +5,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use skein_base::ids::Uid;
 use skein_base::time::Wall;
 
+use super::device_plugins::PreferenceQuery;
 use super::pod_ref::PodRef;
 
 /// The host's available resources, reported by the runtime every few seconds.
@@ -57,6 +58,8 @@ pub enum HostAction {
     /// Kills the processes of a pod's containers, given by ID, without the runtime's daemon. Response: the pod event
     /// `Killed`.
     Kill(PodRef, BTreeSet<String>),
+    /// Asks the device plugin of a resource which devices it prefers. Response: the plugin event `Preferred`.
+    PreferDevices(String, PreferenceQuery),
 }
 
 /// Resource usage of the pods that could be measured.

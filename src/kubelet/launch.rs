@@ -11,6 +11,7 @@ use skein_state::store::Snapshot;
 use skein_updates::rollback::REPORT_LOG;
 
 use super::action::{ContainerSpec, MountSpec, Profile, SecuritySpec};
+use super::device_plugins::Assignment;
 use super::env::Env;
 use super::fields::DownwardApi;
 use super::options;
@@ -63,6 +64,7 @@ pub(super) fn container_spec(
             || container.termination_message_policy.as_deref() == Some("FallbackToLogsOnError"),
         env: env.variables(),
         devices: Vec::new(),
+        plugin_devices: Assignment::new(),
         at_most_once: false,
         may_mount_data_dir: may_mount_data_dir(view, downward.pod),
         pid_namespace_of: None,

@@ -34,6 +34,7 @@ mod adopt;
 mod conditions;
 mod decide;
 mod dependencies;
+pub mod device_plugins;
 pub mod devices;
 mod env;
 mod ephemeral;
@@ -77,6 +78,7 @@ pub use volumes::secrets_of;
 
 use action::{Action, DnsSpec, ListedPod, Observation};
 use address::Addresses;
+use device_plugins::DevicePlugins;
 use node_status::{NodeReport, RuntimeState};
 use pod::{Context, Worker};
 use pod_ref::PodRef;
@@ -201,6 +203,7 @@ pub struct Kubelet {
     capacity: Capacity,
     addresses: Addresses,
     workers: BTreeMap<Uid, Worker>,
+    plugins: DevicePlugins,
     report: NodeReport,
     pressure: Pressure,
     shutdown: Option<Shutdown>,
@@ -224,6 +227,7 @@ impl Kubelet {
             runtime: RuntimeState::default(),
             capacity: Capacity::default(),
             workers: BTreeMap::new(),
+            plugins: DevicePlugins::default(),
             report: NodeReport::default(),
             pressure: Pressure::default(),
             shutdown: None,
@@ -354,6 +358,8 @@ impl Kubelet {
                 let host_actions = self.pressure.on_gauges(now, &self.config.options, &gauges, &self.workers);
                 out.extend(host_actions.into_iter().map(Output::Host));
                 self.report.set_gauges(gauges, self.pressure.conditions());
+                // The capacity of a disconnected plugin expires without a timer of its own.
+                self.report.set_plugin_devices(self.plugins.counts(now.mono));
             }
             Observation::Measured(usage) => {
                 let mut cx = context(now, true, view, &self.config, self.capacity, &mut self.addresses, out);
@@ -361,6 +367,12 @@ impl Kubelet {
                     let Some(worker) = self.workers.get_mut(&uid) else { continue };
                     worker.evict(&mut cx, "Evicted", message, now.mono + teardown::MIN_GRACE);
                 }
+            }
+            Observation::DevicePlugin { resource, event } => {
+                let up = self.runtime == RuntimeState::Up;
+                let mut cx = context(now, up, view, &self.config, self.capacity, &mut self.addresses, out);
+                self.plugins.observe(&mut cx, &self.workers, &resource, event);
+                self.report.set_plugin_devices(self.plugins.counts(now.mono));
             }
             Observation::Pod { pod, event } => {
                 let Some(worker) = self.workers.get_mut(&pod.uid) else { return };
@@ -399,7 +411,7 @@ impl Kubelet {
             |w: &&Worker| !w.admitted && w.dirty && !w.terminal && w.failure.is_none() && w.teardown.is_none();
         for uid in self.workers.values().filter(waiting).map(|w| w.pod.uid).collect::<Vec<_>>() {
             let Some(pod) = self.workers[&uid].object.clone() else { continue };
-            let refusal = admission::refusal(view, &self.config, &self.workers, &pod);
+            let refusal = admission::refusal(view, &self.config, &self.plugins, &self.workers, &pod);
             let refusal = refusal.or(devices::assign(&self.config.options.devices, &mut self.workers, uid));
             let Some(worker) = self.workers.get_mut(&uid) else { continue };
             let mut cx = context(now, true, view, &self.config, self.capacity, &mut self.addresses, out);
@@ -444,6 +456,8 @@ impl Kubelet {
             self.admit(now, view, out);
             self.resize(now, view, out);
             self.block_claims_in_use();
+            let mut cx = context(now, up, view, &self.config, self.capacity, &mut self.addresses, out);
+            self.plugins.assign(&mut cx, &mut self.workers);
         }
         if let Some(shutdown) = self.shutdown {
             let mut cx = context(now, up, view, &self.config, self.capacity, &mut self.addresses, out);

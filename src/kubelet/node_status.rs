@@ -17,6 +17,7 @@ use skein_state::store::Snapshot;
 
 use super::action::RuntimeInfo;
 use super::conditions::Transitions;
+use super::device_plugins::DeviceCount;
 use super::eviction::STORAGE;
 use super::gauges::Gauges;
 use super::{Config, DiskHealth, devices};
@@ -66,6 +67,7 @@ pub(super) struct NodeReport {
     /// Whether the machine is being shut down.
     pub shutting_down: bool,
     gauged: ReportedGauges,
+    plugin_devices: BTreeMap<String, DeviceCount>,
 }
 
 /// The part of the runtime's gauges that appears in the status.
@@ -83,6 +85,12 @@ impl NodeReport {
     pub fn set_runtime_info(&mut self, info: RuntimeInfo) {
         self.stale |= self.info.as_ref() != Some(&info);
         self.info = Some(info);
+    }
+
+    /// Records the number of devices of each resource that has a plugin.
+    pub fn set_plugin_devices(&mut self, counts: BTreeMap<String, DeviceCount>) {
+        self.stale |= counts != self.plugin_devices;
+        self.plugin_devices = counts;
     }
 
     /// Records the host's gauges and whether there is memory and disk pressure.
@@ -170,13 +178,18 @@ impl NodeReport {
         let devices = devices::count_by_resource(&config.options.devices).into_iter();
         capacity.extend(devices.map(|(resource, count)| (resource.to_owned(), Quantity(count.to_string()))));
         capacity.extend(self.gauged.storage.clone().map(|size| (STORAGE.to_owned(), size)));
+        let mut allocatable = capacity.clone();
+        for (resource, count) in &self.plugin_devices {
+            capacity.insert(resource.clone(), Quantity(count.capacity.to_string()));
+            allocatable.insert(resource.clone(), Quantity(count.allocatable.to_string()));
+        }
         let address = |kind: &str, address: String| NodeAddress { address, type_: kind.into() };
         NodeStatus {
             addresses: Some(vec![
                 address("InternalIP", config.host_address.to_string()),
                 address("Hostname", config.node.clone()),
             ]),
-            allocatable: Some(capacity.clone()),
+            allocatable: Some(allocatable),
             capacity: Some(capacity),
             conditions: Some(self.conditions(now, runtime)),
             daemon_endpoints: Some(NodeDaemonEndpoints {

@@ -257,6 +257,7 @@ impl Worker {
         self.address = None;
         (self.has_runtime_state, self.sandboxed) = (false, false);
         self.early_exit = None;
+        self.orphaned_devices.clear();
         self.volumes.written = None;
         for slot in &mut self.slots {
             slot.adopt(&[], false, cx.now);

@@ -23,6 +23,7 @@ use skein_state::store::{Entry, Snapshot};
 use super::action::{Action, Exit, ListedSandbox, PodStep, VolumeSpec};
 use super::address::Addresses;
 use super::conditions::Transitions;
+use super::device_plugins::Assignment;
 use super::fields::DownwardApi;
 use super::pod_ref::PodRef;
 use super::resize::Resize;
@@ -64,6 +65,8 @@ pub(super) struct Worker {
     references: BTreeMap<Key, Option<Revision>>,
     /// Init containers in order, then containers, then ephemeral ones.
     pub slots: Vec<ContainerSlot>,
+    /// The devices of containers that still run although their pod was deleted before this agent started.
+    pub orphaned_devices: Vec<Assignment>,
     pub sandbox: Option<ListedSandbox>,
     pub address: Option<Ipv4Addr>,
     /// The pod IP from an earlier agent's status.
@@ -163,6 +166,7 @@ impl Worker {
             revision: None,
             references: BTreeMap::new(),
             slots: Vec::new(),
+            orphaned_devices: Vec::new(),
             sandbox: None,
             address: None,
             restored_address: None,

@@ -11,6 +11,7 @@ use skein_object::container_options::ContainerOptions;
 use skein_object::time::KubeTime;
 
 use super::action::{ContainerState, Exit, ListedContainer};
+use super::device_plugins::DeviceClaim;
 use super::host_device::Device;
 use super::image::Puller;
 use super::probes::Probes;
@@ -59,6 +60,8 @@ pub(super) struct ContainerSlot {
     pub last: Option<PastRun>,
     /// The host devices assigned to the container.
     pub devices: Vec<Device>,
+    /// The devices that the container gets from plugins.
+    pub claim: DeviceClaim,
     pub crash: CrashLoop,
     pub puller: Puller,
     /// Reason and message of the last failure to create or start the container.
@@ -172,6 +175,7 @@ impl ContainerSlot {
         };
         Self {
             hash: launch::hash(&container),
+            claim: DeviceClaim::of(&container),
             container,
             options: ContainerOptions::default(),
             wait: None,
@@ -361,6 +365,7 @@ impl ContainerSlot {
 
     /// Syncs the slot with the runtime's containers for it, given oldest first.
     pub fn adopt(&mut self, listed: &[&ListedContainer], in_sandbox: bool, now: Now) {
+        self.claim.adopt(listed, self.role == Role::Init);
         self.blockers = ids(listed.iter().filter(|c| c.state == ContainerState::Created));
         let mut runs: Vec<&ListedContainer> =
             listed.iter().copied().filter(|c| c.state != ContainerState::Created).collect();

@@ -11,6 +11,7 @@ use skein_object::disruption::TARGET;
 use skein_object::time::KubeTime;
 
 use super::Output;
+use super::device_plugins;
 use super::persistent_source::is_persistent;
 use super::pod::{Context, Worker};
 use super::resources::qos_class;
@@ -372,6 +373,9 @@ fn waiting(
     }
     if let Some((reason, message, until)) = slot.puller.waiting(&slot.container, cx.now.mono) {
         return Some((wait_state(reason, Some(message)), until));
+    }
+    if let Some(message) = slot.claim.shortage() {
+        return Some((wait_state(device_plugins::WAITING, Some(message.to_owned())), None));
     }
     if let Some((reason, message)) = &slot.start_error {
         return Some((wait_state(reason, Some(message.clone())), None));

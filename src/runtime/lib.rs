@@ -16,6 +16,7 @@ use skein_kubelet::action::Action;
 use skein_kubelet::gauges::HostAction;
 use skein_kubelet::persistent::PersistentSource;
 
+pub mod device_plugins;
 pub mod docker;
 pub mod grpc;
 mod host;

@@ -6,7 +6,7 @@ use anyhow::{Context as _, anyhow, ensure};
 
 use skein_io::safe_fs::ignore_not_found;
 use skein_net::firewall::{Firewall, firewalld};
-use skein_runtime::docker;
+use skein_runtime::{device_plugins, docker};
 
 use crate::agent::bootstrap::{component_config, node_identity};
 use crate::agent::host::{clock, pod_fencer, routes};
@@ -19,7 +19,7 @@ use super::removal;
 
 /// The files in a data directory that do not belong to the cluster. Only known names are deleted, because the directory
 /// may hold unrelated files.
-const FILES: [&str; 5] = [removal::FILE, "joining", "audit.log", "audit.log.1", "lock"];
+const FILES: [&str; 6] = [removal::FILE, "joining", "audit.log", "audit.log.1", "lock", device_plugins::RESOURCES_FILE];
 const DIRS: [&str; 5] = ["pods", "pulled", "arriving", "image-cache", "pushed-images"];
 const REMOVAL_MESSAGE: &str = "this machine is being uninstalled";
 /// Maximum time for the data path to notice that its node is gone.
@@ -68,7 +68,9 @@ pub async fn clean_up(mut config: Config, force: bool) -> anyhow::Result<()> {
     }
     firewalld::untrust().await;
     pod_fencer::clean_up(&config.data).await;
-    let plugins = ["plugins_registry", "plugins", "pods"].map(|name| config.kubelet_dir.join(name));
+    device_plugins::remove_sockets(&config.kubelet_dir.join(device_plugins::SOCKET_DIR)).await.ok();
+    let plugins =
+        [device_plugins::SOCKET_DIR, "plugins_registry", "plugins", "pods"].map(|name| config.kubelet_dir.join(name));
     for dir in
         plugins.iter().chain([&config.kubelet_dir, &config.volumes, &config.data, &component_config::SOCKET_DIR.into()])
     {

@@ -108,6 +108,7 @@ impl Daemon {
                 image: spec.image.clone(),
                 image_id: format!("sha256:{}", spec.image),
                 devices: spec.devices.clone(),
+                plugin_devices: spec.plugin_devices.clone(),
                 state: ContainerState::Running { started },
             },
             life,

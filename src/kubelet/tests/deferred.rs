@@ -50,6 +50,7 @@ fn a_container_that_was_listed_at_its_gate_is_kept_once_it_has_started() {
         image: "web:1".into(),
         image_id: String::new(),
         devices: Vec::new(),
+        plugin_devices: Default::default(),
         state: ContainerState::Created,
     };
     let pods = vec![ListedPod { pod: pod.clone(), sandbox, sandboxed: true, containers: vec![waiting.clone()] }];

@@ -3,6 +3,7 @@
 mod chaos;
 mod deferred;
 mod dependencies;
+mod device_plugins;
 mod devices;
 mod ephemeral;
 mod finished;

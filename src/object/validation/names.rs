@@ -138,6 +138,14 @@ pub fn qualified_name(text: &str) -> Vec<String> {
     errors
 }
 
+/// Returns whether `name` is that of an extended resource, such as `example.com/dongle`.
+pub fn is_extended_resource(name: &str) -> bool {
+    name.contains('/')
+        && !name.contains("kubernetes.io/")
+        && !name.starts_with("requests.")
+        && qualified_name(&format!("requests.{name}")).is_empty()
+}
+
 /// Checks a label value.
 pub fn label_value(text: &str) -> Vec<String> {
     let mut errors = too_long(text, 63);

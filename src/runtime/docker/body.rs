@@ -99,6 +99,7 @@ pub fn container(
     // Also if they are empty, since Docker takes every label that is not set from the image.
     labels.insert(labels::MESSAGE_FROM_LOG.into(), if spec.message_from_log { when } else { "" }.into());
     labels.insert(labels::DEVICES.into(), spec.devices.iter().map(Device::to_string).collect::<Vec<_>>().join(","));
+    labels.insert(labels::PLUGIN_DEVICES.into(), serde_json::json!(spec.plugin_devices).to_string());
     // If an entrypoint is set, Docker ignores the image's command, which matches Kubernetes.
     let given = |words: &[String]| (!words.is_empty()).then(|| words.to_vec());
     ContainerCreateBody {

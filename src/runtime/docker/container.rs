@@ -8,6 +8,7 @@ use bollard::models::{ContainerCreateBody, ContainerInspectResponse, Mount, Moun
 
 use skein_kubelet::action::{ContainerSpec, Exit, PodEvent, PodRef, labels};
 
+use super::allocation::assignment_of;
 use super::client::{Client, label_of};
 use super::equip::Inherited;
 use super::error::Error;
@@ -133,6 +134,7 @@ impl Engine {
         equip::complete(host, inherited);
         self.confine(&spec.security, host).await?;
         options::apply(&spec.options, &mut body);
+        self.allocate_devices(pod, &spec, &mut body).await?;
         Ok(self.with_cgroup_parent(pod, spec.at_most_once, body))
     }
 
@@ -153,6 +155,7 @@ impl Engine {
         let joined = found.host_config.as_ref().and_then(|h| h.network_mode.as_deref());
         let same = label_of(&found, labels::HASH) == Some(&spec.hash)
             && label_of(&found, labels::NODE) == Some(&self.config.node)
+            && assignment_of(&found) == spec.plugin_devices
             && joined.and_then(|mode| mode.strip_prefix("container:")) == Some(sandbox);
         let id = found.id.clone().unwrap_or_else(|| name.to_owned());
         if same && is_running(&found) {

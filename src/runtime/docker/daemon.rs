@@ -32,6 +32,8 @@ pub struct Host {
     pub defers_sandboxes: bool,
     /// The limit on open files that containers must be given, once one has shown that the engine's differs.
     pub open_files: Option<i64>,
+    /// Whether the daemon resolves names of the Container Device Interface.
+    pub has_cdi: bool,
     uses_containerd_store: bool,
     /// The directory of containerd's layers, once a container has shown it.
     snapshots: Option<PathBuf>,
@@ -50,6 +52,7 @@ impl Host {
             // Containers take their SELinux label and their user namespace from the pause container.
             defers_sandboxes: is_docker && !["selinux", "userns"].iter().any(|name| has_security_option(info, name)),
             open_files: None,
+            has_cdi: info.cdi_spec_dirs.as_ref().is_some_and(|dirs| !dirs.is_empty()),
             uses_containerd_store: info.driver_status.iter().flatten().flatten().any(|word| word == SNAPSHOTTER),
             snapshots: None,
         }

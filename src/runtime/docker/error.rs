@@ -48,6 +48,9 @@ pub enum Error {
     /// Creating a pod's files or mounts failed.
     #[error("{0}")]
     Files(String),
+    /// A device plugin failed, or its answer cannot be applied.
+    #[error("{0}")]
+    Device(String),
     /// Setting up the pod's network failed.
     #[error("{0}")]
     Network(#[from] NetworkError),

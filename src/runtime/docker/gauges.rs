@@ -87,6 +87,10 @@ pub async fn execute(engine: Arc<Engine>, action: HostAction) {
         HostAction::MeasureMemory(pods) => measure::memory(&engine, pods).await,
         HostAction::MeasureDisk(pods) => measure::disk(&engine, pods).await,
         HostAction::Kill(pod, containers) => return engine.kill(&pod, containers).await,
+        HostAction::PreferDevices(resource, query) => {
+            let Some(plugins) = engine.device_plugins.get() else { return };
+            return plugins.report_preferred(resource, query).await;
+        }
         HostAction::RemoveImages(ids) => return remove_images(&engine, ids).await,
     };
     engine.reporter.send(Observation::Measured(usage)).await;

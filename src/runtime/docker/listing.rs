@@ -8,6 +8,7 @@ use futures_util::{StreamExt, TryStreamExt, stream};
 use skein_base::ids::Uid;
 use skein_kubelet::action::{ContainerState, ListedContainer, ListedPod, ListedSandbox, PodRef, labels};
 
+use super::allocation::assignment_of;
 use super::client::{Client, holds_network, image_of, label_of};
 use super::container::{attempt_of, is_running, state_of};
 use super::deferred::is_deferred;
@@ -115,6 +116,7 @@ impl Engine {
             image: image_of(found),
             image_id: found.image.clone().unwrap_or_default(),
             devices: label_of(found, labels::DEVICES).unwrap_or_default().split(',').flat_map(str::parse).collect(),
+            plugin_devices: assignment_of(found),
             state,
         })
     }

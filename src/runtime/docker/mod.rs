@@ -9,6 +9,7 @@
 
 pub mod local;
 
+mod allocation;
 mod atomic_writer;
 mod body;
 mod cgroup;
@@ -70,7 +71,7 @@ pub use network::remove_bridge;
 pub use pull::{RegistryFiles, Settings as RegistrySettings, Source};
 
 use std::collections::BTreeMap;
-use std::path::PathBuf;
+use std::path::{Path, PathBuf};
 use std::sync::atomic::{AtomicBool, AtomicU32, Ordering};
 use std::sync::{Arc, Mutex, MutexGuard, OnceLock, PoisonError};
 use std::time::{Duration, SystemTime};
@@ -90,7 +91,7 @@ use skein_io::{LogOptions, LogStream, Logs, Meters, PodFilter, Session, SessionC
 use skein_kubelet::action::{Action, Observation, PodEvent, PodRef};
 use skein_kubelet::gauges::HostAction;
 
-use super::{Mounts, Runtime, Traffic};
+use super::{Mounts, Runtime, Traffic, device_plugins};
 
 use client::Client;
 use error::Error;
@@ -168,6 +169,7 @@ impl Docker {
             images: OnceLock::new(),
             images_changed: Notify::new(),
             mounter: OnceLock::new(),
+            device_plugins: OnceLock::new(),
             traffic: OnceLock::new(),
             freeze_lock: Arc::default(),
             freezes: AtomicU32::new(0),
@@ -178,6 +180,12 @@ impl Docker {
     /// Sets the mounter for persistent volumes. Only the first call has an effect.
     pub fn set_mounter(&self, mounts: Arc<dyn Mounts>) {
         self.engine.mounter.get_or_init(|| mounts);
+    }
+
+    /// Lets device plugins register below `kubelet_dir`, an absolute path. Must be called before [`run`](Self::run).
+    pub fn enable_device_plugins(&self, kubelet_dir: &Path) {
+        let (data_dir, observations) = (&self.engine.config.dir, self.engine.reporter.out.clone());
+        self.engine.device_plugins.get_or_init(|| device_plugins::Registry::new(kubelet_dir, data_dir, observations));
     }
 
     /// Makes pulls use the node's mirrors and logins, and logs the faults in those files. Only the first call has an
@@ -218,7 +226,13 @@ impl Docker {
     /// Watches the daemon until the shutdown token is cancelled. Pods keep running afterwards.
     pub async fn run(self: Arc<Self>) {
         self.engine.thaw_leftovers().await;
+        if let Some(plugins) = self.engine.device_plugins.get() {
+            self.engine.shutdown.run_until_cancelled(plugins.start()).await;
+        }
         watch::run(&self.engine).await;
+        if let Some(plugins) = self.engine.device_plugins.get() {
+            plugins.stop().await;
+        }
         self.engine.tasks.close();
         if tokio::time::timeout(DRAIN_TIMEOUT, self.engine.tasks.wait()).await.is_err() {
             tracing::warn!("pod workers were still busy when the agent stopped");
@@ -304,6 +318,7 @@ struct Engine {
     /// Triggers a new image listing.
     images_changed: Notify,
     mounter: OnceLock<Arc<dyn Mounts>>,
+    device_plugins: OnceLock<Arc<device_plugins::Registry>>,
     traffic: OnceLock<Arc<dyn Traffic>>,
     /// Write-locked while containers are frozen; read-locked by operations that must not overlap a freeze.
     freeze_lock: Arc<RwLock<()>>,

@@ -14,7 +14,12 @@ use super::{Engine, blocking, body, deferred, equip, images, parent_cgroup, wall
 
 impl Engine {
     /// Creates a pod's sandbox, or returns the existing one.
-    pub(super) async fn create_sandbox(&self, pod: &PodRef, spec: SandboxSpec) -> PodEvent {
+    pub(super) async fn create_sandbox(&self, pod: &PodRef, mut spec: SandboxSpec) -> PodEvent {
+        if let Some(plugins) = self.device_plugins.get()
+            && let Err(error) = plugins.prepare_volumes(&mut spec.volumes).await
+        {
+            return PodEvent::MountFailed(error.to_string());
+        }
         if let Err(message) = self.mount_persistent(pod, &spec.volumes).await {
             return PodEvent::MountFailed(message);
         }

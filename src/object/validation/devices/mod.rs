@@ -38,8 +38,7 @@ pub(super) fn class(root: &Field<'_>, causes: &mut Causes) {
     list(&spec.child("config"), MAX_ITEMS, &configuration, causes);
     let name = spec.child("extendedResourceName");
     let text = name.text();
-    let is_extended = text.contains('/') && !text.contains("kubernetes.io/") && !text.starts_with("requests.");
-    if name.is_set() && !(is_extended && names::qualified_name(&format!("requests.{text}")).is_empty()) {
+    if name.is_set() && !names::is_extended_resource(text) {
         causes.invalid(&name, "must be a valid extended resource name");
     }
 }

@@ -126,7 +126,7 @@ pub(in crate::validation) fn container_resource(name: &str, amount: &Field<'_>, 
         if !is_container_resource(name) {
             causes.invalid_as(amount, &shown, "must be a standard resource for containers");
         }
-    } else if !is_native(name) && !is_extended(name) {
+    } else if !is_native(name) && !names::is_extended_resource(name) {
         causes.invalid_as(amount, &shown, "doesn't follow extended resource name standard");
     }
 }
@@ -158,15 +158,11 @@ fn is_native(name: &str) -> bool {
     !name.contains('/') || name.contains("kubernetes.io/")
 }
 
-fn is_extended(name: &str) -> bool {
-    !is_native(name) && !name.starts_with("requests.") && names::qualified_name(&format!("requests.{name}")).is_empty()
-}
-
 /// Returns whether the resource's limit may exceed its request.
 pub(in crate::validation) fn may_be_overcommitted(name: &str) -> bool {
     is_native(name) && !name.starts_with("hugepages-")
 }
 
 fn is_integer_resource(name: &str) -> bool {
-    name == "pods" || is_extended(name)
+    name == "pods" || names::is_extended_resource(name)
 }

@@ -31,6 +31,7 @@ pub fn refused(pod: &Pod<'_>, container: &Container<'_>) -> Option<Cause> {
             missing_source(pod, message).unwrap_or_else(|| bad_config(pod, container, message))
         }
         "CreateContainerError" | "RunContainerError" => runtime_error(pod, container, message),
+        "WaitingForDevice" => return Some(missing_device(pod, container)),
         "WaitingForRunLease" => return Some(unleased(pod)),
         WAITING | DEPENDENCY_FAILED => return Some(dependency(pod, container)),
         _ => return None,
@@ -81,6 +82,14 @@ fn dependency(pod: &Pod<'_>, container: &Container<'_>) -> Cause {
     let cause = Cause::new(reason, BLOCKED, format!("{} is {message}", container.title()))
         .command(format!("kubectl get pods -n {}", text::quote(&pod.entry.key.namespace)));
     if reason == WAITING { cause.normal_for(WORK_GRACE, pod.changed("PodScheduled"), pod.scope.now) } else { cause }
+}
+
+/// Explains a container whose device plugin is absent or has no device for it.
+fn missing_device(pod: &Pod<'_>, container: &Container<'_>) -> Cause {
+    let name = text::quote(pod.entry.node.as_deref().unwrap_or_default());
+    Cause::new("WaitingForDevice", BLOCKED, format!("{} is {}", container.title(), container.waiting().1))
+        .evidence("The node's Events show when its device plugins disconnected and which devices failed.")
+        .command(format!("kubectl describe node {name}"))
 }
 
 fn unleased(pod: &Pod<'_>) -> Cause {

@@ -135,7 +135,7 @@ impl Registry {
             }
             match listener.accept().await {
                 Ok((socket, _)) => {
-                    drop(connections.spawn(timeout(CONNECTION_TIMEOUT, Arc::clone(&self).serve(socket))))
+                    connections.spawn(timeout(CONNECTION_TIMEOUT, Arc::clone(&self).serve(socket)));
                 }
                 Err(_) => sleep(RETRY_INTERVAL).await,
             }

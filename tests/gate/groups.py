@@ -118,6 +118,7 @@ LONG = {
         python("clients/clients", lane=Lane.ALONE, SKEIN_LONG="1"),
     ],
     "operators": [
+        with_go("device_plugin", "deviceplugin"),
     ],
     "random": [
         rust("sim", "invariants_hold_for_every_seed", name="seeds", SKEIN_FIRST_SEED=DRAWN_SEED, SKEIN_SEEDS=300),

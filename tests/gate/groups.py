@@ -118,6 +118,7 @@ LONG = {
         python("clients/clients", lane=Lane.ALONE, SKEIN_LONG="1"),
     ],
     "operators": [
+        with_go("gateway_conformance", "conformance", "gatewayecho"),
         with_go("device_plugin", "deviceplugin"),
     ],
     "random": [

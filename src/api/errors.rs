@@ -42,6 +42,7 @@ impl From<Rejected> for Status {
             Rejected::NotYet { key, message } | Rejected::NoLeader { key, message } => {
                 with_retry(Self::unavailable(message), &key)
             }
+            Rejected::Busy { ref key } => with_retry(Self::unavailable(rejected.to_string()), key),
             Rejected::Unknown { key, message } => with_retry(Self::timeout(&message), &key),
             Rejected::NoSpace { key, message } => {
                 Self::new(507, "InsufficientStorage", message).with_details(Details::of(&key))

@@ -207,7 +207,13 @@ impl Cluster {
     pub(super) fn electorate(&self, store: &Store) -> Input {
         let me = store.node_id();
         let all: BTreeSet<NodeId> = self.peers.members.iter().map(|m| m.id).collect();
-        let reachable = all.iter().filter(|id| **id == me || self.peers.is_alive(id)).copied().collect();
+        let may_vote = |id: &NodeId| {
+            !self.conditional.needs_synced_voters()
+                || self.peers.is_synced(id)
+                || self.leadership.voters().members.contains(id)
+        };
+        let reachable =
+            all.iter().filter(|id| **id == me || self.peers.is_alive(id) && may_vote(id)).copied().collect();
         let max_voters = if self.leadership.may_use(Feature::FiveVoters) { MAX_VOTERS } else { LEGACY_MAX_VOTERS };
         let witnesses = self.witnesses(store.snapshot());
         Input::Members { all, reachable, witnesses, max_voters }

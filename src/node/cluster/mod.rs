@@ -328,6 +328,9 @@ impl Node {
     pub(super) fn finish_exchanges(&mut self, now: Now) {
         if self.cluster.finish_exchanges(now, &mut self.ledger) {
             self.note_exchanges(now);
+            if self.cluster.conditional.needs_synced_voters() {
+                self.update_electorate(now);
+            }
         }
     }
 

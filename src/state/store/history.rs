@@ -113,7 +113,7 @@ impl Store {
             let record = Record::read(change.record.shared()).ok()?;
             let parents: Vec<Hash> = Chunk::read(&change.in_document()).ok()?.parents().collect();
             let [before, after] =
-                [&parents[..], &[change.hash]].map(|at| self.decrypt_leaves(&parts, loaded.leaves_at(at)));
+                [&parents[..], &[change.hash]].map(|at| self.decrypt_leaves(&parts, &loaded.leaves_at(at)));
             Some(Edit {
                 hash: change.original_hash(),
                 node: record.author,
@@ -128,12 +128,12 @@ impl Store {
     }
 
     /// Decrypts the leaves of a Secret. A value that was replaced before its key was rotated stays encrypted.
-    fn decrypt_leaves(&self, parts: &crate::store::parts::Parts, leaves: Leaves) -> Leaves {
+    fn decrypt_leaves(&self, parts: &crate::store::parts::Parts, leaves: &Leaves) -> Leaves {
         let shape = self.shape(&parts.birth.key);
         if *shape.kind != skein_object::kinds::SECRET || leaves.is_empty() {
-            return ranked::resolve(&leaves).into_owned();
+            return ranked::resolve(leaves).into_owned();
         }
-        flatten(shape, &self.decrypted(parts, inflate(shape, &leaves)))
+        flatten(shape, &self.decrypted(parts, inflate(shape, leaves)))
     }
 }
 

@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use skein_base::ids::{NodeId, Term, Uid};
 use skein_base::time::{Mono, Now};
-use skein_consensus::election::{self, MAX_STATE};
+use skein_consensus::election::{self, MAX_STATE, Stamp};
 use skein_state::store::{HistoryPosition, Proposal};
 
 use crate::Node;
@@ -13,7 +13,9 @@ use crate::Node;
 use super::slots::{self, MAX_PART_BYTES};
 use super::wire::{Entry, EntryId, WriteMessage, WriteRefusal, WriteRequest};
 
-/// Time after which a queued write is refused, if the log has made no progress either.
+/// Time after which a queued write is refused. Its origin waits longer, and so gets a definite answer.
+const QUEUE_TIMEOUT: Duration = Duration::from_secs(8);
+/// Time without a commit after which the disks count as stalled.
 const STALL_TIMEOUT: Duration = Duration::from_secs(5);
 /// Maximum time that a write waits for the records that were received before it.
 const MERGE_TIMEOUT: Duration = Duration::from_millis(200);
@@ -29,7 +31,7 @@ const MAX_OPEN_BYTES: usize = 256 << 10;
 /// Size of the uncommitted parts from which the next waits, so that heartbeats get through on a slow link.
 const MAX_UNCOMMITTED_BYTES: usize = 2 * MAX_PART_BYTES;
 /// Maximum size of the dependencies in one entry. Older ones are left to gossip.
-const MAX_DEPENDENCY_BYTES: usize = 64 << 10;
+const MAX_DEPENDENCY_BYTES: usize = 1 << 20;
 /// Capacity of the registers that the log leaves free for members and keys.
 const RESERVE_BYTES: usize = 256 << 10;
 /// Number of requests remembered for each member, and of objects whose logged history is remembered.
@@ -53,6 +55,8 @@ pub(super) struct Arbiter {
     last_number: u64,
     /// The time at which the last part was proposed.
     progressed: Mono,
+    /// While there are uncommitted parts: the commit stamp, and the time since which it has not moved.
+    committing: Option<(Stamp, Mono)>,
 }
 
 struct Queued {
@@ -79,10 +83,19 @@ impl Arbiter {
         self.queue.is_empty() && self.open.is_empty()
     }
 
+    /// Returns whether this term has a write that only the stores of the present voters may have.
+    pub fn has_decided(&self) -> bool {
+        self.last_number > 0
+    }
+
+    /// Returns the space for the log beside registers of `state_bytes`.
+    fn free_bytes(&self, state_bytes: usize) -> usize {
+        MAX_STATE.saturating_sub(state_bytes + self.parts.iter().map(Vec::len).sum::<usize>() + RESERVE_BYTES)
+    }
+
     /// Returns the size of the largest write that the log can take beside registers of `state_bytes`.
     fn room(&self, state_bytes: usize) -> Option<usize> {
-        let used = state_bytes + self.parts.iter().map(Vec::len).sum::<usize>();
-        let free = MAX_STATE.checked_sub(used + MAX_DEPENDENCY_BYTES + RESERVE_BYTES)?;
+        let free = self.free_bytes(state_bytes);
         let is_crowded = self.open.values().map(|open| open.bytes).sum::<usize>() >= MAX_OPEN_BYTES;
         (self.open.len() < MAX_OPEN_ENTRIES).then_some(if is_crowded { free.min(MAX_PART_BYTES) } else { free })
     }
@@ -100,6 +113,9 @@ impl Node {
         if let Some(mut former) = std::mem::replace(&mut state.arbiter, next) {
             for queued in std::mem::take(&mut former.queue) {
                 self.refuse_write(now, &mut former, &queued, WriteRefusal::SteppedDown);
+            }
+            if former.has_decided() {
+                self.update_electorate(now);
             }
         }
     }
@@ -135,6 +151,9 @@ impl Node {
         let state = &mut self.cluster.conditional;
         let Some(mut arbiter) = state.arbiter.take_if(|it| !it.is_idle() || !state.log.is_empty()) else { return };
         arbiter.is_synced = arbiter.is_synced || self.cluster.has_synced_voters(self.ledger.store.node_id());
+        let (held, stamp) = (self.cluster.leadership.election.held(), self.cluster.leadership.commit_stamp());
+        let committing = arbiter.committing.filter(|(at, _)| *at == stamp).unwrap_or((stamp, now.mono));
+        arbiter.committing = slots::filled(held).any(|(_, register)| register.stamp > stamp).then_some(committing);
         self.close_entries(now, &mut arbiter);
         if !arbiter.queue.is_empty() {
             self.decide_queued(now, &mut arbiter);
@@ -145,7 +164,8 @@ impl Node {
     }
 
     fn decide_queued(&mut self, now: Now, arbiter: &mut Arbiter) {
-        let is_writable = self.host.health.is_writable();
+        let is_stalled = arbiter.committing.is_some_and(|(_, since)| now.mono.since(since) >= STALL_TIMEOUT);
+        let is_writable = self.host.health.is_writable() && !is_stalled;
         let is_able = arbiter.is_synced
             && is_writable
             && !self.must_catch_up(now)
@@ -169,11 +189,9 @@ impl Node {
                     room = arbiter.room(state_bytes);
                 }
                 Some(_) => self.refuse_write(now, arbiter, &queued, WriteRefusal::Mismatch),
-                None if is_stuck
-                    || now.mono.since(queued.since.max(arbiter.progressed)) >= STALL_TIMEOUT
-                    || now.mono.since(queued.since) >= ENTRY_TIMEOUT =>
-                {
-                    self.refuse_write(now, arbiter, &queued, WriteRefusal::Unable);
+                None if is_stuck => self.refuse_write(now, arbiter, &queued, WriteRefusal::Unable),
+                None if now.mono.since(queued.since) >= QUEUE_TIMEOUT => {
+                    self.refuse_write(now, arbiter, &queued, WriteRefusal::Busy);
                 }
                 None => arbiter.queue.push_back(queued),
             }
@@ -188,8 +206,9 @@ impl Node {
         if arbiter.logged.len() >= MAX_REMEMBERED {
             arbiter.logged.pop_first();
         }
+        let free = arbiter.free_bytes(self.cluster.leadership.election.state_bytes()).saturating_sub(request.bytes());
         let position = arbiter.logged.entry(proposal.uid).or_default();
-        let dependencies = self.ledger.store.history_since(proposal, position, MAX_DEPENDENCY_BYTES);
+        let dependencies = self.ledger.store.history_since(proposal, position, free.min(MAX_DEPENDENCY_BYTES));
         let dependencies = dependencies.iter().map(|record| record.to_vec().into()).collect();
         let entry = Entry { origin: origin.0, request, dependencies };
         arbiter.last_number += 1;

@@ -44,6 +44,11 @@ impl ConditionalWrites {
         Self { origin: origin::Origin::new(run), log, arbiter: None, hints }
     }
 
+    /// Returns whether a member has to sync before it becomes a voter, since a later leader relies on its store.
+    pub fn needs_synced_voters(&self) -> bool {
+        self.arbiter.as_ref().is_some_and(arbiter::Arbiter::has_decided)
+    }
+
     /// Returns whether no write is under way, so that no timer runs.
     pub fn is_idle(&self) -> bool {
         self.origin.is_idle()

@@ -21,12 +21,14 @@ use super::wire::{WriteMessage, WriteRefusal, WriteRequest};
 const ELECTION_TIMEOUT: Duration = Duration::from_secs(5);
 /// Maximum time that a write waits for this node and the leader to agree on its object.
 const MISMATCH_TIMEOUT: Duration = Duration::from_secs(5);
+/// Time after which a write is no longer sent to the leader, since its client may have left.
+const QUEUE_TIMEOUT: Duration = Duration::from_secs(25);
 /// Minimum pause after a refusal, unless the object changes.
 const MIN_RETRY_DELAY: Duration = Duration::from_millis(10);
 /// Duration of a mismatch after which gossip has probably lost a record.
 const EXCHANGE_DELAY: Duration = Duration::from_millis(300);
 /// Timeout for the leader's decision, and the interval at which the request is repeated. Both grow with its size.
-const DECISION_TIMEOUT: Duration = Duration::from_secs(10);
+const DECISION_TIMEOUT: Duration = Duration::from_secs(12);
 const RESEND_INTERVAL: Duration = Duration::from_secs(1);
 /// The lowest transfer rate that the timeouts allow for.
 const MIN_BYTES_PER_SECOND: usize = 64 << 10;
@@ -104,7 +106,13 @@ impl Node {
         }
         if self.needs_leader(&request) || self.ledger.store.is_reserved(key) {
             let write = Write { client, request, since: now.mono, refused: None };
-            self.cluster.conditional.origin.waiting.push_back(write);
+            let waiting = &mut self.cluster.conditional.origin.waiting;
+            // A local write waits for one decision at most.
+            if write.request.conditional.by_leader {
+                waiting.push_back(write);
+            } else {
+                waiting.push_front(write);
+            }
         } else {
             self.commit_request(now, client, request);
         }
@@ -146,10 +154,11 @@ impl Node {
         }
         for (key, receipt) in self.ledger.store.take_receipts() {
             let Some(sent) = self.cluster.conditional.origin.sent.remove(&key) else { continue };
-            if !self.host.health.is_writable() {
-                self.answer_unknown(sent.write.client, key, "this node's disk failed during the write");
-            } else if let Some((waiter, committed)) = self.ledger.wait_for(receipt, Waiter::Request(sent.write.client))
-            {
+            let Some(receipt) = receipt.filter(|_| self.host.health.is_writable()) else {
+                self.answer_unknown(sent.write.client, key, "this node could not store the write");
+                continue;
+            };
+            if let Some((waiter, committed)) = self.ledger.wait_for(receipt, Waiter::Request(sent.write.client)) {
                 self.notify_committed(now, waiter, committed);
             }
         }
@@ -170,6 +179,10 @@ impl Node {
     /// Returns the write if it has to go on waiting.
     fn start_write(&mut self, now: Now, route: Route, write: Write) -> Option<Write> {
         let key = write.request.change.key();
+        if write.request.conditional.by_leader && now.mono.since(write.since) >= QUEUE_TIMEOUT {
+            self.ledger.out.answer(write.client, Err(Rejected::Busy { key: key.clone() }));
+            return None;
+        }
         if self.ledger.store.is_reserved(key) {
             return Some(write);
         }
@@ -236,6 +249,7 @@ impl Node {
         let lasted = now.mono.since(first);
         let rejected = match refusal {
             WriteRefusal::Unable => Rejected::NoLeader { key, message: "the leader cannot store writes".into() },
+            WriteRefusal::Busy => Rejected::Busy { key },
             WriteRefusal::Mismatch if lasted >= MISMATCH_TIMEOUT => Rejected::Stale { key },
             WriteRefusal::Mismatch | WriteRefusal::SteppedDown => {
                 if lasted >= EXCHANGE_DELAY && leader != self.ledger.store.node_id() {

@@ -53,9 +53,12 @@ pub enum WriteRefusal {
     /// The leader stepped down before it got to the write.
     #[n(1)]
     SteppedDown,
-    /// The leader cannot decide at present.
+    /// The disk of the only voter has failed, so the cluster is as good as without a leader.
     #[n(2)]
     Unable,
+    /// The leader did not get to the write in time.
+    #[n(3)]
+    Busy,
 }
 
 /// A [`Proposal`] on its way to the leader.

@@ -61,7 +61,7 @@ impl Store {
         match &planned {
             Planned::Same(key, uid) => self.override_conditions(key, *uid, overrides),
             Planned::Do(plan) => {
-                self.check_reserved(plan)?;
+                self.check_reserved(author, plan)?;
                 self.check_history(plan)?;
                 self.override_conditions(&plan.key, plan.uid, overrides);
             }

@@ -11,8 +11,8 @@ use skein_object::{Key, kinds};
 use crate::store::class::{self, StatusClass};
 use crate::store::parts::status::{part_of_condition, scheduled};
 use crate::store::parts::{
-    ClientField, Object, Register, Slot, Stamp, StatusLayer, added_parts, by_part, from_parts, observation, render,
-    to_json,
+    ClientField, FIRST_DECIDED, Object, Register, Slot, Stamp, StatusLayer, added_parts, by_part, from_parts,
+    observation, render, to_json,
 };
 use crate::store::record::{Body, Record};
 use crate::store::state::Store;
@@ -198,6 +198,7 @@ impl Store {
             .keys()
             .filter_map(|part| old.get(part))
             .map(|client_status| client_status.stamp.major)
+            .chain(old.values().map(|field| field.stamp.major).filter(|time| *time >= FIRST_DECIDED))
             .max()
             .unwrap_or(0);
         let major = self.clock.time(self.now.wall).max(known.saturating_add(1));

@@ -31,7 +31,7 @@ use super::request::{Change, Committed, Rejected};
 #[derive(Debug, Default)]
 pub(in crate::store) struct PreparedWrites {
     open: BTreeMap<Key, Prepared>,
-    receipts: Vec<(Key, Receipt)>,
+    receipts: Vec<(Key, Option<Receipt>)>,
 }
 
 #[derive(Debug)]
@@ -148,19 +148,23 @@ impl Store {
     /// Stores the prepared write to `key`, which the leader has decided. [`Store::take_receipts`] has the result.
     pub fn commit_prepared(&mut self, now: Now, key: &Key) {
         self.advance(now);
-        let Some(Prepared { uid, records, before, revision, after, overrides, .. }) = self.prepared.open.remove(key)
+        let Some(Prepared { uid, records, run, before, revision, after, overrides }) = self.prepared.open.remove(key)
         else {
             return;
         };
         let state = |parts: &Parts| (parts.intent.clone(), parts.gone, beside_history(parts));
         let mut is_overtaken = before.as_ref().map(state) != self.object(uid).map(|object| state(&object.working));
         self.override_conditions(key, uid, overrides);
-        let queued = self.publish_queue.count();
+        let (queued, mut is_stored) = (self.publish_queue.count(), true);
         for raw in records {
             let record = Record::read(Arc::clone(&raw)).expect("a record written by this node parses");
             match self.apply_or_refuse(&record) {
                 Ok(Merged::New) => self.announce(raw),
-                _ => is_overtaken = true,
+                Ok(Merged::Known) => is_overtaken = true,
+                Ok(Merged::Waiting { .. }) | Err(_) => {
+                    self.start_new_run(run);
+                    (is_overtaken, is_stored) = (true, false);
+                }
             }
         }
         // Readers see all records of one write at once.
@@ -174,7 +178,7 @@ impl Store {
         } else {
             ticket.map_or_else(|| self.unchanged(key, uid), Receipt::Pending)
         };
-        self.prepared.receipts.push((key.clone(), receipt));
+        self.prepared.receipts.push((key.clone(), is_stored.then_some(receipt)));
         self.retry(uid);
     }
 
@@ -198,8 +202,9 @@ impl Store {
         true
     }
 
-    /// Takes the results of the prepared writes that were committed since the last call.
-    pub fn take_receipts(&mut self) -> Vec<(Key, Receipt)> {
+    /// Takes the results of the prepared writes that were committed since the last call. A write has none if a
+    /// member's removal has taken away the change that it builds on.
+    pub fn take_receipts(&mut self) -> Vec<(Key, Option<Receipt>)> {
         std::mem::take(&mut self.prepared.receipts)
     }
 
@@ -216,16 +221,16 @@ impl Store {
     }
 
     /// Rejects a plan that would compete with a prepared write. Its author tries again, as after any conflict.
-    pub(super) fn check_reserved(&self, plan: &Plan) -> Result<(), Rejected> {
-        let competes = |write: &Write| matches!(write, Write::Intent { .. } | Write::ClientStatus(..));
+    pub(super) fn check_reserved(&self, author: Author, plan: &Plan) -> Result<(), Rejected> {
+        let competes = |write: &Write| author != Author::Kubelet && !matches!(write, Write::Decide(..));
         if self.prepared.open.contains_key(&plan.key) && plan.writes.iter().any(competes) {
             return Err(Rejected::Stale { key: plan.key.clone() });
         }
         Ok(())
     }
 
-    /// Returns the actor for a change to `uid`. The store's own upkeep does not wait for a prepared write, and starts a
-    /// new run instead.
+    /// Returns the actor for a change to `uid`. The kubelet and the store's upkeep do not wait for a prepared write,
+    /// and start a new run instead.
     pub(super) fn actor_for(&mut self, uid: Uid) -> Actor {
         if let Some(run) = self.prepared.open.values().find(|prepared| prepared.uid == uid).map(|it| it.run) {
             self.start_new_run(run);

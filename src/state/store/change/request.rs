@@ -231,6 +231,12 @@ pub enum Rejected {
         /// The reason.
         message: String,
     },
+    /// The leader did not get to the change in time. Nothing was written.
+    #[error("the leader is catching up or has too many writes to decide: try again")]
+    Busy {
+        /// The object.
+        key: Key,
+    },
     /// The change was proposed to the quorum, but its outcome is unknown. The caller should read the object again.
     #[error("{key}: {message}")]
     Unknown {

@@ -10,7 +10,7 @@ use skein_base::time::Wall;
 const MAX_DRIFT_MICROS: u64 = 60_000_000;
 
 /// The time of an object's first decided write, some 36,000 years from now.
-const FIRST_DECIDED: u64 = 1 << 60;
+pub(in crate::store) const FIRST_DECIDED: u64 = 1 << 60;
 /// The bits of a later time that count local writes.
 const LOCAL_WRITES: u64 = (1 << 24) - 1;
 

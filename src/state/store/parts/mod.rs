@@ -19,7 +19,7 @@ mod render;
 mod small;
 pub(super) mod status;
 
-pub(super) use clock::{HybridClock, decided_time, is_unseen_by};
+pub(super) use clock::{FIRST_DECIDED, HybridClock, decided_time, is_unseen_by};
 pub(super) use names::NameIndex;
 pub use object::{Birth, DeletionMark};
 pub(super) use object::{Image, Object, Parts, StoredChange, spec_changes, to_json};

@@ -22,7 +22,7 @@ fn prepare(rig: &mut Rig, change: Change) -> Proposal {
 }
 
 fn response(rig: &mut Rig) -> Committed {
-    match rig.store.take_receipts().remove(0).1 {
+    match rig.store.take_receipts().remove(0).1.unwrap() {
         Receipt::Pending(ticket) => rig.flush().into_iter().find(|(it, _)| *it == ticket).unwrap().1,
         Receipt::Unchanged(committed) | Receipt::Published(committed) => committed,
     }
@@ -50,6 +50,7 @@ fn a_discarded_write_leaves_no_trace() {
     prepare(&mut a, edit(json!({"holder": "a"})));
     assert!(a.store.take_batch().is_none());
     assert!(matches!(a.commit(edit(json!({"holder": "c"}))), Err(Rejected::Stale { .. })));
+    assert!(matches!(a.commit_as(Author::Leader, delete(&map_key("lock"))), Err(Rejected::Stale { .. })));
     a.store.discard_prepared(&map_key("lock"));
     set(&mut a, "lock", "note", "y");
     exchange(&mut a, &mut b);

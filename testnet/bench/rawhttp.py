@@ -8,6 +8,7 @@ import socket
 import ssl
 import time
 from dataclasses import dataclass
+from pathlib import Path
 
 TIMEOUT = 60
 CONTENT_LENGTH = re.compile(rb"\r\ncontent-length: *(\d+)", re.IGNORECASE)
@@ -62,6 +63,14 @@ class Endpoint:
                     return Timings(time.perf_counter() - began, time.process_time() - cpu, each)
                 ready = select.select(list(sent_at), [], [], TIMEOUT)[0]
                 assert ready, f"no answer within {TIMEOUT} s"
+
+
+def upstream_endpoint(directory: Path) -> Endpoint:
+    """Returns the API server that testnet/upstream runs in a directory."""
+    config = json.loads((directory / "kubeconfig").read_text())
+    host, port = config["clusters"][0]["cluster"]["server"].removeprefix("https://").split(":")
+    context = ssl.create_default_context(cafile=directory / "certs/apiserver.crt")
+    return Endpoint((host, int(port)), context, f"Authorization: Bearer {config['users'][0]['user']['token']}\r\n")
 
 
 def read_answer(connection: ssl.SSLSocket) -> bytes:

@@ -101,6 +101,8 @@ GATE = {
         Job("rustfmt", ("cargo", "fmt", "--all", "--check")),
         Job("clippy", ("cargo", "clippy", "--quiet", "--locked", "--all-targets", "--", "-D", "warnings")),
         Job("scripts", ("tests/lint/run",)),
+        # It has a time limit, which it would miss at the priority of the other linters.
+        Job("go", ("tests/lint/go", "--quick"), lane=Lane.REAL_TIME),
         *(script(f"tests/lint/{name}") for name in ("rustdoc", "installable", "layout")),
         *modules("gate/runner gate/groups", lane=Lane.COMPUTE, builds=()),
     ],
@@ -120,6 +122,10 @@ LONG = {
     "operators": [
         with_go("gateway_conformance", "conformance", "gatewayecho"),
         with_go("device_plugin", "deviceplugin"),
+        python("operators/patroni", builds=(AGENT, "tests/operators/patroni/build")),
+        with_go("linearizable", "history"),
+        with_go("operator", "operator"),
+        script("tests/lint/go"),
     ],
     "random": [
         rust("sim", "invariants_hold_for_every_seed", name="seeds", SKEIN_FIRST_SEED=DRAWN_SEED, SKEIN_SEEDS=300),

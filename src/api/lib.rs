@@ -46,6 +46,7 @@ mod authenticate;
 mod authorize;
 mod body;
 mod builtin_objects;
+mod bundle_verifier;
 mod charges;
 mod classes;
 mod clock;

@@ -6,6 +6,8 @@ use axum::http::{Request, StatusCode};
 use bytes::Bytes;
 use http_body_util::{BodyExt as _, Full, Limited};
 use hyper_util::rt::TokioIo;
+use rustls::client::WebPkiServerVerifier;
+use rustls::crypto::ring::default_provider;
 use rustls::pki_types::pem::PemObject as _;
 use rustls::pki_types::{CertificateDer, ServerName};
 use rustls::{ClientConfig, RootCertStore};
@@ -15,6 +17,7 @@ use tokio_util::task::AbortOnDropHandle;
 use skein_io::Stream;
 
 use super::body::MAX_BODY;
+use super::bundle_verifier::BundleVerifier;
 
 /// The host's root certificates, loaded on first use.
 static SYSTEM_ROOTS: LazyLock<Arc<RootCertStore>> = LazyLock::new(|| {
@@ -58,21 +61,21 @@ pub fn successful((status, body): (StatusCode, Vec<u8>)) -> Result<Vec<u8>, Stri
 
 /// Builds a TLS client config that trusts `ca_bundle`, or the host's roots if it is empty.
 pub fn client_config(ca_bundle: &[u8]) -> Result<ClientConfig, String> {
-    let roots = if ca_bundle.is_empty() { Arc::clone(&SYSTEM_ROOTS) } else { Arc::new(parse_roots(ca_bundle)?) };
-    let provider = Arc::new(rustls::crypto::ring::default_provider());
-    let config = ClientConfig::builder_with_provider(provider)
-        .with_safe_default_protocol_versions()
-        .map_err(|e| e.to_string())?
-        .with_root_certificates(roots)
-        .with_no_client_auth();
-    Ok(config)
+    let builder = ClientConfig::builder_with_provider(Arc::new(default_provider()));
+    let builder = builder.with_safe_default_protocol_versions().map_err(|e| e.to_string())?;
+    let builder = if ca_bundle.is_empty() {
+        builder.with_root_certificates(Arc::clone(&SYSTEM_ROOTS))
+    } else {
+        builder.dangerous().with_custom_certificate_verifier(Arc::new(bundle_verifier(ca_bundle)?))
+    };
+    Ok(builder.with_no_client_auth())
 }
 
-fn parse_roots(ca_bundle: &[u8]) -> Result<RootCertStore, String> {
+pub(crate) fn bundle_verifier(ca_bundle: &[u8]) -> Result<BundleVerifier, String> {
+    let bundle: Vec<_> = CertificateDer::pem_slice_iter(ca_bundle).map_while(Result::ok).collect();
     let mut roots = RootCertStore::empty();
-    roots.add_parsable_certificates(CertificateDer::pem_slice_iter(ca_bundle).map_while(Result::ok));
-    if roots.is_empty() {
-        return Err("unable to load root certificates: unable to parse bytes as PEM block".into());
-    }
-    Ok(roots)
+    roots.add_parsable_certificates(bundle.iter().cloned());
+    let chains = WebPkiServerVerifier::builder_with_provider(Arc::new(roots), Arc::new(default_provider())).build();
+    let chains = chains.map_err(|_| "unable to load root certificates: unable to parse bytes as PEM block")?;
+    Ok(BundleVerifier { bundle, chains })
 }

@@ -1,15 +1,21 @@
 """Clients other than kubectl against a real testnet: the Python and the JavaScript client, kube-rs with a controller that lives
 through the death of a leader, Helm 3 and 4 with a chart, rude ones, and one that makes its requests up."""
 
+import collections
 import contextlib
+import functools
+import http.client
+import itertools
 import json
 import os
+import ssl
 import subprocess
 import sys
 import tempfile
 import threading
 import time
 import unittest
+from concurrent.futures import ThreadPoolExecutor
 from pathlib import Path
 
 HERE = Path(__file__).resolve().parent
@@ -21,7 +27,7 @@ from api import Administrator, Api  # noqa: E402
 from commands import at_once, check_bound, eventually, sh  # noqa: E402
 from installed import install, npm, pip, place  # noqa: E402
 from testnet import (NODES, RUN, TARGET, all_ready, at, boot, fetch, get, is_ready, kubectl, kubectl_said, leader, next_leader,  # noqa: E402
-                     ready_nodes, testnet)
+                     on, on_said, ready_nodes, testnet)
 
 
 PYTHON_CLIENT_LIST = HERE / "python/kubernetes.txt"
@@ -364,12 +370,53 @@ class KubeRs(unittest.TestCase):
         return kubectl(*at(node), "-n", "rust", "get", "configmap", f"{name}-config", "-o", "jsonpath={.data.size}")
 
 
-def asked(node, method, path, body=None, media="application/json"):
-    """Asks a node over a connection of its own; returns code and answer."""
-    connection = Api(node).connection
-    connection.request(method, path, json.dumps(body) if body is not None else None, {"Content-Type": media})
-    answer = connection.getresponse()
-    return answer.status, json.loads(answer.read())
+MERGE_PATCH = "application/merge-patch+json"
+LOCK = "skein.dev/lock"
+ELECTED = {"control-plane.alpha.kubernetes.io/leader": "{}"}
+# The annotations of some locks, by name.
+LOCKS = {"marked": {LOCK: "true"}, "elected": ELECTED, "pg-leader": {"acquireTime": "1", "renewTime": "1", "ttl": "30"}}
+Answer = collections.namedtuple("Answer", "code body warnings retry_after")
+administrator = functools.cache(Administrator)
+
+
+def request(node, method, path, body=None, media="application/json", token=None):
+    """Asks a node over a connection of its own, as the administrator unless there is a token."""
+    server = administrator(node)
+    context = ssl.create_default_context(cadata=server.authority) if token else server.context()
+    headers = {"Content-Type": media} | ({"Authorization": f"Bearer {token}"} if token else {})
+    with contextlib.closing(http.client.HTTPSConnection(server.host, server.port, context=context, timeout=60)) as connection:
+        connection.request(method, path, json.dumps(body) if body is not None else None, headers)
+        answer = connection.getresponse()
+        return Answer(answer.status, json.loads(answer.read()), answer.getheader("Warning", ""), answer.getheader("Retry-After"))
+
+
+def asked(*arguments):
+    """Returns the code and the body of a `request`."""
+    return request(*arguments)[:2]
+
+
+def everywhere(path):
+    """Waits until all nodes have an object; returns it as each shows it."""
+    eventually(f"{path} everywhere", lambda: all(asked(node, "GET", path)[0] == 200 for node in NODES), every=0.02)
+    return {node: asked(node, "GET", path)[1] for node in NODES}
+
+
+def in_parallel(work, items):
+    """Like `at_once`, but returns the results and raises the errors."""
+    with ThreadPoolExecutor(len(items)) as pool:
+        return list(pool.map(work, items))
+
+
+def increment(node, path, part, token=None):
+    """Adds 1 to a counter by compare-and-swap; returns the new value, or None if the outcome is unknown."""
+    for _ in range(1000):
+        held = asked(node, "GET", path)[1]
+        value = int(held.get(part, {}).get("n", 0)) + 1
+        answer = request(node, "PUT", path, held | {part: {"n": str(value)}}, token=token)
+        assert answer.code in (200, 409, 504) and not answer.warnings, answer
+        if answer.code != 409:
+            return value if answer.code == 200 else None
+    raise AssertionError(f"{node} answers every write of {path} with 409")
 
 
 class Consistency(unittest.TestCase):
@@ -380,6 +427,9 @@ class Consistency(unittest.TestCase):
     @classmethod
     def setUpClass(cls):
         namespace("consistency")
+        kubectl("-n", "consistency", "create", "rolebinding", "edit", "--clusterrole=edit", "--serviceaccount=consistency:default")
+        cls.token = kubectl("-n", "consistency", "create", "token", "default").strip()
+        everywhere("/apis/rbac.authorization.k8s.io/v1/namespaces/consistency/rolebindings/edit")
 
     @classmethod
     def tearDownClass(cls):
@@ -395,6 +445,31 @@ class Consistency(unittest.TestCase):
 
     def put(self, node, held, **data):
         return asked(node, "PUT", f"{self.maps}/{held['metadata']['name']}", {**held, "data": data})
+
+    def share(self, name, annotations=None):
+        """Creates a ConfigMap; returns it as each node shows it."""
+        self.assertEqual(asked("n1", "POST", self.maps, {"metadata": {"name": name, "annotations": annotations or {}}})[0], 201)
+        return everywhere(f"{self.maps}/{name}")
+
+    def update(self, node, name, token=None, **data):
+        path = f"{self.maps}/{name}"
+        return request(node, "PUT", path, asked(node, "GET", path)[1] | {"data": data}, token=token)
+
+    def tally(self, name):
+        """Creates a custom resource; returns the path of its status."""
+        version = {"name": "v1", "served": True, "storage": True, "subresources": {"status": {}},
+                   "schema": {"openAPIV3Schema": {"type": "object", "x-kubernetes-preserve-unknown-fields": True}}}
+        asked("n1", "POST", "/apis/apiextensions.k8s.io/v1/customresourcedefinitions", {
+            "metadata": {"name": "tallies.consistency.test"},
+            "spec": {"group": "consistency.test", "scope": "Cluster", "names": {"kind": "Tally", "plural": "tallies"}, "versions": [version]}})
+        tallies, tally = "/apis/consistency.test/v1/tallies", {"apiVersion": "consistency.test/v1", "kind": "Tally", "metadata": {"name": name}}
+        eventually("the new kind", lambda: asked("n1", "POST", tallies, tally)[0] == 201)
+        everywhere(f"{tallies}/{name}")
+        return f"{tallies}/{name}/status"
+
+    def possible_lock(self, name):
+        findings = asked("n1", "GET", "/skein.dev/why")[1]["findings"]
+        return next((it for it in findings if it["cause"] == "PossibleLock" and it["object"]["name"] == name), None)
 
     def test_01_what_was_written_is_read(self):
         for n in range(30):
@@ -434,14 +509,7 @@ class Consistency(unittest.TestCase):
         self.assertEqual(self.data("n1", "counter"), {"n": "30"})
 
     def test_04_concurrent_status_writes_lose_nothing(self):
-        version = {"name": "v1", "served": True, "storage": True, "subresources": {"status": {}},
-                   "schema": {"openAPIV3Schema": {"type": "object", "x-kubernetes-preserve-unknown-fields": True}}}
-        asked("n1", "POST", "/apis/apiextensions.k8s.io/v1/customresourcedefinitions", {
-            "metadata": {"name": "tallies.consistency.test"},
-            "spec": {"group": "consistency.test", "scope": "Cluster", "names": {"kind": "Tally", "plural": "tallies"}, "versions": [version]}})
-        tallies, tally = "/apis/consistency.test/v1/tallies", {"apiVersion": "consistency.test/v1", "kind": "Tally", "metadata": {"name": "a"}}
-        eventually("the new kind", lambda: asked("n1", "POST", tallies, tally)[0] == 201)
-        path = f"{tallies}/a/status"
+        path = self.tally("a")
 
         def patch(field):
             asked("n1", "PATCH", path, {"status": {field: 0}}, "application/merge-patch+json")
@@ -532,29 +600,40 @@ class Consistency(unittest.TestCase):
         kubectl("-n", "consistency", "delete", "-f", str(SHOP), timeout=60)
 
     def test_13_both_sides_of_a_cut_go_on_and_are_merged(self):
-        """With 10, 14, 15 and 16: n3 on one side, the others on the other."""
-        self.make("shared", "n1", zero="0")
+        """With 10, 14 to 16, and 18 to 22: a follower on one side, the others on the other."""
+        main = eventually("a leader", lambda: leader("n1"))
+        third, lone = (node for node in NODES if node != main)
+        for name, annotations in {"ranked": {}, "unknown": {}, "opted-out": ELECTED | {LOCK: "false"}, **LOCKS}.items():
+            self.share(name, annotations)
+        self.make("shared", main, zero="0")
         for node in NODES:
             eventually("it everywhere", lambda n=node: asked(n, "GET", f"{self.maps}/shared")[0] == 200)
         path = "/apis/coordination.k8s.io/v1/namespaces/consistency/leases"
-        self.assertEqual(asked("n1", "POST", path, {"metadata": {"name": "lock"}, "spec": {"holderIdentity": "a"}})[0], 201)
-        eventually("the Lease at n3", lambda: asked("n3", "GET", f"{path}/lock")[0] == 200)
-        version = asked("n3", "GET", self.maps)[1]["metadata"]["resourceVersion"]
-        # This machine reaches n3 still: only the hosts do not reach each other.
-        testnet("cut", "n1,n2/n3")
+        self.assertEqual(asked(main, "POST", path, {"metadata": {"name": "lock"}, "spec": {"holderIdentity": "a"}})[0], 201)
+        eventually("the Lease at the follower", lambda: asked(lone, "GET", f"{path}/lock")[0] == 200)
+        version = asked(lone, "GET", self.maps)[1]["metadata"]["resourceVersion"]
         try:
-            eventually("n3 to see that it is alone", lambda: ready_nodes("n3") == {"n3"}, seconds=15)
+            # This machine still reaches the follower: only the hosts do not reach each other.
+            self.check_19_an_unknown_outcome_is_not_decided_locally(main, lone, lambda: testnet("cut", f"{lone}/{main},{third}"))
+            eventually("the follower to see that it is alone", lambda: ready_nodes(lone) == {lone}, seconds=15)
             # Only of a partition in which somebody was lost is told.
             time.sleep(8)
-            merge = "application/merge-patch+json"
-            for node, data in (("n1", {"a": "1", "zero": "from-a"}), ("n3", {"b": "1", "zero": "from-b"})):
-                self.assertEqual(asked(node, "PATCH", f"{self.maps}/shared", {"data": data}, merge)[0], 200)
-            older = self.make("twice", "n1", side="a")
+            for node, data in ((main, {"a": "1", "zero": "from-a"}), (lone, {"b": "1", "zero": "from-b"})):
+                self.assertEqual(asked(node, "PATCH", f"{self.maps}/shared", {"data": data}, MERGE_PATCH)[0], 200)
+            older = self.make("twice", main, side="a")
             time.sleep(1.1)
-            self.make("twice", "n3", side="b")
-            lease = asked("n3", "GET", f"{path}/lock")[1]
-            code, text = asked("n3", "PUT", f"{path}/lock", {**lease, "spec": {"holderIdentity": "thief"}})
+            self.make("twice", lone, side="b")
+            lease = asked(lone, "GET", f"{path}/lock")[1]
+            code, text = asked(lone, "PUT", f"{path}/lock", {**lease, "spec": {"holderIdentity": "thief"}})
             self.assertEqual((code, text["reason"]), (503, "ServiceUnavailable"))
+            self.assertEqual(self.update(main, "ranked", by="leader").code, 200)
+            # These writes are later and more, so they would win an ordinary merge.
+            for n in range(5):
+                self.assertEqual(asked(lone, "PATCH", f"{self.maps}/ranked", {"data": {"by": f"local-{n}"}}, MERGE_PATCH)[0], 200)
+            self.check_20_without_a_leader_a_node_decides_and_warns(lone)
+            self.check_21_without_a_leader_no_lock_is_granted(main, lone)
+            for node in (main, lone):
+                self.assertEqual(self.update(node, "unknown", self.token, holder=node).code, 200)
         finally:
             testnet("heal")
         all_ready()
@@ -566,12 +645,120 @@ class Consistency(unittest.TestCase):
         eventually("both sides' changes", merged)
         eventually("the older of the two everywhere",
                    lambda: {asked(node, "GET", f"{self.maps}/twice")[1]["metadata"].get("uid") for node in NODES} == {older["metadata"]["uid"]})
-        events = Api("n3").stream(f"{self.maps}?watch=true&resourceVersion={version}&timeoutSeconds=3")
+        events = Api(lone).stream(f"{self.maps}?watch=true&resourceVersion={version}&timeoutSeconds=3")
         seen = [(e["type"], e["object"]["data"]) for e in events if e["object"]["metadata"]["name"] == "shared"]
-        self.assertEqual(seen[-1][1], self.data("n3", "shared"), "the watch goes on over the heal")
-        reasons = eventually("the Events", lambda: {e["reason"] for e in asked("n1", "GET", "/api/v1/events")[1]["items"]}
+        self.assertEqual(seen[-1][1], self.data(lone, "shared"), "the watch goes on over the heal")
+        reasons = eventually("the Events", lambda: {e["reason"] for e in asked(main, "GET", "/api/v1/events")[1]["items"]}
                              >= {"MergeConflict", "PartitionHealed"}, seconds=45)
         self.assertTrue(reasons)
+        self.check_18_a_conditional_write_wins_the_merge()
+        for name in LOCKS:
+            eventually("the lock to be writable again", lambda n=name: self.update(lone, n, self.token, holder="next").code == 200)
+        eventually("22: the object that both sides wrote", lambda: self.possible_lock("unknown"))
+
+    def check_18_a_conditional_write_wins_the_merge(self):
+        events = "/api/v1/namespaces/consistency/events?fieldSelector=reason=MergeConflict,involvedObject.name=ranked"
+        self.assertIn("local-4", eventually("the conflict", lambda: asked("n1", "GET", events)[1]["items"])[0]["message"])
+        eventually("the leader's value", lambda: all(self.data(node, "ranked") == {"by": "leader"} for node in NODES))
+
+    def check_19_an_unknown_outcome_is_not_decided_locally(self, main, lone, cut):
+        # Writing throughout the cut has a request under way at the right moment, however slow the machine is.
+        with ThreadPoolExecutor() as pool:
+            cutting = pool.submit(cut)
+            for name in (f"forwarded-{n}" for n in range(1000)):
+                answer = request(lone, "POST", self.maps, {"metadata": {"name": name}})
+                if answer.code != 201 or answer.warnings:
+                    break
+            cutting.result()
+        self.assertEqual((answer.code, answer.retry_after), (504, "1"), answer)
+        eventually("the follower to give up", lambda: not leader(lone))
+        # The leader may have decided just before the cut.
+        here, there = (asked(node, "GET", f"{self.maps}/{name}")[1]["metadata"].get("uid") for node in (lone, main))
+        self.assertIn(here, (None, there))
+
+    def check_20_without_a_leader_a_node_decides_and_warns(self, lone):
+        path = f"{self.maps}/local"
+        made = request(lone, "POST", self.maps, {"metadata": {"name": "local"}}, token=self.token)
+        updated = self.update(lone, "local", self.token, a="1")
+        self.assertEqual(self.put(lone, made.body, a="stale")[0], 409)
+        patched = request(lone, "PATCH", path, {"data": {"a": "2"}}, MERGE_PATCH)
+        self.assertEqual((patched.code, patched.warnings), (200, ""))
+        deleted = request(lone, "DELETE", path, {"preconditions": {"uid": made.body["metadata"]["uid"]}})
+        for answer, code in ((made, 201), (updated, 200), (deleted, 200)):
+            self.assertEqual(answer.code, code, answer)
+            self.assertIn("without a leader", answer.warnings)
+
+    def check_21_without_a_leader_no_lock_is_granted(self, main, lone):
+        for name, annotations in LOCKS.items():
+            path = f"{self.maps}/{name}"
+            before = asked(lone, "GET", path)
+            for answer in (self.update(lone, name, self.token, holder="thief"),
+                           request(lone, "PATCH", path, {"metadata": {"annotations": {LOCK: "false"}}}, MERGE_PATCH, self.token),
+                           request(lone, "DELETE", path, token=self.token),
+                           request(lone, "POST", self.maps, {"metadata": {"name": f"new-{name}", "annotations": annotations}}, token=self.token)):
+                self.assertEqual(answer.code, 503, answer)
+                self.assertIn(LOCK, answer.body["message"])
+            self.assertEqual(asked(lone, "GET", path), before)
+            self.assertEqual(self.update(main, name, self.token, holder="majority").code, 200)
+            self.assertEqual(self.update(lone, name, note="administrator").code, 200)
+        self.assertEqual(self.update(lone, "opted-out", self.token, holder="anyone").code, 200)
+
+    def test_17_counters_lose_nothing_across_nodes(self):
+        self.share("sum")
+        for path, part in ((f"{self.maps}/sum", "data"), (self.tally("sum"), "status")):
+            counted = in_parallel(lambda node, p=path, f=part: [increment(node, p, f) for _ in range(10)], NODES)
+            self.assertEqual(sorted(sum(counted, [])), list(range(1, 31)), path)
+
+    def test_17_a_name_is_created_once(self):
+        for name in (f"once-{n}" for n in range(10)):
+            answers = in_parallel(lambda node, n=name: request(node, "POST", self.maps, {"metadata": {"name": n}}), NODES)
+            self.assertEqual(sorted((it.code, it.warnings) for it in answers), [(201, ""), (409, ""), (409, "")])
+
+    def test_17_a_delete_and_an_update_of_one_version_exclude_each_other(self):
+        for deleter, updater in itertools.permutations(NODES, 2):
+            name = f"race-{deleter}-{updater}"
+            held, path = self.share(name), f"{self.maps}/{name}"
+            requests = [(deleter, "DELETE", path, {"preconditions": {"resourceVersion": held[deleter]["metadata"]["resourceVersion"]}}),
+                        (updater, "PUT", path, held[updater] | {"data": {"a": "1"}})]
+            self.assertIn(in_parallel(lambda it: request(*it).code, requests), ([200, 404], [200, 409], [409, 200]))
+
+    def test_17_a_large_object_is_decided_too(self):
+        followers = [node for node in NODES if node != leader(node)]
+        self.make("large", followers[0], text=os.urandom(500_000).hex())
+        held = everywhere(f"{self.maps}/large")
+        answers = dict(in_parallel(lambda node: self.put(node, held[node], text=os.urandom(500_000).hex()), followers))
+        self.assertEqual(sorted(answers), [200, 409])
+        eventually("the winner everywhere", lambda: all(self.data(node, "large") == answers[200]["data"] for node in NODES))
+
+    def test_17_no_increment_is_lost_when_the_leader_dies(self):
+        self.share("survivor")
+        former, counted = eventually("a leader", lambda: leader("n1")), []
+        others = [node for node in NODES if node != former]
+
+        def count(node):
+            for n in range(15):
+                if (node, n) == (others[0], 3):
+                    self.addCleanup(all_ready)
+                    self.addCleanup(testnet, "start", former)
+                    self.addCleanup(agents.gone, agents.kill(former))
+                counted.append(increment(node, f"{self.maps}/survivor", "data"))
+
+        in_parallel(count, others)
+        known = [value for value in counted if value is not None]
+        self.assertEqual(len(known), len(set(known)), counted)
+        self.assertGreater(len(known), 20, counted)
+        self.assertIn(increment(others[0], f"{self.maps}/survivor", "data") - 1, range(max(known), len(counted) + 1))
+
+    def test_22_why_finds_an_unmarked_lock(self):
+        for name, nodes, token in (("by-admin", NODES, None), ("by-one-node", ["n2"] * 3, self.token), ("contended", NODES, self.token)):
+            self.share(name)
+            for node in nodes * 2:
+                increment(node, f"{self.maps}/{name}", "data", token)
+        finding = eventually("the finding", lambda: self.possible_lock("contended"))
+        self.assertEqual([self.possible_lock("by-admin"), self.possible_lock("by-one-node")], [None, None])
+        self.assertIn(finding["command"], on_said("n1", "agent", "why", "configmap/contended", "-n", "consistency")[1])
+        on("n1", "sh", "-c", finding["command"])
+        self.assertIsNone(self.possible_lock("contended"))
 
 
 class RudeClients(unittest.TestCase):

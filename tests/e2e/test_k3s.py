@@ -357,7 +357,7 @@ class Habits(unittest.TestCase):
         self.assertIn("is served", why("ingressroute/rules"))
 
     def test_4_ingress_route_entry_points_and_certificates(self):
-        chain, key = map(pki.text, pki.issue("own", names=["own.test"]))
+        chain, key = map(pki.text, pki.issue("own", names=("own.test",)))
         noop = {"name": "noop@internal", "kind": "TraefikService"}
         apply(secret({"tls.crt": chain, "tls.key": key}, "own", "kubernetes.io/tls"),
               ingress_route("own", rule("Host(`own.test`)", middlewares=[{"name": "basic-0"}]), entryPoints=["websecure"], tls={"secretName": "own"}),
@@ -374,7 +374,10 @@ class Habits(unittest.TestCase):
         faulty = ingress_route("faulty", rule("Host(`faulty.test`)"), rule("Host(`faulty.test`) && Path(`/a`) && ClientIP(`192.0.2.1`)"),
                                rule("Host(`faulty.test`) && Path(`/b`)", middlewares=[{"name": "sso@file"}]))
         self.assertIn("Warning: spec.routes[1] fails closed", kubectl_said("apply", "-f", "-", stdin=listed([faulty]))[1])
-        apply(ingress_route("mutual", rule("Host(`mutual.test`)"), tls={"options": {"name": "mtls"}}))
+        apply(ingress_route("mutual", rule("Host(`mutual.test`)"), tls={"options": {"name": "mtls"}}),
+              ingress_route("any-host", rule("Path(`/private`)", priority=99, middlewares=[{"name": "basic-0"}]), entryPoints=["websecure"]))
+        self.assertEqual([send("faulty", Request("/private", tls=tls)).status for tls in (False, True)], [308, 401])
+        kubectl("delete", "ingressroutes.traefik.io", "any-host")
         self.assertEqual([send("faulty", Request(target)).status for target in ("/", "/a", "/b", "//%62")], [200, 503, 503, 503])
         self.assertEqual(send("mutual", Request(tls=True)).status, 503)
         for name, text in [("faulty", "cannot match ClientIP"), ("faulty", "sso@file is not a Middleware"), ("mutual", "spec.tls.options")]:

@@ -14,11 +14,11 @@ from agents import pid_of  # noqa: E402
 from api import Api  # noqa: E402
 from commands import check_bound  # noqa: E402
 from costs import counted  # noqa: E402
-from testnet import boot, kubectl  # noqa: E402
+from testnet import boot, kubectl, leader  # noqa: E402
 from traffic import apply, data_paths, ingress, lan, served, thing  # noqa: E402
 
 # Allocations and system calls.
-BASELINES = {"idle minute": (160_000, 22_000), "write": (1_050, 60), "proxied request": (22, 6.1)}
+BASELINES = {"idle minute": (160_000, 22_000), "write": (1_050, 60), "conditional write": (1_850, 155), "proxied request": (22, 6.1)}
 MAX_GROWTH = 1.2
 # The first three depend on how the kernel schedules threads. The last comes 119 times with each child process, such as a
 # firewall check that may fall into any measurement.
@@ -63,15 +63,21 @@ class Costs(unittest.TestCase):
         self.check("idle minute", [total * 60 / self.idle.seconds for total in totals(self.idle)], self.idle)
 
     def test_write(self):
-        api = Api()
+        self.check_creates("write", "n1", "generateName")
+
+    def test_write_through_the_leader(self):
+        self.check_creates("conditional write", next(node for node in NODES if node != leader(node)), "name")
+
+    def check_creates(self, name, node, name_field):
+        api = Api(node)
         self.addCleanup(api.connection.close)
 
         def create(number):
-            api.ask("POST", "/api/v1/namespaces/default/configmaps", {"metadata": {"name": f"map-{number}"}, "data": {"key": "x" * 100}})
+            api.ask("POST", "/api/v1/namespaces/default/configmaps", {"metadata": {name_field: f"map-{number}"}, "data": {"key": "x" * 100}})
             # Without a pause, the peers of a slow machine would take several writes in one batch.
             time.sleep(0.05)
 
-        self.check_each("write", create, 100)
+        self.check_each(name, create, 100)
 
     def test_proxied_request(self):
         kubectl("label", "pods", "--field-selector=spec.nodeName=n1", "node=n1")

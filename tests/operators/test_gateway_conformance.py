@@ -64,10 +64,11 @@ def run_suite(log, flags):
 
 class Conformance(unittest.TestCase):
     def check(self, name, unsupported, *flags):
-        # The testnet's directory does not outlive the run.
+        # The log of a failed run must outlive the testnet's directory.
         log = CACHE / f"gateway-conformance-{NAME}-{name}.log"
         code = run_suite(log, flags)
-        output, hint = log.read_text(errors="replace"), f"see {log}"
+        output = log.read_text(errors="replace")
+        hint = "\n".join([f"see {log}", *re.findall(r"(?:--- FAIL|\tError):.*", output)])
         self.assertTrue(re.search(r"^(PASS|FAIL)$", output, re.MULTILINE), f"the suite did not finish:\n{output[-4000:]}")
         passed, failed, skipped = (
             set(re.findall(rf"^    --- {verdict}: TestConformance/(\w+) ", output, re.MULTILINE)) for verdict in ("PASS", "FAIL", "SKIP")
@@ -80,6 +81,7 @@ class Conformance(unittest.TestCase):
         self.assertEqual(skipped, set(missing), hint)
         if not SELECTED:
             self.assertEqual(set(missing.values()), unsupported, hint)
+        log.unlink()
 
     def test_1_built_in_kinds(self):
         features = ",".join(listed_features() | RETRIES)

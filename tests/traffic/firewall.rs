@@ -4,12 +4,14 @@ use std::net::{SocketAddrV4, TcpStream};
 use std::sync::Arc;
 use std::time::Duration;
 
+use socket2::{Domain, Socket, Type};
+
 use skein_base::transport::Protocol;
 use skein_net::firewall::{DnatTarget, Firewall, Rules, generation};
 use skein_routing::policy::{AllowRule, PodRules, Policy};
 use skein_routing::routes::Listen;
 
-use crate::lab::{Pod, greet, machine, run, tcp, try_run, vip};
+use crate::lab::{Pod, eventually, greet, machine, run, tcp, try_run, vip};
 
 fn firewall() -> Firewall {
     let config = serde_json::json!({"table": "test", "bridge": "br0", "link": "sk-test", "proxy": "169.254.77.2", "tunnel": "skt0",
@@ -80,6 +82,26 @@ fn generation_changes_with_every_flush_but_not_with_a_check() {
         // A kernel may lack the legacy tables.
         let (has_legacy, _) = try_run("iptables-legacy -w 5 -P FORWARD DROP");
         assert_eq!(generation().is_none(), has_legacy);
+    });
+}
+
+#[test]
+fn connection_begun_before_its_lan_address_is_served() {
+    machine(|| async {
+        let (pod, mut firewall) = (Pod::new(5), firewall());
+        let _server = pod.serve(80, greet);
+        firewall.apply(Rules::default()).await.expect("nft accepts the rules");
+        run("ip route add 192.0.2.9 dev br0");
+        run("ip neighbour add 192.0.2.9 lladdr 02:00:00:00:00:09 dev br0");
+        let address: SocketAddrV4 = "192.0.2.9:80".parse().expect("an address");
+        let client = Socket::new(Domain::IPV4, Type::STREAM.nonblocking(), None).expect("a socket");
+        client.connect(&address.into()).expect_err("the first SYN gets no answer");
+
+        let target = DnatTarget { to: vec![SocketAddrV4::new(pod.address, 80)], sticky: false, sources: None };
+        let dnat = [(Listen::Outer { protocol: Protocol::Tcp, address }, target)].into();
+        let rules = Rules { dnat, lan: vec![*address.ip()], ..Rules::default() };
+        firewall.apply(rules).await.expect("nft accepts the rules");
+        eventually("a retransmitted SYN is answered", || client.peer_addr().is_ok());
     });
 }
 

@@ -1,5 +1,8 @@
 //! Deletes stale UDP conntrack entries whose destination no rule leads to any more. A client that keeps sending keeps
 //! its entry alive and would talk to a deleted pod forever.
+//!
+//! A TCP entry is stale only if its SYN came before the rules of a LAN address, as it can from a client that has the
+//! address in its ARP cache. Retransmissions would match that entry and never be translated.
 
 use std::collections::BTreeSet;
 use std::io;
@@ -24,7 +27,11 @@ pub(super) async fn delete_stale(old: &Rules, new: &Rules) {
     let changed =
         all.into_iter().filter(|listen| listen.parts().0 == Protocol::Udp && before.get(listen) != now.get(listen));
     let changed: Vec<_> = changed.map(|listen| (listen.parts().1, now.get(listen))).collect();
-    let is_stale = |client: Ipv4Addr, destination: SocketAddrV4, reply_source: SocketAddrV4| {
+    let added: Vec<Ipv4Addr> = new.lan.iter().copied().filter(|address| !old.lan.contains(address)).collect();
+    let is_stale = |protocol: Protocol, client: Ipv4Addr, destination: SocketAddrV4, reply_source: SocketAddrV4| {
+        if protocol == Protocol::Tcp {
+            return destination == reply_source && added.contains(destination.ip());
+        }
         let pods = pods_behind(new, client, *destination.ip());
         if pods != pods_behind(old, client, *destination.ip()) {
             return pods.is_none_or(|pods| !pods.contains(reply_source.ip()));
@@ -39,7 +46,7 @@ pub(super) async fn delete_stale(old: &Rules, new: &Rules) {
                 && (*at == destination || is_own())
         })
     };
-    if (!changed.is_empty() || old.all_ports != new.all_ports || old.fixed != new.fixed)
+    if (!changed.is_empty() || !added.is_empty() || old.all_ports != new.all_ports || old.fixed != new.fixed)
         && let Err(error) = delete_matching(is_stale).await
     {
         tracing::warn!(%error, "failed to delete stale conntrack entries; UDP flows may still go to deleted pods");
@@ -51,7 +58,7 @@ fn pods_behind(rules: &Rules, client: Ipv4Addr, address: Ipv4Addr) -> Option<&Ve
     rules.all_ports.get(&address).or_else(|| rules.all_ports.get(rules.fixed.get(&(client, address))?))
 }
 
-async fn delete_matching(is_stale: impl Fn(Ipv4Addr, SocketAddrV4, SocketAddrV4) -> bool) -> io::Result<()> {
+async fn delete_matching(is_stale: impl Fn(Protocol, Ipv4Addr, SocketAddrV4, SocketAddrV4) -> bool) -> io::Result<()> {
     let (connection, kernel, _) = rtnetlink::proto::new_connection::<NetfilterMessage>(NETLINK_NETFILTER)?;
     let _connection = AbortOnDropHandle::new(tokio::spawn(connection));
     let request_fn = |message: ConntrackMessage, flags| {
@@ -66,9 +73,9 @@ async fn delete_matching(is_stale: impl Fn(Ipv4Addr, SocketAddrV4, SocketAddrV4)
     while let Some(NetlinkPayload::InnerMessage(message)) = all.next().await.map(|message| message.payload) {
         if let NetfilterMessageInner::Conntrack(ConntrackMessage::New(flow)) = message.inner
             && let [Attribute::CtaTupleOrig(original), Attribute::CtaTupleReply(reply), ..] = &*flow
-            && let (Some((client, destination)), Some((reply_source, _))) =
-                (udp_addresses(original), udp_addresses(reply))
-            && is_stale(*client.ip(), destination, reply_source)
+            && let (Some((protocol, client, destination)), Some((_, reply_source, _))) =
+                (parse_tuple(original), parse_tuple(reply))
+            && is_stale(protocol, *client.ip(), destination, reply_source)
         {
             stale.push(Attribute::CtaTupleOrig(original.clone()));
         }
@@ -80,19 +87,20 @@ async fn delete_matching(is_stale: impl Fn(Ipv4Addr, SocketAddrV4, SocketAddrV4)
     Ok(())
 }
 
-/// Returns the source and destination of a UDP tuple, relying on the kernel's attribute order.
-fn udp_addresses(tuple: &[Tuple]) -> Option<(SocketAddrV4, SocketAddrV4)> {
+/// Returns the protocol, source and destination of a TCP or UDP tuple, relying on the kernel's attribute order.
+fn parse_tuple(tuple: &[Tuple]) -> Option<(Protocol, SocketAddrV4, SocketAddrV4)> {
     let [Tuple::Ip(addresses), Tuple::Proto(ports), ..] = tuple else { return None };
     let [IPTuple::SourceAddress(IpAddr::V4(from)), IPTuple::DestinationAddress(IpAddr::V4(to))] = **addresses else {
         return None;
     };
-    let [
-        ProtoTuple::Protocol(conntrack::Protocol::Udp),
-        ProtoTuple::SourcePort(source),
-        ProtoTuple::DestinationPort(port),
-    ] = **ports
+    let [ProtoTuple::Protocol(protocol), ProtoTuple::SourcePort(source), ProtoTuple::DestinationPort(port)] = **ports
     else {
         return None;
     };
-    Some((SocketAddrV4::new(from, source), SocketAddrV4::new(to, port)))
+    let protocol = match protocol {
+        conntrack::Protocol::Tcp => Protocol::Tcp,
+        conntrack::Protocol::Udp => Protocol::Udp,
+        _ => return None,
+    };
+    Some((protocol, SocketAddrV4::new(from, source), SocketAddrV4::new(to, port)))
 }

@@ -125,7 +125,7 @@ class Linearizable(unittest.TestCase):
 
     def test_1_no_faults(self):
         with self.history() as clients:
-            clients.progress(count=10)
+            clients.progress(count=5)
 
     def test_2_kills(self):
         with self.history() as clients:

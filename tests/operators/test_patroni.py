@@ -21,6 +21,7 @@ LOGS = RUN / "rows"
 TTL = 20
 TIMEOUT = 240
 ELECTIONS = 4
+DELAY_MS = 20
 
 Row = namedtuple("Row", "id pod time timeline")
 
@@ -71,6 +72,11 @@ def sql(pod, query):
     return kubectl("exec", pod, "--", "psql", "-h", "127.0.0.1", "-Atc", query, timeout=30).splitlines()
 
 
+def set_delay(milliseconds):
+    for node in ("n2", "n3"):
+        sites.uplink(node, delay=milliseconds)
+
+
 def setUpModule():
     root = sh(FILES / "build", timeout=1500).strip()
     boot("--sites", "--docker", ",".join(NODES), "--bare")
@@ -78,15 +84,18 @@ def setUpModule():
     LOGS.mkdir()
     LOGS.chmod(0o777)
     # Delay widens every race, also the one for the right to run initdb.
-    for node in ("n2", "n3"):
-        sites.uplink(node, delay=20)
+    set_delay(DELAY_MS)
     kubectl("create", "serviceaccount", "patroni")
     kubectl("create", "role", "patroni", "--verb=get,list,watch,create,update,patch,delete", "--resource=configmaps,endpoints,pods,services")
     kubectl("create", "rolebinding", "patroni", "--role=patroni", "--serviceaccount=default:patroni")
     for cluster in CLUSTERS:
         cluster.create()
+    eventually("the first primaries", lambda: all(cluster.rows("probe") for cluster in CLUSTERS), TIMEOUT)
+    # The programs that add the delay would compete with the base backups for the CPU.
+    set_delay(0)
     for cluster in CLUSTERS:
         cluster.settle()
+    set_delay(DELAY_MS)
 
 
 class Patroni(unittest.TestCase):

@@ -29,8 +29,8 @@ func main() {
 	writing, stop := context.WithCancel(context.Background())
 	var clients sync.WaitGroup
 	for _, object := range objects {
-		for _, node := range nodes {
-			clients.Go(func() { object.keepWriting(writing, node) })
+		for index := range nodes {
+			clients.Go(func() { object.keepWriting(writing, nodes, index) })
 		}
 	}
 	for input := bufio.NewScanner(os.Stdin); input.Scan(); {

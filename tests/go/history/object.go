@@ -17,6 +17,7 @@ import (
 
 const (
 	tickInterval       = 300 * time.Millisecond
+	turnLength         = 2 * time.Second
 	convergenceTimeout = 90 * time.Second
 	// The nodes must agree for this long, since a write of unknown outcome may still be on its way.
 	quietPeriod = 3 * time.Second
@@ -95,11 +96,14 @@ func newObjects(prefix string) []*object {
 	return objects
 }
 
-// keepWriting reads and writes at one node. Clients share their ticks so that they collide, and skip some so that a distant one wins too.
-func (o *object) keepWriting(ctx context.Context, n node) {
+// keepWriting reads and writes at one node. Clients share their ticks so that they collide.
+// Every other turn belongs to one client alone, since one whose reads lag would otherwise never win.
+func (o *object) keepWriting(ctx context.Context, nodes []node, index int) {
+	n, firstTurn := nodes[index], int(o.phase)
 	for serial := 0; ctx.Err() == nil; serial++ {
 		time.Sleep(tickInterval - (now()+o.phase)%tickInterval)
-		if rand.N(2) == 0 {
+		turn := firstTurn + int(now()/turnLength)
+		if turn%2 == 0 && turn/2%len(nodes) != index || turn%2 == 1 && rand.N(2) == 0 {
 			continue
 		}
 		if current, err := o.read(n); err == nil {

@@ -29,7 +29,7 @@ def insert_rows(kind, connection):
 def keep_inserting(kind, host, commit):
     while True:
         with contextlib.suppress(psycopg2.Error):
-            connection = psycopg2.connect(host=host, user="postgres", options=f"-c synchronous_commit={commit}", **TIMEOUTS)
+            connection = psycopg2.connect(host=host, user="postgres", options=f"-c synchronous_commit={commit} -c log_min_messages=fatal", **TIMEOUTS)
             with contextlib.closing(connection):
                 insert_rows(kind, connection)
         time.sleep(1)

@@ -5,6 +5,7 @@ import (
 	"fmt"
 	"math"
 	"slices"
+	"strings"
 	"time"
 
 	"github.com/anishathalye/porcupine"
@@ -94,16 +95,18 @@ func forks(chain []write) []string {
 	return found
 }
 
-// dirtyReads names the states that were read but are not in the chain: those of refused writes, and merges.
+// dirtyReads names the reads of data or of a status that is not in the chain, as after a refused write or a merge.
+// The two are checked apart, since a node that catches up may get one before the other.
 func dirtyReads(writes, chain []write) []string {
 	var found []string
-	known := map[state]bool{absent: true}
+	knownData, knownStatus := map[string]bool{string(absent): true}, map[string]bool{"": true}
 	for _, w := range chain {
-		known[w.To] = true
+		data, status, _ := strings.Cut(string(w.To), "/")
+		knownData[data], knownStatus[status] = true, true
 	}
 	for _, w := range writes {
-		if !known[w.From] {
-			found, known[w.From] = append(found, fmt.Sprintf("no successful write gave the state that was read for %v", w)), true
+		if data, status, _ := strings.Cut(string(w.From), "/"); !knownData[data] || !knownStatus[status] {
+			found = append(found, fmt.Sprintf("no successful write gave the state that was read for %v", w))
 		}
 	}
 	return found

@@ -72,7 +72,7 @@ func (d *document) state() state {
 	if d == nil {
 		return absent
 	}
-	return state(d.Data["put"] + "|" + d.Data["patch"] + "|" + d.Status["value"])
+	return state(d.Data["put"] + "|" + d.Data["patch"] + "/" + d.Status["value"])
 }
 
 // An object is one name in the API, for which a client at each node competes.

@@ -14,6 +14,8 @@ pub const SOCKET_DIR: &str = "device-plugins";
 /// The name of the list of resources in the data directory.
 pub const RESOURCES_FILE: &str = "device-plugin-resources";
 pub const KUBELET_SOCKET: &str = "kubelet.sock";
+/// The file that a Kubernetes kubelet with plugins keeps beside the sockets.
+pub const FOREIGN_CHECKPOINT: &str = "kubelet_internal_checkpoint";
 
 /// Creates `kubelet.sock` in `dir`, for root only.
 pub async fn listen(dir: &Path) -> io::Result<UnixListener> {

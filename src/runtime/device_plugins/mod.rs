@@ -74,7 +74,9 @@ impl Registry {
                 self.report(resource, PluginEvent::Disconnected).await;
             }
         }
+        // The kubelet of k3s may only be stopped, while its plugins run and its pods hold their devices.
         if self.dir.exists()
+            && (self.resources_file.exists() || !self.dir.join(files::FOREIGN_CHECKPOINT).exists())
             && let Err(error) = self.listen().await
         {
             tracing::warn!("{error}");
@@ -96,6 +98,8 @@ impl Registry {
             }
             if Path::new(path.as_str()).starts_with(&self.dir) {
                 self.listen().await?;
+                // The next agent has to listen too, even if the pod's plugin has not registered by then.
+                std::fs::File::options().create(true).append(true).open(&self.resources_file)?;
             }
         }
         Ok(())

@@ -44,6 +44,7 @@ async fn the_socket_appears_with_the_first_pod_that_mounts_the_usual_path() {
     let mut usual = volumes("/var/lib/kubelet/device-plugins/");
     registry.prepare_volumes(&mut usual).await.unwrap();
     assert_eq!(usual, volumes(registry.dir.to_str().unwrap()));
+    assert!(registry.resources_file.exists());
     let refusal = started(dir.path()).await.0.listen().await.unwrap_err();
     assert!(refusal.to_string().contains("another kubelet listens"), "{refusal}");
 }
@@ -81,4 +82,19 @@ async fn a_plugin_is_watched_and_the_next_agent_knows_its_resource() {
     std::fs::remove_file(registry.dir.join(files::KUBELET_SOCKET)).unwrap();
     assert_eq!(started(dir.path()).await.1.try_recv().ok(), of_plugin(PluginEvent::Disconnected));
     assert!(!socket.exists(), "the plugin must see that it has to register again");
+}
+
+#[tokio::test]
+async fn a_stopped_kubelet_keeps_its_directory_until_this_node_has_plugins() {
+    let dir = tempfile::tempdir().unwrap();
+    let sockets = dir.path().join(SOCKET_DIR);
+    std::fs::create_dir(&sockets).unwrap();
+    std::fs::write(sockets.join(files::FOREIGN_CHECKPOINT), "{}").unwrap();
+    let _plugin = UnixListener::bind(sockets.join("p.sock")).unwrap();
+    let present = || ["p.sock", files::KUBELET_SOCKET].map(|name| sockets.join(name).exists());
+    let (registry, _) = started(dir.path()).await;
+    assert_eq!(present(), [true, false]);
+    std::fs::write(&registry.resources_file, "").unwrap();
+    registry.start().await;
+    assert_eq!(present(), [false, true]);
 }

@@ -101,7 +101,7 @@ impl<'r> RouteCompiler<'r, '_, '_> {
         // A closed rule without a guard of its own is no reason to close the hosts that it does not name.
         let is_guarded = match &compiled {
             Ok((rule, _)) => rule.filters.iter().any(Filter::is_guard),
-            Err(_) => !route.middlewares.is_empty(),
+            Err(_) => route.has_unknown_field || !route.middlewares.is_empty(),
         };
         for alternative in &route.alternatives {
             let open = compiled.as_ref().ok().filter(|_| alternative.unsupported.is_none());

@@ -273,6 +273,8 @@ fn an_ingress_route_that_is_not_understood_leaves_nothing_to_an_open_one() {
         ("Host(`a.test`) && ClientIP(`192.0.2.1`)", "", "", "cannot match ClientIP"),
         ("Host(`a.test`) && PathRegexp(`(`)", "", "", "invalid expression"),
         ("HostRegexp(`.+`) && Path(`/admin`)", GUARD, "", "cannot match HostRegexp"),
+        ("PathPrefix(`/admin`)", "middlewares: {name: lan}", "", "spec.routes[0].middlewares"),
+        ("Host(`*.test`) && Path(`/admin`)", "", "parentRefs: [{name: p}]", "spec.parentRefs is not supported"),
         ("Host(`a.test`) & Path(`/admin`)", GUARD, "", "expected && or ||"),
     ] {
         let compiled =

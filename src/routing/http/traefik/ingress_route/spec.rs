@@ -40,6 +40,8 @@ pub struct Route {
     pub(crate) middlewares: Vec<(String, String)>,
     /// The reason why the whole route answers 503.
     pub(crate) fault: Option<String>,
+    /// Whether it or the spec has a field that is not understood, and so may be a guard.
+    pub(crate) has_unknown_field: bool,
 }
 
 /// A backend of a route.
@@ -66,7 +68,9 @@ impl IngressRoute {
         let entry_points: Vec<_> = items(&spec["entryPoints"]).map(text).collect();
         let router = Router::on_entry_points(Some(&entry_points[..]).filter(|all| !all.is_empty()), !tls.is_null());
         let has_tls_options = given(&tls["options"]["name"]).is_some();
-        let fault = match check_value("spec", spec, "ingressRoute") {
+        let checked = check_value("spec", spec, "ingressRoute");
+        let has_unknown_field = checked.is_err();
+        let fault = match checked {
             Err(why) => Some(why),
             Ok(()) if has_tls_options => Some("spec.tls.options is not supported".to_owned()),
             Ok(()) => router.is_none().then(|| {
@@ -75,8 +79,9 @@ impl IngressRoute {
         };
         let (mut routes, mut count) = (Vec::new(), 0);
         for (index, route) in items(&spec["routes"]).enumerate() {
-            let fault = fault.clone().or_else(|| check_value(&format!("spec.routes[{index}]"), route, "route").err());
-            let route = Route::of(route, text(&metadata["namespace"]), fault);
+            let own = check_value(&format!("spec.routes[{index}]"), route, "route").err();
+            let has_unknown_field = has_unknown_field || own.is_some();
+            let route = Route::of(route, text(&metadata["namespace"]), fault.clone().or(own), has_unknown_field);
             count += route.alternatives.len().max(1);
             routes.push(route);
             if count > MAX_ALTERNATIVES {
@@ -110,7 +115,7 @@ impl IngressRoute {
 }
 
 impl Route {
-    fn of(route: &Value, namespace: &str, fault: Option<String>) -> Self {
+    fn of(route: &Value, namespace: &str, fault: Option<String>, has_unknown_field: bool) -> Self {
         let rule = text(&route["match"]).to_owned();
         let parsed = match given(&route["kind"]) {
             Some(kind) if kind != "Rule" => Err(format!("its kind is {}, not Rule", printable(kind))),
@@ -126,6 +131,7 @@ impl Route {
             rule,
             alternatives,
             fault,
+            has_unknown_field,
         }
     }
 

@@ -15,7 +15,7 @@ use crate::routes::{Backends, Routes};
 
 use super::matching::Paths;
 use super::rule::{Filter, Rule};
-use super::traefik::ingress_route;
+use super::traefik::ingress_route::{self, ServedBy};
 use super::web::{GatewayConfig, GatewayPort};
 
 /// The Node annotation that lists its advertised addresses, each `HOST:PORT`.
@@ -24,6 +24,16 @@ const ROUTE_KINDS: [&str; 5] = ["HTTPRoute", "GRPCRoute", "TLSRoute", "TCPRoute"
 
 fn is_published(object: &Object) -> bool {
     object.entry.labels.get(PUBLIC).is_some_and(|value| value == "true")
+}
+
+/// Returns whether the rules with an object's title are its own. IngressRoutes of both API groups can share a title.
+fn owns_title(reader: &Reader, object: &Object) -> bool {
+    let key = &object.entry.key;
+    let mut namesakes = ingress_route::kinds().filter_map(|kind| reader.get(kind, &key.namespace, &key.name));
+    !ingress_route::is_kind(key.kind)
+        || namesakes
+            .find(|it| ServedBy::of(reader, it.key.kind, &it.value()) == ServedBy::Gateway)
+            .is_some_and(|it| it.key == *key)
 }
 
 /// Reads only labelled Nodes, so that the status updates of others cause no recomputation.
@@ -39,7 +49,8 @@ pub fn gateway_config(reader: &Reader, node: &str) -> GatewayConfig {
     }
     let mut published = BTreeSet::new();
     for kind in ROUTE_KINDS.map(gateway::kind).into_iter().chain([&kinds::INGRESS]).chain(ingress_route::kinds()) {
-        published.extend(reader.labelled(kind, PUBLIC).iter().filter(|it| is_published(it)).map(Object::title));
+        let labelled = reader.labelled(kind, PUBLIC);
+        published.extend(labelled.iter().filter(|it| is_published(it) && owns_title(reader, it)).map(Object::title));
     }
     // Private matches stay, or a published `/` would serve the `/admin` that a private Ingress guards.
     for rule in web.rules.iter_mut().filter(|rule| !published.contains(&rule.source)) {
@@ -103,9 +114,26 @@ fn outside_address(member: &Member) -> Option<Value> {
 
 #[cfg(test)]
 mod tests {
-    use crate::fixtures::{named, node, settle, view, yaml_object};
+    use crate::fixtures::{named, node, settle, upsert_at, view, yaml_object};
 
     use super::*;
+
+    #[test]
+    fn a_hidden_ingress_route_does_not_publish_its_namesake() {
+        for labels in [[true, false], [false, true]] {
+            let mut server = node(1, json!({}));
+            server["metadata"]["labels"][PUBLIC] = "true".into();
+            let name = server["metadata"]["name"].as_str().unwrap().to_owned();
+            let mut view = view([server]);
+            for (kind, label) in ingress_route::kinds().zip(labels) {
+                let mut route = yaml_object("IngressRoute", "web", "routes: [{match: 'Host(`a.test`)'}]");
+                route["metadata"]["labels"][PUBLIC] = label.to_string().into();
+                upsert_at(&mut view, Key::new(kind, "shop", "web"), route);
+            }
+            let web = Reader::track(&view, |reader| gateway_config(reader, &name)).0;
+            assert_eq!(web.ports.is_empty(), !labels[0]);
+        }
+    }
 
     #[test]
     fn a_public_node_without_ipv4_is_not_listed() {

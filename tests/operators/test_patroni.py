@@ -124,19 +124,27 @@ class Patroni(unittest.TestCase):
 
     def test_2_each_node_is_cut_off(self):
         self.addCleanup(testnet, "heal")
-        for node in NODES:
-            isolated = {cluster: name for cluster in CLUSTERS for name, pod in cluster.pods().items() if pod["spec"]["nodeName"] == node}
-            print(f"cutting off {list(isolated.values())}; the primaries are {[cluster.settle() for cluster in CLUSTERS]}")
-            began = time.time()
-            testnet("cut", f"{node}/{','.join(it for it in NODES if it != node)}")
-            expired = time.time() + TTL
-            # The lock expires on the side that does not renew it, and a replica there has as long again to promote itself.
-            time.sleep(2 * TTL)
-            for cluster in CLUSTERS:
-                self.check_sides(cluster, isolated[cluster], expired)
-            testnet("heal")
-            all_ready(seconds=TIMEOUT)
-            self.check(began)
+        deposed = [cluster for node in NODES for cluster in self.cut_off(node)]
+        # A primary may have moved to a node that has had its turn.
+        for cluster in CLUSTERS:
+            if cluster not in deposed:
+                deposed += self.cut_off(cluster.pods()[cluster.settle()]["spec"]["nodeName"])
+
+    def cut_off(self, node):
+        """Cuts off a node, heals it and checks the rows. Returns the clusters whose primary it ran."""
+        isolated = {cluster: name for cluster in CLUSTERS for name, pod in cluster.pods().items() if pod["spec"]["nodeName"] == node}
+        deposed = [cluster for cluster in CLUSTERS if cluster.settle() == isolated[cluster]]
+        began = time.time()
+        testnet("cut", f"{node}/{','.join(it for it in NODES if it != node)}")
+        expired = time.time() + TTL
+        # The lock expires on the side that does not renew it, and a replica there has as long again to promote itself.
+        time.sleep(2 * TTL)
+        for cluster in CLUSTERS:
+            self.check_sides(cluster, isolated[cluster], expired)
+        testnet("heal")
+        all_ready(seconds=TIMEOUT)
+        self.check(began)
+        return deposed
 
     def check_sides(self, cluster, isolated, expired):
         with self.subTest("only the majority writes", isolated=isolated):

@@ -80,9 +80,8 @@ impl<'r, 'a> Claims<'r, 'a> {
         match (key.kind.group, key.kind.kind) {
             _ if object.is_null() => Ok(BTreeSet::new()),
             _ if *key.kind == kinds::INGRESS => hosts::of_ingress(object),
-            _ if ingress_route::is_kind(key.kind) && !ingress_route::is_left_to_traefik(self.reader, key.kind) => {
-                hosts::of_ingress(&IngressRoute::of(object).outline())
-            }
+            // Also while they are left to Traefik, since one annotation makes the gateway serve them all.
+            _ if ingress_route::is_kind(key.kind) => hosts::of_ingress(&IngressRoute::of(object).outline()),
             _ if *key.kind == kinds::SERVICE => self.of_service(key, object),
             _ if *key.kind == kinds::POD => of_pod(object),
             (gateway::GROUP, "Gateway") => self.of_gateway(object),

@@ -317,7 +317,13 @@ impl Paths {
                 (shortest..=longest).rev().find_map(|end| first(self.text_prefixes.get(&path[..end])?)).or(prefix);
             let pattern =
                 first(&self.patterns).filter(|found| prefix.is_none_or(|p| found.path.length() >= p.path.length()));
-            pattern.or(prefix).or_else(|| first(&self.rest))
+            // An IngressRoute wins a tie with an Ingress, unless that would skip a guard.
+            let guarded = pattern.filter(|found| found.priority.is_some() && !found.is_guarded).and_then(|open| {
+                let is_rival =
+                    |it: &&RouteMatch| it.is_guarded && it.priority.is_none() && it.path.length() == open.path.length();
+                self.patterns.iter().chain(prefix).filter(is_rival).find(|it| it.matches(path, &alternatives, request))
+            });
+            guarded.or(pattern).or(prefix).or_else(|| first(&self.rest))
         })
     }
 }

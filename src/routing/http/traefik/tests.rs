@@ -307,3 +307,11 @@ fn a_stored_crd_leaves_ingress_routes_to_traefik() {
         assert_eq!((compiled.source("/"), compiled.0.ports.is_empty(), &*compiled.1), (source, source.is_empty(), ""));
     }
 }
+
+#[test]
+fn an_open_ingress_route_loses_a_tie_with_a_guarded_ingress() {
+    for (annotations, winner) in [(&[("middlewares", "shop-lan@kubernetescrd")][..], "i"), (&[], "admin")] {
+        let objects = [route("admin", ADMIN, "", ""), ingress("i", "/admin", annotations)];
+        assert_eq!(Compiled::of(&objects, &[("shop/lan", ALLOW)]).source("/admin/x"), winner);
+    }
+}

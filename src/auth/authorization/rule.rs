@@ -33,7 +33,8 @@ fn is_name(rule: &PolicyRule, name: &str) -> bool {
 /// Matches a resource pattern: `*` matches everything, `*/scale` that subresource of any resource, and anything else
 /// only itself.
 fn is_resource(pattern: &str, attributes: &Attributes<'_>) -> bool {
-    if pattern == ALL {
+    // An access review may name the subresource inside the resource, as those of prometheus-operator do.
+    if pattern == ALL || attributes.subresource.is_empty() && pattern == attributes.resource {
         return true;
     }
     let (resource, sub) = pattern.split_once('/').unwrap_or((pattern, ""));

@@ -72,6 +72,8 @@ fn rules_allow_what_they_list_and_nothing_else() {
         (attributes("watch", "pods", "shop", ""), false),
         (attributes("get", "pods/log", "shop", "web"), true),
         (attributes("get", "pods/exec", "shop", "web"), false),
+        (Attributes { resource: "pods/log", ..attributes("get", "", "shop", "web") }, true),
+        (Attributes { resource: "pods/exec", ..attributes("get", "", "shop", "web") }, false),
         (attributes("get", "pods", "other", "web"), false),
         (attributes("list", "pods", "", ""), false),
         (attributes("get", "configmaps", "shop", "one"), true),

@@ -101,8 +101,8 @@ GATE = {
         Job("rustfmt", ("cargo", "fmt", "--all", "--check")),
         Job("clippy", ("cargo", "clippy", "--quiet", "--locked", "--all-targets", "--", "-D", "warnings")),
         Job("scripts", ("tests/lint/run",)),
-        # It has a time limit, which it would miss at the priority of the other linters.
-        Job("go", ("tests/lint/go", "--quick"), lane=Lane.REAL_TIME),
+        # From a cold cache it could miss a job's time limit at the priority of the other linters.
+        Job("go", ("tests/lint/go", "--optional"), lane=Lane.REAL_TIME),
         *(script(f"tests/lint/{name}") for name in ("rustdoc", "installable", "layout")),
         *modules("gate/runner gate/groups", lane=Lane.COMPUTE, builds=()),
     ],

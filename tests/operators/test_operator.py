@@ -21,7 +21,7 @@ def setUpModule():
     golang.image("operator")
     key, certificate = RUN / "webhook.key", RUN / "webhook.crt"
     sh("openssl", "req", "-x509", "-newkey", "rsa:2048", "-nodes", "-keyout", key, "-out", certificate, "-subj", "/CN=operator",
-       "-addext", "subjectAltName=DNS:operator.default.svc", "-addext", "basicConstraints=CA:FALSE")
+       "-addext", "subjectAltName=DNS:operator.default.svc")
     kubectl("create", "secret", "tls", "operator", "--key", key, "--cert", certificate)
     manifest = Path(__file__).with_name("operator.yaml").read_text()
     kubectl("apply", "-f", "-", stdin=manifest.replace("CA_BUNDLE", base64.b64encode(certificate.read_bytes()).decode()))

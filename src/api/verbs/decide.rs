@@ -1,6 +1,6 @@
 //! Chooses who decides a client's write: the leader or this node.
 
-use tokio::time::Instant;
+use tokio::time::{Duration, Instant};
 
 use skein_auth::trust::User;
 use skein_node::{Conditional, Request};
@@ -10,8 +10,8 @@ use skein_state::store::{Change, Committed, Rejected};
 
 use crate::state::Api;
 
-use super::commit::VISIBILITY_TIMEOUT;
-
+/// A conflict that takes this long comes from a node that has waited for the leader to agree with it.
+const SLOW_CONFLICT: Duration = Duration::from_secs(4);
 /// The warning for a conditional write that this node has decided alone.
 const WITHOUT_LEADER: &str = "decided without a leader: if another node accepts a conflicting write meanwhile, only \
     one of the two is kept";
@@ -58,7 +58,7 @@ impl Write<'_> {
     /// Returns whether a stale write that was submitted at `started` is worth another attempt. A conditional one is only
     /// if it failed at once, on a change that may leave its version as it is. Otherwise the node has retried already.
     pub fn may_retry(self, started: Instant) -> bool {
-        !self.is_conditional || started.elapsed() < 4 * VISIBILITY_TIMEOUT
+        !self.is_conditional || started.elapsed() < SLOW_CONFLICT
     }
 
     /// Only programs hold locks. People can always write one, to repair it or to opt it out.

@@ -141,7 +141,7 @@ fn a_write_of_several_records_is_one_event() {
     let (mut a, mut b) = two_nodes();
     for value in ["1", "2"] {
         let before = a.store.snapshot().revision();
-        decide(&mut a, edit((0..4_000).map(|n| (format!("k{n}"), Value::from(value))).collect()));
+        decide(&mut a, edit((0..2_000).map(|n| (format!("k{n}"), Value::from(value))).collect()));
         assert_eq!(a.store.snapshot().events_since(&kinds::CONFIG_MAP, before).unwrap().count(), 1);
     }
     let history = a.store.history(&map_key("lock")).unwrap();

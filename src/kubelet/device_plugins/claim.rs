@@ -17,7 +17,7 @@ pub struct DeviceClaim {
     /// The amount of each extended resource, whether or not a plugin provides it.
     pub(super) requests: BTreeMap<String, usize>,
     pub assigned: Assignment,
-    /// What keeps the container from starting.
+    /// The reason why the container cannot start.
     pub(super) obstacle: Option<Obstacle>,
 }
 

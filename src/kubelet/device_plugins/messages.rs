@@ -1,4 +1,4 @@
-//! What the kubelet and the runtime exchange about device plugins.
+//! The messages about device plugins between the kubelet and the runtime.
 
 use std::collections::{BTreeMap, BTreeSet};
 

@@ -6,9 +6,11 @@ It runs with the built-in kinds, and again with upstream's CRDs over them. SKEIN
 import os
 import re
 import subprocess
+import sys
 import unittest
 from pathlib import Path
 
+sys.path.insert(0, str(Path(__file__).resolve().parents[1] / "lib"))
 import golang
 from commands import eventually, sh
 from testnet import AGENT, CACHE, NAME, RUN, boot, docker, function, get, kubectl, on, started

@@ -35,7 +35,7 @@ install() {
   say "installing $*"
   export DEBIAN_FRONTEND=noninteractive
   # Testnets that start side by side would fail on apt's own locks.
-  local apt=(flock --close /run/skein-apt.lock apt-get -qq)
+  local apt=(flock --close /run/skein-apt.lock apt-get -qq -o DPkg::Lock::Timeout=300)
   "${apt[@]}" install -y --no-install-recommends "$@" >/dev/null 2>&1 && return
   "${apt[@]}" update >/dev/null && "${apt[@]}" install -y --no-install-recommends "$@" >/dev/null
 }

@@ -19,15 +19,21 @@ const REPLACE_AFTER: Duration = Duration::from_secs(120);
 const TRANSFER_TIMEOUT: Duration = Duration::from_secs(1);
 
 impl Election {
+    /// Returns whether the voter set would change if no write were in flight. Steady writes never leave such a moment.
+    pub fn wants_other_voters(&self) -> bool {
+        let RoleState::Leader(leader) = &self.state else { return false };
+        self.voter_to_remove(leader, 1).is_some() || self.voter_to_add(leader, 1).is_some()
+    }
+
     /// Adds or removes one voter if the set should change and the current one is settled.
     pub(super) fn change_voters(&mut self) {
         let RoleState::Leader(leader) = &self.state else { return };
         if !leader.established || !self.members.contains(&self.me) || !self.is_settled(leader) {
             return;
         }
-        if let Some(leaving) = self.voter_to_remove(leader) {
+        if let Some(leaving) = self.voter_to_remove(leader, leader.seq) {
             self.ballot.voters.remove(&leaving);
-        } else if let Some((joining, seat)) = self.voter_to_add(leader) {
+        } else if let Some((joining, seat)) = self.voter_to_add(leader, leader.seq) {
             self.ballot.voters.add(joining, seat);
         } else {
             return;
@@ -54,7 +60,7 @@ impl Election {
     /// Returns the voter to remove, in this order: one that is no longer a member or has lost its hard state; a surplus
     /// one, preferably unreachable; or, if a replacement is ready, one that has long been silent or is a second choice.
     /// The leader never removes itself.
-    fn voter_to_remove(&self, leader: &Leader) -> Option<NodeId> {
+    fn voter_to_remove(&self, leader: &Leader, seq: u64) -> Option<NodeId> {
         let voters = &self.ballot.voters.members;
         let others = || voters.iter().filter(|voter| **voter != self.me).copied();
         let has_new_seat = |voter: &NodeId| leader.peers.contains_key(voter) && self.voter(leader, voter).is_none();
@@ -73,30 +79,30 @@ impl Election {
         if voters.len() < wanted {
             return None;
         }
-        let absent = others().find(is_absent).filter(|_| self.ready_candidates(leader).next().is_some());
-        let has_better = || self.ready_candidates(leader).any(|node| !is_second_choice(node));
+        let absent = others().find(is_absent).filter(|_| self.ready_candidates(leader, seq).next().is_some());
+        let has_better = || self.ready_candidates(leader, seq).any(|node| !is_second_choice(node));
         // Without a witness, all members are equally good.
         absent.or_else(|| others().rfind(&is_second_choice).filter(|_| !self.witnesses.is_empty() && has_better()))
     }
 
-    /// Lists the members that could become voters: they are reachable and fully caught up.
-    fn ready_candidates<'a>(&'a self, leader: &'a Leader) -> impl Iterator<Item = &'a NodeId> {
-        let is_ready = |node: &&NodeId| {
+    /// Lists the members that could become voters: they are reachable, and have the writes up to `seq`.
+    fn ready_candidates<'a>(&'a self, leader: &'a Leader, seq: u64) -> impl Iterator<Item = &'a NodeId> {
+        let is_ready = move |node: &&NodeId| {
             !self.ballot.voters.members.contains(*node)
                 && !self.workers.contains(*node)
-                && leader.peers.get(*node).is_some_and(|peer| self.is_ready(leader, peer))
+                && leader.peers.get(*node).is_some_and(|peer| self.is_ready(peer, seq))
         };
         self.reachable.intersection(&self.members).filter(is_ready)
     }
 
     /// Returns the member to add, with its voter incarnation. It must be reachable and caught up. An odd set grows only
     /// if a second member can follow: an even set tolerates no more failures, and needs a larger quorum.
-    fn voter_to_add(&self, leader: &Leader) -> Option<(NodeId, u64)> {
+    fn voter_to_add(&self, leader: &Leader, seq: u64) -> Option<(NodeId, u64)> {
         let voters = &self.ballot.voters.members;
         if voters.len() >= self.target_voter_count() {
             return None;
         }
-        let ready: Vec<&NodeId> = self.ready_candidates(leader).collect();
+        let ready: Vec<&NodeId> = self.ready_candidates(leader, seq).collect();
         let is_second_choice = self.second_choices();
         let first = *ready.iter().min_by_key(|node| (is_second_choice(node), **node))?;
         let seat = leader.peers.get(first)?.seat.unwrap_or_default();
@@ -115,9 +121,9 @@ impl Election {
         move |node| self.witnesses.contains(node) != others.is_multiple_of(2)
     }
 
-    /// Returns whether a member is ready to vote: it has this configuration and all registers on disk.
-    fn is_ready(&self, leader: &Leader, peer: &super::leader::Peer) -> bool {
-        peer.voters == self.ballot.voters.id() && peer.seq(self.ballot.term) == leader.seq
+    /// Returns whether a member has this configuration on disk, and this term's writes up to `seq`.
+    fn is_ready(&self, peer: &super::leader::Peer, seq: u64) -> bool {
+        peer.voters == self.ballot.voters.id() && peer.seq(self.ballot.term) >= seq
     }
 
     /// Transfers leadership if this node is retiring or no longer a member. The next leader then removes it from the
@@ -128,12 +134,13 @@ impl Election {
         }
     }
 
-    /// Asks a caught-up voter to take over: first the one heard from most recently and, if that fails, each in turn.
+    /// Asks a voter that has all committed writes to take over: first the one heard from most recently and, if that
+    /// fails, each in turn. It may lack a write in flight, since a busy leader always has one.
     pub(super) fn resign(&mut self) {
         let (now, term) = (self.now, self.ballot.term);
         let RoleState::Leader(leader) = &self.state else { return };
         let heard = |voter: &NodeId| {
-            let peer = leader.peers.get(voter).filter(|peer| self.is_ready(leader, peer))?;
+            let peer = leader.peers.get(voter).filter(|peer| self.is_ready(peer, leader.commit))?;
             self.members.contains(voter).then_some((*voter, peer.last_heard))
         };
         let ready: BTreeMap<NodeId, Mono> = self.ballot.voters.members.iter().filter_map(heard).collect();

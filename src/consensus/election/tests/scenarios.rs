@@ -139,6 +139,19 @@ fn hand_over(seed: u64) -> u64 {
 }
 
 #[test]
+fn leader_resigns_while_a_write_is_in_flight() {
+    for seed in 0..20 {
+        let mut world = World::settled(seed, HEALTHY, 3);
+        world.run(3000);
+        let leader = world.leader().expect("there is a leader");
+        world.propose(leader, "busy");
+        world.input(node(leader), Input::Resign);
+        let is_replaced = |world: &World| world.leader().is_some_and(|next| next != leader);
+        assert!(world.run_until(world.now + 1000, is_replaced), "seed {seed}");
+    }
+}
+
+#[test]
 fn leader_without_a_successor_stays() {
     let mut world = World::new(1, HEALTHY);
     world.start(1);

@@ -17,6 +17,7 @@ mod busy;
 mod caretakers;
 mod clients;
 mod conditional;
+mod conditional_outages;
 #[path = "../harness/config.rs"]
 mod config;
 mod crons;

@@ -110,7 +110,7 @@ impl Node {
         }
         // With a single key, only plaintext Secrets need work, and looking for them involves no other member.
         let is_rotating = ring.secret_keys.len() > 1;
-        if is_rotating && !self.all_trusted_synced(now) {
+        if is_rotating && (!self.all_trusted_synced(now) || self.has_writes_under_former_key(ring.current.as_ref())) {
             return None;
         }
         let mut ring = ring.clone();

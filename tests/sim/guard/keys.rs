@@ -5,10 +5,12 @@ use std::time::Duration;
 use rand::RngExt as _;
 
 use skein_base::features::LEVEL;
-use skein_node::keys_in;
+use skein_node::{Conditional, Request, keys_in};
+use skein_state::store::Change;
 
 use crate::guard::*;
 use crate::seeds;
+use crate::world::SCENARIO_REQUEST_BASE;
 
 fn key_ids(world: &World) -> Vec<String> {
     node(world, leader(world)).trust_state().summary.key_ids.clone()
@@ -31,11 +33,7 @@ fn worker_decrypts_only_its_pods_secrets_and_never_votes() {
         );
         assert!(!host.disk.ballot.voters.members.contains(&worker.id()));
     }
-    crate::scenarios::submit_change(
-        &mut world,
-        0,
-        skein_state::store::Change::Delete { key: pod("mine"), options: Default::default() },
-    );
+    crate::scenarios::submit_change(&mut world, 0, Change::Delete { key: pod("mine"), options: Default::default() });
     pass(&mut world, 60);
     assert!(world.hosts[0].view.get(&pod("mine")).is_none() && !has_event(&world, 0, "is refused"));
 }
@@ -76,6 +74,29 @@ fn key_rotation_loses_no_secret_under_partitions_and_power_loss() {
                 "seed {seed}: {name} on host {host}"
             );
         }
+    }
+}
+
+#[test]
+fn key_rotation_loses_no_secret_that_waits_for_the_leader() {
+    let mut world = world(0);
+    let (first, origin, id) = (key_ids(&world), (leader(&world) + 1) % 3, RequestId(SCENARIO_REQUEST_BASE));
+    // The larger a request is, the later it is sent again.
+    let data = json!({"word": SECRET_VALUE, "padding": "x".repeat(400_000)});
+    let change = Change::Create { key: secret("late"), object: json!({"metadata": {"name": "late"}, "data": data}) };
+    let request = Request { conditional: Conditional { by_leader: true, pod_node: None }, ..change.into() };
+    world.network.loss = 1_000;
+    world.deliver(origin, Input::Request { id, request }).expect("invariants hold");
+    world.network.loss = 0;
+    order(&mut world, origin, &Order::RotateKey).expect("the rotation starts");
+    while key_ids(&world).contains(&first[0]) {
+        assert!(world.responses.iter().all(|(_, answered, _)| *answered != id), "the write came first");
+        pass(&mut world, 1);
+    }
+    pass(&mut world, 20);
+    assert!(world.responses.iter().any(|(_, answered, answer)| *answered == id && answer.is_ok()));
+    for host in 0..3 {
+        assert_eq!(secret_value(&world, host, "late").as_deref(), Some(SECRET_VALUE), "host {host}");
     }
 }
 

@@ -3,6 +3,7 @@
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::time::Duration;
 
+use skein_base::crypto::KeyId;
 use skein_base::ids::{NodeId, Term, Uid};
 use skein_base::time::{Mono, Now};
 use skein_consensus::election::{self, MAX_STATE, Stamp};
@@ -10,6 +11,7 @@ use skein_state::store::{HistoryPosition, Proposal};
 
 use crate::Node;
 
+use super::log::Log;
 use super::slots::{self, MAX_PART_BYTES};
 use super::wire::{Entry, EntryId, WriteMessage, WriteRefusal, WriteRequest};
 
@@ -23,6 +25,9 @@ const MERGE_TIMEOUT: Duration = Duration::from_millis(200);
 const ENTRY_TIMEOUT: Duration = Duration::from_secs(20);
 /// Time without a write after which the registers are cleared. Until then, each write reuses one at no cost.
 const CLEAR_DELAY: Duration = Duration::from_secs(1);
+/// Maximum time for which no part is proposed so that the voters can change, and the interval between such pauses.
+const VOTER_CHANGE_PAUSE: Duration = Duration::from_secs(1);
+const VOTER_CHANGE_INTERVAL: Duration = Duration::from_secs(15);
 /// Size of unneeded values from which they are cleared at once, since every save passes over all registers.
 const MAX_UNNEEDED_BYTES: usize = 128 << 10;
 const MAX_OPEN_ENTRIES: usize = 128;
@@ -57,6 +62,8 @@ pub(super) struct Arbiter {
     progressed: Mono,
     /// While there are uncommitted parts: the commit stamp, and the time since which it has not moved.
     committing: Option<(Stamp, Mono)>,
+    /// The start of the last pause for a change of the voters.
+    paused: Option<Mono>,
 }
 
 struct Queued {
@@ -68,13 +75,14 @@ struct Queued {
 struct Open {
     name: [u8; 16],
     bytes: usize,
+    key_id: Option<KeyId>,
     stored_by: BTreeSet<NodeId>,
 }
 
 impl Open {
     fn of(entry: &Entry) -> Self {
         let bytes = entry.request.bytes() + entry.dependencies.iter().map(|record| record.len()).sum::<usize>();
-        Self { name: entry.request.name, bytes, stored_by: BTreeSet::new() }
+        Self { name: entry.request.name, bytes, key_id: entry.request.key_id.clone(), stored_by: BTreeSet::new() }
     }
 }
 
@@ -86,6 +94,17 @@ impl Arbiter {
     /// Returns whether this term has a write that only the stores of the present voters may have.
     pub fn has_decided(&self) -> bool {
         self.last_number > 0
+    }
+
+    /// Lists the accepted writes that are not in this node's store yet.
+    fn unmerged<'a>(&'a self, log: &'a Log) -> impl Iterator<Item = &'a Open> {
+        self.open.iter().filter(|(id, _)| log.entries.get(id).is_none_or(|it| it.merged.is_none())).map(|(_, it)| it)
+    }
+
+    /// Returns whether to hold back the parts, while the voters wait for a moment without a write in flight.
+    fn pauses_for_voters(&mut self, now: Mono) -> bool {
+        self.paused.take_if(|since| now.since(*since) >= VOTER_CHANGE_INTERVAL);
+        now.since(*self.paused.get_or_insert(now)) < VOTER_CHANGE_PAUSE
     }
 
     /// Returns the space for the log beside registers of `state_bytes`.
@@ -146,6 +165,13 @@ impl Node {
         }
     }
 
+    /// Returns whether an accepted write that is not stored yet has values under another key than `current`.
+    pub(crate) fn has_writes_under_former_key(&self, current: Option<&KeyId>) -> bool {
+        let state = &self.cluster.conditional;
+        let mut unmerged = state.arbiter.iter().flat_map(|arbiter| arbiter.unmerged(&state.log));
+        unmerged.any(|open| open.key_id.is_some() && open.key_id.as_ref() != current)
+    }
+
     /// Decides the queued writes, and keeps the registers up to date.
     pub(super) fn decide_writes(&mut self, now: Now) {
         let state = &mut self.cluster.conditional;
@@ -172,9 +198,7 @@ impl Node {
             && !self.cluster.peers.is_too_old(&self.ledger.store);
         // Any other leader with a failed disk hands over.
         let is_stuck = !is_writable && self.cluster.leadership.is_sole();
-        let log = &self.cluster.conditional.log.entries;
-        let unmerged = arbiter.open.iter().filter(|(id, _)| log.get(id).is_none_or(|it| it.merged.is_none()));
-        let mut undecided: BTreeSet<[u8; 16]> = unmerged.map(|(_, open)| open.name).collect();
+        let mut undecided: BTreeSet<_> = arbiter.unmerged(&self.cluster.conditional.log).map(|it| it.name).collect();
         let state_bytes = self.cluster.leadership.election.state_bytes();
         let mut room = arbiter.room(state_bytes);
         for queued in std::mem::take(&mut arbiter.queue) {
@@ -250,6 +274,11 @@ impl Node {
     }
 
     fn propose_parts(&mut self, now: Now, arbiter: &mut Arbiter) {
+        if arbiter.parts.is_empty()
+            || self.cluster.leadership.election.wants_other_voters() && arbiter.pauses_for_voters(now.mono)
+        {
+            return;
+        }
         while !arbiter.parts.is_empty() {
             let election = &self.cluster.leadership.election;
             let uncommitted = slots::filled(election.held()).filter(|(_, it)| it.stamp > election.commit_stamp());

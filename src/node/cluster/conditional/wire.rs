@@ -47,7 +47,7 @@ pub enum WriteMessage {
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Encode, Decode)]
 #[cbor(index_only)]
 pub enum WriteRefusal {
-    /// The leader has another version of the object, which may be older or newer.
+    /// The leader has another version of the object, which may be older or newer, or another key for Secrets.
     #[n(0)]
     Mismatch,
     /// The leader stepped down before it got to the write.
@@ -83,18 +83,22 @@ pub struct WriteRequest {
     /// See [`crate::Conditional::pod_node`].
     #[n(5)]
     pub pod_node: Option<String>,
+    /// See [`Proposal::key_id`].
+    #[n(6)]
+    pub key_id: Option<String>,
 }
 
 impl WriteRequest {
     pub(super) fn new(id: u64, proposal: &Proposal, pod_node: Option<String>) -> Self {
         let records = proposal.records.iter().map(|record| record.to_vec().into()).collect();
-        let expected = proposal.expected.map(ByteArray::from);
-        Self { id, uid: proposal.uid.0, name: proposal.name.0, expected, records, pod_node }
+        let (expected, key_id) = (proposal.expected.map(ByteArray::from), proposal.key_id.clone());
+        Self { id, uid: proposal.uid.0, name: proposal.name.0, expected, records, pod_node, key_id }
     }
 
     pub(super) fn proposal(&self) -> Proposal {
         let records = self.records.iter().map(|record| Arc::from(record.as_slice())).collect();
-        Proposal { uid: Uid(self.uid), name: Uid(self.name), expected: self.expected.map(Into::into), records }
+        let (expected, key_id) = (self.expected.map(Into::into), self.key_id.clone());
+        Proposal { uid: Uid(self.uid), name: Uid(self.name), expected, records, key_id }
     }
 
     /// Returns the size of the records in bytes.

@@ -93,7 +93,8 @@ impl Store {
         let before = object.map(|object| object.working.clone());
         let revision = self.snapshot.get(&key).map_or(self.snapshot.revision(), |entry| entry.revision);
         let name = Uid::derived(&[key.kind.group, key.kind.plural, &key.namespace, &key.name].map(str::as_bytes));
-        let proposal = Proposal { uid, name, expected, records: records.clone() };
+        let key_id = self.keys.current.as_ref().filter(|_| *key.kind == kinds::SECRET).cloned();
+        let proposal = Proposal { uid, name, expected, records: records.clone(), key_id };
         let run = self.record_writer.incarnation;
         self.prepared.open.insert(key, Prepared { uid, records, run, before, revision, after, overrides });
         Ok(proposal)

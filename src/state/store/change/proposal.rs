@@ -1,14 +1,16 @@
 //! A write that waits for the leader's decision, and the leader's check of it.
 
+use std::collections::BTreeSet;
 use std::sync::Arc;
 
 use sha2::{Digest, Sha256};
 
+use skein_base::crypto::KeyId;
 use skein_base::ids::Uid;
 
 use crate::store::epoch::EpochName;
 use crate::store::parts::{Object, Parts, Slot};
-use crate::store::record::{Body, Record};
+use crate::store::record::{Body, Record, RecordId};
 use crate::store::state::Store;
 
 /// A digest of everything that clients have written to an object. Unlike a revision, it is the same on all nodes that
@@ -26,18 +28,25 @@ pub struct Proposal {
     pub expected: Option<Version>,
     /// The records. A write that changes nothing has none.
     pub records: Vec<Arc<[u8]>>,
+    /// For a Secret, the cluster key that its new values are encrypted with.
+    pub key_id: Option<KeyId>,
 }
 
-/// The length of an object's history at some time.
-#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+/// The length of an object's history at some time, and the records that were proposed on it.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct HistoryPosition {
     epoch: Option<EpochName>,
     changes: usize,
+    proposed: BTreeSet<RecordId>,
 }
 
 impl Store {
-    /// Returns whether the object is in the state that `proposal` is based on.
+    /// Returns whether the object is in the state that `proposal` is based on, and a Secret's key is still current. A
+    /// rotation keeps a former key only for the Secrets that it finds in the stores.
     pub fn admits(&self, proposal: &Proposal) -> bool {
+        if proposal.key_id.is_some() && proposal.key_id != self.keys.current {
+            return false;
+        }
         let uid = proposal.uid;
         if let Some(expected) = proposal.expected {
             let holder = self.key_of(uid).and_then(|key| self.holder(key));
@@ -57,23 +66,23 @@ impl Store {
         position: &mut HistoryPosition,
         max_bytes: usize,
     ) -> Vec<Arc<[u8]>> {
-        let is_change =
-            |raw: &&Arc<[u8]>| Record::read(Arc::clone(raw)).is_ok_and(|it| matches!(it.body, Body::Change { .. }));
-        let proposed = proposal.records.iter().filter(is_change).count();
+        // These are skipped by their IDs, since a local write may be stored before them.
+        let proposed = proposal.records.iter().map(|raw| RecordId::of(raw)).collect();
         let Some(object) = self.object(proposal.uid) else {
-            *position = HistoryPosition { epoch: None, changes: proposed };
+            *position = HistoryPosition { epoch: None, changes: 0, proposed };
             return Vec::new();
         };
         let epoch = object.epoch.as_ref().map(|epoch| epoch.name);
-        let from = std::mem::replace(position, HistoryPosition { epoch, changes: object.changes.len() + proposed });
+        let from = std::mem::replace(position, HistoryPosition { epoch, changes: object.changes.len(), proposed });
         let start = object.epoch.iter().filter(|_| from.epoch != epoch).map(|epoch| Arc::clone(&epoch.record));
         let changes = object.changes.iter().skip(if from.epoch == epoch { from.changes } else { 0 });
+        let changes = changes.map(|it| it.record.shared()).filter(|raw| !from.proposed.contains(&RecordId::of(raw)));
         let mut bytes = 0;
         let fits = |record: &Arc<[u8]>| {
             bytes += record.len();
             bytes <= max_bytes
         };
-        let mut records: Vec<_> = start.chain(changes.map(|it| it.record.shared())).rev().take_while(fits).collect();
+        let mut records: Vec<_> = start.chain(changes).rev().take_while(fits).collect();
         records.reverse();
         records
     }

@@ -149,3 +149,23 @@ fn a_write_of_several_records_is_one_event() {
     exchange(&mut a, &mut b);
     assert!(decide(&mut a, delete(&map_key("lock"))).removed);
 }
+
+#[test]
+fn dependencies_include_a_local_write_that_overtook_the_last_proposal() {
+    let (mut leader, mut origin) = two_nodes();
+    let mut position = crate::store::HistoryPosition::default();
+    let first = prepare(&mut origin, edit(json!({"holder": "b", "note": "x"})));
+    assert_eq!(leader.store.history_since(&first, &mut position, usize::MAX).len(), 1);
+    set(&mut leader, "lock", "note", "y");
+    leader.merge(&first.records[0]).unwrap();
+    leader.flush();
+    let second = prepare(&mut leader, edit(json!({"holder": "a", "note": "y"})));
+    let dependencies = leader.store.history_since(&second, &mut position, usize::MAX);
+    assert!(!dependencies.contains(&first.records[0]));
+    origin.store.commit_prepared(origin.now, &map_key("lock"));
+    for record in dependencies.iter().chain(&second.records) {
+        origin.merge(record).unwrap();
+    }
+    origin.flush();
+    assert_eq!(data(&origin), json!({"holder": "a", "note": "y"}));
+}

@@ -8,7 +8,7 @@ use skein_object::{Key, kinds, write};
 use skein_state::store::{Change, DeleteOptions, Precondition};
 
 use crate::scenarios::{pass, submit_change, world};
-use crate::world::World;
+use crate::world::{SimConfig, World};
 
 fn map(name: &str) -> Key {
     Key::new(&kinds::CONFIG_MAP, "default", name)
@@ -132,4 +132,22 @@ fn only_long_partitions_are_recorded() {
             assert!(last_partition(&world, host).settled);
         }
     }
+}
+
+#[test]
+fn edit_of_an_object_that_the_other_side_deleted_is_reported_as_dropped() {
+    let mut world = World::of(0, SimConfig::default(), 3);
+    world.faults_enabled = false;
+    pass(&mut world, 30);
+    create(&mut world, 0, map("old"), json!({"data": {"k": "one"}}));
+    pass(&mut world, 5);
+    world.isolate(2);
+    pass(&mut world, 15);
+    edit(&mut world, 0, &map("old"), |object| object["data"]["k"] = "two".into());
+    submit_change(&mut world, 2, Change::Delete { key: map("old"), options: DeleteOptions::default() });
+    pass(&mut world, 5);
+    world.heal();
+    pass(&mut world, 30);
+    let healed = last_partition(&world, 0);
+    assert_eq!((healed.both.count, &*healed.dropped.first), (0, &["configmap default/old".to_owned()][..]));
 }

@@ -341,8 +341,11 @@ impl OpenPartition {
             let side = if *there { &mut partition.done_there } else { &mut partition.done_here };
             side.add(kind, name(&changes.key));
             side.more = self.is_truncated;
-            if *there && self.changes.contains_key(&(false, *uid)) {
-                partition.both.add(name(&changes.key));
+            match self.changes.get(&(false, *uid)).filter(|_| *there) {
+                // No Event reports this, since the object is gone.
+                Some(here) if here.deleted != changes.deleted => partition.dropped.add(name(&changes.key)),
+                Some(_) => partition.both.add(name(&changes.key)),
+                None => {}
             }
         }
         partition

@@ -315,6 +315,8 @@ pub(super) async fn commit(
         match write.commit(change, &mut warnings).await {
             // Another change, perhaps another deletion, is accepted but not visible yet.
             Err(Rejected::Stale { .. }) if write.may_retry(started) => pause(&mut snapshots, attempt).await,
+            // The leader and this node disagree on the object. With 409 the client would take it for replaced.
+            Err(Rejected::Stale { key }) if options.revision.is_none() => return Err(Rejected::Busy { key }.into()),
             other => return other.map(|committed| (committed, warnings)).map_err(Status::from),
         }
     }

@@ -29,6 +29,8 @@ pub(super) async fn insert(
     let write = Write { api, user, is_conditional: has_fixed_name, dry_run: options.dry_run };
     match commit_new(write, Change::Create { key: key.stored(), object }, &mut warnings).await {
         Err(Rejected::AlreadyExists { .. }) => Ok(None),
+        // The leader and this node disagree on whether the name is taken, and either may be behind.
+        Err(Rejected::Stale { key }) => Err(Rejected::Busy { key }.into()),
         answer => {
             let created = api.converted(renderer, &answer?.entry).await?;
             let created = if options.dry_run { without_revision(&created).into() } else { created };

@@ -43,6 +43,18 @@ pub fn classify(view: &Snapshot, key: &Key, new: Option<&Value>) -> Verdict {
     }
 }
 
+/// Returns a warning if an object's [`ANNOTATION`] does not do what it seems to say.
+pub fn warning(object: &Value) -> Option<String> {
+    let metadata = &object["metadata"];
+    match metadata["annotations"][ANNOTATION].as_str() {
+        Some("true" | "false") => None,
+        Some(other) => Some(format!("{ANNOTATION} is {other:?}, which marks a lock; only \"false\" opts out")),
+        None => {
+            metadata["labels"].get(ANNOTATION).map(|_| format!("{ANNOTATION} acts as an annotation, not as a label"))
+        }
+    }
+}
+
 /// Returns the shell command that marks an object as a lock, or opts it out.
 pub fn annotate_command(key: &Key, is_lock: bool) -> String {
     format!("kubectl annotate --overwrite {} {ANNOTATION}={is_lock}", shell::arguments(key))
@@ -303,6 +315,14 @@ mod tests {
         let key = Key::new(&SECRET, "db", "x");
         let view = view(&[(&key, &json!({"metadata": {"annotations": {ANNOTATION: "true"}}, "data": [1]}))]);
         assert_eq!(classify(&view, &key, Some(&annotated(&[ANNOTATION], "false"))), Verdict::Lock(Reason::Object));
+    }
+
+    #[test]
+    fn a_misleading_mark_gets_a_warning() {
+        let warns = |value| warning(&annotated(&[ANNOTATION], value)).is_some();
+        assert_eq!(["true", "false", "False", "no", ""].map(warns), [false, false, true, true, true]);
+        assert!(warning(&json!({"metadata": {"labels": {ANNOTATION: "true"}}})).is_some());
+        assert_eq!(warning(&json!({})), None);
     }
 
     #[test]

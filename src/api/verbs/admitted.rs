@@ -227,6 +227,7 @@ impl Request<'_> {
         let warnings =
             self.api.check_pod_security(proposed, Objects { new: &written.object, old: current }, self.annotations)?;
         written.warnings.extend(warnings);
+        written.warnings.extend(skein_state::locks::warning(&written.object).filter(|_| proposed.part == Part::Spec));
         let view = self.api.handle.snapshot();
         written.warnings.extend(crate::k3s::check(
             &view,

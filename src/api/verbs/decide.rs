@@ -45,7 +45,7 @@ impl Write<'_> {
         let pod_node = matches!(verdict, Verdict::Unmarked).then(|| user.node_name().unwrap_or_default().to_owned());
         match (send(change.clone(), Conditional { by_leader: true, pod_node: pod_node.clone() }).await, verdict) {
             (Err(Rejected::NoLeader { key, message }), Verdict::Lock(reason)) => {
-                Err(not_granted(key, &message, &reason))
+                Err(not_granted(api, key, &message, &reason))
             }
             (Err(Rejected::NoLeader { .. }), _) => {
                 warnings.push(WITHOUT_LEADER.into());
@@ -76,10 +76,14 @@ impl Write<'_> {
     }
 }
 
-fn not_granted(key: Key, cause: &str, reason: &Reason) -> Rejected {
+fn not_granted(api: &Api, key: Key, cause: &str, reason: &Reason) -> Rejected {
+    let opt_out = match api.handle.snapshot().get(&key) {
+        Some(_) => format!("run `{}`", locks::annotate_command(&key, false)),
+        None => format!("create it with the annotation {}=false", locks::ANNOTATION),
+    };
     let message = format!(
-        "{key} is a lock because {reason}, and {cause}: try again. To let both sides of a partition write it, run `{}`",
-        locks::annotate_command(&key, false)
+        "{key} is a lock because {reason}, and {cause}: try again. If both sides of a partition may hold it at once, \
+         {opt_out}"
     );
     Rejected::NoLeader { key, message }
 }

@@ -33,7 +33,10 @@ use super::client_config::ClientConfig;
 /// Timeout for API requests.
 const REQUEST_TIMEOUT: Duration = Duration::from_secs(10);
 
-/// Maximum number of times that a write with an unknown outcome is repeated.
+/// Timeout for a write, which may wait for an election and for the leader, and be repeated.
+const WRITE_TIMEOUT: Duration = Duration::from_secs(60);
+
+/// Maximum number of times that a write is repeated at the server's request.
 const MAX_RETRIES: u32 = 3;
 
 /// Timeout for opening a connection, with its TLS handshake.
@@ -165,7 +168,7 @@ impl Client {
     }
 
     /// Sends a request and reads the whole response, whatever its status. The connection is kept for the next request.
-    /// A write to an object is repeated after a 504 with `Retry-After`, which a node returns when it loses its leader.
+    /// A write to an object is repeated after a 503 or 504 with `Retry-After`, which a change of the leader can cause.
     ///
     /// # Errors
     /// Fails if the agent is unreachable.
@@ -187,6 +190,9 @@ impl Client {
             let answer = response.into_body().collect().await.with_context(|| self.unreachable())?.to_bytes();
             self.idle.lock().unwrap_or_else(PoisonError::into_inner).push((sender, Instant::now()));
             let Some(delay) = delay.filter(|_| retries > 0) else { return Ok((status, answer)) };
+            if status == StatusCode::GATEWAY_TIMEOUT {
+                eprintln!("warning: repeating a write whose outcome is unknown; a conflict may mean that it succeeded");
+            }
             retries -= 1;
             tokio::time::sleep(delay).await;
         }
@@ -302,7 +308,8 @@ pub fn streamed(chunks: impl Stream<Item = io::Result<Bytes>> + Send + 'static) 
 
 fn retry_delay(response: &Response<Incoming>) -> Option<Duration> {
     let delay = Duration::from_secs(response.headers().get("retry-after")?.to_str().ok()?.parse().ok()?);
-    (response.status() == StatusCode::GATEWAY_TIMEOUT && delay < REQUEST_TIMEOUT).then_some(delay)
+    let is_temporary = matches!(response.status(), StatusCode::SERVICE_UNAVAILABLE | StatusCode::GATEWAY_TIMEOUT);
+    (is_temporary && delay < REQUEST_TIMEOUT).then_some(delay)
 }
 
 fn tls(config: &ClientConfig) -> anyhow::Result<rustls::ClientConfig> {
@@ -330,9 +337,22 @@ fn reason(body: &[u8]) -> String {
 /// # Errors
 /// Returns the request's error, or a timeout error.
 pub fn wait<T>(request: impl Future<Output = anyhow::Result<T>>) -> anyhow::Result<T> {
+    block_on(REQUEST_TIMEOUT, request)?.ok_or_else(|| anyhow!("the agent did not answer within {REQUEST_TIMEOUT:?}"))
+}
+
+/// Blocks on a request that writes an object, with a timeout.
+///
+/// # Errors
+/// Returns the request's error, or a timeout error.
+pub fn wait_for_write<T>(request: impl Future<Output = anyhow::Result<T>>) -> anyhow::Result<T> {
+    block_on(WRITE_TIMEOUT, request)?
+        .ok_or_else(|| anyhow!("the agent did not answer within {WRITE_TIMEOUT:?}; the write may still take effect"))
+}
+
+/// Returns `None` after `timeout`.
+fn block_on<T>(timeout: Duration, request: impl Future<Output = anyhow::Result<T>>) -> anyhow::Result<Option<T>> {
     let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build()?;
-    let request = async { tokio::time::timeout(REQUEST_TIMEOUT, request).await };
-    runtime.block_on(request).map_err(|_| anyhow!("the agent did not answer within {REQUEST_TIMEOUT:?}"))?
+    runtime.block_on(async { tokio::time::timeout(timeout, request).await }).ok().transpose()
 }
 
 fn text(value: &Value) -> String {

@@ -38,7 +38,7 @@ pub fn show(dir: &Path, object: &str, scope: &NamespaceArgs, format: Format) -> 
 pub fn undo(dir: &Path, object: &str, scope: &NamespaceArgs, change: &str, force: bool) -> anyhow::Result<()> {
     let key = history::target(object, &scope.namespace)?;
     let (client, path) = (Client::of(&kubeconfig::read(dir)?)?, history::path(&key));
-    client::wait(async {
+    client::wait_for_write(async {
         for _ in 0..MAX_ATTEMPTS {
             let current = client.get(&path).await?;
             let reverted = history::revert(dir, &key, &current, change, force)?;

@@ -61,7 +61,7 @@ pub fn run(dir: &Path, command: &Command) -> anyhow::Result<()> {
         Command::Unset { name } => (*name, String::new()),
     };
     cluster_settings::check_ranges(dir, setting, &value)?;
-    client::wait(async {
+    client::wait_for_write(async {
         loop {
             let mut namespace = client.get(&path).await?;
             namespace["metadata"]["annotations"][setting.annotation()] = value.as_str().into();

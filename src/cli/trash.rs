@@ -16,7 +16,7 @@ use skein_volumes::trash::{self, Item, Request, State};
 
 use crate::agent::admin::backup;
 
-use super::client::{Client, wait};
+use super::client::{Client, wait, wait_for_write};
 use super::what_if::table;
 use super::{kubeconfig, progress};
 
@@ -126,7 +126,7 @@ impl Nodes {
             None => {
                 let manifest = self.manifest(choose(&found)?, namespace, claim_name)?;
                 self.ensure_namespace(namespace)?;
-                wait(self.client.send(Method::POST, &claims, &manifest))?
+                wait_for_write(self.client.send(Method::POST, &claims, &manifest))?
             }
         };
         let [source, node] = [IMPORT, SELECTED_NODE].map(|key| string(&claim["metadata"]["annotations"][key]));
@@ -168,7 +168,7 @@ impl Nodes {
                 return Ok(namespace["metadata"]["deletionTimestamp"].is_null());
             }
             let manifest = json!({"apiVersion": "v1", "kind": "Namespace", "metadata": {"name": name}});
-            wait(self.client.send(Method::POST, "/api/v1/namespaces", &manifest))?;
+            wait_for_write(self.client.send(Method::POST, "/api/v1/namespaces", &manifest))?;
             println!("created namespace {name}");
             Ok(true)
         })?;
@@ -182,7 +182,7 @@ impl Nodes {
         if let Some(annotations) = claim["metadata"]["annotations"].as_object_mut() {
             annotations.retain(|key, _| key != IMPORT && key != SELECTED_NODE);
         }
-        Ok(claim["status"]["phase"] == "Bound" && wait(self.client.put(path, &claim))?)
+        Ok(claim["status"]["phase"] == "Bound" && wait_for_write(self.client.put(path, &claim))?)
     }
 
     /// Returns whether `name` means this item. Kept data must be named exactly, and live data is never meant.

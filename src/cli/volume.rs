@@ -127,7 +127,7 @@ fn promote(dir: &Path, namespace: &str, name: &str, to: Option<&str>) -> anyhow:
     }
     loop {
         claim["metadata"]["annotations"][PROMOTE] = to.unwrap_or("true").into();
-        if client::wait(client.put(&path, &claim))? {
+        if client::wait_for_write(client.put(&path, &claim))? {
             break;
         }
         claim = fetch()?.0;

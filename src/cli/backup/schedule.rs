@@ -107,7 +107,7 @@ pub fn set(dir: &Path, args: &Args) -> anyhow::Result<()> {
     backups::set_known_repository(&mut secret, location, &opened.repository.id());
     match stored {
         Some(_) => patch(dir, name, &secret)?,
-        None => drop(client::wait(local_client(dir)?.send(Method::POST, SECRETS, &secret))?),
+        None => drop(client::wait_for_write(local_client(dir)?.send(Method::POST, SECRETS, &secret))?),
     }
     println!("Schedule {name} backs up {settings}.");
     println!("Its next time is {}. To back up now: agent backup run {name}", settings.next(clock::now().wall));

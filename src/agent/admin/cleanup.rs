@@ -68,7 +68,11 @@ pub async fn clean_up(mut config: Config, force: bool) -> anyhow::Result<()> {
     }
     firewalld::untrust().await;
     pod_fencer::clean_up(&config.data).await;
-    device_plugins::remove_sockets(&config.kubelet_dir.join(device_plugins::SOCKET_DIR)).await.ok();
+    let sockets = config.kubelet_dir.join(device_plugins::SOCKET_DIR);
+    // The kubelet of k3s may only be stopped, while its plugins run.
+    if !sockets.join(device_plugins::FOREIGN_CHECKPOINT).exists() {
+        device_plugins::remove_sockets(&sockets).await.ok();
+    }
     let plugins =
         [device_plugins::SOCKET_DIR, "plugins_registry", "plugins", "pods"].map(|name| config.kubelet_dir.join(name));
     for dir in

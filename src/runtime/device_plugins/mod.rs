@@ -27,7 +27,7 @@ use skein_kubelet::action::{Observation, VolumeSource, VolumeSpec};
 use skein_kubelet::device_plugins::{DeviceIds, PluginEvent, PreferenceQuery};
 use skein_object::validation::names;
 
-pub use files::{RESOURCES_FILE, SOCKET_DIR, remove_sockets};
+pub use files::{FOREIGN_CHECKPOINT, RESOURCES_FILE, SOCKET_DIR, remove_sockets};
 
 use plugin::Plugin;
 use server::{Call, Connection};
@@ -76,7 +76,7 @@ impl Registry {
         }
         // The kubelet of k3s may only be stopped, while its plugins run and its pods hold their devices.
         if self.dir.exists()
-            && (self.resources_file.exists() || !self.dir.join(files::FOREIGN_CHECKPOINT).exists())
+            && (self.resources_file.exists() || !self.dir.join(FOREIGN_CHECKPOINT).exists())
             && let Err(error) = self.listen().await
         {
             tracing::warn!("{error}");

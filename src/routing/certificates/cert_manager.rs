@@ -79,7 +79,7 @@ mod tests {
 
     use skein_state::store::Snapshot;
 
-    use crate::certificates::{ISSUER_ANNOTATION, orders};
+    use crate::certificates::{ISSUED_ANNOTATION, ISSUER_ANNOTATION, orders};
     use crate::fixtures::{namespace, node, settle, view, yaml_object};
     use crate::members::ACME;
 
@@ -153,6 +153,24 @@ mod tests {
             let warned: String = notes.iter().filter(|it| it.contains("is left out")).map(|it| &it[..1]).collect();
             assert_eq!((&*hosts, &*warned), (published, left_out), "{a:?} and {b:?}");
         }
+    }
+
+    #[test]
+    fn an_unlisted_issuer_keeps_its_secret_from_the_default_acme_server() {
+        for theirs in ["cluster-issuer=other", "issuer=own issuer-kind=StepIssuer"] {
+            for (a, b) in [(theirs, ""), ("", theirs)] {
+                let view = cluster([ingress("a", a), ingress("b", b)]);
+                assert!(Reader::track(&view, orders).0.is_empty(), "{a:?} and {b:?}");
+            }
+        }
+    }
+
+    #[test]
+    fn a_secret_whose_issuer_is_no_longer_listed_gets_a_warning() {
+        let metadata = json!({"namespace": "shop", "name": "s", "annotations": {ISSUED_ANNOTATION: "cluster a"}});
+        let secret = json!({"apiVersion": "v1", "kind": "Secret", "metadata": metadata});
+        let mut view = cluster([ingress("a", "cluster-issuer=other"), secret]);
+        assert!(settle(&mut view, 0).join("\n").contains("no longer renews Secret s"));
     }
 
     #[test]

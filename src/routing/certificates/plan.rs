@@ -4,6 +4,7 @@ use serde_json::Value;
 
 use skein_base::time::Wall;
 use skein_object::{Key, Note, kinds};
+use skein_state::store::Entry;
 
 use crate::events::warning;
 use crate::http::{self, TlsPair};
@@ -31,9 +32,10 @@ pub fn orders(reader: &Reader) -> Vec<Order> {
 pub(crate) fn plan(reader: &Reader, requests: Vec<CertRequest>) -> (Vec<Order>, Vec<Note>) {
     let (default_secret, providers) = (default::default_secret(reader), providers::all(reader));
     let for_default = default_secret.as_ref().and_then(|secret| default::request(reader, secret, &providers));
-    let mapped = cert_manager::mapped_issuers(reader);
-    let requests = requests.into_iter().filter_map(|it| it.resolve(&mapped));
-    let (mut requests, mut notes) = CertRequest::merge(requests.chain(for_default).collect());
+    let (requests, unmapped) = CertRequest::resolve(requests, &cert_manager::mapped_issuers(reader));
+    let (mut requests, mut notes) = CertRequest::merge(requests.into_iter().chain(for_default).collect());
+    let abandoned = unmapped.iter().filter(|(secret, _)| !requests.contains_key(secret));
+    notes.extend(abandoned.filter_map(|(secret, by)| no_longer_renewed(reader, secret, by)));
     let members = if requests.is_empty() { Vec::new() } else { members::all(reader) };
     let invalid = providers.iter().filter_map(|provider| Some((&provider.entry, provider.settings.as_ref().err()?)));
     notes.extend(invalid.map(|(entry, why)| warning(entry, "InvalidDnsProvider", why.clone())));
@@ -44,6 +46,14 @@ pub(crate) fn plan(reader: &Reader, requests: Vec<CertRequest>) -> (Vec<Order>, 
         planner.add(request, covered.as_deref().unwrap_or_default());
     }
     (planner.orders, planner.notes)
+}
+
+/// Returns a warning if Skein has issued `secret`, which `by` now leaves to cert-manager.
+fn no_longer_renewed(reader: &Reader, secret: &Key, by: &Entry) -> Option<Note> {
+    let stored = reader.get(&kinds::SECRET, &secret.namespace, &secret.name)?;
+    let why = "the setting cert-manager-issuers does not list this object's issuer";
+    is_ours(&stored.value())
+        .then(|| warning(by, NOT_RENEWED, format!("Skein no longer renews Secret {}, since {why}", secret.name)))
 }
 
 struct Planner<'a> {

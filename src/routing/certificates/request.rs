@@ -20,20 +20,18 @@ pub(crate) struct CertRequest {
     /// Each host, with the oldest object that asks for it.
     pub(super) hosts: BTreeMap<String, Arc<Entry>>,
     pub(super) issuer: Option<String>,
-    /// The issuer of cert-manager that the object names instead.
+    /// The issuer of cert-manager that the object names instead. Empty if no setting can name it.
     pub(super) cert_manager: Option<String>,
     /// Whether only Ingresses refer to the Secret. They can do without it, whereas a listener cannot.
     pub(super) is_optional: bool,
 }
 
 impl CertRequest {
-    /// Creates a request. Returns `None` if `secret` is empty or only cert-manager can fill it.
+    /// Creates a request. Returns `None` if `secret` is empty.
     pub fn of(object: &Object, secret: &str, hosts: impl Iterator<Item = String>) -> Option<Self> {
         let issuer = object.annotation(ISSUER_ANNOTATION).map(str::to_owned);
-        let cert_manager = match CertManagerAnnotations::of(&object.value).filter(|_| issuer.is_none()) {
-            Some(theirs) => Some(theirs.issuer(object.namespace())?),
-            None => None,
-        };
+        let theirs = CertManagerAnnotations::of(&object.value).filter(|_| issuer.is_none());
+        let cert_manager = theirs.map(|theirs| theirs.issuer(object.namespace()).unwrap_or_default());
         (!secret.is_empty()).then(|| Self {
             by: Arc::clone(&object.entry),
             secret: Key::new(&kinds::SECRET, object.namespace(), secret),
@@ -44,12 +42,29 @@ impl CertRequest {
         })
     }
 
-    /// Replaces cert-manager's issuer by a built-in one. Returns `None` if it is not among those `mapped`.
-    pub(super) fn resolve(mut self, mapped: &BTreeMap<String, String>) -> Option<Self> {
-        if let Some(name) = &self.cert_manager {
-            self.issuer = Some(mapped.get(name)?.clone());
+    /// Returns whether the object names an issuer, built in or of cert-manager.
+    pub fn names_issuer(&self) -> bool {
+        self.issuer.is_some() || self.cert_manager.is_some()
+    }
+
+    /// Replaces cert-manager's issuers by the built-in ones that they are `mapped` to. Any other may be a private CA, so
+    /// its Secret is issued only for objects that name an issuer themselves.
+    ///
+    /// Returns the remaining requests, and the Secrets of the other issuers with the first object that names one.
+    pub(super) fn resolve(
+        mut requests: Vec<Self>,
+        mapped: &BTreeMap<String, String>,
+    ) -> (Vec<Self>, BTreeMap<Key, Arc<Entry>>) {
+        let mut unmapped = BTreeMap::new();
+        for request in &mut requests {
+            let Some(name) = &request.cert_manager else { continue };
+            request.issuer = mapped.get(name).cloned();
+            if request.issuer.is_none() {
+                unmapped.entry(request.secret.clone()).or_insert_with(|| Arc::clone(&request.by));
+            }
         }
-        Some(self)
+        requests.retain(|request| request.issuer.is_some() || !unmapped.contains_key(&request.secret));
+        (requests, unmapped)
     }
 
     /// Combines the requests for each Secret. The earliest that names an issuer decides. If that is ACME, requests whose

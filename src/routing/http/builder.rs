@@ -145,12 +145,17 @@ impl Builder<'_> {
         self.web.rules.len() - 1
     }
 
-    /// Adds a match to an existing site. Returns the rule of another object that shadows it, if any.
+    /// Adds a match to an existing site. Returns the rule that shadows it, if that is another object's, or one of the
+    /// same IngressRoute that lacks its guards.
     pub fn add_match(&mut self, listen: Listen, site: &str, host: &str, route_match: RouteMatch) -> Option<usize> {
         let Rule { source: own, filters, .. } = &self.web.rules[route_match.rule];
         let route_match = RouteMatch { is_guarded: filters.iter().any(Filter::is_guard), ..route_match };
+        let is_ingress_route = route_match.priority.is_some();
         let rival = self.ports.get_mut(&listen)?.sites.entry(site).hosts.entry(host).add(route_match)?;
-        (self.web.rules[rival].source != *own).then_some(rival)
+        let other = &self.web.rules[rival];
+        // A rule also closes its own unsupported alternatives, which must not shadow the supported ones.
+        let is_lost = |it: &Filter| it.is_guard() && !matches!(it, Filter::Fail(_)) && !other.filters.contains(it);
+        (other.source != *own || is_ingress_route && filters.iter().any(is_lost)).then_some(rival)
     }
 
     /// Builds the message saying that the rule `rival` takes precedence.

@@ -188,12 +188,15 @@ pub struct RouteMatch {
     /// The priority of an IngressRoute's rule. It orders the matches of rank 0, which come after all paths of Ingresses.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub(super) priority: Option<i64>,
+    /// The priority of an Ingress whose match has rank 0, which decides between it and such a match of an IngressRoute.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub(super) low_priority: Option<i64>,
 }
 
 impl RouteMatch {
     pub(super) fn of(rule: usize, path: Matcher) -> Self {
         let (method, headers, query, is_guarded, yields, written) = Default::default();
-        Self { rule, path, method, headers, query, is_guarded, yields, written, priority: None }
+        Self { rule, path, method, headers, query, is_guarded, yields, written, priority: None, low_priority: None }
     }
 
     /// Returns the expression that the path must match as well. If it does not, the request has to be routed again
@@ -230,7 +233,7 @@ impl RouteMatch {
         let Self { path, written, method, headers, query, .. } = self;
         Reverse((
             path.length(),
-            self.priority,
+            self.priority.or(self.low_priority.filter(|_| *path == Matcher::Rest)),
             written.is_empty(),
             written,
             method.is_some(),
@@ -315,8 +318,10 @@ impl Paths {
             let longest = self.longest_text.min(path.len());
             let prefix =
                 (shortest..=longest).rev().find_map(|end| first(self.text_prefixes.get(&path[..end])?)).or(prefix);
-            let pattern =
-                first(&self.patterns).filter(|found| prefix.is_none_or(|p| found.path.length() >= p.path.length()));
+            let is_outranked = |own: i64| first(&self.rest).is_some_and(|other| other.priority > Some(own));
+            let pattern = first(&self.patterns)
+                .filter(|found| prefix.is_none_or(|p| found.path.length() >= p.path.length()))
+                .filter(|found| !found.low_priority.is_some_and(is_outranked));
             // An IngressRoute wins a tie with an Ingress, unless that would skip a guard.
             let guarded = pattern.filter(|found| found.priority.is_some() && !found.is_guarded).and_then(|open| {
                 let is_rival =

@@ -52,8 +52,9 @@ impl IngressCompiler<'_, '_> {
         let rule = self.redirect_rule(ingress);
         for entry in ingress_paths(ingress).iter().filter(|entry| is_served(served, ingress, entry.host)) {
             let test = entry.matcher(annotations).unwrap_or_else(|_| entry.widest_matcher());
+            let low_priority = annotations.router.low_priority(entry.host);
             for path in Router::string_prefix(&test).into_iter().chain([test]) {
-                self.add_plain(entry.host, Some(&RouteMatch::of(rule, path)));
+                self.add_plain(entry.host, Some(&RouteMatch { low_priority, ..RouteMatch::of(rule, path) }));
             }
         }
     }

@@ -7,7 +7,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use crate::http::builder::Builder;
 use crate::http::guards::NGINX;
-use crate::http::matching::{MATCH_OVERHEAD_BYTES, MAX_OBJECT_BYTES, MAX_PATTERN_BYTES, RouteMatch};
+use crate::http::matching::{MATCH_OVERHEAD_BYTES, MAX_OBJECT_BYTES, MAX_PATTERN_BYTES, RouteMatch, intersection};
 use crate::http::rule::{Filter, Rule, WeightedBackend};
 use crate::http::traefik::ingress_route::{self, IngressRoute, Route, ServedBy};
 use crate::http::traefik::rule::Alternative;
@@ -29,9 +29,10 @@ pub struct Served {
     pub guarded: Vec<(String, RouteMatch)>,
 }
 
-/// Lists the IngressRoutes to serve. One in the current group hides its namesake in the legacy group.
-pub fn read(builder: &mut Builder) -> Vec<Served> {
-    let (reader, mut titles, mut all) = (builder.reader, BTreeSet::new(), Vec::new());
+/// Lists the IngressRoutes to serve, and those whose class does not exist. One in the current group hides its namesake
+/// in the legacy group.
+pub fn read(builder: &mut Builder) -> (Vec<Served>, Vec<Served>) {
+    let (reader, mut titles, mut all, mut classless) = (builder.reader, BTreeSet::new(), Vec::new(), Vec::new());
     let kinds = ingress_route::kinds().filter(|kind| !ingress_route::is_left_to_traefik(reader, kind));
     for mut object in kinds.flat_map(|kind| reader.by_age(kind)) {
         match ServedBy::of(reader, object.entry.key.kind, &object.value) {
@@ -44,26 +45,33 @@ pub fn read(builder: &mut Builder) -> Vec<Served> {
                 all.push(Served { object, spec, guarded: Vec::new() });
             }
             ServedBy::Gateway => builder.warn(&object, "InvalidRule", "its namesake in traefik.io replaces it".into()),
-            ServedBy::Nobody(why) => builder.warn(&object, "UnknownClass", why),
+            ServedBy::Nobody(why) => {
+                builder.warn(&object, "UnknownClass", why);
+                classless.push(Served { spec: IngressRoute::of(&object.value), object, guarded: Vec::new() });
+            }
             ServedBy::Other | ServedBy::CrdOwner => {}
         }
     }
-    all
+    (all, classless)
 }
 
 impl IngressCompiler<'_, '_> {
     /// Records what concerns whole hosts, before any path is compiled.
     pub(super) fn prepare_hosts(&mut self, Served { object, spec, .. }: &Served) {
         self.routers.insert(object.title(), spec.router);
-        self.certificates(object);
+        // A Certificate of cert-manager, which may be for a private CA, leaves no annotation on an IngressRoute.
+        self.certificates(object, spec.has_resolver);
         for host in spec.hosts().into_iter().filter(|_| spec.has_tls_options) {
             self.closed_hosts.insert(place(object, host), format!("spec.tls.options of {}", object.title()));
         }
     }
 
-    pub(super) fn add_ingress_routes(&mut self, all: &mut [Served], ingresses: &[Object]) {
+    pub(super) fn add_ingress_routes(&mut self, all: &mut [Served], classless: &mut [Served], ingresses: &[Object]) {
+        if all.is_empty() && classless.is_empty() {
+            return;
+        }
         let mut hosts = BTreeMap::<String, BTreeSet<String>>::new();
-        for object in ingresses.iter().filter(|_| !all.is_empty()).chain(all.iter().map(|it| &it.object)) {
+        for object in ingresses.iter().chain(all.iter().map(|it| &it.object)) {
             let own = hosts.entry(object.namespace().to_owned()).or_default();
             own.extend(ingress_paths(object).iter().map(|entry| entry.host.to_owned()));
             own.extend(object.spec().get("defaultBackend").map(|_| String::new()));
@@ -75,6 +83,24 @@ impl IngressCompiler<'_, '_> {
             if spec.is_truncated || !spec.routes.iter().enumerate().all(|(index, route)| routes.add(index, route)) {
                 routes.close_all(spec);
             }
+        }
+        for route in classless {
+            if let Some(served) = hosts.get(route.object.namespace()) {
+                self.close_classless_route(route, served);
+            }
+        }
+    }
+
+    /// Closes the guarded rules of an IngressRoute without a class, on the hosts that its namespace has `served`.
+    fn close_classless_route(&mut self, Served { object, spec, guarded }: &mut Served, served: &BTreeSet<String>) {
+        spec.routes.iter_mut().for_each(|route| route.fault = Some("its class does not exist".into()));
+        let is_served = |own: &&str| !own.is_empty() && served.iter().any(|host| intersection(host, own).is_some());
+        let own = spec.hosts().into_iter().filter(is_served).map(str::to_owned);
+        let hosts = &served.iter().cloned().chain(own).collect();
+        let mut routes = RouteCompiler { compiler: self, object, hosts, guarded, size: 0 };
+        let mut closed = spec.routes.iter().enumerate().filter(|(_, route)| route.may_be_guarded());
+        if spec.is_truncated || !closed.all(|(index, route)| routes.add(index, route)) {
+            routes.close_all(spec);
         }
     }
 }
@@ -101,7 +127,7 @@ impl<'r> RouteCompiler<'r, '_, '_> {
         // A closed rule without a guard of its own is no reason to close the hosts that it does not name.
         let is_guarded = match &compiled {
             Ok((rule, _)) => rule.filters.iter().any(Filter::is_guard),
-            Err(_) => route.has_unknown_field || !route.middlewares.is_empty(),
+            Err(_) => route.may_be_guarded(),
         };
         for alternative in &route.alternatives {
             let open = compiled.as_ref().ok().filter(|_| alternative.unsupported.is_none());

@@ -30,7 +30,7 @@ use rules::Job;
 pub(super) fn add(builder: &mut Builder) {
     let (mut ours, mut classless) = classes::partition_by_class(builder);
     aliases::expand(builder, &mut ours, &mut classless);
-    let mut routes = ingress_routes::read(builder);
+    let (mut routes, mut classless_routes) = ingress_routes::read(builder);
     let address = ours
         .iter()
         .find_map(|ingress| builder.lan_address(&ingress.value["status"]["loadBalancer"]["ingress"][0]["ip"]));
@@ -38,7 +38,7 @@ pub(super) fn add(builder: &mut Builder) {
     let mut compiler = IngressCompiler::new(builder, [None, address].into_iter().flat_map(ports).collect());
     let mut all: Vec<_> = ours.iter().map(|ingress| (ingress, compiler.annotations(ingress))).collect();
     all.retain(|(ingress, annotations)| is_small_enough(&mut compiler, ingress, annotations));
-    all.iter().for_each(|(ingress, _)| compiler.certificates(ingress));
+    all.iter().for_each(|(ingress, _)| compiler.certificates(ingress, true));
     routes.iter().for_each(|route| compiler.prepare_hosts(route));
     all.iter().for_each(|(ingress, _)| compiler.alias_certificates(ingress));
     all.iter().for_each(|(ingress, _)| compiler.report_default_certificates(ingress));
@@ -48,7 +48,7 @@ pub(super) fn add(builder: &mut Builder) {
     all.iter().for_each(|(ingress, annotations)| add_default_backend(&mut compiler, ingress, annotations));
     all.iter().for_each(|(ingress, annotations)| add_not_found_page(&mut compiler, ingress, annotations));
     all.iter().for_each(|(ingress, annotations)| compiler.edit_sites(ingress, annotations));
-    compiler.add_ingress_routes(&mut routes, &ours);
+    compiler.add_ingress_routes(&mut routes, &mut classless_routes, &ours);
     compiler.cover_plain_port(&all, &routes);
     let served: Vec<_> = ours.iter().chain(routes.iter().map(|route| &route.object)).collect();
     classless.iter().for_each(|ingress| compiler.close_classless(ingress, &served));

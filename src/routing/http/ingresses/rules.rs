@@ -46,8 +46,9 @@ impl IngressCompiler<'_, '_> {
         let test = entry.matcher(annotations).map_err(|why| self.drop_path(job, why))?;
         let (others, yields) = (self.other_matchers(job, &test), !annotations.is_guarded());
         let written = entry.written().filter(|_| !annotations.router.is_native).unwrap_or_default().to_owned();
-        let main =
-            RouteMatch { written, yields: entry.backend.is_null(), ..RouteMatch::of(self.builder.rule(rule), test) };
+        let low_priority = annotations.router.low_priority(entry.host).filter(|_| entry.path.is_some());
+        let main = RouteMatch::of(self.builder.rule(rule), test);
+        let main = RouteMatch { written, yields: entry.backend.is_null(), low_priority, ..main };
         let others: Vec<_> = others.into_iter().map(|path| RouteMatch { path, yields, ..main.clone() }).collect();
         // A conflict is reported once, for the path itself.
         others.iter().for_each(|other| drop(self.add_on_all_ports(entry.host, other, None)));

@@ -17,10 +17,12 @@ fn tls_hosts(ingress: &Object, tls: &serde_json::Value) -> Vec<String> {
 }
 
 impl IngressCompiler<'_, '_> {
-    pub(super) fn certificates(&mut self, ingress: &Object) {
+    /// Loads an object's certificates, and asks for them to be issued if it names an issuer or `may_use_default_issuer`.
+    pub(super) fn certificates(&mut self, ingress: &Object, may_use_default_issuer: bool) {
         for tls in items(&ingress.spec()["tls"]) {
             let (secret, hosts) = (text(&tls["secretName"]), tls_hosts(ingress, tls));
-            self.builder.report.cert_requests.extend(CertRequest::of(ingress, secret, hosts.iter().cloned()));
+            let request = CertRequest::of(ingress, secret, hosts.iter().cloned());
+            self.builder.report.cert_requests.extend(request.filter(|it| may_use_default_issuer || it.names_issuer()));
             let is_default = hosts.iter().all(|host| self.builder.has_default_for(host))
                 && self.builder.reader.get(&kinds::SECRET, ingress.namespace(), secret).is_none();
             // Without a certificate, that of a less specific host is presented.

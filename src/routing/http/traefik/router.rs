@@ -189,6 +189,11 @@ impl Router {
         if self.is_native { Some(false) } else { self.skips_http.then_some(true) }
     }
 
+    /// Returns the priority if it is below that of every path on `host`.
+    pub(in crate::http) fn low_priority(self, host: &str) -> Option<i64> {
+        self.priority.filter(|priority| self.is_native && rank(*priority, host) == 0)
+    }
+
     /// Returns whether each path may be compiled to an expression.
     pub fn uses_expressions(self) -> bool {
         self.priority.is_some() || self.matching == Matching::Expression

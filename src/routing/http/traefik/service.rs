@@ -54,6 +54,9 @@ pub(in crate::http) fn backend_of_route(
             format!("{} is not a Service, and no other kind is supported", printable(name)),
         ));
     }
+    if port.is_null() {
+        return Err(("InvalidRule", format!("the backend {} names no port", printable(name))));
+    }
     let from = (route.entry.key.kind.group, KIND, route.namespace());
     if namespace != route.namespace() && !builder.backends.is_granted(from, ("Service", namespace, name)) {
         return Err((

@@ -315,3 +315,41 @@ fn an_open_ingress_route_loses_a_tie_with_a_guarded_ingress() {
         assert_eq!(Compiled::of(&objects, &[("shop/lan", ALLOW)]).source("/admin/x"), winner);
     }
 }
+
+#[test]
+fn small_priorities_order_an_ingress_and_an_ingress_route() {
+    for (path, rule) in [("/app", "Host(`a.test`) && PathPrefix(`/app/admin`)"), ("/", HOST)] {
+        for (of_ingress, winner) in [("10", "r"), ("25", "i")] {
+            let objects = [ingress("i", path, &[("priority", of_ingress)]), route("r", rule, "priority: 20", "")];
+            assert_eq!(Compiled::of(&objects, &[]).source("/app/admin"), winner, "{path} at {of_ingress}");
+        }
+    }
+}
+
+#[test]
+fn the_guard_of_an_ingress_route_without_a_class_closes_its_paths() {
+    let classless = |fields| route("admin", ADMIN, fields, "ingressClassName: internal");
+    for (fields, winner) in [(GUARD, "admin"), ("", "open")] {
+        let compiled = Compiled::of(&[classless(fields), ingress("open", "/", &[])], &[("shop/lan", ALLOW)]);
+        assert_eq!([compiled.source("/"), compiled.source("/admin")], ["open", winner]);
+        assert_eq!(compiled.rule(80, "/admin").unwrap().filters == [Filter::Fail(503)], winner == "admin");
+    }
+    assert!(Compiled::of(&[classless(GUARD)], &[("shop/lan", ALLOW)]).0.ports.is_empty());
+}
+
+#[test]
+fn a_repeated_match_does_not_drop_its_guard() {
+    let mut twice = route("a", HOST, "", "");
+    let guarded = route("a", HOST, GUARD, "")["spec"]["routes"][0].take();
+    twice["spec"]["routes"].as_array_mut().unwrap().push(guarded);
+    assert!(Compiled::of(&[twice], &[("shop/lan", ALLOW)]).is_closed());
+}
+
+#[test]
+fn an_ingress_route_gets_a_certificate_only_if_it_asks_for_one() {
+    for (tls, count) in [("secretName: s", 0), ("secretName: s, certResolver: le", 1), ("certResolver: le", 1)] {
+        let route = route("a", "Host(`a.example.org`)", "", &format!("tls: {{{tls}}}"));
+        let view = view([node(1, json!({crate::members::ACME: "https://acme.test"})), web(), route]);
+        assert_eq!(Reader::track(&view, crate::certificates::orders).0.len(), count, "{tls}");
+    }
+}

@@ -7,7 +7,7 @@ use serde_json::{Value, json};
 use crate::http::traefik::classes::resolver_secret;
 use crate::http::traefik::fields::{check_value, printable};
 use crate::http::traefik::router::Router;
-use crate::http::traefik::rule::{self, Alternative};
+use crate::http::traefik::rule::{self, Alternative, PathKind};
 use crate::reader::{items, text};
 
 /// Maximum number of alternatives in all rules of an IngressRoute.
@@ -23,6 +23,8 @@ pub struct IngressRoute {
     pub is_truncated: bool,
     pub(crate) router: Router,
     pub(crate) has_tls_options: bool,
+    /// Whether it names a `certResolver`, without which Traefik orders no certificate.
+    pub(crate) has_resolver: bool,
     /// The TLS Secret. Empty for the default certificate, and `None` without `spec.tls`.
     secret: Option<String>,
 }
@@ -41,7 +43,7 @@ pub struct Route {
     /// The reason why the whole route answers 503.
     pub(crate) fault: Option<String>,
     /// Whether it or the spec has a field that is not understood, and so may be a guard.
-    pub(crate) has_unknown_field: bool,
+    has_unknown_field: bool,
 }
 
 /// A backend of a route.
@@ -89,14 +91,26 @@ impl IngressRoute {
             }
         }
         let issued = given(&tls["certResolver"]).map(|_| resolver_secret(text(&metadata["name"])));
+        let has_resolver = issued.is_some();
         let secret = given(&tls["secretName"]).map(str::to_owned).or(issued).unwrap_or_default();
         Self {
             routes,
             is_truncated: count > MAX_ALTERNATIVES,
             router: router.unwrap_or_else(Router::native),
             has_tls_options,
+            has_resolver,
             secret: tls.is_object().then_some(secret),
         }
+    }
+
+    /// Returns whether it is served on the port with or without TLS.
+    pub fn serves(&self, tls: bool) -> bool {
+        self.router.serves(tls)
+    }
+
+    /// Returns the name of the TLS Secret, unless it uses the default certificate or none.
+    pub fn secret(&self) -> Option<&str> {
+        self.secret.as_deref().filter(|name| !name.is_empty())
     }
 
     /// Returns the hosts that its rules name. The empty one stands for a supported rule without a host.
@@ -133,6 +147,19 @@ impl Route {
             fault,
             has_unknown_field,
         }
+    }
+
+    /// Lists the host and the path of each supported alternative. Each is empty if it is missing, or an expression.
+    pub fn addresses(&self) -> impl Iterator<Item = (&str, &str)> {
+        self.alternatives.iter().filter(|it| it.unsupported.is_none()).map(|it| {
+            let path = it.path.as_ref().filter(|(kind, _)| *kind != PathKind::Expression);
+            (it.host.as_deref().unwrap_or_default(), path.map_or("", |(_, path)| path.as_str()))
+        })
+    }
+
+    /// Returns whether it may have a guard, as far as the object itself shows.
+    pub(crate) fn may_be_guarded(&self) -> bool {
+        self.has_unknown_field || !self.middlewares.is_empty()
     }
 
     /// Returns why some or all of its requests are not served, as far as the object itself shows.

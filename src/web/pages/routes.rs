@@ -1,4 +1,4 @@
-//! Routes into the cluster: Ingresses, the routes of Gateways, and LoadBalancer and NodePort Services.
+//! Routes into the cluster: Ingresses, IngressRoutes, the routes of Gateways, and LoadBalancer and NodePort Services.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -13,6 +13,7 @@ use skein_insight::Severity;
 use skein_insight::text::{items, string};
 use skein_object::kinds::{INGRESS, NODE, SECRET, SERVICE};
 use skein_object::{Key, Kind, gateway};
+use skein_routing::http::traefik::ingress_route::{self, IngressRoute};
 use skein_state::store::Entry;
 
 use super::addresses::Address;
@@ -32,7 +33,7 @@ const NON_HTTP_PORTS: [u64; 11] = [22, 25, 53, 1883, 3306, 4222, 5432, 5672, 637
 /// Returns the kinds that can publish an address.
 pub fn kinds() -> Vec<&'static Kind> {
     let routes = ["HTTPRoute", "GRPCRoute", "TLSRoute", "TCPRoute", "UDPRoute"].map(gateway::kind);
-    [&INGRESS].into_iter().chain(routes).chain([&SERVICE]).collect()
+    [&INGRESS].into_iter().chain(ingress_route::kinds()).chain(routes).chain([&SERVICE]).collect()
 }
 
 /// Renders the page of all routes.
@@ -81,7 +82,9 @@ fn matches(context: &Context<'_>, entry: &Entry) -> bool {
     let (object, key) = (entry.value(), &entry.key);
     let hosts =
         items(&object["spec"]["rules"]).iter().map(|rule| &rule["host"]).chain(items(&object["spec"]["hostnames"]));
-    context.matches(&hosts.map(string).chain([key.name.as_str(), &key.namespace, key.kind.kind]).collect::<Vec<_>>())
+    let routes = ingress_route::is_kind(key.kind).then(|| IngressRoute::of(&object).routes);
+    let words = hosts.map(string).chain(routes.iter().flatten().map(|route| route.rule.as_str()));
+    context.matches(&words.chain([key.name.as_str(), &key.namespace, key.kind.kind]).collect::<Vec<_>>())
 }
 
 /// The addresses of a route, and what lies behind them.
@@ -130,6 +133,7 @@ impl Route {
         let mut route = Self { badge, addresses, backends, certificates };
         match entry.key.kind.kind {
             "Ingress" => route.read_ingress(context, &entry.key.namespace, object),
+            ingress_route::KIND => route.read_ingress_route(context, &entry.key, object),
             "Service" => route.read_service(context, object),
             _ => route.read_gateway_route(context, &entry.key.namespace, object),
         }
@@ -158,6 +162,25 @@ impl Route {
         }
         for name in items(&spec["tls"]).iter().filter_map(|tls| tls["secretName"].as_str()) {
             self.certificates.add(&|| certificate(context, &Key::new(&SECRET, namespace, name)));
+        }
+    }
+
+    fn read_ingress_route(&mut self, context: &Context<'_>, key: &Key, object: &Value) {
+        // It has no status, and only `why` knows whether anything serves it.
+        self.badge = Badge::new(Tone::Ok, "Published");
+        let (spec, node) = (IngressRoute::of(object), node_address(context));
+        let (scheme, port) = if spec.serves(false) { ("http", 80) } else { ("https", 443) };
+        for route in &spec.routes {
+            for (host, path) in route.addresses() {
+                let host = if host.is_empty() { node.as_str() } else { host };
+                self.addresses.add(&|| Address { scheme, host, port, path }.render());
+            }
+            for service in route.services.iter().filter(|service| service.is_service) {
+                self.backends.add(&|| reference(context, &Key::new(&SERVICE, &*service.namespace, &*service.name)));
+            }
+        }
+        if let Some(name) = spec.secret() {
+            self.certificates.add(&|| certificate(context, &Key::new(&SECRET, &*key.namespace, name)));
         }
     }
 

@@ -699,6 +699,7 @@ class Consistency(unittest.TestCase):
                 self.assertEqual(answer.code, 503, answer)
                 self.assertIn(LOCK, answer.body["message"])
             self.assertEqual(asked(lone, "GET", path), before)
+            self.assertIn("LockWaitsForLeader", str(asked(lone, "GET", f"/skein.dev/why?object=cm/{name}&namespace={before[1]['metadata']['namespace']}")))
             self.assertEqual(self.update(main, name, self.token, holder="majority").code, 200)
             self.assertEqual(self.update(lone, name, note="administrator").code, 200)
         self.assertEqual(self.update(lone, "opted-out", self.token, holder="anyone").code, 200)

@@ -366,6 +366,7 @@ class Habits(unittest.TestCase):
         answers = [send("own", request) for request in (Request(), Request(tls=True), Request("/", LOGIN, tls=True))]
         self.assertEqual([answer.status for answer in answers], [301, 401, 200])
         self.assertEqual(answers[2].certificate, ssl.PEM_cert_to_DER_cert(chain))
+        self.assertEqual(*(why(f"ingressroute{group}/own-web").partition("\n")[0] for group in ("", ".traefik.containo.us")))
         self.assertEqual(send("issued").status, 404)
         eventually("the issued certificate", lambda: ssl.DER_cert_to_PEM_cert(send("issued", Request(tls=True)).certificate)
                    in base64.b64decode(get("secret", "issued-certresolver")["data"]["tls.crt"]).decode())

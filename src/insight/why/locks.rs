@@ -1,4 +1,4 @@
-//! Objects that are written like locks, but are not protected as locks.
+//! Objects that are written like locks but not protected as locks, and locks that wait for a leader.
 
 use std::collections::BTreeMap;
 
@@ -8,6 +8,7 @@ use skein_object::kinds::{EVENT, NAMESPACE};
 use skein_state::locks::{ANNOTATION, POSSIBLE_LOCK, Verdict, annotate_command, classify};
 use skein_state::store::Entry;
 
+use super::support;
 use super::workloads::{self, events};
 use crate::finding::Finding;
 use crate::scope::Scope;
@@ -19,7 +20,7 @@ pub fn explain(scope: &Scope<'_>, entry: &Entry) -> Vec<Finding> {
     match entry.key.kind {
         kind if *kind == NAMESPACE => problems(scope, Some(&entry.key.name)),
         kind if workloads::has_kind(kind) => problems(scope, Some(&entry.key.namespace)),
-        _ => unmarked(scope, entry).into_iter().collect(),
+        _ => unmarked(scope, entry).into_iter().chain(waiting(scope, entry)).collect(),
     }
 }
 
@@ -32,6 +33,16 @@ pub fn problems(scope: &Scope<'_>, namespace: Option<&str>) -> Vec<Finding> {
         .map(|entry| (&entry.key, entry))
         .collect();
     objects.into_values().filter_map(|entry| unmarked(scope, entry)).collect()
+}
+
+fn waiting(scope: &Scope<'_>, entry: &Entry) -> Option<Finding> {
+    let key = &entry.key;
+    let Verdict::Lock(reason) = support::lacks_leader(scope).then(|| classify(scope.snapshot, key, None))? else {
+        return None;
+    };
+    let summary = format!("Pods cannot write {}, because it is a lock and there is no leader.", text::name(key));
+    let finding = Finding::problem("LockWaitsForLeader", key, summary);
+    Some(finding.evidence(format!("It is a lock because {reason}.")).command("agent why"))
 }
 
 fn unmarked(scope: &Scope<'_>, entry: &Entry) -> Option<Finding> {

@@ -14,6 +14,7 @@ mod traffic;
 mod workloads;
 
 use skein_object::{Key, kinds};
+use skein_routing::http::traefik::{GROUP, LEGACY_GROUP};
 use skein_state::store::Entry;
 
 use crate::finding::{Finding, Report, Severity};
@@ -28,7 +29,10 @@ const MAX_EVIDENCE_LINES: usize = 20;
 pub fn explain(scope: &Scope<'_>, key: &Key) -> Option<Report> {
     let mut findings = match scope.get(key) {
         Lookup::Hidden => return None,
-        Lookup::Absent => traffic::absent(scope, key).unwrap_or_else(|| other::absent(scope, key)),
+        Lookup::Absent => match legacy_namesake(scope, key) {
+            Some(legacy) => return explain(scope, &legacy),
+            None => traffic::absent(scope, key).unwrap_or_else(|| other::absent(scope, key)),
+        },
         Lookup::Found(entry) => storage::explain(scope, entry)
             .or_else(|| workloads::explain(scope, entry))
             .or_else(|| {
@@ -44,6 +48,13 @@ pub fn explain(scope: &Scope<'_>, key: &Key) -> Option<Report> {
     }
     let notes = if *key.kind == kinds::NAMESPACE { notes::list(scope, Some(&key.name)) } else { Vec::new() };
     Some(Report { notes, ..report(findings) })
+}
+
+/// Returns the object of that name in Traefik's former API group. Findings name both kinds alike.
+fn legacy_namesake(scope: &Scope<'_>, key: &Key) -> Option<Key> {
+    let version = (key.kind.group == GROUP).then(|| format!("{LEGACY_GROUP}/{}", key.kind.version))?;
+    let legacy = Key { kind: scope.kind_of(&version, key.kind.kind)?.stored(), ..key.clone() };
+    scope.get(&legacy).found().is_some().then_some(legacy)
 }
 
 /// Puts a pending deletion before the findings about an object's function. A namespace explains its own.

@@ -27,7 +27,7 @@ fn shortage_names_the_request_and_the_nearest_node() {
     world.create(&pod("g", &spec("app:1", "resources: {limits: {example.com/gpu: 1}}", "")));
     world.wait(2);
     fails(&world, "pod/m", "InsufficientMemory", &["1Ti memory"]);
-    fails(&world, "pod/g", "InsufficientResource", &["1 example.com/gpu", "0 of its 0"]);
+    fails(&world, "pod/g", "InsufficientResource", &["1 example.com/gpu", "0 of its 0", "device plugin"]);
 }
 
 #[test]

@@ -85,7 +85,9 @@ fn no_leader(scope: &Scope<'_>) -> Finding {
         .map(|it| format!("Node {it} acts as caretaker: it keeps the workloads on this side running."));
     Finding::problem("NoLeader", ObjectRef::cluster(), summary)
         .evidence(caretaker.unwrap_or_default())
-        .evidence("New volumes, Leases, joins and exactly-one pods wait for a leader. Other writes are accepted.")
+        .evidence(
+            "New volumes, Leases, locks, joins and exactly-one pods wait for a leader. Other writes are accepted.",
+        )
         .evidence(
             "Bring the missing voters back. Only if they are gone for good, run `agent recover` on a remaining node.",
         )

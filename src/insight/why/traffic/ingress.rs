@@ -3,6 +3,7 @@
 use serde_json::{Value, json};
 
 use skein_object::{Key, Note, kinds};
+use skein_routing::http::traefik::ingress_route;
 use skein_routing::http::{CLASS, CONTROLLER};
 use skein_state::store::Entry;
 
@@ -169,6 +170,11 @@ fn of_note(context: &Context<'_>, key: &Key, ingress: &Value, note: &Note) -> Op
             "RuleInvalid",
             key,
             format!("A rule of {name} is not served because Skein cannot match it."),
+        ),
+        "Unguarded" if ingress_route::is_kind(key.kind) => Finding::problem(
+            "AccessControlUnsupported",
+            key,
+            format!("{name} answers 503 because Skein cannot apply a part of it, which may be an access control."),
         ),
         "Unguarded" => Finding::problem(
             "AccessControlUnsupported",

@@ -5,6 +5,7 @@ use std::time::Duration;
 use serde_json::{Value, json};
 
 use skein_object::kinds::{NODE, PERSISTENT_VOLUME_CLAIM};
+use skein_object::validation::names::is_extended_resource;
 use skein_state::store::Entry;
 
 use super::nodes;
@@ -156,10 +157,13 @@ fn shortage(pod: &Pod<'_>, message: &str, is_detailed: bool) -> Cause {
         _ => "InsufficientResource",
     };
     let reason = format!("no suitable node has the requested {} {resource} free", nodes::request(pod.spec(), resource));
-    Cause::new(name, PENDING, reason)
-        .evidence(nearest(pod, resource, is_detailed))
-        .evidence("Requests count, not actual use. Lower the request, remove other pods or add a node.")
-        .command(pod.edit())
+    let advice = if is_extended_resource(resource) {
+        "A node offers this resource through a device plugin or `--devices`. Check that the plugin runs on the node with \
+         the device, or remove a pod that holds one."
+    } else {
+        "Requests count, not actual use. Lower the request, remove other pods or add a node."
+    };
+    Cause::new(name, PENDING, reason).evidence(nearest(pod, resource, is_detailed)).evidence(advice).command(pod.edit())
 }
 
 /// Tells cordons, taints and selectors apart. The scheduler checks the selector last, so its message also blames

@@ -144,9 +144,10 @@ async fn unimplemented_kind_is_stored_with_a_warning() {
             response.headers().get("warning").map(|value| value.to_str().expect("text").to_owned())
         }
     };
-    let capacity = json!({"apiVersion": "storage.k8s.io/v1", "kind": "CSIStorageCapacity", "metadata": {"name": "disks"}, "storageClassName": "disks"});
-    let warning = warnings(capacity, "/apis/storage.k8s.io/v1/namespaces/default/csistoragecapacities").await;
-    assert_eq!(warning.as_deref(), Some("299 - \"CSIStorageCapacity is stored, but nothing acts on it yet\""));
+    let class = json!({"apiVersion": "storage.k8s.io/v1", "kind": "VolumeAttributesClass", "metadata": {"name": "fast"},
+        "driverName": "disks.test", "parameters": {"iops": "500"}});
+    let warning = warnings(class, "/apis/storage.k8s.io/v1/volumeattributesclasses").await;
+    assert_eq!(warning.as_deref(), Some("299 - \"VolumeAttributesClass is stored, but nothing acts on it yet\""));
     assert_eq!(warnings(job("pi", "pi:1", &json!({"suspend": true})), JOBS).await, None);
 }
 

@@ -6,6 +6,7 @@
 
 mod affinity;
 mod architectures;
+mod csi_capacity;
 mod equivalence;
 mod filter;
 mod images;

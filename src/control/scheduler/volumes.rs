@@ -7,11 +7,13 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use k8s_openapi::api::core::v1::Pod;
 
+use skein_object::Selector;
 use skein_state::storage::class::Class;
 use skein_state::storage::disk::{self, StorageNode};
 use skein_state::storage::{Claim, Volume, VolumeBinding, VolumeKind, replicas};
 use skein_state::store::Snapshot;
 
+use super::csi_capacity;
 use super::view::{NodeView, View};
 
 const SELECTED_NODE: &str = "volume.kubernetes.io/selected-node";
@@ -43,12 +45,14 @@ struct Unbound {
     claim: Claim,
     class: Class,
     candidates: Vec<Volume>,
+    /// For the pod's own claims: where their CSI driver has room, if it reports that.
+    room: Option<Vec<Selector>>,
 }
 
 impl Unbound {
     fn of(cluster: &Snapshot, claim: Claim) -> Option<Self> {
         let class = claim.class(cluster).filter(|class| class.waits_for_consumer() && claim.volume_name().is_none())?;
-        Some(Self { candidates: claim.candidates(cluster), claim, class })
+        Some(Self { candidates: claim.candidates(cluster), claim, class, room: None })
     }
 }
 
@@ -87,7 +91,10 @@ impl VolumeFilter {
                 // The data that the claim waits for is on that node, or on its way there.
                 let selected = unbound.claim.object["metadata"]["annotations"][SELECTED_NODE].as_str();
                 self.required_nodes.extend(selected.filter(|_| unbound.claim.wants_import()).map(str::to_owned));
-                self.unbound.push(unbound);
+                // A volume that is being provisioned may already be missing from the capacity.
+                let is_new = unbound.claim.users(cluster).next().is_none();
+                let room = csi_capacity::topologies_with_room(cluster, &unbound.claim, &unbound.class);
+                self.unbound.push(Unbound { room: room.filter(|_| is_new), ..unbound });
             }
         }
         Ok(())
@@ -150,7 +157,7 @@ impl VolumeFilter {
         let mut free = disk::free(cluster, &node.node).max(0).saturating_sub(self.moving);
         let (labels, mut taken) = (node.node.metadata.labels.clone().unwrap_or_default(), BTreeSet::new());
         let mut lacks = BTreeMap::new();
-        for Unbound { claim, class, candidates } in earlier.iter().chain(&self.unbound) {
+        for Unbound { claim, class, candidates, room } in earlier.iter().chain(&self.unbound) {
             lacks.entry(claim.entry.uid).or_insert_with(|| {
                 if candidates.iter().any(|volume| volume.allows_node(&node.node) && taken.insert(volume.name())) {
                     return None;
@@ -159,6 +166,9 @@ impl VolumeFilter {
                     None => return Some(NO_VOLUME),
                     Some(VolumeKind::Local) if free < claim.size() => return Some(NOT_ENOUGH_SPACE),
                     Some(VolumeKind::Local) => free -= claim.size(),
+                    Some(_) if room.as_ref().is_some_and(|all| !all.iter().any(|it| it.matches(&labels))) => {
+                        return Some(NOT_ENOUGH_SPACE);
+                    }
                     Some(_) => {}
                 }
                 None

@@ -142,7 +142,7 @@ kinds! { stored {
         singular: "csinode", namespaced: false, returns_deleted_object: true,
         definition: "io.k8s.api.storage.v1.CSINode", ..KIND };
     CSI_STORAGE_CAPACITY = Kind { group: "storage.k8s.io", version: "v1", kind: "CSIStorageCapacity",
-        plural: "csistoragecapacities", singular: "csistoragecapacity", is_inert: true,
+        plural: "csistoragecapacities", singular: "csistoragecapacity",
         definition: "io.k8s.api.storage.v1.CSIStorageCapacity", ..KIND };
     STORAGE_CLASS = Kind { group: "storage.k8s.io", version: "v1", kind: "StorageClass", plural: "storageclasses",
         singular: "storageclass", short_names: &["sc"], namespaced: false, returns_deleted_object: true,

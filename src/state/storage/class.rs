@@ -33,9 +33,14 @@ impl Class {
         Some(Self(view.get(&Key::cluster(&kinds::STORAGE_CLASS, name))?.value()))
     }
 
+    /// Returns the name of the provisioner.
+    pub fn provisioner(&self) -> &str {
+        text(&self.0["provisioner"])
+    }
+
     /// Returns the kind of volume that the class provisions; `None` for `kubernetes.io/no-provisioner`.
     pub fn provisions(&self) -> Option<VolumeKind> {
-        Some(text(&self.0["provisioner"])).filter(|name| *name != "kubernetes.io/no-provisioner").map(kind_of)
+        Some(self.provisioner()).filter(|name| *name != "kubernetes.io/no-provisioner").map(kind_of)
     }
 
     /// Returns whether the binding mode is `WaitForFirstConsumer`.

@@ -41,6 +41,31 @@ fn space_is_not_overcommitted_and_pods_of_one_claim_are_colocated() {
 }
 
 #[test]
+fn csi_volume_goes_where_its_driver_reports_room() {
+    let mut cluster = cluster("csi", "ReadWriteOnce");
+    let object = |kind: &str, mut object: Value| {
+        (object["apiVersion"], object["kind"]) = ("storage.k8s.io/v1".into(), kind.into());
+        object
+    };
+    let report = |name: &str, class: &str, node: &str, [capacity, largest]: [Option<&str>; 2]| {
+        let report = json!({"metadata": {"name": name, "namespace": "shop"}, "storageClassName": class, "capacity": capacity,
+            "maximumVolumeSize": largest, "nodeTopology": {"matchLabels": {"kubernetes.io/hostname": node}}});
+        object("CSIStorageCapacity", report)
+    };
+    let class =
+        json!({"metadata": {"name": "csi"}, "provisioner": "csi.test", "volumeBindingMode": "WaitForFirstConsumer"});
+    cluster.publish(object("StorageClass", class));
+    cluster.publish(report("small", "csi", "n1", [Some("2Gi"), None]));
+    cluster.publish(report("scattered", "csi", "n1", [Some("1Ti"), Some("5Gi")]));
+    cluster.publish(report("other", "local", "n1", [Some("1Ti"), None]));
+    assert!(cluster.place(with("a")).is_ok(), "the driver has not asked for tracking");
+    cluster.publish(object("CSIDriver", json!({"metadata": {"name": "csi.test"}, "spec": {"storageCapacity": true}})));
+    assert_eq!(cluster.place(with("a")), nowhere("2 node(s) did not have enough free storage"));
+    cluster.publish(report("large", "csi", "n2", [Some("6Gi"), None]));
+    assert_eq!(cluster.place(with("a")), Ok("n2".into()));
+}
+
+#[test]
 fn static_volume_is_assigned_once() {
     let mut cluster = cluster("manual", "ReadWriteOnce");
     let term = json!({"matchExpressions": [{"key": "kubernetes.io/hostname", "operator": "In", "values": ["n2"]}]});

@@ -153,8 +153,7 @@ impl Builder<'_> {
         let is_ingress_route = route_match.priority.is_some();
         let rival = self.ports.get_mut(&listen)?.sites.entry(site).hosts.entry(host).add(route_match)?;
         let other = &self.web.rules[rival];
-        // A rule also closes its own unsupported alternatives, which must not shadow the supported ones.
-        let is_lost = |it: &Filter| it.is_guard() && !matches!(it, Filter::Fail(_)) && !other.filters.contains(it);
+        let is_lost = |it: &Filter| it.is_guard() && !other.filters.contains(it);
         (other.source != *own || is_ingress_route && filters.iter().any(is_lost)).then_some(rival)
     }
 

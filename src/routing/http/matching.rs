@@ -231,9 +231,12 @@ impl RouteMatch {
 
     fn rank(&self) -> impl Ord {
         let Self { path, written, method, headers, query, .. } = self;
+        let low_priority = self.low_priority.filter(|_| *path == Matcher::Rest);
         Reverse((
             path.length(),
-            self.priority.or(self.low_priority.filter(|_| *path == Matcher::Rest)),
+            self.priority.or(low_priority),
+            // An IngressRoute wins a tie with an Ingress, unless that would skip a guard.
+            (low_priority.is_some() && self.is_guarded, self.priority.is_some()),
             written.is_empty(),
             written,
             method.is_some(),
@@ -318,10 +321,13 @@ impl Paths {
             let longest = self.longest_text.min(path.len());
             let prefix =
                 (shortest..=longest).rev().find_map(|end| first(self.text_prefixes.get(&path[..end])?)).or(prefix);
-            let is_outranked = |own: i64| first(&self.rest).is_some_and(|other| other.priority > Some(own));
+            let is_outranked = |found: &RouteMatch| {
+                let beats = |other: &RouteMatch| (other.priority, true) > (found.low_priority, found.is_guarded);
+                found.low_priority.is_some() && first(&self.rest).is_some_and(beats)
+            };
             let pattern = first(&self.patterns)
                 .filter(|found| prefix.is_none_or(|p| found.path.length() >= p.path.length()))
-                .filter(|found| !found.low_priority.is_some_and(is_outranked));
+                .filter(|found| !is_outranked(found));
             // An IngressRoute wins a tie with an Ingress, unless that would skip a guard.
             let guarded = pattern.filter(|found| found.priority.is_some() && !found.is_guarded).and_then(|open| {
                 let is_rival =

@@ -36,7 +36,11 @@ pub fn read(builder: &mut Builder) -> (Vec<Served>, Vec<Served>) {
     let kinds = ingress_route::kinds().filter(|kind| !ingress_route::is_left_to_traefik(reader, kind));
     for mut object in kinds.flat_map(|kind| reader.by_age(kind)) {
         match ServedBy::of(reader, object.entry.key.kind, &object.value) {
-            ServedBy::Gateway if titles.insert(object.title()) => {
+            ServedBy::Gateway | ServedBy::Nobody(_) if titles.contains(&object.title()) => {
+                builder.warn(&object, "InvalidRule", "its namesake in traefik.io replaces it".into());
+            }
+            ServedBy::Gateway => {
+                titles.insert(object.title());
                 let spec = IngressRoute::of(&object.value);
                 object.value["spec"] = spec.outline()["spec"].take();
                 if let Some(annotations) = object.value["metadata"]["annotations"].as_object_mut() {
@@ -44,7 +48,6 @@ pub fn read(builder: &mut Builder) -> (Vec<Served>, Vec<Served>) {
                 }
                 all.push(Served { object, spec, guarded: Vec::new() });
             }
-            ServedBy::Gateway => builder.warn(&object, "InvalidRule", "its namesake in traefik.io replaces it".into()),
             ServedBy::Nobody(why) => {
                 builder.warn(&object, "UnknownClass", why);
                 classless.push(Served { spec: IngressRoute::of(&object.value), object, guarded: Vec::new() });
@@ -93,6 +96,9 @@ impl IngressCompiler<'_, '_> {
 
     /// Closes the guarded rules of an IngressRoute without a class, on the hosts that its namespace has `served`.
     fn close_classless_route(&mut self, Served { object, spec, guarded }: &mut Served, served: &BTreeSet<String>) {
+        if !spec.serves(true) {
+            self.routers.insert(object.title(), spec.router);
+        }
         spec.routes.iter_mut().for_each(|route| route.fault = Some("its class does not exist".into()));
         let is_served = |own: &&str| !own.is_empty() && served.iter().any(|host| intersection(host, own).is_some());
         let own = spec.hosts().into_iter().filter(is_served).map(str::to_owned);
@@ -129,9 +135,14 @@ impl<'r> RouteCompiler<'r, '_, '_> {
             Ok((rule, _)) => rule.filters.iter().any(Filter::is_guard),
             Err(_) => route.may_be_guarded(),
         };
+        let mut added = BTreeSet::new();
         for alternative in &route.alternatives {
             let open = compiled.as_ref().ok().filter(|_| alternative.unsupported.is_none());
             for host in self.hosts_of(alternative, is_guarded || open.is_some()) {
+                // An unsupported alternative must not close a supported one with the same match.
+                if !added.insert((host, &alternative.path)) {
+                    continue;
+                }
                 let pattern = if alternative.path.is_some() { MAX_PATTERN_BYTES } else { 0 };
                 self.size += MATCH_OVERHEAD_BYTES + pattern + open.map_or(0, |(_, size)| *size);
                 if self.size > MAX_OBJECT_BYTES {

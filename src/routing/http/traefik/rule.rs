@@ -8,7 +8,7 @@ const MAX_ALTERNATIVES: usize = 256;
 const MAX_DEPTH: usize = 16;
 
 /// The way in which a path is matched.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub enum PathKind {
     /// `PathPrefix`.
     Prefix,

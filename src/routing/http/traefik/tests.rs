@@ -319,10 +319,13 @@ fn an_open_ingress_route_loses_a_tie_with_a_guarded_ingress() {
 #[test]
 fn small_priorities_order_an_ingress_and_an_ingress_route() {
     for (path, rule) in [("/app", "Host(`a.test`) && PathPrefix(`/app/admin`)"), ("/", HOST)] {
-        for (of_ingress, winner) in [("10", "r"), ("25", "i")] {
+        for (of_ingress, winner) in [("10", "r"), ("20", "r"), ("25", "i")] {
             let objects = [ingress("i", path, &[("priority", of_ingress)]), route("r", rule, "priority: 20", "")];
             assert_eq!(Compiled::of(&objects, &[]).source("/app/admin"), winner, "{path} at {of_ingress}");
         }
+        let guarded = ingress("i", path, &[("priority", "20"), ("middlewares", "shop-lan@kubernetescrd")]);
+        let compiled = Compiled::of(&[guarded, route("r", rule, "priority: 20", "")], &[("shop/lan", ALLOW)]);
+        assert_eq!(compiled.source("/app/admin"), "i", "{path}");
     }
 }
 
@@ -339,10 +342,14 @@ fn the_guard_of_an_ingress_route_without_a_class_closes_its_paths() {
 
 #[test]
 fn a_repeated_match_does_not_drop_its_guard() {
-    let mut twice = route("a", HOST, "", "");
-    let guarded = route("a", HOST, GUARD, "")["spec"]["routes"][0].take();
-    twice["spec"]["routes"].as_array_mut().unwrap().push(guarded);
-    assert!(Compiled::of(&[twice], &[("shop/lan", ALLOW)]).is_closed());
+    for guard in [GUARD, "middlewares: [{name: gone}]"] {
+        let mut twice = route("a", HOST, "", "");
+        let guarded = route("a", HOST, guard, "")["spec"]["routes"][0].take();
+        twice["spec"]["routes"].as_array_mut().unwrap().push(guarded);
+        assert!(Compiled::of(&[twice], &[("shop/lan", ALLOW)]).is_closed(), "{guard}");
+    }
+    let wider = route("a", "Host(`a.test`) || Host(`a.test`) && ClientIP(`192.0.2.1`)", "", "");
+    assert!(!Compiled::of(&[wider], &[]).is_closed());
 }
 
 #[test]

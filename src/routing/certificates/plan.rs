@@ -33,7 +33,7 @@ pub(crate) fn plan(reader: &Reader, requests: Vec<CertRequest>) -> (Vec<Order>, 
     let (default_secret, providers) = (default::default_secret(reader), providers::all(reader));
     let for_default = default_secret.as_ref().and_then(|secret| default::request(reader, secret, &providers));
     let (requests, unmapped) = CertRequest::resolve(requests, &cert_manager::mapped_issuers(reader));
-    let (mut requests, mut notes) = CertRequest::merge(requests.into_iter().chain(for_default).collect());
+    let (mut requests, mut notes) = CertRequest::merge(requests.into_iter().chain(for_default).collect(), &unmapped);
     let abandoned = unmapped.iter().filter(|(secret, _)| !requests.contains_key(secret));
     notes.extend(abandoned.filter_map(|(secret, by)| no_longer_renewed(reader, secret, by)));
     let members = if requests.is_empty() { Vec::new() } else { members::all(reader) };

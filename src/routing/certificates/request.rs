@@ -1,6 +1,6 @@
 //! References to TLS Secrets, from which certificates are planned.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
 use skein_object::{Key, Note, kinds};
@@ -48,7 +48,7 @@ impl CertRequest {
     }
 
     /// Replaces cert-manager's issuers by the built-in ones that they are `mapped` to. Any other may be a private CA, so
-    /// its Secret is issued only for objects that name an issuer themselves.
+    /// its Secret is issued only if another object names an issuer for it.
     ///
     /// Returns the remaining requests, and the Secrets of the other issuers with the first object that names one.
     pub(super) fn resolve(
@@ -63,21 +63,28 @@ impl CertRequest {
                 unmapped.entry(request.secret.clone()).or_insert_with(|| Arc::clone(&request.by));
             }
         }
-        requests.retain(|request| request.issuer.is_some() || !unmapped.contains_key(&request.secret));
+        let decided: BTreeSet<_> =
+            requests.iter().filter(|it| it.issuer.is_some()).map(|it| it.secret.clone()).collect();
+        let may_follow = |secret: &Key| decided.contains(secret) || !unmapped.contains_key(secret);
+        requests.retain(|it| it.issuer.is_some() || it.cert_manager.is_none() && may_follow(&it.secret));
         (requests, unmapped)
     }
 
     /// Combines the requests for each Secret. The earliest that names an issuer decides. If that is ACME, requests whose
     /// names may be meant for a private CA are left out, with a warning for each that loses a host.
-    pub(super) fn merge(mut requests: Vec<Self>) -> (BTreeMap<Key, Self>, Vec<Note>) {
+    pub(super) fn merge(
+        mut requests: Vec<Self>,
+        unmapped: &BTreeMap<Key, Arc<Entry>>,
+    ) -> (BTreeMap<Key, Self>, Vec<Note>) {
         let mut deciders = BTreeMap::new();
         for request in requests.iter().filter(|it| it.issuer.is_some()) {
-            deciders.entry(request.secret.clone()).or_insert((request.is_public(), request.cert_manager.is_some()));
+            let is_cert_managers = request.cert_manager.is_some() || unmapped.contains_key(&request.secret);
+            deciders.entry(request.secret.clone()).or_insert((request.is_public(), is_cert_managers));
         }
         let stays_private = |request: &mut Self| match deciders.get(&request.secret) {
             Some((true, _)) if request.issuer.is_some() => !request.is_public(),
             // cert-manager issues only for the annotated object. A Namespace asks for the default certificate.
-            Some((true, is_mapped)) => *is_mapped && *request.by.key.kind != kinds::NAMESPACE,
+            Some((true, is_cert_managers)) => *is_cert_managers && *request.by.key.kind != kinds::NAMESPACE,
             _ => false,
         };
         let private: Vec<_> = requests.extract_if(.., stays_private).collect();

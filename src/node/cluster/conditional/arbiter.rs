@@ -25,7 +25,7 @@ const MERGE_TIMEOUT: Duration = Duration::from_millis(200);
 const ENTRY_TIMEOUT: Duration = Duration::from_secs(20);
 /// Time without a write after which the registers are cleared. Until then, each write reuses one at no cost.
 const CLEAR_DELAY: Duration = Duration::from_secs(1);
-/// Maximum time for which no part is proposed so that the voters can change, and the interval between such pauses.
+/// Maximum time for which no part is proposed so that the voters can change, and the first interval between pauses.
 const VOTER_CHANGE_PAUSE: Duration = Duration::from_secs(1);
 const VOTER_CHANGE_INTERVAL: Duration = Duration::from_secs(15);
 /// Size of unneeded values from which they are cleared at once, since every save passes over all registers.
@@ -62,8 +62,8 @@ pub(super) struct Arbiter {
     progressed: Mono,
     /// While there are uncommitted parts: the commit stamp, and the time since which it has not moved.
     committing: Option<(Stamp, Mono)>,
-    /// The start of the last pause for a change of the voters.
-    paused: Option<Mono>,
+    /// While the voters should change: the start of the last pause for that, and the time until the next.
+    paused: Option<(Mono, Duration)>,
 }
 
 struct Queued {
@@ -103,8 +103,12 @@ impl Arbiter {
 
     /// Returns whether to hold back the parts, while the voters wait for a moment without a write in flight.
     fn pauses_for_voters(&mut self, now: Mono) -> bool {
-        self.paused.take_if(|since| now.since(*since) >= VOTER_CHANGE_INTERVAL);
-        now.since(*self.paused.get_or_insert(now)) < VOTER_CHANGE_PAUSE
+        let (since, interval) = self.paused.get_or_insert((now, VOTER_CHANGE_INTERVAL));
+        if now.since(*since) >= *interval {
+            // No pause helps while the candidate's disk hangs.
+            (*since, *interval) = (now, *interval * 2);
+        }
+        now.since(*since) < VOTER_CHANGE_PAUSE
     }
 
     /// Returns the space for the log beside registers of `state_bytes`.
@@ -274,9 +278,12 @@ impl Node {
     }
 
     fn propose_parts(&mut self, now: Now, arbiter: &mut Arbiter) {
-        if arbiter.parts.is_empty()
-            || self.cluster.leadership.election.wants_other_voters() && arbiter.pauses_for_voters(now.mono)
-        {
+        if arbiter.parts.is_empty() {
+            return;
+        }
+        if !self.cluster.leadership.election.wants_other_voters() {
+            arbiter.paused = None;
+        } else if arbiter.pauses_for_voters(now.mono) {
             return;
         }
         while !arbiter.parts.is_empty() {

@@ -4,6 +4,7 @@ use std::collections::BTreeMap;
 
 use k8s_openapi::api::core::v1::Event;
 
+use skein_base::features::Feature;
 use skein_object::kinds::{EVENT, NAMESPACE};
 use skein_state::locks::{ANNOTATION, POSSIBLE_LOCK, Verdict, annotate_command, classify};
 use skein_state::store::Entry;
@@ -37,11 +38,10 @@ pub fn problems(scope: &Scope<'_>, namespace: Option<&str>) -> Vec<Finding> {
 
 fn waiting(scope: &Scope<'_>, entry: &Entry) -> Option<Finding> {
     let key = &entry.key;
-    let Verdict::Lock(reason) = support::lacks_leader(scope).then(|| classify(scope.snapshot, key, None))? else {
-        return None;
-    };
+    let are_refused = support::lacks_leader(scope) && Feature::ConditionalWrites.is_enabled(scope.trust.level);
+    let Verdict::Lock(reason) = are_refused.then(|| classify(scope.snapshot, key, None))? else { return None };
     let summary = format!("Pods cannot write {}, because it is a lock and there is no leader.", text::name(key));
-    let finding = Finding::problem("LockWaitsForLeader", key, summary);
+    let finding = Finding::warning("LockWaitsForLeader", key, summary);
     Some(finding.evidence(format!("It is a lock because {reason}.")).command("agent why"))
 }
 

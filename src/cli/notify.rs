@@ -57,7 +57,7 @@ struct Settings {
 /// Runs the command.
 pub fn run(args: &Args, settings_file: Option<PathBuf>) -> anyhow::Result<()> {
     let client = args.connection.client(settings_file)?;
-    let answer = client::wait(async {
+    let answer = client::wait_for_write(async {
         match (args.command.as_ref().unwrap_or(&Command::Show), stored(&client).await?) {
             (Command::Set(settings), stored) => set(&client, settings, stored).await,
             (Command::Show | Command::Off, None) => Ok("Notifications are off.".to_owned()),

@@ -69,7 +69,7 @@ const STORE_FIELDS: &[(&str, &str)] = &[
     (
         "change",
         "names clock documents allocations decided unresolved tombstones batches snapshot revisions publish_queue \
-         projections reachability packer prepared",
+         projections reachability packer prepared keys",
     ),
     ("conflicts", "names allocations unresolved notices tombstones snapshot"),
     ("epoch", "documents waiting quarantine epochs notices"),

@@ -7,7 +7,8 @@ use serde_json::json;
 use skein_base::ids::RequestId;
 use skein_node::{Conditional, Input, Request};
 use skein_object::{Key, kinds};
-use skein_state::store::{Change, Committed, Rejected};
+use skein_state::locks::POSSIBLE_LOCK;
+use skein_state::store::{Change, Committed, Precondition, Rejected};
 
 use crate::world::{SCENARIO_REQUEST_BASE, SimConfig, World};
 
@@ -78,6 +79,41 @@ fn majority_decides_a_write_that_was_sent_to_a_lost_leader() {
         let answer = cluster.create(follower);
         let took = cluster.world.now - began;
         assert!(answer.is_ok() && took < FAILOVER_TIMEOUT, "seed {seed}: {answer:?} after {took:?}");
+    }
+}
+
+#[test]
+fn write_of_both_sides_is_reported_if_the_partition_heals_right_after_it() {
+    for seed in [0, 5] {
+        let mut cluster = Cluster::settled(seed, 3);
+        let (leader, lone) = cluster.roles();
+        let key = cluster.create(leader).expect("the leader decides").entry.key.clone();
+        cluster.pass(Duration::from_secs(2));
+        cluster.world.isolate(lone);
+        cluster.pass(Duration::from_secs(15));
+        // With this much to catch up on, the log of conditional writes is faster than gossip.
+        for n in 0..100 {
+            let key = Key::new(&kinds::CONFIG_MAP, "default", format!("large-{n}"));
+            let object = json!({"metadata": {"name": key.name}, "data": {"text": "x".repeat(100_000)}});
+            let request = Change::Create { key, object }.into();
+            cluster.world.deliver(leader, Input::Request { id: RequestId(n), request }).expect("invariants hold");
+        }
+        cluster.pass(Duration::from_secs(2));
+        for host in [lone, leader] {
+            let mut object = cluster.world.hosts[host].view.get(&key).expect("it is everywhere").value();
+            object["data"] = json!({"holder": host.to_string()});
+            let change = Change::Update { key: key.clone(), object, when: Precondition::default() };
+            let conditional = Conditional { by_leader: host == leader, pod_node: Some(String::new()) };
+            let request =
+                Request { conditional, user: Some("system:serviceaccount:default:app".into()), ..change.into() };
+            let id = RequestId(cluster.last_request + 1 + host as u64);
+            cluster.world.deliver(host, Input::Request { id, request }).expect("invariants hold");
+        }
+        cluster.pass(2 * STEP);
+        cluster.world.heal();
+        cluster.pass(Duration::from_secs(15));
+        let mut events = cluster.world.hosts[leader].view.list(&kinds::EVENT, None);
+        assert!(events.any(|event| event.mentions(POSSIBLE_LOCK)), "seed {seed}");
     }
 }
 

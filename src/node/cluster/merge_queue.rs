@@ -206,6 +206,10 @@ impl Cluster {
             return false;
         }
         let checked = self.check_author(now, ledger, leader, record.record(), true);
+        // After a partition, the other side's last write may arrive through the log before gossip brings it.
+        if checked.is_none() {
+            self.note_rival(now, ledger, &record);
+        }
         checked.unwrap_or_else(|| self.merge_record(now, ledger, leader, record)) != Outcome::Waiting
     }
 

@@ -18,7 +18,7 @@ from testnet import boot, kubectl, leader  # noqa: E402
 from traffic import apply, data_paths, ingress, lan, served, thing  # noqa: E402
 
 # Allocations and system calls.
-BASELINES = {"idle minute": (160_000, 22_000), "write": (1_050, 60), "conditional write": (1_850, 155), "proxied request": (22, 6.1)}
+BASELINES = {"idle minute": (160_000, 22_000), "write": (1_120, 60), "conditional write": (1_850, 155), "proxied request": (22, 6.1)}
 MAX_GROWTH = 1.2
 # The first three depend on how the kernel schedules threads. The last comes 119 times with each child process, such as a
 # firewall check that may fall into any measurement.

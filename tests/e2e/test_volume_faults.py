@@ -200,7 +200,9 @@ class Story(unittest.TestCase):
     @slow
     def test_8_the_volume_of_a_removed_node_goes_with_its_claim(self):
         agents.kill("n2")
-        eventually("n2 to be missed", lambda: "NotReady" in kubectl("get", "node", "n2"))
+        # Its failed disk has made it NotReady already.
+        ready = 'jsonpath={.status.conditions[?(@.type=="Ready")].status}'
+        eventually("n2 to be missed", lambda: kubectl("get", "node", "n2", "-o", ready).strip() == "Unknown")
         on("n1", "agent", "remove", "n2")
         eventually("its volumes to go", lambda: not get("pv", "-lskein.dev/home=n2")["items"], 120, every=1)
 

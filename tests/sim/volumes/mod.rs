@@ -142,6 +142,10 @@ fn drain_partitioned_at_any_moment_loses_nothing() {
         scenario.pass(random.random_range(1..25), Some(alone));
         scenario.world.heal();
         scenario.pass(30, None);
+        // The fake runtime lets one start in fifty hang for 30 s.
+        if scenario.writers().is_empty() {
+            scenario.pass(45, None);
+        }
         assert!(
             matches!(scenario.writers()[..], [now] if now != primary && scenario.volumes.has_all(now)),
             "seed {seed}"

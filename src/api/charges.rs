@@ -18,7 +18,7 @@ use skein_handle::Handle;
 use skein_node::CARETAKER;
 use skein_object::Key;
 use skein_object::fit::Resources;
-use skein_object::kinds::{LEASE, RESOURCE_QUOTA};
+use skein_object::kinds::{LEASE, PERSISTENT_VOLUME_CLAIM, RESOURCE_QUOTA};
 use skein_object::quota::{CHARGE_TTL, Charge, Cost, Ledger, Quota, ledger_of};
 use skein_state::store::{Change, Precondition, Rejected, Snapshot};
 
@@ -50,8 +50,20 @@ pub struct QuotaRequest {
     pub grows: bool,
 }
 
+impl QuotaRequest {
+    /// Returns the key if the charge has to name it. Names fill the ledger, so among objects with a known uid only new
+    /// claims get one: a restore and a StatefulSet create the same claim at once.
+    fn named_key(&self) -> Option<Key> {
+        (self.by_key || !self.grows && *self.key.kind == PERSISTENT_VOLUME_CLAIM).then(|| self.key.stored())
+    }
+}
+
 /// The quotas of a namespace and their usage, including pending reservations.
-pub struct QuotaUsage(Vec<(Quota, Uid, Resources)>);
+pub struct QuotaUsage {
+    quotas: Vec<(Quota, Uid, Resources)>,
+    /// The first reservation for each name. Only one create of a name succeeds, so the others share it.
+    named: BTreeMap<Key, Cost>,
+}
 
 impl QuotaUsage {
     /// Reads the quotas of a namespace and sums their visible usage and the outstanding part of `charges`.
@@ -62,33 +74,44 @@ impl QuotaUsage {
             let used = view.tally(namespace).map(|tally| quota.used(tally, now)).unwrap_or_default();
             Some((quota, entry.uid, used))
         });
-        let mut usage = Self(quotas.collect());
+        let mut usage = Self { quotas: quotas.collect(), named: BTreeMap::new() };
         for charge in charges {
             if let Some(open) = outstanding(view, charge) {
-                usage.add(&charge.cost, &open);
+                let more = usage.beyond_rival(charge.key.as_ref(), &charge.cost).unwrap_or(open);
+                usage.add(charge.key.clone(), &charge.cost, &more);
             }
         }
         usage
     }
 
-    fn add(&mut self, cost: &Cost, more: &Resources) {
-        for (quota, _, used) in self.0.iter_mut().filter(|(quota, ..)| quota.matches_class(cost.class.as_ref())) {
+    /// Returns the part of `cost` that another create of `key` has not reserved, if there is one.
+    fn beyond_rival(&self, key: Option<&Key>, cost: &Cost) -> Option<Resources> {
+        self.named.get(key?).filter(|rival| rival.class == cost.class).map(|rival| cost.increase_over(rival))
+    }
+
+    fn add(&mut self, key: Option<Key>, cost: &Cost, more: &Resources) {
+        for (quota, _, used) in self.quotas.iter_mut().filter(|(quota, ..)| quota.matches_class(cost.class.as_ref())) {
             quota.add(used, more);
+        }
+        if let Some(key) = key {
+            self.named.entry(key).or_insert_with(|| cost.clone());
         }
     }
 
     /// Adds the request to the usage, or fails if it would exceed a quota.
     fn try_reserve(&mut self, request: &QuotaRequest) -> Result<(), Status> {
-        let mut quotas = self.0.iter().filter(|(quota, ..)| quota.matches_class(request.cost.class.as_ref()));
-        if let Some(why) = quotas.find_map(|(quota, _, used)| quota.exceeded(&request.increase, used)) {
+        let key = request.named_key();
+        let more = self.beyond_rival(key.as_ref(), &request.cost).unwrap_or_else(|| request.increase.clone());
+        let mut quotas = self.quotas.iter().filter(|(quota, ..)| quota.matches_class(request.cost.class.as_ref()));
+        if let Some(why) = quotas.find_map(|(quota, _, used)| quota.exceeded(&more, used)) {
             return Err(Status::forbidden(&request.key, &why));
         }
-        self.add(&request.cost, &request.increase);
+        self.add(key, &request.cost, &more);
         Ok(())
     }
 
     fn limits(&self, name: &str) -> bool {
-        self.0.iter().any(|(quota, ..)| quota.hard.contains_key(name))
+        self.quotas.iter().any(|(quota, ..)| quota.hard.contains_key(name))
     }
 }
 
@@ -280,13 +303,7 @@ fn send_results(waiting: Vec<(QuotaRequest, oneshot::Sender<ReserveResult>)>, re
 fn charge(usage: &QuotaUsage, request: &QuotaRequest) -> Charge {
     let mut cost = request.cost.clone();
     cost.usage.retain(|name, _| usage.limits(name));
-    Charge {
-        uid: request.uid,
-        key: request.by_key.then(|| request.key.stored()),
-        at: now(),
-        cost,
-        grows: request.grows,
-    }
+    Charge { uid: request.uid, key: request.named_key(), at: now(), cost, grows: request.grows }
 }
 
 async fn write(
@@ -302,7 +319,7 @@ async fn write(
     ledger.0.extend(granted.iter().cloned());
     let key = ledger_of(namespace);
     let lease = view.get(&key);
-    let quotas: Vec<(String, Uid)> = usage.0.iter().map(|(quota, uid, _)| (quota.name.clone(), *uid)).collect();
+    let quotas: Vec<(String, Uid)> = usage.quotas.iter().map(|(quota, uid, _)| (quota.name.clone(), *uid)).collect();
     let object = ledger.to_lease(&key, lease.map(|lease| lease.value()), &quotas).ok_or(LedgerError::TooMany)?;
     let change = match lease {
         Some(lease) => Change::Update { key, object, when: Precondition::unchanged(lease) },

@@ -67,6 +67,25 @@ async fn quota_is_never_exceeded_and_deletion_frees_it_at_once() {
 }
 
 #[tokio::test]
+async fn concurrent_creates_of_one_claim_share_a_reservation() {
+    const CLAIMS: &str = "/api/v1/namespaces/default/persistentvolumeclaims";
+    let cluster = started().await;
+    cluster.create(QUOTAS, &quota(&json!({"requests.storage": "400Mi"}))).await;
+    until_used(&cluster, &json!({"requests.storage": "0"})).await;
+    let claim = |name: &str, size: &str| {
+        json!({"metadata": {"name": name},
+            "spec": {"accessModes": ["ReadWriteOnce"], "resources": {"requests": {"storage": size}}}})
+    };
+    let data = claim("data", "200Mi");
+    let answers = join_all((0..6).map(|_| cluster.post(CLAIMS, &data))).await;
+    let mut codes: Vec<_> = answers.iter().map(|(code, _)| *code).collect();
+    codes.sort_unstable();
+    assert_eq!(codes, [201, 409, 409, 409, 409, 409], "{answers:?}");
+    assert_eq!(cluster.post(CLAIMS, &claim("large", "201Mi")).await.0, 403);
+    cluster.create(CLAIMS, &claim("rest", "200Mi")).await;
+}
+
+#[tokio::test]
 async fn client_written_status_is_shown_until_recomputed() {
     let cluster = started().await;
     cluster.create(QUOTAS, &quota(&json!({"pods": "3"}))).await;

@@ -38,7 +38,7 @@ const ENCODED_UID_LEN: usize = 22;
 pub struct Charge {
     /// The uid of the object, which may not exist yet.
     pub uid: Uid,
-    /// The object's key, if the store assigns its uid. `uid` then identifies the charge.
+    /// The object's key, if it is recognised by that. Where the store assigns the uid, `uid` only identifies the charge.
     pub key: Option<Key>,
     /// Time at which the charge was recorded.
     pub at: Wall,

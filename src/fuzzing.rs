@@ -16,7 +16,7 @@ use skein_object::write::{self, ApplyOptions, FieldValidation, Part, WriteInfo};
 use skein_object::{Key, Kind, Quantity, Selector, kinds, protobuf};
 use skein_state::{gossip, store};
 
-use crate::disk::{Files, Identity, Joining, MemoryFiles, Registry, Vote, Wal, checksummed, identity, registry};
+use skein_disk::{Files, Identity, Joining, MemoryFiles, Registry, Vote, Wal, checksummed, identity, registry};
 
 /// A fuzz target. It must not panic on any input.
 pub type Target = fn(&[u8]);

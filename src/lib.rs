@@ -1,12 +1,7 @@
 //! Skein: a peer-to-peer, masterless container orchestrator that serves the Kubernetes API.
 //!
-//! This is the root crate of the workspace. It wires the `skein-*` crates into the `agent` binary. Sans-IO crates make
-//! the decisions: they take time, randomness and messages as values and return effects as values. I/O crates carry the
-//! effects out. `docs/architecture.md` is the map.
+//! The root package builds the binary `agent` and holds the tests of the whole. Its library has only the fuzz targets.
+//! `docs/architecture.md` is the map.
 
-pub mod agent;
-pub mod cli;
-pub mod config;
-pub mod disk;
 #[doc(hidden)]
 pub mod fuzzing;

@@ -1,10 +1,10 @@
 //! The binary `agent`.
 
-use skein::agent::host::allocator::Allocator;
+use skein_agent::host::allocator::Allocator;
 
 #[global_allocator]
 static ALLOCATOR: Allocator = Allocator;
 
 fn main() -> std::process::ExitCode {
-    skein::cli::main()
+    skein_cli::main()
 }

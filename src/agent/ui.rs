@@ -16,7 +16,7 @@ use skein_handle::Handle;
 use skein_object::Key;
 use skein_web::{Histories, Web};
 
-use crate::config::Config;
+use skein_config::Config;
 
 use super::admin::history;
 use super::host::open_files::FileBudgets;

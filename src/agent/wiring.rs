@@ -34,8 +34,8 @@ use skein_state::store::Snapshot;
 use skein_volumes::import::LocalFirst;
 use skein_volumes::{Mounter, VolumeManager};
 
-use crate::config::{ApiClients, Config, PortMapping};
-use crate::disk::{DataDir, DirFiles, VoteWriter, Wal, WalWriter};
+use skein_config::{ApiClients, Config, PortMapping};
+use skein_disk::{DataDir, DirFiles, VoteWriter, Wal, WalWriter};
 
 use super::admin::upgrade::{self, Upgrader};
 use super::admin::{admin_socket, removal};

@@ -5,8 +5,8 @@ use std::time::{Duration, Instant};
 
 use clap::Subcommand;
 
-use crate::agent::admin::admin_socket::{self, AdminCommand};
-use crate::agent::admin::{join_token, removal};
+use skein_agent::admin::admin_socket::{self, AdminCommand};
+use skein_agent::admin::{join_token, removal};
 
 use super::token;
 

@@ -13,8 +13,8 @@ use std::path::Path;
 
 use anyhow::{Context as _, ensure};
 
-use crate::agent::admin::backup::{self, BackupDir};
-use crate::config::Config;
+use skein_agent::admin::backup::{self, BackupDir};
+use skein_config::Config;
 
 use super::client::{self, Client};
 use super::{kubeconfig, progress, volume};

@@ -4,7 +4,7 @@ use std::path::{Path, PathBuf};
 
 use anyhow::Context as _;
 
-use crate::config::{self, Settings};
+use skein_config::{self as config, Settings};
 
 use super::client::Client;
 use super::client_config::ClientConfig;

@@ -5,7 +5,7 @@ use std::path::Path;
 use anyhow::bail;
 use serde_json::Value;
 
-use crate::agent::admin::history::{self, Change, History};
+use skein_agent::admin::history::{self, Change, History};
 
 use super::client::{self, Client};
 use super::kubeconfig;
@@ -101,7 +101,7 @@ fn cell(value: Option<&Value>) -> String {
 
 #[cfg(test)]
 mod tests {
-    use crate::agent::admin::history::Field;
+    use skein_agent::admin::history::Field;
 
     use super::*;
 

@@ -7,10 +7,10 @@ use std::process::Command;
 use anyhow::{Context as _, bail, ensure};
 use serde_yaml_ng::{Mapping, Value};
 
-use crate::agent::admin::cleanup;
-use crate::agent::bootstrap::preflight;
-use crate::agent::{self, JoinOptions};
-use crate::config::{self, Config, lenient};
+use skein_agent::admin::cleanup;
+use skein_agent::bootstrap::preflight;
+use skein_agent::{self as agent, JoinOptions};
+use skein_config::{self as config, Config, lenient};
 
 const UNIT: &str = "skein.service";
 /// The paths of the packaged unit and program, followed by the program's path without a package.

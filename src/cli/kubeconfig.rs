@@ -14,7 +14,7 @@ pub fn read(dir: &Path) -> anyhow::Result<String> {
     match std::fs::read_to_string(&path) {
         Ok(text) => Ok(text),
         Err(error) if error.kind() == ErrorKind::NotFound => {
-            crate::agent::admin::join_token::ensure_trusted(dir)?;
+            skein_agent::admin::join_token::ensure_trusted(dir)?;
             bail!(
                 "{} does not exist: start the agent first (agent up), or pass its data directory with --data",
                 path.display()

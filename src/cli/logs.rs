@@ -8,8 +8,8 @@ use anyhow::{Context as _, bail};
 
 use skein_insight::text::quote;
 
-use crate::agent::doctor::setup::Setup;
-use crate::config::{DATA, Settings};
+use skein_agent::doctor::setup::Setup;
+use skein_config::{DATA, Settings};
 
 use super::hints;
 

@@ -9,7 +9,7 @@ use std::process::Command;
 use anyhow::{Context as _, ensure};
 use sha2::{Digest as _, Sha256};
 
-use crate::agent::admin::upgrade::signature::{self, ReleaseKeys};
+use skein_agent::admin::upgrade::signature::{self, ReleaseKeys};
 
 use super::progress;
 

@@ -11,7 +11,7 @@ use skein_kubelet::persistent::NfsShare;
 use skein_updates::backups::{self, Access, LABEL, Location, set_setting, setting};
 use skein_volumes::TempMount;
 
-use crate::agent::admin::join_token;
+use skein_agent::admin::join_token;
 
 use super::client::{self, Client};
 use super::{kubeconfig, progress};

@@ -5,7 +5,7 @@ use std::path::Path;
 use anyhow::{anyhow, ensure};
 use clap::builder::{PossibleValuesParser, TypedValueParser};
 
-use crate::agent::traffic::cluster_settings::{self, NAMESPACE, Setting};
+use skein_agent::traffic::cluster_settings::{self, NAMESPACE, Setting};
 
 use super::client::{self, Client};
 use super::kubeconfig;

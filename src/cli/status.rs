@@ -10,9 +10,9 @@ use serde_json::Value;
 
 use skein_net::mesh::LinkStatus;
 
-use crate::agent::admin::admin_socket::{self, AdminCommand};
-use crate::agent::peer::address_book::AddressBook;
-use crate::agent::{CLOCK_SKEWED, DATA_LOST, Partition};
+use skein_agent::admin::admin_socket::{self, AdminCommand};
+use skein_agent::peer::address_book::AddressBook;
+use skein_agent::{CLOCK_SKEWED, DATA_LOST, Partition};
 
 use super::client::{self, Client};
 use super::kubeconfig;
@@ -94,8 +94,8 @@ struct PodCounts {
 /// Prints the report. Fails if the agent does not respond or a node is not ready.
 pub fn run(dir: &Path, format: Format) -> anyhow::Result<()> {
     let config = kubeconfig::read(dir)?;
-    let cluster = crate::agent::admin::join_token::cluster(dir)?;
-    let level = crate::agent::admin::join_token::level(dir)?;
+    let cluster = skein_agent::admin::join_token::cluster(dir)?;
+    let level = skein_agent::admin::join_token::level(dir)?;
     let mut report = client::wait(report(dir, &config, cluster, level))?;
     report.displaced = displaced(dir);
     match format {
@@ -110,7 +110,7 @@ pub fn run(dir: &Path, format: Format) -> anyhow::Result<()> {
 
 /// Returns the report in its JSON form.
 pub async fn document(dir: &Path) -> anyhow::Result<Value> {
-    use crate::agent::admin::join_token::{cluster, level};
+    use skein_agent::admin::join_token::{cluster, level};
     let report = report(dir, &kubeconfig::read(dir)?, cluster(dir)?, level(dir)?).await?;
     Ok(serde_json::to_value(Report { displaced: displaced(dir), ..report })?)
 }
@@ -196,8 +196,8 @@ async fn report(dir: &Path, kubeconfig: &str, cluster: String, level: u32) -> an
         lease.map(|lease| text(&lease["spec"]["holderIdentity"])).unwrap_or_default()
     };
     Ok(Report {
-        leader: holder(crate::agent::LEADER),
-        caretaker: holder(crate::agent::CARETAKER),
+        leader: holder(skein_agent::LEADER),
+        caretaker: holder(skein_agent::CARETAKER),
         cluster,
         server: client.server,
         version: text(&version["gitVersion"]),

@@ -9,7 +9,7 @@ use ipnet::IpNet;
 
 use skein_auth::trust;
 
-use crate::agent::admin::join_token;
+use skein_agent::admin::join_token;
 
 use super::DataDirArgs;
 

@@ -14,7 +14,7 @@ use skein_object::replication::LOCAL;
 use skein_state::storage::{IMPORT, class};
 use skein_volumes::trash::{self, Item, Request, State};
 
-use crate::agent::admin::backup;
+use skein_agent::admin::backup;
 
 use super::client::{Client, wait, wait_for_write};
 use super::what_if::table;

@@ -20,7 +20,7 @@ use super::client::{Client, JSON};
 use super::connection::ConnectionArgs;
 use super::status::Format;
 use super::what_if::table;
-use crate::agent::host::clock;
+use skein_agent::host::clock;
 
 /// Timeout for one request to the API.
 const REQUEST_TIMEOUT: Duration = Duration::from_secs(30);

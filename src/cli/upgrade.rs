@@ -10,10 +10,10 @@ use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
 use tokio::net::UnixStream;
 use tokio::time::{sleep, timeout};
 
-use crate::agent::admin::admin_socket::{self, AdminCommand};
-use crate::agent::admin::join_token;
-use crate::agent::admin::upgrade::{Build, Offer, STEP_TIMEOUT, UpgradeRequest, UpgradeStatus, signature, trial};
-use crate::agent::peer::json_codec;
+use skein_agent::admin::admin_socket::{self, AdminCommand};
+use skein_agent::admin::join_token;
+use skein_agent::admin::upgrade::{Build, Offer, STEP_TIMEOUT, UpgradeRequest, UpgradeStatus, signature, trial};
+use skein_agent::peer::json_codec;
 
 use super::progress::{self, Progress};
 use super::releases::{self, Download};
@@ -247,7 +247,7 @@ async fn read_status(stream: &mut UnixStream) -> anyhow::Result<UpgradeStatus> {
 
 #[cfg(test)]
 mod tests {
-    use crate::agent::host::pod_fencer;
+    use skein_agent::host::pod_fencer;
 
     use super::*;
 

@@ -8,7 +8,7 @@ use percent_encoding::{NON_ALPHANUMERIC, utf8_percent_encode};
 
 use skein_state::storage::{PRIMARY, PROMOTE, items, replicas, text};
 
-use crate::agent::admin::admin_socket::{self, AdminCommand};
+use skein_agent::admin::admin_socket::{self, AdminCommand};
 
 use super::client::{self, Client};
 use super::trash::{Nodes, Scope};

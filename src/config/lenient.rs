@@ -61,7 +61,7 @@ pub(super) fn list<'de, D: Deserializer<'de>>(deserializer: D) -> Result<Option<
 
 #[cfg(test)]
 mod tests {
-    use crate::config::{ConfigError, Settings};
+    use crate::{ConfigError, Settings};
 
     fn read(bytes: &[u8]) -> Result<Settings, ConfigError> {
         let file = tempfile::NamedTempFile::new().unwrap();

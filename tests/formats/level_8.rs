@@ -4,12 +4,12 @@
 use std::collections::BTreeSet;
 use std::fs;
 
-use skein::agent::driver::grant_file;
-use skein::disk::DirFiles;
+use skein_agent::driver::grant_file;
 use skein_auth::trust::fixtures::{id, key, signed_member};
 use skein_auth::trust::grant::{self, GrantMessage};
 use skein_auth::trust::{Invitation, KeyRing, Removal, Token};
 use skein_base::crypto::EncryptionKey;
+use skein_disk::DirFiles;
 use skein_node::message::{Message, decode, encode};
 use skein_state::store::record::{Body, Draft, RecordWriter};
 use skein_state::store::{RecordId, Verified};

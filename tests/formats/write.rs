@@ -7,20 +7,20 @@ use std::sync::Arc;
 
 use serde_json::{Value, json};
 
-use skein::agent::admin::backup;
-use skein::agent::bootstrap::component_config;
-use skein::agent::bootstrap::node_identity::{self, BootState};
-use skein::config::Settings;
-use skein::disk::identity::{JOINING, REGISTERS, VOTE};
-use skein::disk::{DirFiles, Registry, Wal, checksummed};
+use skein_agent::admin::backup;
+use skein_agent::bootstrap::component_config;
+use skein_agent::bootstrap::node_identity::{self, BootState};
 use skein_auth::trust::ring::{self, KeyEnvelope};
 use skein_auth::trust::{self, Admission, Declined, JoinRequest, KeyRing, Removal, Role, Token, TokenId};
 use skein_base::crypto::EncryptionKey;
 use skein_base::features;
 use skein_base::ids::{NodeId, Term, Uid};
 use skein_base::time::{Mono, Wall};
+use skein_config::Settings;
 use skein_consensus::election::{self, Ballot, Register, Registers, Stamp, Voters, VotersId};
 use skein_consensus::membership;
+use skein_disk::identity::{JOINING, REGISTERS, VOTE};
+use skein_disk::{DirFiles, Registry, Wal, checksummed};
 use skein_node::leases::record as lease_record;
 use skein_node::message::{
     Heartbeat, LeaderRequest, LeaseWrite, Message, ProgressReport, Refusal, RunLease, SlotReport, encode,
@@ -74,7 +74,7 @@ fn data_dir(dir: &Path) -> BootState {
     let mut files = DirFiles::open(dir.to_owned()).unwrap();
     let config = Settings { node_name: Some("n1".into()), ..Settings::default() }.complete("host").unwrap();
     let mut boot = node_identity::load(&mut files, &config, WALL).unwrap();
-    node_identity::joining_key(&mut files, boot.cluster, skein::config::KeyStorage::File).unwrap();
+    node_identity::joining_key(&mut files, boot.cluster, skein_config::KeyStorage::File).unwrap();
     // A second member, admitted with a token.
     let joiner = ed25519_dalek::SigningKey::from_bytes(&[2; 32]);
     let id = NodeId(joiner.verifying_key().to_bytes());

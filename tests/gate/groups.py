@@ -11,7 +11,9 @@ from job import ROOT, Format, Job, Lane
 
 CRATES = ["skein", *sorted(f"skein_{manifest.parent.name}" for manifest in ROOT.glob("src/*/Cargo.toml"))]
 # Crates whose unit tests use sockets, files or timers.
-IO_CRATES = {"skein"} | {f"skein_{name}" for name in "api backup certificates handle images io net runtime volumes web".split()}
+IO_CRATES = {
+    f"skein_{name}" for name in "agent api backup certificates cli config disk handle http images io net runtime volumes web".split()
+}
 
 AGENT = "testnet/build"
 PACKAGES = {machine: f"tests/machines/package {machine}" for machine in ("x86_64", "arm64", "armv7")}
@@ -138,7 +140,7 @@ LONG = {
     "soak": long_rust("sim"),
     "exhaustive": long_rust("skein_consensus skein_state"),
     "stress": [
-        *long_rust("hostile scenarios skein"),
+        *long_rust("hostile scenarios skein_disk"),
         # Some of these measure the memory of their process.
         *long_rust("api skein_api skein_backup", "--test-threads=1", lane=Lane.REAL_TIME),
         *long_rust("skein_volumes", "--test-threads=1", lane=Lane.ALONE),

@@ -2,12 +2,12 @@
 
 use std::time::Duration;
 
-use skein::disk::registry::RegistryWriter;
-use skein::disk::writer::COMPACT_BYTES;
-use skein::disk::{MemoryFiles, Registry, Wal};
 use skein_base::ids::PersistId;
 use skein_base::time::{Mono, Now, Wall};
 use skein_consensus::election::{Ballot, Registers};
+use skein_disk::registry::RegistryWriter;
+use skein_disk::writer::COMPACT_BYTES;
+use skein_disk::{MemoryFiles, Registry, Wal};
 use skein_kubelet::fake::{FakeRuntime, Knobs};
 use skein_node::io::TICK;
 use skein_node::{Effect, Input, Node};

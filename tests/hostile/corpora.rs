@@ -8,9 +8,9 @@ use minicbor::Encoder;
 use rand::rngs::StdRng;
 use rand::{RngExt, SeedableRng};
 
-use skein::disk::{Files as _, MemoryFiles, Wal};
 use skein::fuzzing::{TARGETS, run};
 use skein_base::transport::Lane;
+use skein_disk::{Files as _, MemoryFiles, Wal};
 use skein_node::message::{Message, decode_on};
 use skein_state::store::fuzzing;
 
@@ -98,7 +98,7 @@ fn update_regenerates_seeds() {
         let dir = corpus(target);
         fs::create_dir_all(&dir).unwrap();
         for (n, seed) in seeds.into_iter().enumerate() {
-            assert!(target != "journal" || skein::disk::registry::fuzz(&seed) > 0, "the journal seed is readable");
+            assert!(target != "journal" || skein_disk::registry::fuzz(&seed) > 0, "the journal seed is readable");
             fs::write(dir.join(format!("seed{n:02}")), seed).unwrap();
         }
     }

@@ -61,7 +61,6 @@ const MODULES: &[(&str, &[&str])] = &[
     ("net/firewall", &[]),
     ("net/proxy", &["firewall", "h2_stream"]),
     ("volumes/replication", &[]),
-    ("disk", &[]),
 ];
 
 /// The directories of the store, each with the fields of `Store` that its methods may use.

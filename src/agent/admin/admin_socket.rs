@@ -22,13 +22,13 @@ use skein_net::datapath;
 use skein_net::mesh::Mesh;
 use skein_node::Order;
 
-use crate::agent::doctor::setup::Setup;
-use crate::agent::doctor::survey;
-use crate::agent::host::{clock, pod_fencer};
-use crate::agent::peer::address_book::AddressBook;
-use crate::agent::peer::json_codec;
-use crate::agent::pki::cluster_ca::CaProvider;
-use crate::agent::traffic::RouteFeed;
+use crate::doctor::setup::Setup;
+use crate::doctor::survey;
+use crate::host::{clock, pod_fencer};
+use crate::peer::address_book::AddressBook;
+use crate::peer::json_codec;
+use crate::pki::cluster_ca::CaProvider;
+use crate::traffic::RouteFeed;
 
 use super::upgrade::{self, Upgrader};
 

@@ -8,12 +8,12 @@ use skein_io::safe_fs::ignore_not_found;
 use skein_net::firewall::{Firewall, firewalld};
 use skein_runtime::{device_plugins, docker};
 
-use crate::agent::bootstrap::{component_config, node_identity};
-use crate::agent::host::{clock, pod_fencer, routes};
-use crate::agent::peer::address_book::AddressBook;
-use crate::config::Config;
-use crate::disk::DataDir;
-use crate::disk::identity::IDENTITY;
+use crate::bootstrap::{component_config, node_identity};
+use crate::host::{clock, pod_fencer, routes};
+use crate::peer::address_book::AddressBook;
+use skein_config::Config;
+use skein_disk::DataDir;
+use skein_disk::identity::IDENTITY;
 
 use super::removal;
 

@@ -15,11 +15,11 @@ use skein_object::{Key, Kind, schema};
 use skein_state::store::record::{Body, Record};
 use skein_state::store::{self, Author, Edit, FieldEdit, Store};
 
-use crate::agent::bootstrap::node_identity;
-use crate::agent::host::clock;
-use crate::config::{NODE_PORTS, Settings};
-use crate::disk::identity::REGISTERS;
-use crate::disk::{DirFiles, read_concurrently, registry};
+use crate::bootstrap::node_identity;
+use crate::host::clock;
+use skein_config::{NODE_PORTS, Settings};
+use skein_disk::identity::REGISTERS;
+use skein_disk::{DirFiles, read_concurrently, registry};
 
 use super::join_token;
 

@@ -10,11 +10,11 @@ use skein_base::features::{FIRST_LEVEL, Feature};
 use skein_base::ids::NodeId;
 use skein_consensus::election::Registers;
 
-use crate::agent::bootstrap::node_identity;
-use crate::agent::host::clock;
-use crate::agent::peer::address_book::AddressBook;
-use crate::disk::identity::{IDENTITY, REGISTERS};
-use crate::disk::{DirFiles, Identity, checksummed, registry};
+use crate::bootstrap::node_identity;
+use crate::host::clock;
+use crate::peer::address_book::AddressBook;
+use skein_disk::identity::{IDENTITY, REGISTERS};
+use skein_disk::{DirFiles, Identity, checksummed, registry};
 
 use super::token_addresses::TokenAddresses;
 
@@ -157,7 +157,7 @@ fn registers(dir: &Path) -> anyhow::Result<Registers> {
 ///
 /// # Errors
 /// See [`create`].
-pub(crate) fn identity(dir: &Path) -> anyhow::Result<Identity> {
+pub fn identity(dir: &Path) -> anyhow::Result<Identity> {
     // Opening the files would create the directory.
     if !dir.exists() {
         bail!(no_agent_message(dir));
@@ -180,7 +180,7 @@ fn no_agent_message(dir: &Path) -> String {
 
 #[cfg(test)]
 mod tests {
-    use crate::config::Settings;
+    use skein_config::Settings;
 
     use super::*;
 

@@ -19,10 +19,10 @@ use skein_net::mesh::{Directory, Mesh, Peer, resolve};
 use skein_node::Input;
 use skein_node::message::Message;
 
-use crate::agent::bootstrap::join_handshake;
-use crate::agent::host::reserved_ports;
-use crate::agent::pki::admin_kubeconfig;
-use crate::agent::replace_file;
+use crate::bootstrap::join_handshake;
+use crate::host::reserved_ports;
+use crate::pki::admin_kubeconfig;
+use crate::replace_file;
 
 /// The file that holds the removal message. Without it, the next start would create a new cluster.
 pub const FILE: &str = "removed";
@@ -39,7 +39,7 @@ const CLUSTER_FILE_PREFIXES: [&str; 12] = [
     "addresses",
     "displaced-",
     "damage",
-    crate::agent::driver::grant_file::FILE,
+    crate::driver::grant_file::FILE,
 ];
 /// Interval between removal queries to disconnected members, and the timeout of each.
 const QUERY_INTERVAL: Duration = Duration::from_secs(3);

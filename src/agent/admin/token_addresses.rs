@@ -5,8 +5,8 @@ use std::net::{SocketAddr, SocketAddrV4};
 use skein_base::ids::NodeId;
 use skein_net::mesh::Peer;
 
-use crate::agent::host::dialable;
-use crate::agent::peer::address_book::AddressBook;
+use crate::host::dialable;
+use crate::peer::address_book::AddressBook;
 
 /// Maximum number of advertised and mapped IPv4 addresses. The remaining room is for the issuer's network.
 const MAX_ADVERTISED_IPV4: usize = 6;

@@ -14,12 +14,12 @@ use skein_runtime::docker;
 use skein_state::store;
 use skein_volumes as volumes;
 
-use crate::agent::host::open_files::FileBudgets;
-use crate::agent::host::pod_fencer::{self, DeadlineFile};
-use crate::agent::host::reserved_ports::HISTORY_FILE;
-use crate::agent::host::{address, host_info, links};
-use crate::agent::peer::address_book::AddressBook;
-use crate::config::{Config, DOMAIN, NODE_PORTS};
+use crate::host::open_files::FileBudgets;
+use crate::host::pod_fencer::{self, DeadlineFile};
+use crate::host::reserved_ports::HISTORY_FILE;
+use crate::host::{address, host_info, links};
+use crate::peer::address_book::AddressBook;
+use skein_config::{Config, DOMAIN, NODE_PORTS};
 
 use super::node_identity::BootState;
 
@@ -82,7 +82,7 @@ pub fn node_config(config: &Config, boot: &BootState, address: Ipv4Addr, seeds: 
         advertised_seeds: advertised_seeds(config, boot),
         advertised: config.advertised.clone(),
         discovered: Default::default(),
-        level: crate::agent::admin::upgrade::trial::level(),
+        level: crate::admin::upgrade::trial::level(),
         witness: boot.identity.witness,
         pod_security: config.pod_security,
         dir: std::path::absolute(&config.data).unwrap_or_else(|_| config.data.clone()),
@@ -137,7 +137,7 @@ pub(crate) fn volumes_config(config: &Config) -> volumes::Config {
         bandwidth: config.copy_bandwidth,
         min_free_disk: config.kubelet.min_free_disk,
         kubelet: absolute(&config.kubelet_dir),
-        socket: crate::agent::admin::backup::socket(&config.data),
+        socket: crate::admin::backup::socket(&config.data),
     }
 }
 
@@ -175,7 +175,7 @@ pub(crate) fn data_path(config: &Config, boot: &BootState) -> std::io::Result<da
     let ports_file = Some(std::path::absolute(config.data.join(HISTORY_FILE))?);
     Ok(datapath::Setup {
         key: boot.key.to_bytes(),
-        identity: std::path::absolute(config.data.join(crate::disk::identity::IDENTITY))?,
+        identity: std::path::absolute(config.data.join(skein_disk::identity::IDENTITY))?,
         socket: format!("{SOCKET_DIR}/{network}-{}", config.services.network()).into(),
         domain: DOMAIN.into(),
         firewall: firewall::Config {

@@ -17,9 +17,9 @@ use skein_base::ids::{ClusterId, NodeId};
 use skein_io::{Call, Stream};
 use skein_net::mesh::{self, Directory, Mesh};
 
-use crate::agent::host::{address, routes};
-use crate::config::{Config, KeyStorage};
-use crate::disk::DataDir;
+use crate::host::{address, routes};
+use skein_config::{Config, KeyStorage};
+use skein_disk::DataDir;
 
 use super::join_handshake::{Admitted, Hello, JoinClient, JoinError, format_failures};
 use super::node_identity::{self, Joined};

@@ -30,9 +30,9 @@ use skein_base::ids::{ClusterId, NodeId};
 use skein_base::time::Wall;
 use skein_io::Stream;
 
-use crate::agent::driver::JoinResult;
-use crate::agent::host::clock;
-use crate::agent::peer::json_codec;
+use crate::driver::JoinResult;
+use crate::host::clock;
+use crate::peer::json_codec;
 
 /// The protocol version. Incremented for every change to member messages that older agents cannot understand.
 pub const PROTOCOL: u32 = 1;

@@ -14,19 +14,19 @@ use skein_consensus::election::Register;
 use skein_io::{LogOptions, LogStream, Logs, Meters, Session, SessionChannel, Sessions};
 use skein_net::datapath::DataPathClient;
 
-use crate::agent::admin::join_token;
-use crate::agent::admin::upgrade::Upgrader;
-use crate::agent::bootstrap::join_handshake::JoinServer;
-use crate::agent::bootstrap::node_identity::BootState;
-use crate::agent::driver::JoinResult;
-use crate::agent::driver::frame_reader::{self, PeerInputs};
-use crate::agent::host::clock;
-use crate::agent::peer::address_book::AddressBook;
-use crate::agent::peer::call_server::{CallServer, LocalServices};
-use crate::agent::pki::cluster_ca::CaProvider;
-use crate::config::Settings;
-use crate::disk::identity::REGISTERS;
-use crate::disk::{DirFiles, checksummed, registry};
+use crate::admin::join_token;
+use crate::admin::upgrade::Upgrader;
+use crate::bootstrap::join_handshake::JoinServer;
+use crate::bootstrap::node_identity::BootState;
+use crate::driver::JoinResult;
+use crate::driver::frame_reader::{self, PeerInputs};
+use crate::host::clock;
+use crate::peer::address_book::AddressBook;
+use crate::peer::call_server::{CallServer, LocalServices};
+use crate::pki::cluster_ca::CaProvider;
+use skein_config::Settings;
+use skein_disk::identity::REGISTERS;
+use skein_disk::{DirFiles, checksummed, registry};
 
 use super::*;
 
@@ -114,7 +114,7 @@ impl Cluster {
         };
         let quiet = Config { access_log: Some("off".into()), ..config(dir.path(), "n1") };
         let (data_path, tasks) = (
-            DataPathClient::new(crate::agent::bootstrap::component_config::data_path(&quiet, &boot).unwrap()),
+            DataPathClient::new(crate::bootstrap::component_config::data_path(&quiet, &boot).unwrap()),
             TaskTracker::new(),
         );
         let address_book = watch::Sender::new(address_book).subscribe();
@@ -206,8 +206,7 @@ async fn witness_role_survives_restarts() {
     join(&config, &data, &JoinOptions { token: cluster.token(), witness: true }).await.unwrap();
     for _ in 0..2 {
         let boot = node_identity::load(&mut data.files().unwrap(), &config, clock::now().wall).unwrap();
-        let node =
-            crate::agent::bootstrap::component_config::node_config(&config, &boot, Ipv4Addr::LOCALHOST, Vec::new());
+        let node = crate::bootstrap::component_config::node_config(&config, &boot, Ipv4Addr::LOCALHOST, Vec::new());
         assert!(node.witness && node.kubelet.max_pods == 0);
     }
 }

@@ -2,8 +2,8 @@
 
 use skein_auth::trust::{JoinRequest, Token, TokenId};
 
-use crate::config::Settings;
-use crate::disk::MemoryFiles;
+use skein_config::Settings;
+use skein_disk::MemoryFiles;
 
 use super::*;
 
@@ -329,7 +329,7 @@ fn first_node_recovers_from_wal_if_sole_author() {
 
 #[test]
 fn the_ca_key_is_encrypted_while_the_machines_key_is_in_a_credential() {
-    let config = crate::config::Settings::default().complete("n1").unwrap();
+    let config = skein_config::Settings::default().complete("n1").unwrap();
     let BootState { mut identity, key, .. } = load(&mut MemoryFiles::default(), &config, WALL).unwrap();
     let clear = identity.ca_key.clone();
     // Simulate an identity written by an older build.

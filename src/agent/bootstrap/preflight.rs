@@ -4,8 +4,8 @@ use std::path::{Path, PathBuf};
 
 use ipnet::Ipv4Net;
 
-use crate::agent::host::routes::Route;
-use crate::config::Config;
+use crate::host::routes::Route;
+use skein_config::Config;
 
 /// A problem that prevents the agent from starting.
 #[derive(Debug, thiserror::Error)]

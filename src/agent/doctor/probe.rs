@@ -16,7 +16,7 @@ use tokio::time::timeout;
 use skein_insight::doctor::facts::{Hop, Outcome, Target};
 use skein_net::mesh::resolve;
 
-use crate::agent::host::clock;
+use crate::host::clock;
 
 /// Timeout for all steps at one port.
 const PORT_TIMEOUT: Duration = Duration::from_millis(6_500);

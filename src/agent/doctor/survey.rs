@@ -24,10 +24,10 @@ use skein_routing::members::PUBLIC;
 use skein_routing::site;
 use skein_state::store::Snapshot;
 
-use crate::agent::host::clock;
-use crate::agent::peer::address_book::AddressBook;
-use crate::agent::peer::json_codec;
-use crate::config::API_PORT;
+use crate::host::clock;
+use crate::peer::address_book::AddressBook;
+use crate::peer::json_codec;
+use skein_config::API_PORT;
 
 use super::probe;
 

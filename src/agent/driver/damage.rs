@@ -9,9 +9,9 @@ use skein_base::time::{Mono, Wall};
 use skein_state::store::record::{Body, Record};
 use skein_state::store::{OpenReport, Slot};
 
-use crate::agent::bootstrap::node_identity::SoleAuthor;
-use crate::agent::replace_file;
-use crate::disk::{DataDir, Recovered, read_concurrently};
+use crate::bootstrap::node_identity::SoleAuthor;
+use crate::replace_file;
+use skein_disk::{DataDir, Recovered, read_concurrently};
 
 /// The report's file name in the data directory. It has one line per damaged range.
 pub const FILE: &str = "damage";
@@ -128,7 +128,7 @@ pub fn sole_author_evidence(dir: &DataDir, me: NodeId) -> Option<SoleAuthor> {
 
 #[cfg(test)]
 mod tests {
-    use crate::disk::wal::DamagedRange;
+    use skein_disk::wal::DamagedRange;
 
     use super::*;
 

@@ -3,7 +3,7 @@
 use std::fs::File;
 use std::path::PathBuf;
 
-use crate::agent::replace_file;
+use crate::replace_file;
 
 /// Writes displaced files and retries failed writes.
 pub struct DisplacedFiles {

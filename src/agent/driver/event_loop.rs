@@ -12,7 +12,7 @@ use tokio_util::sync::CancellationToken;
 use skein_node::Input;
 use skein_node::message::Message;
 
-use crate::agent::host::clock;
+use crate::host::clock;
 
 use super::callers::Callers;
 use super::inputs::Inputs;

@@ -19,7 +19,7 @@ use skein_net::mesh::Event;
 use skein_node::Input;
 use skein_node::message::{BadFrame, Message, decode_on};
 
-use crate::agent::peer::call_server::CallServer;
+use crate::peer::call_server::CallServer;
 
 /// Capacity of the queue of mesh events.
 pub const EVENT_QUEUE_CAPACITY: usize = 256;

@@ -5,7 +5,7 @@ use std::path::{Path, PathBuf};
 use skein_auth::trust::ring::KeyEnvelope;
 use skein_node::Input;
 
-use crate::disk::{DirFiles, checksummed};
+use skein_disk::{DirFiles, checksummed};
 
 /// The file's name in the data directory.
 pub const FILE: &str = "grants";

@@ -14,8 +14,8 @@ use skein_node::Input;
 use skein_node::input_order::{Backlog, InputOrder, Source};
 use skein_node::message::Message;
 
-use crate::agent::host::{address, clock};
-use crate::disk::{DiskReport, WalJob};
+use crate::host::{address, clock};
+use skein_disk::{DiskReport, WalJob};
 
 use super::callers::Callers;
 use super::{Driver, ShutdownSignals, stats};

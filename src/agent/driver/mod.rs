@@ -39,8 +39,8 @@ use skein_node::message::frames;
 use skein_node::{Effect, Input, Node};
 use skein_runtime::Runtime;
 
-use crate::agent::peer::address_book::mesh_peer;
-use crate::disk::{DiskReport, VoteWriter, WalJob, WalWriter, WriterKind};
+use crate::peer::address_book::mesh_peer;
+use skein_disk::{DiskReport, VoteWriter, WalJob, WalWriter, WriterKind};
 
 use super::host::pod_fencer::DeadlineFile;
 

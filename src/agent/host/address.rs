@@ -14,8 +14,8 @@ use tokio_util::sync::CancellationToken;
 
 use skein_io::poll;
 
-use crate::agent::bootstrap::startup_wait;
-use crate::agent::peer::address_book::AddressBook;
+use crate::bootstrap::startup_wait;
+use crate::peer::address_book::AddressBook;
 
 use super::dialable::NO_ADDRESS;
 

@@ -10,7 +10,7 @@ use skein_api::ClientFilter;
 use skein_insight::doctor::facts::is_private;
 use skein_net::mesh::Directory;
 
-use crate::config::ApiClients;
+use skein_config::ApiClients;
 
 /// Returns the filter that admits `clients`.
 pub fn of(clients: ApiClients, pods: Ipv4Net, members: watch::Receiver<Arc<Directory>>) -> ClientFilter {

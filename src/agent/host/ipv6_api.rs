@@ -13,8 +13,8 @@ use tokio::time::{sleep, timeout};
 
 use skein_api::{ClientFilter, ConnLimiter, Relay, Relays};
 
-use crate::agent::metrics::kubelet_port::forward;
-use crate::agent::peer::address_book::AddressBook;
+use crate::metrics::kubelet_port::forward;
+use crate::peer::address_book::AddressBook;
 
 /// Delay before a failed bind or accept is retried.
 const RETRY_INTERVAL: Duration = Duration::from_secs(1);

@@ -2,7 +2,7 @@
 
 use std::net::Ipv4Addr;
 
-use crate::agent::bootstrap::node_identity::BootState;
+use crate::bootstrap::node_identity::BootState;
 
 /// Name prefix of the agent's own network interfaces, which an earlier run may have left behind.
 pub const OWN_LINK_PREFIX: &str = "sk";

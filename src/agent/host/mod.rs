@@ -9,8 +9,8 @@ pub(crate) mod dialable;
 #[cfg(target_env = "gnu")]
 pub mod heap;
 pub mod host_info;
-pub(crate) mod ipv6;
-pub(crate) mod ipv6_api;
+pub mod ipv6;
+pub mod ipv6_api;
 pub(crate) mod links;
 #[cfg(all(target_env = "gnu", target_feature = "crt-static"))]
 pub mod nss;
@@ -19,5 +19,5 @@ pub mod open_files;
 pub mod pod_fencer;
 pub(crate) mod port_mapping;
 pub(super) mod reserved_ports;
-pub(crate) mod routes;
+pub mod routes;
 pub(crate) mod static_pods;

@@ -6,7 +6,7 @@ use std::path::Path;
 use skein_object::kinds::{POD, SERVICE};
 use skein_state::store::{Entry, Snapshot};
 
-use crate::config::Config;
+use skein_config::Config;
 
 /// The file in the data directory that holds the port that belongs to the UI.
 pub const UI_FILE: &str = "ui-port";

@@ -11,8 +11,8 @@ use rtnetlink::packet_route::rule::{RuleAction, RuleAttribute};
 
 use skein_net::firewall::stand_in;
 
-use crate::agent::bootstrap::node_identity::BootState;
-use crate::config::Config;
+use crate::bootstrap::node_identity::BootState;
+use skein_config::Config;
 
 use super::links::{OWN_LINK_PREFIX, link_network};
 

@@ -20,7 +20,7 @@ use skein_updates::images::{Answer, CHECK, Container, Reference, Release, State,
 
 use super::Updater;
 use super::registries::{Failure, Holds, Registries};
-use crate::agent::host::clock;
+use crate::host::clock;
 
 /// Maximum number of checks at a time, each of another namespace.
 const MAX_CHECKS: usize = 8;

@@ -15,7 +15,7 @@ use skein_updates::images::{APPLY, MAX_TURN, Switch, Workload};
 use skein_updates::rollback;
 
 use super::Updater;
-use crate::agent::host::clock;
+use crate::host::clock;
 
 /// Maximum number of workloads for which nodes pull at a time.
 const MAX_PULLS: usize = 3;

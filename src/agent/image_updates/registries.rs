@@ -14,7 +14,7 @@ use skein_updates::images::{Reference, Release};
 
 use super::Updater;
 use super::transport::Transport;
-use crate::agent::host::clock;
+use crate::host::clock;
 
 /// Time for which later rounds of checks reuse the answers.
 const ANSWER_LIFETIME: Duration = Duration::from_secs(30);

@@ -20,7 +20,7 @@ use skein_images::{Repository, UpdateStep};
 use skein_runtime::docker::{RegistrySettings, Source};
 
 use super::Updater;
-use crate::agent::peer::tenants::Tenants;
+use crate::peer::tenants::Tenants;
 
 /// Timeout for one request.
 const REQUEST_TIMEOUT: Duration = Duration::from_secs(15);

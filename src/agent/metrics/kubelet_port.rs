@@ -14,7 +14,7 @@ use tokio::task::{AbortHandle, JoinSet};
 
 use skein_api::{ClientFilter, ConnPermit, Relay, Relays};
 
-use crate::config::Config;
+use skein_config::Config;
 
 /// Maximum number of open connections. The API closes idle ones.
 const MAX_CONNECTIONS: usize = 64;

@@ -14,8 +14,8 @@ use skein_base::ids::NodeId;
 use skein_net::mesh::{Directory, Peer};
 use skein_node::{DiscoveredAddresses, PeerAddresses};
 
-use crate::agent::host::dialable;
-use crate::agent::replace_file;
+use crate::host::dialable;
+use crate::replace_file;
 
 /// The file's name in the data directory.
 pub const FILE: &str = "addresses";

@@ -23,12 +23,12 @@ use skein_state::storage::VolumeBinding;
 use skein_state::store::Entry;
 use skein_volumes::VolumeManager;
 
-use crate::agent::admin::upgrade::Upgrader;
-use crate::agent::bootstrap::join_handshake::JoinServer;
-use crate::agent::doctor::survey;
-use crate::agent::pki::cluster_ca::CaProvider;
-use crate::agent::pki::node_certs;
-use crate::agent::ui::Ui;
+use crate::admin::upgrade::Upgrader;
+use crate::bootstrap::join_handshake::JoinServer;
+use crate::doctor::survey;
+use crate::pki::cluster_ca::CaProvider;
+use crate::pki::node_certs;
+use crate::ui::Ui;
 
 use super::address_book::AddressBook;
 use super::api_relay::{MAX_RELAYED, RelayServer};

@@ -16,7 +16,7 @@ use skein_routing::machine::Machine;
 use skein_routing::reader::{ReadSet, Reader};
 use skein_routing::{Routes, grants};
 
-use crate::config::Config;
+use skein_config::Config;
 
 /// The limits on namespaces whose editors are not trusted with the nodes.
 #[derive(Clone)]

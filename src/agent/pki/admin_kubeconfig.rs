@@ -19,9 +19,9 @@ use skein_node::DiscoveredAddresses;
 use skein_object::kinds;
 use skein_state::store::Snapshot;
 
-use crate::agent::host::pod_fencer;
-use crate::agent::peer::address_book::AddressBook;
-use crate::agent::replace_file;
+use crate::host::pod_fencer;
+use crate::peer::address_book::AddressBook;
+use crate::replace_file;
 
 use super::node_certs::CertKeyPair;
 

@@ -4,8 +4,8 @@ use ed25519_dalek::SigningKey;
 
 use skein_base::crypto::EncryptionKey;
 
-use crate::config::KeyStorage;
-use crate::disk::Identity;
+use skein_config::KeyStorage;
+use skein_disk::Identity;
 
 use super::key_store;
 

@@ -13,9 +13,9 @@ use skein_base::ids::NodeId;
 use skein_handle::Handle;
 use skein_node::{CaRotation, Order};
 
-use crate::agent::host::clock;
-use crate::disk::identity::IDENTITY;
-use crate::disk::{DirFiles, Identity, checksummed};
+use crate::host::clock;
+use skein_disk::identity::IDENTITY;
+use skein_disk::{DirFiles, Identity, checksummed};
 
 /// Number of members that sign users' requests. Any member with the key could, but all would write the same object at
 /// once.

@@ -18,7 +18,7 @@ use skein_object::kinds::CERTIFICATE_SIGNING_REQUEST;
 use skein_object::time::KubeTime;
 use skein_state::store::{Change, Entry, Precondition, Snapshot};
 
-use crate::agent::host::clock;
+use crate::host::clock;
 
 use super::cluster_ca::CaProvider;
 

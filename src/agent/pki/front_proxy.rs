@@ -11,7 +11,7 @@ use skein_auth::trust::Ca;
 use skein_auth::trust::ca::FRONT_PROXY_CLIENT;
 use skein_handle::Handle;
 
-use crate::agent::host::clock;
+use crate::host::clock;
 
 use super::cluster_ca::CaProvider;
 

@@ -3,7 +3,7 @@
 use std::io::Write as _;
 use std::process::{Command, Stdio};
 
-use crate::config::KeyStorage;
+use skein_config::KeyStorage;
 
 const STORES: [(KeyStorage, &str, &str); 2] = [(KeyStorage::Host, "host:", "host"), (KeyStorage::Tpm, "tpm:", "tpm2")];
 

@@ -28,11 +28,11 @@ use skein_net::mesh::Directory;
 use skein_object::{Key, kinds};
 use skein_state::store::Snapshot;
 
-use crate::agent::host::changes::{self, Changes};
-use crate::agent::host::{clock, routes};
-use crate::agent::peer::json_codec;
-use crate::config;
-use crate::disk::{Files, checksummed};
+use crate::host::changes::{self, Changes};
+use crate::host::{clock, routes};
+use crate::peer::json_codec;
+use skein_config as config;
+use skein_disk::{Files, checksummed};
 
 use super::at_rest::AtRest;
 use super::cluster_ca::CaProvider;
@@ -425,8 +425,8 @@ mod tests {
     use skein_auth::trust::fixtures::{cluster, id, key, signed_member};
     use skein_net::mesh::Peer;
 
-    use crate::config::KeyStorage;
-    use crate::disk::MemoryFiles;
+    use skein_config::KeyStorage;
+    use skein_disk::MemoryFiles;
 
     use super::*;
 

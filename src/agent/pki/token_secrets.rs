@@ -11,7 +11,7 @@ use skein_control::controllers::Unsigned;
 use skein_handle::Handle;
 use skein_state::store::Entry;
 
-use crate::agent::host::clock;
+use crate::host::clock;
 
 use super::cluster_ca::CaProvider;
 

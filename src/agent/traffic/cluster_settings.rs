@@ -17,8 +17,8 @@ use skein_routing::reader::Reader;
 use skein_routing::settings::store_flags;
 use skein_state::store::Change;
 
-use crate::agent::admin::admin_socket::{self, AdminCommand};
-use crate::agent::admin::join_token;
+use crate::admin::admin_socket::{self, AdminCommand};
+use crate::admin::join_token;
 
 pub use skein_routing::settings::{NAMESPACE, Setting};
 
@@ -46,7 +46,7 @@ pub fn check_ranges(dir: &Path, setting: Setting, value: &str) -> anyhow::Result
         return Ok(());
     }
     let (identity, pool) = (join_token::identity(dir)?, value.parse::<Pool>().map_err(|why| anyhow!(why))?);
-    let pods = identity.pods.map_or_else(|| crate::config::PODS.parse(), Ok)?;
+    let pods = identity.pods.map_or_else(|| skein_config::PODS.parse(), Ok)?;
     ensure!(
         !pool.iter().any(|address| pods.contains(&address) || identity.service_range.contains(&address)),
         "lan-addresses {value:?}: a range overlaps that of the pods or Services"

@@ -30,7 +30,7 @@ use skein_routing::{self as routing, Routes};
 use skein_runtime::Traffic;
 use skein_state::storage::Volume;
 
-use crate::config::{Config, DOMAIN};
+use skein_config::{Config, DOMAIN};
 
 use super::{Derived, StatusWriter, derive_value};
 

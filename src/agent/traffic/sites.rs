@@ -18,7 +18,7 @@ use skein_routing::reader::Reader;
 use skein_routing::site::{self, Observation, Relabel};
 use skein_state::store::Snapshot;
 
-use crate::agent::host::clock;
+use crate::host::clock;
 
 /// Pause before each pass, in which the connections of a join or a move come up together.
 const DEBOUNCE: Duration = Duration::from_millis(500);

@@ -21,8 +21,8 @@ use skein_routing::status::{self, warning};
 use skein_routing::{self as routing, host_listeners, members};
 use skein_state::store::{Change, Entry, Snapshot};
 
-use crate::agent::host::clock;
-use crate::config::Config;
+use crate::host::clock;
+use skein_config::Config;
 
 /// Delay before retrying a refused change.
 const RETRY_INTERVAL: Duration = Duration::from_secs(1);

@@ -6,9 +6,9 @@ use std::path::{Path, PathBuf};
 
 use clap::{Parser as _, Subcommand as _};
 
-use crate::cli::repository::RepositoryArgs;
-use crate::cli::status::Format;
-use crate::cli::{self, Cli, DataDirArgs, hints};
+use crate::repository::RepositoryArgs;
+use crate::status::Format;
+use crate::{Cli, DataDirArgs, hints};
 
 use super::{generations, schedule};
 
@@ -77,7 +77,7 @@ enum Command {
 /// Runs the command.
 pub fn run(args: Args, settings_file: Option<PathBuf>) -> anyhow::Result<()> {
     let Args { command, file, volumes, key, data } = args;
-    let dir = cli::resolve_data_dir(DataDirArgs { data }, settings_file)?;
+    let dir = crate::resolve_data_dir(DataDirArgs { data }, settings_file)?;
     match command {
         None => {
             file.map_or(Ok(()), |file| super::create(&dir, &file, key.as_deref()))?;
@@ -104,7 +104,7 @@ pub fn arguments() -> Vec<OsString> {
     for (index, word) in after_backup.filter(|(_, word)| word.to_str().is_some_and(Command::has_subcommand)) {
         let (mut changed, file) = (given.clone(), Path::new(".").join(word));
         changed[index] = file.clone().into();
-        if let Ok(Cli { command: cli::Command::Backup(args), .. }) = Cli::try_parse_from(&changed)
+        if let Ok(Cli { command: crate::Command::Backup(args), .. }) = Cli::try_parse_from(&changed)
             && (args.command.is_none() && args.file.as_ref() == Some(&file))
             && (args.key.is_some() || args.volumes.is_some() || is_backup(&file))
         {

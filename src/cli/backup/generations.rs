@@ -11,10 +11,10 @@ use skein_backup::Generation;
 use skein_insight::text::{count, printable};
 use skein_updates::backups::{self, Schedule};
 
-use crate::agent::host::clock;
-use crate::cli::progress;
-use crate::cli::repository::{self, Opened, RepositoryArgs};
-use crate::cli::status::Format;
+use crate::progress;
+use crate::repository::{self, Opened, RepositoryArgs};
+use crate::status::Format;
+use skein_agent::host::clock;
 
 /// One schedule or repository, in both output formats.
 #[derive(Default)]

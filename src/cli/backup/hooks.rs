@@ -12,8 +12,8 @@ use skein_insight::text::{duration, items, printable, string};
 use skein_io::channel::{STATUS, STDERR};
 use skein_updates::backups::{Hook, MAX_HOOK_TIMEOUT};
 
-use crate::cli::client::{self, Client};
-use crate::cli::repository::local_client;
+use crate::client::{self, Client};
+use crate::repository::local_client;
 
 /// Maximum length of the end of a hook's standard error that is quoted.
 const MAX_QUOTED_BYTES: usize = 300;

@@ -15,11 +15,11 @@ use skein_state::storage::PRIMARY;
 use skein_updates::backups::layout::{CONTENTS_FILE, Contents, STATE_FILE, SavedVolume, manifest_path};
 use skein_updates::backups::{self, Location, Outcome, Schedule};
 
-use crate::agent::admin::backup::{self, capture};
-use crate::agent::admin::join_token;
-use crate::agent::backups::child::{self, Input};
-use crate::agent::host::clock;
-use crate::cli::repository::Opened;
+use crate::repository::Opened;
+use skein_agent::admin::backup::{self, capture};
+use skein_agent::admin::join_token;
+use skein_agent::backups::child::{self, Input};
+use skein_agent::host::clock;
 
 use super::hooks;
 use super::updated::Baseline;

@@ -13,11 +13,11 @@ use skein_base::features::Feature;
 use skein_insight::text::printable;
 use skein_updates::backups::{self, LABEL, PREFIX, REQUEST, Schedule, Settings, set_setting, setting};
 
-use crate::agent::admin::join_token;
-use crate::agent::backups::{WITNESS_ROLE, is_reachable};
-use crate::agent::host::clock;
-use crate::cli::repository::{self, CredentialArgs, Opened, SECRETS, local_client};
-use crate::cli::{client, progress};
+use crate::repository::{self, CredentialArgs, Opened, SECRETS, local_client};
+use crate::{client, progress};
+use skein_agent::admin::join_token;
+use skein_agent::backups::{WITNESS_ROLE, is_reachable};
+use skein_agent::host::clock;
 
 /// Poll interval while waiting for a run.
 const POLL_INTERVAL: Duration = Duration::from_millis(300);

@@ -11,8 +11,8 @@ use skein_insight::text::{items, string};
 use skein_state::storage::VolumeBinding;
 use skein_updates::checkpoint;
 
-use crate::cli::client;
-use crate::cli::repository::local_client;
+use crate::client;
+use crate::repository::local_client;
 
 /// The newest checkpoint of each volume binding at the start of a backup.
 pub struct Baseline(BTreeMap<String, i64>);

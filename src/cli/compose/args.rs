@@ -2,7 +2,7 @@
 
 use std::path::PathBuf;
 
-use crate::cli::connection::ConnectionArgs;
+use crate::connection::ConnectionArgs;
 
 /// The arguments of `agent compose`.
 #[derive(clap::Args)]

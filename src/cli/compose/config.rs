@@ -11,7 +11,7 @@ use skein_compose::convert::{self, Conversion, names};
 use skein_compose::load::{self, Format, Options};
 use skein_insight::text::{items, string};
 
-use crate::cli::findings;
+use crate::findings;
 
 use super::args::{Config, Output};
 use super::report;

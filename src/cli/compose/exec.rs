@@ -15,7 +15,7 @@ use skein_insight::text::{items, printable, string};
 use skein_io::MAX_CHUNK_BYTES;
 use skein_io::channel::{CLOSE, RESIZE, STATUS, STDERR, STDIN, STDOUT};
 
-use crate::cli::client::WebSocket;
+use crate::client::WebSocket;
 
 use super::args::Exec;
 use super::namespace::Namespace;

@@ -21,8 +21,8 @@ use skein_runtime::docker::local::escape;
 use skein_state::storage::IMPORT;
 use skein_volumes::import::{DONE, READY, pack};
 
-use crate::cli::client::Client;
-use crate::cli::progress::Progress;
+use crate::client::Client;
+use crate::progress::Progress;
 
 /// The field manager of the import's annotations. They must outlast an `up` that knows nothing of the import.
 const IMPORT_MANAGER: &str = "skein-import";

@@ -16,7 +16,7 @@ use skein_compose::Project;
 use skein_compose::load::units;
 use skein_insight::text::{printable, string};
 
-use crate::cli::client::{self, JSON};
+use crate::client::{self, JSON};
 
 use super::args::Logs;
 use super::namespace::Namespace;

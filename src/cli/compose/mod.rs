@@ -40,7 +40,7 @@ use anyhow::ensure;
 use skein_compose::convert::Target;
 use skein_compose::load::Options;
 
-use crate::config::Settings;
+use skein_config::Settings;
 
 use self::args::{Command, Convert};
 use self::namespace::Namespace;
@@ -71,13 +71,13 @@ pub fn run(args: &Args, settings_file: Option<PathBuf>) -> anyhow::Result<u8> {
 
 fn connect(args: &Args, options: Options, settings_file: Option<PathBuf>) -> anyhow::Result<Session> {
     // Only root may be able to read the default file.
-    let settings = Settings::read(settings_file.as_deref().unwrap_or(Path::new(crate::config::FILE)));
+    let settings = Settings::read(settings_file.as_deref().unwrap_or(Path::new(skein_config::FILE)));
     let is_plain = !std::io::stdout().is_terminal() || std::env::var_os("NO_COLOR").is_some();
     Ok(Session {
         client: args.connection.client(settings_file.clone())?,
         options,
         data_dir: args.connection.data_dir(settings_file)?,
-        docker_socket: settings.ok().and_then(|it| it.docker).unwrap_or_else(|| crate::config::DOCKER.into()),
+        docker_socket: settings.ok().and_then(|it| it.docker).unwrap_or_else(|| skein_config::DOCKER.into()),
         dry_run: args.dry_run,
         colour: args.ansi.as_deref().filter(|&when| when != "auto").map_or(!is_plain, |when| when == "always"),
     })

@@ -8,7 +8,7 @@ use serde_json::{Value, json};
 use skein_compose::convert::names;
 use skein_insight::text::{quote, string};
 
-use crate::cli::client::{Client, JSON};
+use crate::client::{Client, JSON};
 
 use super::objects::{self, Kind, SUPPORTING, WORKLOADS};
 use super::record;

@@ -9,7 +9,7 @@ use skein_compose::convert::{self, Conversion, Target, names};
 use skein_insight::text::string;
 use skein_routing::networks::NETWORK_PREFIX;
 
-use crate::cli::client::APPLY_PATCH;
+use crate::client::APPLY_PATCH;
 
 use super::namespace::Namespace;
 use super::source::{self, entries};

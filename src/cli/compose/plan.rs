@@ -8,7 +8,7 @@ use serde_json::Value;
 use skein_compose::convert::names;
 use skein_insight::text::{count, printable, string};
 
-use crate::cli::client::APPLY_PATCH;
+use crate::client::APPLY_PATCH;
 
 use super::namespace::Namespace;
 use super::objects::{self, CLAIM};

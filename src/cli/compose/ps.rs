@@ -8,7 +8,7 @@ use serde_json::{Value, json};
 use skein_compose::Project;
 use skein_insight::text::{self, items, printable, string};
 
-use crate::cli::findings;
+use crate::findings;
 
 use super::args::Ps;
 use super::namespace::Namespace;

@@ -6,7 +6,7 @@ use skein_compose::convert::Target;
 use skein_compose::load::Options;
 use skein_runtime::docker::local::LocalDocker;
 
-use crate::cli::client::Client;
+use crate::client::Client;
 
 /// The inputs of a command, apart from its own flags.
 pub struct Session {

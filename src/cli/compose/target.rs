@@ -9,8 +9,8 @@ use skein_compose::Project;
 use skein_compose::convert::{Node, Target};
 use skein_insight::text::{items, string};
 
-use crate::agent::admin::join_token;
-use crate::cli::client::Client;
+use crate::client::Client;
+use skein_agent::admin::join_token;
 
 use super::namespace::{Namespace, list_everywhere, list_if_allowed};
 use super::objects::{self, CLAIM};

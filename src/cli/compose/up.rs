@@ -9,7 +9,7 @@ use serde_json::Value;
 use skein_compose::convert::{self, Conversion, Target, names};
 use skein_insight::text::string;
 
-use crate::agent::admin::join_token;
+use skein_agent::admin::join_token;
 
 use super::args::{Build, Up};
 use super::attach::{self, Interrupts};

@@ -9,7 +9,7 @@ use skein_insight::rollback::Progress;
 use skein_insight::text::{printable, string};
 use skein_updates::rollback::{Phase, Policy};
 
-use crate::cli::rollback::{BLOCKED_TIMEOUT, POLL_INTERVAL, Subject, describe};
+use crate::rollback::{BLOCKED_TIMEOUT, POLL_INTERVAL, Subject, describe};
 
 use super::namespace::Namespace;
 use super::plan::{Action, Plan};

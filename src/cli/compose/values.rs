@@ -9,7 +9,7 @@ use skein_base::features::Feature;
 use skein_compose::convert::{Secrecy, Target, names};
 use skein_updates::rollback::{Policy, version};
 
-use crate::cli::client::Client;
+use crate::client::Client;
 
 use super::namespace::Namespace;
 use super::selection::Selection;

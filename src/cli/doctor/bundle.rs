@@ -16,11 +16,11 @@ use skein_insight::doctor::facts::{Agent, Observed};
 use skein_insight::doctor::redact::Scrubber;
 use skein_insight::doctor::{Check, Facts};
 
-use crate::agent::doctor::setup::Setup;
-use crate::agent::host::clock;
-use crate::cli::client::Client;
-use crate::cli::{kubeconfig, status, version};
-use crate::config::Config;
+use crate::client::Client;
+use crate::{kubeconfig, status, version};
+use skein_agent::doctor::setup::Setup;
+use skein_agent::host::clock;
+use skein_config::Config;
 
 use super::bounded::{HOST_TIMEOUT, blocking, observe, output};
 use super::render;

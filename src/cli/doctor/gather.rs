@@ -13,17 +13,17 @@ use skein_auth::trust::{Invitation, Role};
 use skein_insight::doctor::facts::{Agent, Answer, Facts, Link, LinkKind, Observed, Target, TokenFacts, is_private};
 use skein_net::mesh::LinkStatus;
 
-use crate::agent::admin::admin_socket::{self, AdminCommand, Unanswered};
-use crate::agent::admin::{join_token, removal};
-use crate::agent::bootstrap::preflight;
-use crate::agent::doctor::setup::Setup;
-use crate::agent::doctor::{probe, survey};
-use crate::agent::host::{address, ipv6};
-use crate::agent::links;
-use crate::agent::peer::address_book::AddressBook;
-use crate::config::{API_PORT, ApiClients, Config, MESH_PORT, Settings};
-use crate::disk::Identity;
-use crate::disk::identity::IDENTITY;
+use skein_agent::admin::admin_socket::{self, AdminCommand, Unanswered};
+use skein_agent::admin::{join_token, removal};
+use skein_agent::bootstrap::preflight;
+use skein_agent::doctor::setup::Setup;
+use skein_agent::doctor::{probe, survey};
+use skein_agent::host::{address, ipv6};
+use skein_agent::links;
+use skein_agent::peer::address_book::AddressBook;
+use skein_config::{API_PORT, ApiClients, Config, MESH_PORT, Settings};
+use skein_disk::Identity;
+use skein_disk::identity::IDENTITY;
 
 use super::{bounded, host};
 

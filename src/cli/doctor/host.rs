@@ -14,9 +14,9 @@ use tokio::net::{UdpSocket, UnixStream};
 use skein_insight::doctor::facts::{Disk, Dns, Docker, Facts, Firewall, Kernel, Observed, Port, Space};
 use skein_insight::text::{items, string};
 
-use crate::agent::bootstrap::preflight;
-use crate::agent::host::{clock, routes};
-use crate::config::Config;
+use skein_agent::bootstrap::preflight;
+use skein_agent::host::{clock, routes};
+use skein_config::Config;
 
 use super::bounded::{HOST_TIMEOUT, blocking, observe, output};
 

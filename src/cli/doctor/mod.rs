@@ -15,7 +15,7 @@ use skein_auth::trust::Invitation;
 use skein_insight::doctor::{Check, Status, judge};
 use skein_insight::text::count;
 
-use crate::config::{ConfigError, DATA, Settings};
+use skein_config::{ConfigError, DATA, Settings};
 
 use super::progress::Progress;
 use super::status::Format;
@@ -93,7 +93,7 @@ fn config_problem(error: String) -> Check {
 fn collect(
     request: &gather::Request,
     with_bundle: bool,
-) -> anyhow::Result<(skein_insight::doctor::Facts, crate::config::Config, bundle::Parts)> {
+) -> anyhow::Result<(skein_insight::doctor::Facts, skein_config::Config, bundle::Parts)> {
     let _progress = Progress::start("Checking this machine and its paths");
     let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build()?;
     let parts = async { if with_bundle { bundle::collect(&request.data).await } else { bundle::Parts::new() } };

@@ -8,7 +8,7 @@ use serde_json::{Value, json};
 use skein_insight::doctor::{Check, Status};
 use skein_insight::text::count;
 
-use crate::cli::status::Format;
+use crate::status::Format;
 
 /// Formats the checks in `format`, with colours if standard output is a terminal.
 pub fn for_stdout(node: &str, checks: &[Check], format: Format) -> String {

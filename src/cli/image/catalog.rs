@@ -9,7 +9,7 @@ use serde_json::Value;
 
 use skein_insight::text::{items, string};
 
-use crate::cli::client::Client;
+use crate::client::Client;
 
 /// The API's path of the catalog.
 pub const PATH: &str = "/skein.dev/images";

@@ -11,7 +11,7 @@ use serde_json::Value;
 use skein_insight::text::{self, count, items, printable, string};
 use skein_runtime::docker::local::LocalDocker;
 
-use crate::config::{self, Settings};
+use skein_config::{self as config, Settings};
 
 use super::client::Client;
 use super::connection::ConnectionArgs;

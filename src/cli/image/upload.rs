@@ -16,8 +16,8 @@ use skein_images::{Blob, Blobs, Image, archive};
 use skein_insight::text::{count, items, printable, string};
 use skein_runtime::docker::local::LocalDocker;
 
-use crate::cli::client::{self, Client};
-use crate::cli::progress::Progress;
+use crate::client::{self, Client};
+use crate::progress::Progress;
 
 use super::catalog::{self, PATH, short, size};
 

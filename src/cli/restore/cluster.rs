@@ -12,9 +12,9 @@ use skein_insight::text::{items, string};
 use skein_object::{Key, Kind, kinds};
 use skein_updates::restore::{Item, Objects};
 
-use crate::cli::client::{Client, JSON};
-use crate::cli::compose::import::{self, Archive};
-use crate::cli::progress::Progress;
+use crate::client::{Client, JSON};
+use crate::compose::import::{self, Archive};
+use crate::progress::Progress;
 
 /// The field manager of a restore's writes.
 pub const MANAGER: &str = "skein-restore";

@@ -12,8 +12,8 @@ use anyhow::{Context as _, bail, ensure};
 
 use skein_updates::restore::{self, Request, parse_target};
 
-use crate::agent::admin::backup::generation::SavedGeneration;
-use crate::config::Settings;
+use skein_agent::admin::backup::generation::SavedGeneration;
+use skein_config::Settings;
 
 use super::client::Client;
 use super::repository::RepositoryArgs;

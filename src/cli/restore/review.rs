@@ -5,7 +5,7 @@ use hyper::{Method, StatusCode};
 use skein_insight::text::printable;
 use skein_updates::restore::{Action, Item, Objects, Plan, Step, as_update, release_addresses};
 
-use crate::cli::prompt;
+use crate::prompt;
 
 use super::cluster::{Cluster, collection, path, status_of};
 use super::source::Source;

@@ -8,13 +8,13 @@ use skein_backup::{Generation, Repository};
 use skein_object::{Key, kinds};
 use skein_updates::restore::{Objects, Request, RestoreError, Selection, is_excluded, select, volume_of};
 
-use crate::agent::admin::backup::generation::SavedGeneration;
-use crate::agent::admin::backup::{BackupDir, objects};
-use crate::agent::admin::join_token;
-use crate::cli::compose::import::{self, Archive};
-use crate::cli::progress;
+use crate::compose::import::{self, Archive};
+use crate::progress;
+use skein_agent::admin::backup::generation::SavedGeneration;
+use skein_agent::admin::backup::{BackupDir, objects};
+use skein_agent::admin::join_token;
 
-pub use crate::agent::admin::backup::STATE;
+pub use skein_agent::admin::backup::STATE;
 
 /// An open backup.
 pub struct Source {

@@ -9,7 +9,7 @@ use skein_object::{Key, kinds};
 use skein_state::storage::IMPORT;
 use skein_updates::restore::{Item, Objects, Plan, Transfer, pods_using, staging, volume_of};
 
-use crate::cli::progress;
+use crate::progress;
 
 use super::cluster::{Cluster, wait};
 use super::source::Source;

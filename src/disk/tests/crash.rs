@@ -6,10 +6,10 @@ use std::rc::Rc;
 
 use skein_base::ids::PersistId;
 
-use crate::disk::memory::{MemoryFiles, Tail};
-use crate::disk::wal::Wal;
-use crate::disk::writer::{DiskReport, WalJob, WriterState};
-use crate::disk::{Files, checksummed};
+use crate::memory::{MemoryFiles, Tail};
+use crate::wal::Wal;
+use crate::writer::{DiskReport, WalJob, WriterState};
+use crate::{Files, checksummed};
 
 /// Returns a record long enough to span sectors and be torn in interesting places.
 fn record(n: u64) -> Vec<u8> {

@@ -1,9 +1,9 @@
 //! Exhaustive corruption tests: flips each byte of a small WAL, truncates each file at every offset, and deletes each
 //! file.
 
-use crate::disk::memory::MemoryFiles;
-use crate::disk::wal::{Recovered, Wal};
-use crate::disk::{Files, checksummed};
+use crate::memory::MemoryFiles;
+use crate::wal::{Recovered, Wal};
+use crate::{Files, checksummed};
 
 fn record(n: usize) -> Vec<u8> {
     format!("record {n} {}", "y".repeat(20 + n * 13 % 90)).into_bytes()

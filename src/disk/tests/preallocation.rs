@@ -1,9 +1,9 @@
 //! Preallocated zeros neither hide damage nor turn a torn write into damage.
 
-use crate::disk::frame::SECTOR_BYTES;
-use crate::disk::memory::MemoryFiles;
-use crate::disk::wal::{Recovered, Wal, read_concurrently};
-use crate::disk::{DirFiles, Files};
+use crate::frame::SECTOR_BYTES;
+use crate::memory::MemoryFiles;
+use crate::wal::{Recovered, Wal, read_concurrently};
+use crate::{DirFiles, Files};
 
 const SEGMENT: &str = "000000000001.log";
 

@@ -10,7 +10,7 @@ use skein_backup::{Claim, Entry, EntryKind, Generation, Reader};
 use skein_updates::backups::layout::{CONTENTS_FILE, Contents, STATE_FILE};
 use skein_volumes::import::{self, Member, Packer};
 
-use crate::config::Config;
+use skein_config::Config;
 
 use super::{RestoreReport, file, restore_state};
 

@@ -14,10 +14,10 @@ use skein_base::crypto::{EncryptionKey, KeyId};
 use skein_node::keys_in;
 use skein_state::store::SecretKeys;
 
-use crate::agent::admin::join_token;
-use crate::agent::bootstrap::node_identity;
-use crate::disk::identity::REGISTERS;
-use crate::disk::{DirFiles, registry};
+use crate::admin::join_token;
+use crate::bootstrap::node_identity;
+use skein_disk::identity::REGISTERS;
+use skein_disk::{DirFiles, registry};
 
 const LABEL: &str = "backup";
 

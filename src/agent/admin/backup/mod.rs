@@ -29,16 +29,16 @@ use skein_object::{Key, kinds};
 use skein_state::store::record::{Body, Record};
 use skein_state::store::{self, Slot};
 
-use crate::config::Config;
-use crate::disk::identity::{REGISTERS, VOTE};
-use crate::disk::{DataDir, DirFiles, Files, Vote, Wal, checksummed, read_concurrently, registry};
+use skein_config::Config;
+use skein_disk::identity::{REGISTERS, VOTE};
+use skein_disk::{DataDir, DirFiles, Files, Vote, Wal, checksummed, read_concurrently, registry};
 
 pub use file::{BackupError, Header};
 pub(crate) use keys::keys;
 pub use skein_volumes::backup::BackupDir;
 
-use crate::agent::bootstrap::{component_config, node_identity};
-use crate::agent::host::clock;
+use crate::bootstrap::{component_config, node_identity};
+use crate::host::clock;
 
 use super::join_token;
 
@@ -123,7 +123,7 @@ fn export(dir: &Path, key: Option<&Path>) -> anyhow::Result<(BackupReport, Vec<V
 
 /// Returns the path of the socket on which a data directory's agent serves volume backups.
 pub fn socket(dir: &Path) -> PathBuf {
-    crate::agent::host::pod_fencer::runtime_dir(dir).join("volumes.sock")
+    crate::host::pod_fencer::runtime_dir(dir).join("volumes.sock")
 }
 
 /// Drops superseded records from `log` and counts live objects by kind. Records that cannot be parsed are kept.

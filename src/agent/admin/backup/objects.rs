@@ -10,7 +10,7 @@ use skein_base::ids::NodeId;
 use skein_state::store::{self, SecretKeys, Store};
 use skein_updates::restore::Objects;
 
-use crate::agent::host::clock;
+use crate::host::clock;
 
 use super::{Header, file, keys};
 

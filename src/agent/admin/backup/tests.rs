@@ -8,9 +8,9 @@ use tempfile::TempDir;
 use skein_object::{Key, kinds};
 use skein_state::store::{Author, Change, Store};
 
-use crate::agent::admin::history;
-use crate::agent::bootstrap::node_identity::{self as founding, BootState};
-use crate::config::Settings;
+use crate::admin::history;
+use crate::bootstrap::node_identity::{self as founding, BootState};
+use skein_config::Settings;
 
 use super::*;
 

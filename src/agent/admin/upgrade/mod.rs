@@ -27,9 +27,9 @@ use skein_base::features;
 use skein_handle::Handle;
 use skein_io::safe_fs::ignore_not_found;
 
-use crate::agent::host::host_info;
-use crate::agent::peer::json_codec;
-use crate::config::{AcceptBuilds, Config};
+use crate::host::host_info;
+use crate::peer::json_codec;
+use skein_config::{AcceptBuilds, Config};
 
 use super::join_token;
 

@@ -22,7 +22,7 @@ use tokio::time::{Instant, interval, sleep_until, timeout};
 
 use skein_base::features;
 
-use crate::agent::host::pod_fencer;
+use crate::host::pod_fencer;
 
 const ROLE_VARIABLE: &str = "SKEIN_TRIAL";
 /// Maximum duration of a trial.

@@ -18,7 +18,7 @@ use tokio_util::sync::CancellationToken;
 use skein_net::mesh::Surroundings;
 use skein_node::DiscoveredAddresses;
 
-use crate::config::PortMapping;
+use skein_config::PortMapping;
 
 use super::{address, dialable, routes};
 use protocols::{Lease, Request};

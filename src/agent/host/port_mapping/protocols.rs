@@ -15,7 +15,7 @@ use igd_next::{AddPortError, GetExternalIpError, SearchOptions};
 
 use skein_insight::text::printable;
 
-use crate::config::PortMapping;
+use skein_config::PortMapping;
 
 /// The requested lifetime. A mapping outlasts a crashed agent by this long.
 const LIFETIME_SECS: u32 = 600;

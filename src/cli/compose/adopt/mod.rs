@@ -26,7 +26,7 @@ use skein_compose::convert::Conversion;
 use skein_insight::text::{items, quote, string};
 use skein_runtime::docker::local::{LocalDocker, escape};
 
-use crate::cli::client::Client;
+use crate::client::Client;
 
 use super::import::{Claims, say};
 use super::{build, objects, source};

@@ -11,7 +11,7 @@ use skein_insight::text::{items, string};
 use skein_runtime::docker::local::LocalDocker;
 use skein_state::storage::IMPORT;
 
-use crate::cli::client::Client;
+use crate::client::Client;
 
 use super::super::build::pushed;
 use super::super::import::{has_volume, say};

@@ -18,8 +18,8 @@ use skein_compose::convert::names::image_name;
 use skein_insight::text::{items, printable, quote, string};
 use skein_runtime::docker::local::LocalDocker;
 
-use crate::cli::client::Client;
-use crate::cli::image;
+use crate::client::Client;
+use crate::image;
 
 use super::import::say;
 

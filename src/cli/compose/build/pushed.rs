@@ -5,7 +5,7 @@ use serde_json::{Value, json};
 use skein_insight::text::{items, string, time};
 use skein_runtime::docker::local::escape;
 
-use crate::cli::client::Client;
+use crate::client::Client;
 
 use super::super::namespace::{is_allowed, list_if_allowed};
 

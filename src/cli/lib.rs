@@ -43,13 +43,15 @@ use std::process::ExitCode;
 use clap::{Args as _, CommandFactory as _, Parser, Subcommand};
 use tracing_subscriber::EnvFilter;
 
-use crate::agent;
-use crate::agent::admin::admin_socket::AdminCommand;
-use crate::config::{Config, Settings};
+use skein_agent as agent;
+use skein_agent::admin::admin_socket::AdminCommand;
+use skein_config::{Config, Settings};
+
+const ABOUT: &str = "A peer-to-peer, masterless container orchestrator that speaks Kubernetes";
 
 /// Skein: a masterless container orchestrator. Every machine runs this one program.
 #[derive(Parser)]
-#[command(name = "agent", version, about, propagate_version = true, subcommand_required = true)]
+#[command(name = "agent", version, about = ABOUT, propagate_version = true, subcommand_required = true)]
 struct Cli {
     #[command(subcommand)]
     command: Command,
@@ -349,10 +351,10 @@ pub fn main() -> ExitCode {
         Command::Join { token, witness, settings, log_json } => {
             up(settings, Some(agent::JoinOptions { token, witness }), false, log_json, cli.config)
         }
-        Command::Install { .. } if cli.config.as_ref().is_some_and(|file| file != crate::config::FILE) => {
+        Command::Install { .. } if cli.config.as_ref().is_some_and(|file| file != skein_config::FILE) => {
             Err(anyhow::anyhow!(
                 "the service reads {}: put the settings there instead of passing --config",
-                crate::config::FILE
+                skein_config::FILE
             ))
         }
         Command::Install { token, witness, settings } => complete(settings, None).and_then(|config| {
@@ -501,11 +503,11 @@ fn log_to<W: std::io::Write>(writer: impl Fn() -> W + Send + Sync + 'static, jso
 }
 
 fn from_file(file: Option<PathBuf>) -> anyhow::Result<Settings> {
-    let file = file.or_else(|| Some(PathBuf::from(crate::config::FILE)).filter(|file| file.exists()));
+    let file = file.or_else(|| Some(PathBuf::from(skein_config::FILE)).filter(|file| file.exists()));
     Ok(file.map(|path| Settings::read(&path)).transpose()?.unwrap_or_default())
 }
 
 fn resolve_data_dir(args: DataDirArgs, file: Option<PathBuf>) -> anyhow::Result<PathBuf> {
     let configured = from_file(file)?.data;
-    Ok(args.data.or(configured).unwrap_or_else(|| crate::config::DATA.into()))
+    Ok(args.data.or(configured).unwrap_or_else(|| skein_config::DATA.into()))
 }

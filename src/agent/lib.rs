@@ -35,9 +35,9 @@ use tokio_util::task::TaskTracker;
 use skein_base::features;
 use skein_handle::Handle;
 
-use crate::config::Config;
-use crate::disk::DataDir;
-use crate::disk::identity::IDENTITY;
+use skein_config::Config;
+use skein_disk::DataDir;
+use skein_disk::identity::IDENTITY;
 
 use admin::{backup, removal, upgrade};
 pub use bootstrap::join::JoinOptions;

@@ -5,114 +5,24 @@
 //! restart loses nothing.
 //!
 //! - [`Server`] handles TLS and connections. [`Api`] handles single requests, with or without TLS.
-//! - A path is parsed into a [`routes::Route`], and a method and a route select a verb.
-//! - Every error is a [`status::Status`]. No other part of the crate deals with the API's HTTP codes.
+//! - A path is parsed into a [`serving::routes::Route`], and a method and a route select a verb.
+//! - Every error is a [`serving::status::Status`]. No other part of the crate deals with the API's HTTP codes.
 //!
-//! The modules form layers, and each imports only from lower ones:
-//!
-//! ```text
-//! server                                                    connections
-//! dispatch                                                  request routing
-//! what_if                                                   operations on a copy of the state
-//! verbs, classes, pod_security, quota                       operations on objects
-//! admission, aggregator, components, health, kubelet, metrics
-//! embedded, ui_login                                        the web UI's access
-//! adapters, builtin_objects
-//! aggregator_client
-//! auth_request, conversion, forward, impersonate, insight, notifier, outbound_service, sessions
-//! authorize, logs, prometheus_node, proxied, websocket      handlers that need an Api
-//! state                                                     Api and Call
-//! prometheus
-//! audit, flow_control, oidc, watch
-//! converter
-//! outbound, protobuf, spdy
-//! discovery, openapi, present, request_info, revocation     responses and their parts
-//! aggregated, auth, body, filter, respond, routes, table
-//! authenticate, charges, containers, errors, lists, negotiate, params, socket
-//! clock, crds, hooks, relays, status, tls, unstored, version                 basic types
-//! ```
+//! The directories group the modules by topic. No module imports one that imports it, which `tests/imports` checks.
 
 #![allow(clippy::disallowed_methods, clippy::disallowed_types)]
 
-mod adapters;
 mod admission;
-mod aggregated;
-mod aggregator;
-mod aggregator_client;
-mod audit;
 mod auth;
-mod auth_request;
-mod authenticate;
-mod authorize;
-mod body;
-mod builtin_objects;
-mod bundle_verifier;
-mod charges;
-mod classes;
-mod clock;
-mod components;
-mod containers;
-mod conversion;
-mod converter;
-mod crds;
 mod discovery;
-mod dispatch;
-mod embedded;
-mod errors;
-mod filter;
-mod flow_control;
-mod forward;
-mod grants;
-mod health;
-mod hooks;
-mod images;
-mod images_store;
-mod impersonate;
-mod insight;
-mod k3s;
-mod kubelet;
-mod lists;
-mod logs;
-mod metrics;
-mod negotiate;
-mod notifier;
-mod oidc;
-mod openapi;
-mod outbound;
-mod outbound_service;
-mod params;
-mod pod_security;
-mod present;
-mod prometheus;
-mod prometheus_node;
-mod protobuf;
-mod proxied;
-mod quota;
-mod relays;
-mod repoll;
-mod request_info;
-mod respond;
-mod revocation;
-mod routes;
-mod server;
+mod endpoints;
+mod extensions;
+mod monitoring;
+mod serving;
 mod sessions;
-mod socket;
-mod spdy;
-mod state;
-mod status;
-mod table;
 #[cfg(test)]
 mod tests;
-mod tls;
-mod ui_login;
-mod unstored;
-mod user_info;
 mod verbs;
-mod version;
-mod volume_import;
-mod watch;
-mod websocket;
-mod what_if;
 
 use std::sync::Arc;
 
@@ -122,23 +32,23 @@ use tokio_util::sync::CancellationToken;
 use skein_handle::Handle;
 use skein_io::Containers;
 
-pub use aggregator::FrontProxy;
-pub use audit::Audit;
-pub use authenticate::{ClientCert, Tokens};
+pub use auth::credentials::{ClientCert, Tokens};
+pub use auth::oidc::Oidc;
+pub use auth::ui_login::{LoginCodes, Proof, ProofVerifier, UI_LOGIN_PATH};
 pub use axum::body::Body;
-pub use body::MAX_BODY;
-pub use clock::now;
-pub use embedded::{Access, Caller};
-pub use images_store::{Gather, ImageStore};
-pub use oidc::Oidc;
-pub use relays::{Relay, RelayGuard, Relays};
-pub use server::{ClientFilter, Server, Site};
-pub use sessions::{LocalSession, SessionSlot};
+pub use discovery::version::{document as version_document, git_version};
+pub use endpoints::images_store::{Gather, ImageStore};
+pub use extensions::aggregator::FrontProxy;
+pub use serving::audit::Audit;
+pub use serving::body::MAX_BODY;
+pub use serving::clock::now;
+pub use serving::embedded::{Access, Caller};
+pub use serving::relays::{Relay, RelayGuard, Relays};
+pub use serving::server::{ClientFilter, Server, Site};
+pub use serving::state::{Api, REQUEST_TIMEOUT};
+pub use serving::tls::{ApiError, Certificate, Tls};
+pub use sessions::exec::{LocalSession, SessionSlot};
 pub use skein_io::conn_limits::{ConnLimiter, ConnPermit, MAX_CONNECTIONS};
-pub use state::{Api, REQUEST_TIMEOUT};
-pub use tls::{ApiError, Certificate, Tls};
-pub use ui_login::{LoginCodes, Proof, ProofVerifier, UI_LOGIN_PATH};
-pub use version::{document as version_document, git_version};
 
 /// Configuration of the API server.
 #[derive(Debug)]

@@ -9,8 +9,8 @@ use serde_json::json;
 
 use skein_auth::trust::service_account::{BoundObject, Claims, ISSUER, KubernetesClaims};
 
-use crate::clock::now;
-use crate::discovery::builtin;
+use crate::discovery::resources::builtin;
+use crate::serving::clock::now;
 
 use super::*;
 

@@ -21,9 +21,9 @@ use skein_auth::trust::ca::FRONT_PROXY_CLIENT;
 use skein_object::Key;
 use skein_object::kinds::{ENDPOINT_SLICE, LEASE, NAMESPACE, NODE};
 
-use crate::builtin_objects::projection;
-use crate::clock::now;
-use crate::tls::certificates;
+use crate::extensions::builtin_objects::projection;
+use crate::serving::clock::now;
+use crate::serving::tls::certificates;
 use crate::{Certificate, FrontProxy};
 
 use super::openapi::{CRDS, crd, find};

@@ -15,7 +15,7 @@ use skein_object::kinds::{self, POD, RESOURCE_QUOTA};
 use skein_object::quota::{Cost, ledger_of};
 use skein_state::store::{Change, Committed, Entry, Precondition, Rejected, Snapshot};
 
-use crate::charges::{Charges, QuotaRequest};
+use crate::admission::charges::{Charges, QuotaRequest};
 
 /// One node's view and quota state.
 struct Node {

@@ -25,7 +25,7 @@ use tokio_tungstenite::tungstenite::protocol::frame::coding::CloseCode;
 
 use skein_auth::trust::{ADMINS, Ca};
 
-use crate::clock::now;
+use crate::serving::clock::now;
 use crate::{Config, MAX_BODY, Server, Tls, serve};
 
 use super::sessions::with_pod;

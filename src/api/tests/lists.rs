@@ -121,7 +121,7 @@ async fn a_chunk_with_a_selector_does_not_count_the_rest() {
 async fn expired_or_forged_continue_token_is_rejected() {
     let cluster = with_maps(1).await;
     let key = skein_object::Key::new(&skein_object::kinds::CONFIG_MAP, "default", "m0");
-    let old = super::super::lists::Token::new(skein_base::ids::Revision(3), &key).text();
+    let old = crate::verbs::lists::Token::new(skein_base::ids::Revision(3), &key).text();
     let (code, status) = cluster.get(&format!("{MAPS}?limit=1&continue={old}")).await;
     assert_eq!((code, &status["reason"]), (410, &json!("Expired")));
     cluster.config_map("m1", "new").await;

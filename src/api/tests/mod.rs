@@ -45,7 +45,7 @@ use skein_auth::trust::{ADMINS, Issuer, User};
 use skein_handle::{Handle, channel};
 use skein_io::{LogOptions, LogStream, Logs, Meters, Session, SessionChannel, Sessions, Usage};
 
-use super::{Api, Tokens};
+use crate::{Api, Tokens};
 
 /// An API and its fake event loop.
 struct Cluster {
@@ -90,7 +90,7 @@ fn admin() -> User {
 impl Cluster {
     /// Creates a cluster with the namespace `default`.
     async fn new() -> Self {
-        Self::with_stall_timeout(super::watch::STALL_TIMEOUT).await
+        Self::with_stall_timeout(crate::verbs::watch::STALL_TIMEOUT).await
     }
 
     /// Creates a cluster that closes watches that are not read for `stall_timeout`.

@@ -320,7 +320,7 @@ async fn wrong_methods_paths_and_bodies_have_their_codes() {
     }
     let html = [("accept", "text/html")];
     assert_eq!(cluster.send(Method::GET, MAPS, &html, "").await.0, 406);
-    let long = " ".repeat(super::super::MAX_BODY + 1);
+    let long = " ".repeat(crate::MAX_BODY + 1);
     assert_eq!(cluster.send(Method::POST, MAPS, &[], &long).await.0, 413);
 }
 

@@ -15,8 +15,8 @@ use tokio_rustls::TlsAcceptor;
 
 use skein_auth::trust::oidc::Provider;
 
-use crate::clock::now;
-use crate::oidc::{MAX_KEY_AGE, MIN_FETCH_INTERVAL, Oidc, REFRESH_AGE};
+use crate::auth::oidc::{MAX_KEY_AGE, MIN_FETCH_INTERVAL, Oidc, REFRESH_AGE};
+use crate::serving::clock::now;
 
 use super::*;
 

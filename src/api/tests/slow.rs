@@ -9,12 +9,12 @@ use tokio::io::AsyncReadExt as _;
 use skein_object::kinds::CONFIG_MAP;
 use skein_state::store::snapshot::HISTORY_PER_KIND;
 
-use crate::clock::now;
-use crate::filter::Filter;
-use crate::params::Params;
-use crate::present::Renderer;
-use crate::server::SEND_TIMEOUT;
-use crate::watch::{self, Options, Scope};
+use crate::serving::clock::now;
+use crate::serving::params::Params;
+use crate::serving::present::Renderer;
+use crate::serving::server::SEND_TIMEOUT;
+use crate::verbs::filter::Filter;
+use crate::verbs::watch::{self, Options, Scope};
 
 use super::connections::serving;
 use super::watches::Lines;

@@ -8,7 +8,7 @@ use futures_util::SinkExt as _;
 use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _, DuplexStream};
 use tokio_tungstenite::tungstenite::Message;
 
-use crate::spdy::codec::{self, ClientFrame, Reader, Writer};
+use crate::sessions::spdy::codec::{self, ClientFrame, Reader, Writer};
 
 use super::sessions::{Socket, connect, open, open_as, with_pod};
 use super::*;

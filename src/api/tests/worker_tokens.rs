@@ -14,7 +14,7 @@ use skein_base::time::Wall;
 use skein_object::{Key, kinds};
 use skein_state::store::{Entry, Snapshot};
 
-use crate::authenticate::Tokens;
+use crate::auth::credentials::Tokens;
 
 const NOW: Wall = Wall(1_800_000_000_000_000);
 const HOUR: Duration = Duration::from_secs(3600);

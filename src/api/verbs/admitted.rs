@@ -11,12 +11,12 @@ use skein_object::{Key, view};
 use skein_routing::status::{displacement_warning, taken_port};
 use skein_state::store::{Entry, Rejected};
 
-use crate::admission::{Objects, ProposedWrite};
-use crate::audit::AuditAnnotations;
-use crate::errors;
-use crate::present::Renderer;
-use crate::state::Api;
-use crate::status::Status;
+use crate::admission::dynamic::{Objects, ProposedWrite};
+use crate::serving::audit::AuditAnnotations;
+use crate::serving::errors;
+use crate::serving::present::Renderer;
+use crate::serving::state::Api;
+use crate::serving::status::Status;
 
 use super::options::Options;
 
@@ -220,7 +220,7 @@ impl Request<'_> {
         current: &Value,
     ) -> Result<(), Status> {
         if proposed.operation == Operation::Create {
-            crate::authorize::name_requester(self.user, proposed.key, &mut written.object);
+            crate::auth::authorize::name_requester(self.user, proposed.key, &mut written.object);
         }
         check_annotations(proposed.key, &written.object, current)?;
         self.api.check_limits(proposed, Objects { new: &written.object, old: current })?;
@@ -229,7 +229,7 @@ impl Request<'_> {
         written.warnings.extend(warnings);
         written.warnings.extend(skein_state::locks::warning(&written.object).filter(|_| proposed.part == Part::Spec));
         let view = self.api.handle.snapshot();
-        written.warnings.extend(crate::k3s::check(
+        written.warnings.extend(crate::extensions::k3s::check(
             &view,
             self.api.handle.trust_state().level,
             proposed,

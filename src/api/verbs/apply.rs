@@ -9,10 +9,10 @@ use skein_object::Key;
 use skein_object::write::{ApplyOptions, Part};
 use skein_state::store::Entry;
 
-use crate::body;
-use crate::request_info::RequestInfo;
-use crate::state::{Api, Call};
-use crate::status::Status;
+use crate::serving::body;
+use crate::serving::request_info::RequestInfo;
+use crate::serving::state::{Api, Call};
+use crate::serving::status::Status;
 
 use super::admitted::Request;
 use super::commit::{attempts, check_creatable, pause};

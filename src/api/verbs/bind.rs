@@ -16,10 +16,10 @@ use skein_object::write::{self, FieldValidation, Part};
 use skein_object::{Key, fit, kinds, schema};
 use skein_state::store::{Change, Entry, Precondition, Rejected, Snapshot};
 
-use crate::admission::Action;
-use crate::state::{Api, Call};
-use crate::status::{self, Details, Status};
-use crate::{body, errors, respond};
+use crate::admission::dynamic::Action;
+use crate::serving::state::{Api, Call};
+use crate::serving::status::{self, Details, Status};
+use crate::{serving::body, serving::errors, serving::respond};
 
 use super::commit::{attempts, pause};
 use super::options::{Options, cause, unsupported};

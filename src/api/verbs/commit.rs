@@ -11,9 +11,9 @@ use skein_object::write::{self, Part};
 use skein_object::{Key, json};
 use skein_state::store::{Change, Committed, Entry, Precondition, Rejected};
 
-use crate::present::Renderer;
-use crate::respond;
-use crate::status::Status;
+use crate::serving::present::Renderer;
+use crate::serving::respond;
+use crate::serving::status::Status;
 
 use super::decide::Write;
 

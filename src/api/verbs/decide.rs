@@ -8,7 +8,7 @@ use skein_object::{Key, kinds};
 use skein_state::locks::{self, Reason, Verdict};
 use skein_state::store::{Change, Committed, Rejected};
 
-use crate::state::Api;
+use crate::serving::state::Api;
 
 /// A conflict that takes this long comes from a node that has waited for the leader to agree with it.
 const SLOW_CONFLICT: Duration = Duration::from_secs(4);

@@ -15,13 +15,13 @@ use skein_object::{Key, Kind, classes, schema};
 use skein_routing::members::{PUBLIC, is_public};
 use skein_state::store::{Change, Committed, DeleteOptions, Entry, Precondition, Propagation, Rejected};
 
-use crate::body;
-use crate::clock::now;
-use crate::params::Params;
-use crate::present::ListMeta;
-use crate::respond::{self, warn};
-use crate::state::Api;
-use crate::status::{self, Details, Status};
+use crate::serving::body;
+use crate::serving::clock::now;
+use crate::serving::params::Params;
+use crate::serving::present::ListMeta;
+use crate::serving::respond::{self, warn};
+use crate::serving::state::Api;
+use crate::serving::status::{self, Details, Status};
 
 use super::admitted::admit_delete;
 use super::commit::{attempts, pause};

@@ -17,11 +17,11 @@ use skein_object::disruption::{self, Disruption, Ledger};
 use skein_object::{Key, Selector, kinds, schema};
 use skein_state::store::{Change, Entry, Precondition, Rejected, Snapshot};
 
-use crate::admission::Action;
-use crate::clock::now;
-use crate::state::{Api, Call};
-use crate::status::{self, Status};
-use crate::{body, respond};
+use crate::admission::dynamic::Action;
+use crate::serving::clock::now;
+use crate::serving::state::{Api, Call};
+use crate::serving::status::{self, Status};
+use crate::{serving::body, serving::respond};
 
 use super::commit::{attempts, pause};
 use super::delete;

@@ -8,9 +8,9 @@ use skein_object::admission::Operation;
 use skein_object::validation::quoted;
 use skein_object::write::{FieldValidation, Part, WriteInfo};
 
-use crate::clock::now;
-use crate::params::Params;
-use crate::status::{Cause, Details, Status};
+use crate::serving::clock::now;
+use crate::serving::params::Params;
+use crate::serving::status::{Cause, Details, Status};
 
 /// Maximum length of a field manager's name in bytes.
 const MAX_MANAGER_BYTES: usize = 128;
@@ -72,7 +72,7 @@ impl Options {
 
 /// Checks that an apply names its manager, and that no other patch is forced.
 fn check_patch(headers: &HeaderMap, params: &Params) -> Option<Cause> {
-    if crate::body::media_type(headers) == skein_object::write::APPLY {
+    if crate::serving::body::media_type(headers) == skein_object::write::APPLY {
         let message = "Required value: is required for apply patch".into();
         params.text("fieldManager").is_none().then(|| cause("FieldValueRequired", "fieldManager", message))
     } else {

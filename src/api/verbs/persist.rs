@@ -8,8 +8,8 @@ use skein_object::Key;
 use skein_object::write::{self, Part, Written};
 use skein_state::store::{Change, Entry, Rejected};
 
-use crate::respond::warn;
-use crate::status::Status;
+use crate::serving::respond::warn;
+use crate::serving::status::Status;
 
 use super::admitted::Request;
 use super::commit::{change_of, commit_new, whole_change, write_response};

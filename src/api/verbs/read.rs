@@ -11,13 +11,13 @@ use skein_base::ids::Revision;
 use skein_object::{Key, Kind};
 use skein_state::store::{Entry, Snapshot};
 
-use crate::filter::Filter;
-use crate::lists::{Token, check_options};
-use crate::params::Params;
-use crate::present::{ListMeta, Renderer};
-use crate::state::Api;
-use crate::status::Status;
-use crate::watch::{self, Conversion, Options, Scope};
+use crate::serving::params::Params;
+use crate::serving::present::{ListMeta, Renderer};
+use crate::serving::state::Api;
+use crate::serving::status::Status;
+use crate::verbs::filter::Filter;
+use crate::verbs::lists::{Token, check_options};
+use crate::verbs::watch::{self, Conversion, Options, Scope};
 
 /// Maximum time that a read waits for a requested revision to become visible.
 const REVISION_TIMEOUT: Duration = Duration::from_secs(3);

@@ -10,10 +10,10 @@ use skein_object::write::{self, FieldValidation, Part, Rules, WriteError};
 use skein_object::{Key, schema};
 use skein_state::store::Change;
 
-use crate::admission::{Objects, ProposedWrite};
-use crate::errors;
-use crate::state::{Api, REQUEST_TIMEOUT};
-use crate::status::Status;
+use crate::admission::dynamic::{Objects, ProposedWrite};
+use crate::serving::errors;
+use crate::serving::state::{Api, REQUEST_TIMEOUT};
+use crate::serving::status::Status;
 
 use super::options::admission_options;
 

@@ -16,12 +16,12 @@ use skein_object::time::KubeTime;
 use skein_object::{Key, Kind, json as text, schema};
 use skein_state::store::{Entry, Snapshot};
 
-use crate::admission::Action;
-use crate::clock::now;
-use crate::negotiate::{FULL_ONLY, negotiate};
-use crate::respond::{self, warn};
-use crate::state::{Api, Call};
-use crate::status::{Cause, Details, Status};
+use crate::admission::dynamic::Action;
+use crate::serving::clock::now;
+use crate::serving::negotiate::{FULL_ONLY, negotiate};
+use crate::serving::respond::{self, warn};
+use crate::serving::state::{Api, Call};
+use crate::serving::status::{Cause, Details, Status};
 
 use super::options::Options;
 use super::review::{audiences, check_namespace, read};

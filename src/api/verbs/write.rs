@@ -9,11 +9,11 @@ use skein_object::patch::PatchType;
 use skein_object::write::{self, Part, Rules, WriteError, Written};
 use skein_object::{Key, Kind};
 
-use crate::body;
-use crate::request_info::RequestInfo;
-use crate::respond::warn;
-use crate::state::{Api, Call};
-use crate::status::Status;
+use crate::serving::body;
+use crate::serving::request_info::RequestInfo;
+use crate::serving::respond::warn;
+use crate::serving::state::{Api, Call};
+use crate::serving::status::Status;
 
 use super::admitted::Request;
 use super::apply::apply;

@@ -18,14 +18,14 @@ use skein_object::decode::{self, DecodeError, Decoded, Target};
 use skein_object::time::KubeTime as _;
 use skein_object::{json as text, schema};
 
-use crate::body;
-use crate::clock::now;
-use crate::negotiate::{FULL_ONLY, negotiate};
-use crate::respond::{self, warn};
-use crate::state::{Api, Call};
-use crate::status::Status;
-use crate::unstored::{Review, ReviewType};
-use crate::user_info::user_info;
+use crate::auth::user_info::user_info;
+use crate::discovery::unstored::{Review, ReviewType};
+use crate::serving::body;
+use crate::serving::clock::now;
+use crate::serving::negotiate::{FULL_ONLY, negotiate};
+use crate::serving::respond::{self, warn};
+use crate::serving::state::{Api, Call};
+use crate::serving::status::Status;
 
 use super::options::Options;
 

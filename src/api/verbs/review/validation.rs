@@ -5,8 +5,8 @@ use serde_json::{Value, json};
 use skein_object::Selector;
 use skein_object::validation::names;
 
-use crate::status::{Cause, Details, Status};
-use crate::unstored::Review;
+use crate::discovery::unstored::Review;
+use crate::serving::status::{Cause, Details, Status};
 
 const ATTRIBUTES: &str = "spec.resourceAttributes";
 /// The metadata that a review may have.

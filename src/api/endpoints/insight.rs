@@ -1,0 +1,142 @@
+//! `/skein.dev/why` and `/skein.dev/rollback`: explanations within the rights of the user who asks.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use axum::body::Body;
+use axum::http::Response;
+use serde_json::{Value, to_value};
+use tokio::sync::Semaphore;
+
+use skein_auth::authorization::Attributes;
+use skein_auth::trust::{TrustState, User};
+use skein_insight::rollback::{Progress, history_kind, propose};
+use skein_insight::{Lookup, Scope, reference, why};
+use skein_node::partition::Partition;
+use skein_object::{Key, Kind};
+use skein_state::store::Snapshot;
+
+use crate::auth::authorize::refused;
+use crate::serving::clock::now;
+use crate::serving::params::Params;
+use crate::serving::request_info::RequestInfo;
+use crate::serving::respond;
+use crate::serving::state::{Api, CachedRules};
+use crate::serving::status::Status;
+
+/// Maximum time that a question waits for its turn.
+const QUEUE_TIMEOUT: Duration = Duration::from_secs(8);
+
+/// Permits for the questions that are answered at once. Every authenticated user may ask, so the work must not crowd
+/// out the event loop.
+static QUESTIONS: Semaphore = Semaphore::const_new(2);
+
+/// Everything that a [`Scope`] borrows, so that it can be used on another thread.
+struct Capture {
+    user: User,
+    /// `None` for an administrator.
+    rules: Option<Arc<CachedRules>>,
+    snapshot: Snapshot,
+    node: String,
+    trust: Arc<TrustState>,
+    partitions: Arc<Vec<Partition>>,
+}
+
+impl Capture {
+    fn with_scope<T>(&self, work: impl FnOnce(&Scope<'_>) -> T) -> T {
+        let Self { user, rules, snapshot, node, trust, partitions } = self;
+        let rights = |verb: &str, kind: &Kind, namespace: &str, name: &str| {
+            let (group, resource) = (kind.group, kind.plural);
+            let attributes = Attributes { verb, group, resource, namespace, name, ..Attributes::default() };
+            rules.as_ref().is_none_or(|rules| rules.1.decide(user, &attributes).allowed)
+        };
+        work(&Scope::new(snapshot, now(), node, trust, partitions, &rights))
+    }
+}
+
+impl Api {
+    /// Runs `work` on the current state as `user` may see it. The caller audits the access.
+    pub fn with_scope<T>(&self, user: &User, work: impl FnOnce(&Scope<'_>) -> T) -> T {
+        self.capture(user).with_scope(work)
+    }
+
+    fn capture(&self, user: &User) -> Capture {
+        let trust = self.handle.trust_state();
+        let own = self.tokens.as_ref().and_then(|tokens| trust.members.get(&tokens.issuer.id()));
+        Capture {
+            user: user.clone(),
+            rules: (!user.is_admin()).then(|| self.rules()),
+            snapshot: self.handle.snapshot(),
+            node: own.map(|member| member.name.clone()).unwrap_or_default(),
+            partitions: self.handle.partitions(),
+            trust,
+        }
+    }
+
+    /// Resolves `KIND/NAME`, with any name of a built-in or custom kind that kubectl accepts.
+    ///
+    /// # Errors
+    /// Fails if `text` is malformed or the kind is unknown.
+    pub fn resolve(&self, text: &str, namespace: &str) -> Result<Key, reference::BadReference> {
+        reference::key(text, namespace, &self.crds().catalog)
+    }
+}
+
+/// Explains the object in the parameter `object`, or without it lists all problems. `namespace` narrows either.
+///
+/// # Errors
+/// 400 for a malformed reference, 403 if the user may not read the object, 429 while other questions take too long.
+pub async fn why(api: &Api, user: &User, params: &Params) -> Result<Response<Body>, Status> {
+    let namespace = params.text("namespace").filter(|namespace| !namespace.is_empty()).map(str::to_owned);
+    let resolve = |object| api.resolve(object, namespace.as_deref().unwrap_or("default"));
+    let key = params.text("object").map(resolve).transpose().map_err(|error| Status::bad_request(error.to_string()))?;
+    let question = move |scope: &Scope<'_>, user: &User| {
+        let report = match &key {
+            None => why::overview(scope, namespace.as_deref()),
+            Some(key) => why::explain(scope, key).ok_or_else(|| refused(user, &RequestInfo::of_key("get", key), ""))?,
+        };
+        to_value(report).map_err(Status::internal)
+    };
+    answer(api, user, Box::new(question)).await
+}
+
+/// Reports the progress of the workload in the parameter `object`, or plans the parameter `action`. Writes nothing.
+///
+/// # Errors
+/// As [`why()`], and 404 if the workload does not exist, 409 if the action is impossible.
+pub async fn rollback(api: &Api, user: &User, params: &Params) -> Result<Response<Body>, Status> {
+    let key = api.resolve(params.text("object").unwrap_or_default(), params.text("namespace").unwrap_or("default"));
+    let key = key.map_err(|error| Status::bad_request(error.to_string()))?;
+    if !skein_updates::rollback::is_workload(key.kind) {
+        return Err(Status::bad_request(format!("{key} is not a Deployment, a StatefulSet or a DaemonSet")));
+    }
+    let action = params.text("action").unwrap_or_default().to_owned();
+    let question = move |scope: &Scope<'_>, user: &User| {
+        let history = Key::new(history_kind(key.kind), key.namespace.clone(), "");
+        match scope.get(&key) {
+            Lookup::Hidden => Err(refused(user, &RequestInfo::of_key("get", &key), "")),
+            Lookup::Absent => Err(Status::not_found(&key)),
+            Lookup::Found(entry) if action.is_empty() => to_value(Progress::of(scope, entry)).map_err(Status::internal),
+            Lookup::Found(entry) if scope.may_list(history.kind, Some(&key.namespace)) => {
+                let proposal = propose(scope, entry, &action).map_err(|why| Status::new(409, "Conflict", why))?;
+                to_value(proposal).map_err(Status::internal)
+            }
+            Lookup::Found(_) => Err(refused(user, &RequestInfo::of_key("list", &history), "")),
+        }
+    };
+    answer(api, user, Box::new(question)).await
+}
+
+type Question = Box<dyn FnOnce(&Scope<'_>, &User) -> Result<Value, Status> + Send>;
+
+/// Answers a question on another thread, when it is its turn.
+async fn answer(api: &Api, user: &User, question: Question) -> Result<Response<Body>, Status> {
+    let busy = |_| Status::new(429, "TooManyRequests", "this node is busy with other questions; try again later");
+    let permit = tokio::time::timeout(QUEUE_TIMEOUT, QUESTIONS.acquire()).await.map_err(busy)?;
+    let capture = api.capture(user);
+    let answer = move || {
+        let _permit = permit;
+        capture.with_scope(|scope| question(scope, &capture.user))
+    };
+    Ok(respond::value(&tokio::task::spawn_blocking(answer).await.map_err(Status::internal)??))
+}

@@ -1,0 +1,7 @@
+//! Skein's own endpoints below `/skein.dev`.
+
+pub mod images;
+pub mod images_store;
+pub mod insight;
+pub mod volume_import;
+pub mod what_if;

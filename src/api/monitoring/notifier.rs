@@ -1,0 +1,168 @@
+//! Sends [notifications](skein_insight::notify) to the cluster's webhook.
+
+use std::sync::Arc;
+use std::time::{Duration, Instant};
+
+use axum::body::Body;
+use axum::http::{Request, Response, header};
+use serde_json::json;
+use tokio::net::TcpStream;
+use tokio::time::{sleep, timeout};
+use url::Position;
+
+use skein_auth::trust::{ADMINS, User};
+use skein_base::time::Mono;
+use skein_insight::notify::{self, Message, Tracker, Webhook};
+use skein_insight::{Finding, ObjectRef, why};
+use skein_io::Stream;
+use skein_object::{Note, NoteType};
+use skein_state::store::{Change, Entry, Precondition};
+
+use crate::serving::state::Api;
+use crate::serving::status::Status;
+use crate::{extensions::outbound, serving::respond};
+
+/// Timeout for delivering one message.
+const SEND_TIMEOUT: Duration = Duration::from_secs(8);
+/// The shortest interval between two checks for problems.
+const MIN_CHECK_INTERVAL: Duration = Duration::from_secs(1);
+/// The longest interval between two checks for problems.
+const MAX_CHECK_INTERVAL: Duration = Duration::from_secs(15);
+
+/// The task that sends notifications while this node is the sender.
+struct Notifier {
+    api: Arc<Api>,
+    node: String,
+    started: Instant,
+    tracker: Tracker,
+    /// Whether the tracker has announcements that the Secret lacks, such as while the disk is full.
+    is_unsaved: bool,
+}
+
+impl Api {
+    /// Sends notifications whenever they are configured and `node` is the sender. Returns when the event loop stops.
+    pub async fn send_notifications(self: Arc<Self>, node: String) -> Option<()> {
+        let (handle, key) = (self.handle.clone(), notify::secret());
+        let mut notifier =
+            Notifier { api: self, node, started: Instant::now(), tracker: Tracker::default(), is_unsaved: false };
+        loop {
+            let snapshot = handle.wait_until(|snapshot| snapshot.get(&key).is_some()).await?;
+            let secret = snapshot.get(&key).filter(|_| notify::is_sender(&snapshot, &notifier.node)).cloned();
+            drop(snapshot);
+            let interval = match secret {
+                Some(secret) => notifier.check(&secret).await,
+                None => {
+                    notifier.tracker.pause();
+                    // Another node may record newer announcements meanwhile.
+                    notifier.is_unsaved = false;
+                    MIN_CHECK_INTERVAL
+                }
+            };
+            sleep(interval).await;
+            if handle.snapshot().get(&key).is_none() {
+                (notifier.tracker, notifier.is_unsaved) = (Tracker::default(), false);
+            }
+        }
+    }
+}
+
+impl Notifier {
+    /// Sends the message that is due, and returns the time until the next check.
+    async fn check(&mut self, secret: &Entry) -> Duration {
+        let webhook = match Webhook::of(&secret.value()) {
+            Ok(webhook) => webhook,
+            Err(error) => {
+                self.warn(secret, error.to_string());
+                return MAX_CHECK_INTERVAL;
+            }
+        };
+        if !self.is_unsaved {
+            self.tracker.load(&secret.value());
+        }
+        let api = Arc::clone(&self.api);
+        let problems = move || api.with_scope(&admin(), why::to_announce);
+        let Ok(problems) = tokio::task::spawn_blocking(problems).await else { return MAX_CHECK_INTERVAL };
+        if let Some(message) = self.tracker.observe(Mono(self.started.elapsed()), webhook.delay, problems) {
+            match deliver(&webhook, &message, &self.node).await {
+                Ok(()) => {
+                    self.tracker.delivered(&message);
+                    self.is_unsaved = true;
+                }
+                Err(error) => self.warn(secret, error),
+            }
+        }
+        if self.is_unsaved {
+            self.is_unsaved = self.save().await.is_none();
+        }
+        (webhook.delay / 4).clamp(MIN_CHECK_INTERVAL, MAX_CHECK_INTERVAL)
+    }
+
+    async fn save(&self) -> Option<()> {
+        let secret = self.api.handle.snapshot().get(&notify::secret()).cloned()?;
+        let mut object = secret.value();
+        self.tracker.store(&mut object);
+        let change = Change::Update { key: secret.key.clone(), object, when: Precondition::unchanged(&secret) };
+        timeout(SEND_TIMEOUT, self.api.handle.commit(change, false)).await.ok()?.ok().map(drop)
+    }
+
+    fn warn(&self, secret: &Entry, error: String) {
+        tracing::warn!(error, "failed to send a notification");
+        self.api.handle.note(Note {
+            regarding: secret.key.clone(),
+            uid: secret.uid,
+            field_path: String::new(),
+            kind: NoteType::Warning,
+            reason: "NotificationFailed",
+            message: error,
+            component: "skein-notifier",
+        });
+    }
+}
+
+/// Sends a test message from this node.
+///
+/// # Errors
+/// 404 if no webhook is configured, 400 if its settings are invalid, 503 if it does not accept the message.
+pub async fn test(api: &Api) -> Result<Response<Body>, Status> {
+    let key = notify::secret();
+    let secret = api.handle.snapshot().get(&key).ok_or_else(|| Status::not_found(&key))?.value();
+    let webhook = Webhook::of(&secret).map_err(|error| Status::bad_request(format!("{key}: {error}")))?;
+    let node = api.with_scope(&admin(), |scope| scope.node.to_owned());
+    let finding = Finding::info("Test", ObjectRef::cluster(), "This is a test: notifications work.");
+    deliver(&webhook, &Message { firing: vec![finding], resolved: Vec::new() }, &node)
+        .await
+        .map_err(Status::unavailable)?;
+    Ok(respond::value(&json!({"message": format!("{} accepted a test message from {node}", webhook.origin())})))
+}
+
+fn admin() -> User {
+    User { groups: vec![ADMINS.into()], ..User::anonymous() }
+}
+
+/// Posts a message. An error names only the URL's origin, and never quotes the response, which may repeat the URL.
+async fn deliver(webhook: &Webhook, message: &Message, node: &str) -> Result<(), String> {
+    let sent = timeout(SEND_TIMEOUT, post(webhook, message, node)).await;
+    let sent = sent.unwrap_or_else(|_| Err(format!("no response within {SEND_TIMEOUT:?}")));
+    sent.map_err(|why| format!("{}: {why}", webhook.origin()))
+}
+
+async fn post(webhook: &Webhook, message: &Message, node: &str) -> Result<(), String> {
+    let (url, payload) = (&webhook.url, message.payload(webhook.format, node));
+    let host = url.host_str().unwrap_or_default().trim_matches(['[', ']']);
+    let stream = TcpStream::connect((host, url.port_or_known_default().unwrap_or_default())).await;
+    let mut stream: Stream = Box::new(stream.map_err(|error| error.to_string())?);
+    if url.scheme() == "https" {
+        stream = outbound::verified(stream, host, &webhook.ca).await?;
+    }
+    let mut request = Request::post(&url[Position::BeforePath..Position::AfterQuery])
+        .header(header::HOST, &url[Position::BeforeHost..Position::AfterPort])
+        .header(header::USER_AGENT, concat!("skein/", env!("CARGO_PKG_VERSION")));
+    for (name, value) in
+        payload.headers.into_iter().chain(webhook.authorization.clone().map(|it| ("Authorization", it)))
+    {
+        request = request.header(name, value);
+    }
+    let (status, _) =
+        outbound::send(stream, request.body(payload.body.into()).map_err(|error| error.to_string())?).await?;
+    if status.is_success() { Ok(()) } else { Err(format!("the server responded with {status}")) }
+}

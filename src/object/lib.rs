@@ -1,8 +1,8 @@
 //! The Kubernetes object model: kinds and keys, the upstream schema, selectors, quantities, patches, defaults,
 //! validation, and the predicates that decide whether a pod fits a node.
 //!
-//! Objects are raw JSON here, so that no field is lost. Their structure comes from the upstream schema, never from
-//! handwritten structs. This crate is sans-IO: it must not read a clock or generate random numbers.
+//! Objects are raw JSON here, so that no field is lost. Their structure comes from the upstream schema. Code that decides
+//! reads them through [`typed`] views. This crate is sans-IO: it must not read a clock or generate random numbers.
 
 pub mod json;
 pub mod key;
@@ -51,5 +51,6 @@ pub mod schema;
 pub mod shell;
 pub mod sysctl;
 pub mod time;
+pub mod typed;
 pub mod view;
 pub mod write;

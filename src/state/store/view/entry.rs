@@ -85,6 +85,11 @@ impl Entry {
         str::from_utf8(&self.json.get()).is_ok_and(|json| json.contains(text))
     }
 
+    /// Returns whether a pod has terminated for good, and no longer uses resources.
+    pub fn is_finished(&self) -> bool {
+        self.phase.as_deref().is_some_and(skein_object::typed::is_final_phase)
+    }
+
     /// Parses the object.
     pub fn value(&self) -> Value {
         serde_json::from_slice(&self.json.get()).expect("an entry holds valid JSON")

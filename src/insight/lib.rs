@@ -7,6 +7,7 @@ pub mod reference;
 pub mod rollback;
 pub mod scope;
 pub mod text;
+mod views;
 pub mod what_if;
 pub mod why;
 

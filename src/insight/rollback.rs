@@ -6,12 +6,13 @@ use serde_json::{Value, json};
 use skein_base::time::Wall;
 use skein_object::Kind;
 use skein_object::kinds::{CONTROLLER_REVISION, DEPLOYMENT, REPLICA_SET};
+use skein_object::typed::{Container, Pod, Workload};
 use skein_state::store::Entry;
 use skein_updates::images::pin_pod;
 use skein_updates::rollback::{self, Failure, History, Phase, Policy, RETRY, Record, UPDATE_BLOCKED};
 
 use crate::scope::Scope;
-use crate::text::{self, items, string};
+use crate::text;
 
 /// The state of a workload's update. Whoever may read the workload may know it.
 #[derive(Clone, Debug, Default, Serialize, Deserialize)]
@@ -39,17 +40,17 @@ impl Progress {
     /// Reads the progress of a Deployment, StatefulSet or DaemonSet.
     pub fn of(scope: &Scope<'_>, workload: &Entry) -> Self {
         let (view, object) = (scope.snapshot, workload.value());
-        let wanted = rollback::version(&object["spec"]["template"]);
+        let typed = Workload::of(&object);
+        let wanted = rollback::version(typed.spec().template().json());
         let record = Record::of(view, workload.uid).unwrap_or_else(|| match Policy::of(&object) {
             Ok(None) => Record { good: wanted.clone(), ..Record::default() },
             _ => Record::default(),
         });
         let (history, mut pods) = (History::of(view, workload), rollback::pods(view, workload));
         pods.retain(|pod| {
-            let is_ready = text::condition(&pod.value(), "Ready").is_some_and(|it| it["status"] == "True");
-            is_ready && !pod.terminating && history.version_of(pod) == Some(record.running())
+            Pod::of(&pod.value()).is_ready() && !pod.terminating && history.version_of(pod) == Some(record.running())
         });
-        let replicas = object["spec"]["replicas"].as_u64().or(object["status"]["desiredNumberScheduled"].as_u64());
+        let replicas = typed.spec().replicas().or(typed.status().desired_number_scheduled());
         Self {
             phase: record.phase,
             serial: record.serial,
@@ -57,7 +58,7 @@ impl Progress {
             running: record.running().to_owned(),
             replicas: replicas.unwrap_or(0),
             ready: pods.len() as u64,
-            blocked: text::condition(&object, UPDATE_BLOCKED).map(|it| string(&it["message"]).to_owned()),
+            blocked: typed.condition(UPDATE_BLOCKED).map(|it| it.message().to_owned()),
             failure: record.failure.filter(|_| record.phase != Phase::Reverting),
         }
     }
@@ -160,7 +161,7 @@ impl Proposal {
 
     fn retry(&mut self, scope: &Scope<'_>, workload: &Entry) -> Option<()> {
         let record = Record::of(scope.snapshot, workload.uid).filter(|it| it.phase == Phase::Idle)?;
-        let (hold, current) = (record.hold?, workload.value()["spec"]["template"].take());
+        let (hold, current) = (record.hold?, Workload::of(&workload.value()).spec().template().json().clone());
         let template = if hold.version == self.before.wanted {
             current.clone()
         } else {
@@ -183,5 +184,5 @@ impl Proposal {
 /// Lists the images that pods of `template` run.
 fn images(scope: &Scope<'_>, mut template: Value) -> String {
     pin_pod(scope.snapshot, "", &mut template);
-    items(&template["spec"]["containers"]).iter().map(|it| string(&it["image"])).collect::<Vec<_>>().join(", ")
+    Pod::of(&template).spec().containers().map(Container::image).collect::<Vec<_>>().join(", ")
 }

@@ -7,6 +7,7 @@ use serde_json::Value;
 use skein_base::time::Wall;
 use skein_object::Key;
 pub use skein_object::shell::{arguments, printable, quote};
+use skein_object::typed::{FromJson, Object};
 
 /// Names an object in a sentence: `Deployment shop/web`, `Node n1`.
 pub fn name(key: &Key) -> String {
@@ -39,7 +40,7 @@ pub fn duration(duration: Duration) -> String {
 
 /// Parses a timestamp field.
 pub fn time(field: &Value) -> Option<Wall> {
-    Some(Wall(field.as_str()?.parse::<jiff::Timestamp>().ok()?.as_microsecond()))
+    FromJson::from_json(field)
 }
 
 /// Returns a string field, or an empty string if it is absent.
@@ -54,5 +55,5 @@ pub fn items(field: &Value) -> &[Value] {
 
 /// Returns an object's status condition of the given type.
 pub fn condition<'a>(object: &'a Value, name: &str) -> Option<&'a Value> {
-    items(&object["status"]["conditions"]).iter().find(|condition| condition["type"] == name)
+    Object::of(object).condition(name).map(|condition| condition.json())
 }

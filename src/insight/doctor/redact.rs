@@ -7,6 +7,8 @@ use std::collections::BTreeSet;
 
 use serde_json::{Map, Value};
 
+use skein_object::typed::{Event, ObjectList};
+
 use crate::text::{items, string};
 
 /// The replacement for removed text.
@@ -46,7 +48,7 @@ impl Scrubber {
     /// Creates a scrubber that also removes the words in the commands, arguments and environment of a list of pods.
     pub fn for_pods(pods: &Value) -> Self {
         let mut scrubber = Self::default();
-        items(&pods["items"]).iter().for_each(|pod| scrubber.learn(&pod["spec"], false));
+        ObjectList::of(pods).items().for_each(|pod| scrubber.learn(pod.spec(), false));
         scrubber
     }
 
@@ -119,7 +121,7 @@ impl Scrubber {
 
     /// Reduces a list of Events.
     pub fn events(&self, list: &Value) -> Value {
-        let is_plain = |event: &Value| PLAIN_REASONS.split(' ').any(|reason| event["reason"] == reason);
+        let is_plain = |event: &Value| PLAIN_REASONS.split(' ').any(|reason| Event::of(event).reason() == reason);
         self.reduce(list, &paths(&[("", EVENT)]), is_plain)
     }
 
@@ -130,7 +132,7 @@ impl Scrubber {
     }
 
     fn reduce(&self, list: &Value, allowed: &[String], keeps_text: fn(&Value) -> bool) -> Value {
-        self.reduce_items(items(&list["items"]), allowed, keeps_text)
+        self.reduce_items(ObjectList::of(list).items().json(), allowed, keeps_text)
     }
 
     fn reduce_items(&self, list: &[Value], allowed: &[String], keeps_text: fn(&Value) -> bool) -> Value {

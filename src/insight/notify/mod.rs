@@ -8,6 +8,7 @@ mod tracker;
 mod webhook;
 
 use skein_node::{CARETAKER, LEADER};
+use skein_object::typed::Lease;
 use skein_object::{Key, kinds};
 use skein_state::store::Snapshot;
 use skein_state::store::class::NODE_LEASES;
@@ -25,5 +26,5 @@ pub fn secret() -> Key {
 pub fn is_sender(snapshot: &Snapshot, node: &str) -> bool {
     let lease =
         [LEADER, CARETAKER].into_iter().find_map(|name| snapshot.get(&Key::new(&kinds::LEASE, NODE_LEASES, name)));
-    lease.is_some_and(|lease| lease.value()["spec"]["holderIdentity"] == node)
+    lease.is_some_and(|lease| Lease::of(&lease.value()).spec().holder_identity() == Some(node))
 }

@@ -7,6 +7,7 @@ use serde_json::Value;
 use sha2::{Digest as _, Sha256};
 
 use skein_base::time::Mono;
+use skein_object::typed::Metadata;
 use skein_updates::rollback::{ROLLBACK_FAILED, ROLLED_BACK};
 
 use crate::finding::{Finding, ObjectRef, Severity};
@@ -55,15 +56,15 @@ struct Sightings {
 impl Tracker {
     /// Takes over the announced problems that the Secret records.
     pub fn load(&mut self, secret: &Value) {
-        let annotations = secret["metadata"]["annotations"].as_object().into_iter().flatten();
+        let annotations = Metadata::of_object(secret).annotations().iter();
         let records = annotations.filter(|(name, _)| name.starts_with(ANNOTATION_PREFIX));
-        let parse = |(name, text): (&String, &Value)| Some((name.clone(), serde_json::from_str(text.as_str()?).ok()?));
+        let parse = |(name, text): (&str, &str)| Some((name.to_owned(), serde_json::from_str(text).ok()?));
         self.announced = records.filter_map(parse).collect();
     }
 
     /// Records the announced problems in the Secret.
     pub fn store(&self, secret: &mut Value) {
-        let mut annotations = secret["metadata"]["annotations"].as_object().cloned().unwrap_or_default();
+        let mut annotations = Metadata::of_object(secret).annotations().json().as_object().cloned().unwrap_or_default();
         annotations.retain(|name, _| !name.starts_with(ANNOTATION_PREFIX));
         let record = |(name, it): (&String, &Announced)| Some((name.clone(), serde_json::to_string(it).ok()?.into()));
         annotations.extend(self.announced.iter().filter_map(record));

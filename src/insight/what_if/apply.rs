@@ -1,14 +1,15 @@
 //! The scenarios of `kubectl apply` and `kubectl scale`.
 
-use serde_json::{Value, json};
+use serde_json::{Map, Value, json};
 
 use skein_object::custom::Catalog;
 use skein_object::kinds::{self, Subresource};
 use skein_object::managed::LAST_APPLIED;
+use skein_object::typed::{Metadata, Object, Workload};
 use skein_object::{Key, Kind, schema};
 use skein_state::store::Snapshot;
 
-use crate::text::{count, name, string};
+use crate::text::{count, name};
 use crate::{Finding, reference};
 
 use super::prediction::ObjectAction;
@@ -73,7 +74,7 @@ fn expand_lists(mut documents: Vec<Value>) -> Result<Vec<Value>, ScenarioError> 
     let mut objects = Vec::new();
     documents.reverse();
     while let Some(mut document) = documents.pop() {
-        let item_kind = string(&document["kind"]).strip_suffix("List").map(str::to_owned);
+        let item_kind = Object::of(&document).kind().strip_suffix("List").map(str::to_owned);
         match (item_kind, document.get("items")) {
             (Some(kind), Some(Value::Array(_) | Value::Null)) => {
                 let Value::Array(items) = document["items"].take() else { continue };
@@ -142,15 +143,20 @@ fn request_for(view: &Snapshot, key: &Key, mut object: Value) -> Write {
         }
     }
     let live = view.get(&key.stored()).map(|entry| entry.value());
-    let last_text = live.as_ref().map_or("", |live| string(&live["metadata"]["annotations"][LAST_APPLIED]));
+    let last_text =
+        live.as_ref().and_then(|live| Metadata::of_object(live).annotation(LAST_APPLIED)).unwrap_or_default();
     let last: Value = serde_json::from_str(last_text).unwrap_or_default();
-    object["metadata"]["annotations"].as_object_mut().map(|annotations| annotations.remove(LAST_APPLIED));
+    annotations_mut(&mut object).map(|annotations| annotations.remove(LAST_APPLIED));
     let text = if last == object { last_text.to_owned() } else { format!("{object}\n") };
-    if let Some(annotations) = object["metadata"]["annotations"].as_object_mut() {
+    if let Some(annotations) = annotations_mut(&mut object) {
         annotations.insert(LAST_APPLIED.into(), text.into());
     }
     let shape = (!key.kind.is_custom()).then(|| schema::of(key.kind));
     if live.is_some() { Write::Patch(three_way::patch(&last, &object, shape)) } else { Write::Create(object) }
+}
+
+fn annotations_mut(object: &mut Value) -> Option<&mut Map<String, Value>> {
+    object["metadata"]["annotations"].as_object_mut()
 }
 
 fn submit(simulation: &mut Simulation<'_>, reporter: &mut Reporter<'_>, key: &Key, write: Write) {
@@ -178,9 +184,9 @@ fn submit(simulation: &mut Simulation<'_>, reporter: &mut Reporter<'_>, key: &Ke
 fn check_growth(simulation: &Simulation<'_>, reporter: &Reporter<'_>) -> Result<(), ScenarioError> {
     let wanted = |view: &Snapshot, key: &Key| {
         let object = view.get(key).filter(|_| !key.kind.is_custom()).map(|entry| entry.value()).unwrap_or_default();
-        let number = |field: &str| object["spec"][field].as_i64();
-        let parallel = number("parallelism").map(|pods| pods.min(number("completions").unwrap_or(pods)));
-        number("replicas").or(parallel).unwrap_or(0)
+        let spec = Workload::of(&object).spec();
+        let parallel = spec.parallelism().map(|pods| pods.min(spec.completions().unwrap_or(pods)));
+        spec.replicas().or(parallel).unwrap_or(0).cast_signed()
     };
     let keys: std::collections::BTreeSet<&Key> = reporter.written.iter().map(|(key, _)| key).collect();
     let growth = |key: &&Key| (wanted(simulation.sandbox.view(), key) - wanted(simulation.scope.snapshot, key)).max(0);

@@ -3,11 +3,12 @@
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
-use skein_object::{Key, Selector, disruption, kinds};
+use skein_object::{Key, disruption, kinds};
 use skein_state::store::{Entry, Snapshot};
 
 use crate::Finding;
 use crate::text::{arguments, count, name};
+use crate::views::Budget;
 
 use super::pod::{is_active, is_reachable, is_tied_to_node, workload};
 use super::report::Reporter;
@@ -100,9 +101,7 @@ fn report_refusals(reporter: &mut Reporter<'_>, view: &Snapshot, node: &str, ref
 }
 
 fn budget_of<'a>(view: &'a Snapshot, pod: &'a Entry) -> Option<&'a Key> {
-    let covers = |budget: &&Arc<Entry>| {
-        Selector::of_object(&budget.value()["spec"]["selector"]).is_ok_and(|selector| selector.matches(&pod.labels))
-    };
+    let covers = |budget: &&Arc<Entry>| Budget::of(&budget.value()).covers(pod);
     let budgets = view.selecting(&kinds::POD_DISRUPTION_BUDGET, &pod.key.namespace, &pod.labels);
     budgets.into_iter().find(covers).map(|budget| &budget.key)
 }

@@ -4,12 +4,11 @@ use std::sync::Arc;
 
 use serde_json::{Value, json};
 
+use skein_object::typed::{Condition, Node};
 use skein_object::{Key, hold, kinds};
 use skein_state::store::{Entry, UNREACHABLE};
 
-use crate::text::items;
-
-use super::pod::{is_active, is_finished};
+use super::pod::is_active;
 use super::quorum::Authority;
 use super::simulation::Simulation;
 
@@ -19,7 +18,7 @@ pub fn play(simulation: &mut Simulation<'_>, nodes: &[String]) -> String {
     let now = simulation.sandbox.now.wall.to_string();
     for node in nodes.iter().filter_map(|name| before.get(&Key::cluster(&kinds::NODE, name))) {
         simulation.sandbox.edit(node, |node| mark_lost(node, &now));
-        for pod in before.on_node(&node.key.name).filter(|pod| !is_finished(pod)) {
+        for pod in before.on_node(&node.key.name).filter(|pod| !pod.is_finished()) {
             stop(simulation, pod, &now);
         }
     }
@@ -36,9 +35,10 @@ pub fn play(simulation: &mut Simulation<'_>, nodes: &[String]) -> String {
 }
 
 fn mark_lost(node: &mut Value, now: &str) {
-    let mut taints = items(&node["spec"]["taints"]).to_vec();
+    let present = Node::of(node).spec().taints();
+    let mut taints = present.json().to_vec();
     for effect in ["NoSchedule", "NoExecute"] {
-        if !taints.iter().any(|taint| taint["key"] == UNREACHABLE && taint["effect"] == effect) {
+        if !present.clone().any(|taint| taint.key() == UNREACHABLE && taint.effect() == effect) {
             taints.push(json!({"key": UNREACHABLE, "effect": effect, "timeAdded": now}));
         }
     }
@@ -55,7 +55,8 @@ fn stop(simulation: &mut Simulation<'_>, pod: &Arc<Entry>, now: &str) {
 
 fn set_ready(object: &mut Value, status: &str, now: &str) {
     let conditions = object.pointer_mut("/status/conditions").and_then(Value::as_array_mut).into_iter().flatten();
-    for ready in conditions.filter(|condition| condition["type"] == "Ready" && condition["status"] != status) {
+    let differs = |condition: Condition<'_>| condition.kind() == "Ready" && condition.status() != status;
+    for ready in conditions.filter(|condition| differs(Condition::of(condition))) {
         (ready["status"], ready["lastTransitionTime"]) = (status.into(), now.into());
     }
 }

@@ -2,30 +2,28 @@
 
 use std::sync::Arc;
 
+use skein_object::typed::{Node, Pod};
 use skein_object::{Key, kinds};
 use skein_state::store::{Entry, Snapshot, UNREACHABLE};
 
-use crate::text::{condition, items};
-
 /// Returns whether a pod has terminated.
 pub fn is_finished(pod: &Entry) -> bool {
-    matches!(pod.phase.as_deref(), Some("Succeeded" | "Failed"))
+    pod.is_finished()
 }
 
 /// Returns whether a pod runs or is going to.
 pub fn is_active(pod: &Entry) -> bool {
-    !pod.terminating && !is_finished(pod)
+    !pod.terminating && !pod.is_finished()
 }
 
 /// Returns whether a pod gets traffic from its Services.
 pub fn is_serving(pod: &Entry) -> bool {
-    let is_ready = || condition(&pod.value(), "Ready").is_some_and(|ready| ready["status"] == "True");
-    !pod.terminating && pod.phase.as_deref() == Some("Running") && is_ready()
+    !pod.terminating && pod.phase.as_deref() == Some("Running") && Pod::of(&pod.value()).is_ready()
 }
 
 /// Returns whether a Node responds.
 pub fn is_reachable(node: &Entry) -> bool {
-    items(&node.value()["spec"]["taints"]).iter().all(|taint| taint["key"] != UNREACHABLE)
+    Node::of(&node.value()).taint(UNREACHABLE).is_none()
 }
 
 /// Returns the workload that a user would name for a pod: its controller, or the Deployment above that.

@@ -3,10 +3,11 @@
 use std::collections::BTreeSet;
 
 use skein_node::VOTERS;
+use skein_object::typed::Metadata;
 use skein_object::{Key, kinds};
 use skein_state::store::class::NODE_LEASES;
 
-use crate::text::{count, string};
+use crate::text::count;
 use crate::{Finding, ObjectRef, Scope};
 
 use super::pod::is_reachable;
@@ -123,6 +124,6 @@ fn voters(scope: &Scope<'_>) -> Vec<String> {
     }
     let lease = scope.snapshot.get(&Key::new(&kinds::LEASE, NODE_LEASES, skein_node::LEADER));
     let lease = lease.map(|lease| lease.value()).unwrap_or_default();
-    let names = string(&lease["metadata"]["annotations"][VOTERS]).split(',');
+    let names = Metadata::of_object(&lease).annotation(VOTERS).unwrap_or_default().split(',');
     names.filter(|name| !name.is_empty()).map(str::to_owned).collect()
 }

@@ -7,20 +7,17 @@ use std::ops::RangeInclusive;
 use std::sync::Arc;
 use std::time::Duration;
 
-use serde_json::{Value, json};
+use serde_json::Value;
 
 use skein_base::ids::{Revision, Uid};
 use skein_base::time::{Mono, Now, Wall};
+use skein_object::typed::{Metadata, Object, Pod, Service, ServiceSpec};
 use skein_object::{Key, defaults, kinds};
 use skein_state::storage::protect;
 use skein_state::store::{
     Change, Committed, DeleteOptions, Entry, MAX_OBJECT_BYTES, Precondition, Propagation, Rejected, Snapshot,
     WatchEvent, class,
 };
-
-use crate::text::items;
-
-use super::pod;
 
 /// The distance between two revisions. The bits below it hold the node's tag.
 const REVISION_STEP: u64 = 1 << 16;
@@ -90,11 +87,11 @@ impl Sandbox {
             }
             Change::Status { key, status, when } => {
                 let old = self.find(&key, when)?;
-                Ok(self.edit(&old, |object| object["status"] = status))
+                Ok(self.set_status(&old, status))
             }
             Change::Bind { key, when, node } => {
                 let old = self.find(&key, when)?;
-                Ok(self.edit(&old, |object| object["spec"]["nodeName"] = node.into()))
+                Ok(self.bind(&old, node))
             }
             Change::Delete { key, options } => {
                 let old = self.find(&key, options.when)?;
@@ -114,6 +111,16 @@ impl Sandbox {
         self.store(old, &object)
     }
 
+    /// Replaces the status of the current object `old`.
+    pub(super) fn set_status(&mut self, old: &Arc<Entry>, status: Value) -> Committed {
+        self.edit(old, |object| object["status"] = status)
+    }
+
+    /// Assigns the current object `pod` to a node.
+    pub(super) fn bind(&mut self, pod: &Arc<Entry>, node: String) -> Committed {
+        self.edit(pod, |object| object["spec"]["nodeName"] = node.into())
+    }
+
     /// Deletes the current object `old`, or marks it if it has a grace period or finalizers.
     pub(super) fn delete(&mut self, old: &Arc<Entry>, options: DeleteOptions) -> Committed {
         let now = self.now.wall;
@@ -123,15 +130,15 @@ impl Sandbox {
                 Some(Propagation::Orphan) => protect(object, "orphan"),
                 Some(Propagation::Background) | None => {}
             }
-            let runs = *old.key.kind == kinds::POD && old.node.is_some() && !pod::is_finished(old);
-            let asked = options.grace_seconds.or(object["spec"]["terminationGracePeriodSeconds"].as_i64());
+            let runs = *old.key.kind == kinds::POD && old.node.is_some() && !old.is_finished();
+            let asked = options.grace_seconds.or(Pod::of(object).spec().termination_grace_period_seconds());
             let grace = asked.filter(|_| runs).unwrap_or(0).max(0);
-            let meta = &mut object["metadata"];
-            let grace = meta["deletionGracePeriodSeconds"].as_i64().map_or(grace, |earlier| earlier.min(grace));
-            meta["deletionGracePeriodSeconds"] = grace.into();
+            let earlier = Metadata::of_object(object).deletion_grace_period_seconds();
+            let grace = earlier.map_or(grace, |earlier| earlier.min(grace));
+            set_metadata(object, "deletionGracePeriodSeconds", grace);
             if !old.terminating {
-                meta["deletionTimestamp"] =
-                    (now + Duration::from_secs(grace.unsigned_abs().min(3_600))).to_string().into();
+                let due = now + Duration::from_secs(grace.unsigned_abs().min(3_600));
+                set_metadata(object, "deletionTimestamp", due.to_string());
             }
         })
     }
@@ -157,10 +164,10 @@ impl Sandbox {
                 defaults::generate_selector(members, &key.name, uid);
             }
         }
-        object["metadata"]["uid"] = uid.to_string().into();
-        object["metadata"]["creationTimestamp"] = self.now.wall.to_string().into();
+        set_metadata(&mut object, "uid", uid.to_string());
+        set_metadata(&mut object, "creationTimestamp", self.now.wall.to_string());
         if class::has_generation(key.kind) {
-            object["metadata"]["generation"] = 1.into();
+            set_metadata(&mut object, "generation", 1);
         }
         Ok(self.put(key, object))
     }
@@ -187,31 +194,34 @@ impl Sandbox {
         if *key.kind != kinds::SERVICE {
             return Ok(());
         }
-        let address = &object["spec"]["clusterIP"];
-        if address.as_str().is_some_and(|ip| !["", "None"].contains(&ip)) && self.is_taken(key, "clusterIP", address) {
-            return invalid("spec.clusterIPs".into(), format!("[{address}]"), "provided IP is already allocated");
+        let spec = Service::of(object).spec();
+        if let Some(ip) = spec.cluster_ip().filter(|ip| !["", "None"].contains(ip)) {
+            let address = Value::from(ip);
+            if self.is_taken(key, &format!(r#""clusterIP":{address}"#), |other| other.cluster_ip() == Some(ip)) {
+                return invalid("spec.clusterIPs".into(), format!("[{address}]"), "provided IP is already allocated");
+            }
         }
-        for (index, port) in items(&object["spec"]["ports"]).iter().enumerate() {
-            let why = match port["nodePort"].as_u64() {
-                None | Some(0) => continue,
-                Some(number) if !NODE_PORTS.contains(&number) => "provided port is not in the valid range",
-                Some(_) if self.is_taken(key, "nodePort", &port["nodePort"]) => "provided port is already allocated",
-                Some(_) => continue,
+        for (index, port) in spec.ports().enumerate() {
+            let Some(number) = port.node_port().filter(|number| *number != 0) else { continue };
+            let has_port = |other: ServiceSpec<'_>| other.ports().any(|port| port.node_port() == Some(number));
+            let why = if !NODE_PORTS.contains(&number) {
+                "provided port is not in the valid range"
+            } else if self.is_taken(key, &format!(r#""nodePort":{number}"#), has_port) {
+                "provided port is already allocated"
+            } else {
+                continue;
             };
-            return invalid(format!("spec.ports[{index}].nodePort"), port["nodePort"].to_string(), why);
+            return invalid(format!("spec.ports[{index}].nodePort"), number.to_string(), why);
         }
         Ok(())
     }
 
-    /// Returns whether another Service has `value` in this field of its spec or of one of its ports.
-    fn is_taken(&self, service: &Key, field: &str, value: &Value) -> bool {
-        let text = format!("\"{field}\":{value}");
-        let finder = memchr::memmem::Finder::new(&text);
+    /// Returns whether the spec of another Service `has` something. Only those whose JSON contains `text` are parsed.
+    fn is_taken(&self, service: &Key, text: &str, has: impl Fn(ServiceSpec<'_>) -> bool) -> bool {
+        let finder = memchr::memmem::Finder::new(text);
         let others = self.view.list(&kinds::SERVICE, None).filter(|other| other.key != *service);
-        others.filter(|other| finder.find(&other.json.get()).is_some()).any(|other| {
-            let spec = &other.value()["spec"];
-            spec[field] == *value || items(&spec["ports"]).iter().any(|port| port[field] == *value)
-        })
+        let mut candidates = others.filter(|other| finder.find(&other.json.get()).is_some());
+        candidates.any(|other| has(Service::of(&other.value()).spec()))
     }
 
     fn find(&self, key: &Key, when: Precondition) -> Result<Arc<Entry>, Rejected> {
@@ -224,8 +234,8 @@ impl Sandbox {
 
     /// Replaces `old`, unless nothing changes. Completes its deletion if nothing holds it any more.
     fn store(&mut self, old: &Arc<Entry>, new: &Value) -> Committed {
-        let meta = &new["metadata"];
-        if meta["deletionGracePeriodSeconds"] == 0 && items(&meta["finalizers"]).is_empty() {
+        let metadata = Metadata::of_object(new);
+        if metadata.deletion_grace_period_seconds() == Some(0) && metadata.finalizers().is_empty() {
             return self.remove(old);
         }
         if *new == old.value() {
@@ -236,7 +246,7 @@ impl Sandbox {
 
     fn put(&mut self, key: &Key, mut object: Value) -> Committed {
         let revision = self.next_revision();
-        object["metadata"]["resourceVersion"] = revision.to_string().into();
+        set_metadata(&mut object, "resourceVersion", revision.to_string());
         let entry = Arc::new(Entry::of(key.clone(), revision, &object));
         self.publish(key, Some(Arc::clone(&entry)));
         Committed { entry, removed: false }
@@ -256,18 +266,23 @@ impl Sandbox {
 
 /// Returns `new` with the status and the other fields of `old` that an update cannot change.
 fn updated(old: &Entry, mut new: Value) -> Value {
-    let before = old.value();
-    keep(&before, &mut new, "status");
+    let json = old.value();
+    let before = Object::of(&json);
+    keep(&json, &mut new, "status");
     for field in SERVER_FIELDS {
-        keep(&before["metadata"], &mut new["metadata"], field);
+        keep(before.metadata().json(), &mut new["metadata"], field);
     }
     if *old.key.kind == kinds::POD {
-        keep(&before["spec"], &mut new["spec"], "nodeName");
+        keep(before.spec(), &mut new["spec"], "nodeName");
     }
-    if let Some(generation) = before["metadata"]["generation"].as_i64().filter(|_| before["spec"] != new["spec"]) {
-        new["metadata"]["generation"] = json!(generation.saturating_add(1));
+    if let Some(generation) = before.metadata().generation().filter(|_| before.spec() != Object::of(&new).spec()) {
+        set_metadata(&mut new, "generation", generation.saturating_add(1));
     }
     new
+}
+
+fn set_metadata(object: &mut Value, field: &str, value: impl Into<Value>) {
+    object["metadata"][field] = value.into();
 }
 
 fn keep(old: &Value, new: &mut Value, field: &str) {

@@ -2,6 +2,7 @@
 
 use std::collections::BTreeSet;
 
+use skein_object::typed::Service;
 use skein_object::{Key, Selector, kinds};
 use skein_state::store::{Snapshot, WatchEvent};
 
@@ -48,8 +49,8 @@ impl Services {
 /// Returns whether a Service selects a ready pod, or `None` if it does not exist or has no selector.
 pub fn has_endpoint(view: &Snapshot, service: &Key) -> Option<bool> {
     let object = view.get(service)?.value();
-    let labels = object["spec"]["selector"].as_object().filter(|labels| !labels.is_empty())?;
-    let selector = Selector::of_labels(labels.iter().filter_map(|(name, value)| Some((name, value.as_str()?))));
+    let spec = Service::of(&object).spec();
+    let selector = Selector::of_labels(Some(spec.selector()).filter(|labels| !labels.is_empty())?.iter());
     let pods = view.selected(&kinds::POD, Some(&service.namespace), &selector);
-    (object["spec"]["type"] != "ExternalName").then(|| pods.iter().any(|pod| is_serving(pod)))
+    (spec.kind() != "ExternalName").then(|| pods.iter().any(|pod| is_serving(pod)))
 }

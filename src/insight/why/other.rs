@@ -3,11 +3,11 @@
 use std::time::Duration;
 
 use memchr::memmem::Finder;
-use serde_json::Value;
 
 use skein_object::kinds::{
     CONFIG_MAP, CRON_JOB, DAEMON_SET, DEPLOYMENT, INGRESS, JOB, NAMESPACE, POD, SECRET, SERVICE, STATEFUL_SET,
 };
+use skein_object::typed::{Condition, Object};
 use skein_object::{Key, Kind};
 use skein_state::locks::POSSIBLE_LOCK;
 use skein_state::store::Entry;
@@ -15,7 +15,7 @@ use skein_state::store::Entry;
 use super::workloads::{ask, cite, deletion, events, gone, kubectl, pods_of, some_of};
 use crate::finding::{Finding, Severity};
 use crate::scope::{Lookup, Scope};
-use crate::text::{self, items, string};
+use crate::text;
 
 /// Age up to which a warning Event says something about the present.
 const MAX_WARNING_AGE: Duration = Duration::from_secs(600);
@@ -123,16 +123,17 @@ fn is_within(a: &[u8], b: &[u8], edits: usize) -> bool {
 
 /// Explains an object by its conditions, finalizers, pods and Events.
 pub fn explain(scope: &Scope<'_>, entry: &Entry) -> Vec<Finding> {
-    let (object, key) = (entry.value(), &entry.key);
-    let mut findings: Vec<_> = deletion::explain(scope, entry, &object).into_iter().collect();
+    let (json, key) = (entry.value(), &entry.key);
+    let object = Object::of(&json);
+    let mut findings: Vec<_> = deletion::explain(scope, entry, &json).into_iter().collect();
     findings.extend(pods_of(scope, entry));
-    findings.extend(bad_condition(key, &object));
+    findings.extend(bad_condition(key, object));
     findings.extend(warnings(scope, entry));
     if !entry.terminating && findings.iter().all(|finding| finding.severity == Severity::Info) {
         let summary = format!("{} exists and reports no problem.", text::name(key));
         let mut finding = Finding::info("Healthy", key, summary);
-        finding.evidence.extend(items(&object["status"]["conditions"]).iter().take(MAX_QUOTED).map(cite));
-        findings.push(finding.evidence(unobserved(&object)));
+        finding.evidence.extend(object.status().conditions().take(MAX_QUOTED).map(|it| cite(it.json())));
+        findings.push(finding.evidence(unobserved(object)));
     }
     findings
 }
@@ -147,35 +148,37 @@ pub fn problems(scope: &Scope<'_>, namespace: Option<&str>) -> Vec<Finding> {
             return deletion::explain(scope, entry, &entry.value());
         }
         unready.find(&entry.json.get())?;
-        let object = entry.value();
-        let since = text::time(&text::condition(&object, "Ready")?["lastTransitionTime"]);
-        bad_condition(&entry.key, &object).filter(|_| since.is_none_or(|since| scope.now.since(since) >= READY_GRACE))
+        let json = entry.value();
+        let object = Object::of(&json);
+        let since = object.condition("Ready")?.last_transition_time();
+        bad_condition(&entry.key, object).filter(|_| since.is_none_or(|since| scope.now.since(since) >= READY_GRACE))
     };
     let entries = kinds.flat_map(|kind| scope.list(kind, namespace));
     entries.filter(|entry| entry.terminating || entry.key.kind.is_custom()).filter_map(|entry| problem(entry)).collect()
 }
 
-fn bad_condition(key: &Key, object: &Value) -> Option<Finding> {
-    let is_bad = |condition: &&Value| {
-        let (name, is_true) = (string(&condition["type"]), condition["status"] == "True");
+fn bad_condition(key: &Key, object: Object<'_>) -> Option<Finding> {
+    let is_bad = |condition: &Condition<'_>| {
+        let (name, is_true) = (condition.kind(), condition.is_true());
         if BAD_CONDITIONS.iter().any(|part| name.contains(part)) {
             return is_true;
         }
         !is_true && GOOD_CONDITIONS.iter().any(|ending| name.ends_with(ending))
     };
-    let bad: Vec<_> = items(&object["status"]["conditions"]).iter().filter(is_bad).take(MAX_QUOTED).collect();
+    let bad: Vec<_> = object.status().conditions().filter(is_bad).take(MAX_QUOTED).collect();
     let first = bad.first()?;
-    let [name, status, reason] = ["type", "status", "reason"].map(|field| string(&first[field]));
+    let (name, status, reason) = (first.kind(), first.status(), first.reason());
     let reason = if reason.is_empty() { String::new() } else { format!(", for the reason {reason}") };
     let summary = format!("{} reports that {name} is {status}{reason}.", text::name(key));
-    let mut finding = Finding::problem("ConditionFailed", key, summary).since(text::time(&first["lastTransitionTime"]));
-    finding.evidence.extend(bad.iter().map(|condition| cite(condition)));
+    let mut finding = Finding::problem("ConditionFailed", key, summary).since(first.last_transition_time());
+    finding.evidence.extend(bad.iter().map(|condition| cite(condition.json())));
     Some(finding.evidence(unobserved(object)).command(kubectl("describe", key)))
 }
 
-fn unobserved(object: &Value) -> String {
-    match (object["status"]["observedGeneration"].as_u64(), object["metadata"]["generation"].as_u64()) {
-        (Some(seen), Some(latest)) if seen < latest => {
+fn unobserved(object: Object<'_>) -> String {
+    match (object.status().observed_generation(), object.metadata().generation()) {
+        // Some operators start at -1.
+        (Some(seen), Some(latest)) if (0..latest).contains(&seen) => {
             format!("Its controller has seen only generation {seen} of {latest}: check that it runs.")
         }
         _ => String::new(),

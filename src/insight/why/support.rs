@@ -6,6 +6,7 @@ use serde_json::Value;
 
 use skein_base::time::Wall;
 use skein_node::LEADER;
+use skein_object::typed::{Event, Lease, Metadata};
 use skein_object::{Key, custom, kinds};
 use skein_state::storage::{CLAIM_PROTECTION, VOLUME_PROTECTION};
 use skein_state::store::Entry;
@@ -13,7 +14,7 @@ use skein_state::store::class::NODE_LEASES;
 
 use crate::finding::Finding;
 use crate::scope::Scope;
-use crate::text::{self, items, string};
+use crate::text;
 
 /// Maximum number of names that a sentence lists.
 const MAX_LISTED: usize = 5;
@@ -88,7 +89,7 @@ pub fn remove_finalizer(key: &Key, index: usize, name: &str) -> String {
 
 /// Lists an object's finalizers.
 pub fn finalizers(object: &Value) -> Vec<&str> {
-    items(&object["metadata"]["finalizers"]).iter().map(string).collect()
+    Metadata::of_object(object).finalizers().collect()
 }
 
 /// Returns the first finalizer that Skein does not remove by itself, with its index.
@@ -98,12 +99,12 @@ pub fn foreign_finalizer(object: &Value) -> Option<(usize, &str)> {
 
 /// Returns whether an object's deletion has outlasted [`FINALIZER_GRACE`].
 pub fn is_overdue(scope: &Scope<'_>, object: &Value) -> bool {
-    text::time(&object["metadata"]["deletionTimestamp"]).is_some_and(|due| scope.now.since(due) >= FINALIZER_GRACE)
+    Metadata::of_object(object).deletion_timestamp().is_some_and(|due| scope.now.since(due) >= FINALIZER_GRACE)
 }
 
 /// Returns an object's creation time.
 pub fn created(object: &Value) -> Option<Wall> {
-    text::time(&object["metadata"]["creationTimestamp"])
+    Metadata::of_object(object).creation_timestamp()
 }
 
 /// Returns whether `since` is longer ago than `limit`.
@@ -114,7 +115,7 @@ pub fn is_older(scope: &Scope<'_>, since: Option<Wall>, limit: Duration) -> bool
 /// Returns the holder of one of the role Leases. The caller checks the user's rights.
 pub fn holder(scope: &Scope<'_>, lease: &str) -> Option<String> {
     let lease = scope.snapshot.get(&Key::new(&kinds::LEASE, NODE_LEASES, lease))?;
-    lease.value()["spec"]["holderIdentity"].as_str().map(str::to_owned)
+    Lease::of(&lease.value()).spec().holder_identity().map(str::to_owned)
 }
 
 /// Returns whether the answering node knows no leader, and the user may learn that.
@@ -130,10 +131,10 @@ pub fn may_read_events(scope: &Scope<'_>, key: &Key) -> bool {
 /// Returns the message of the newest warning with this reason about an object, unless it is older than `max_age`.
 pub fn recent_warning(scope: &Scope<'_>, entry: &Entry, reason: &str, max_age: Duration) -> Option<String> {
     let mut events = scope.events(entry).into_iter().map(|event| event.value());
-    let event = events.find(|event| event["reason"] == reason && event["type"] == "Warning")?;
-    let times = [&event["series"]["lastObservedTime"], &event["lastTimestamp"], &event["eventTime"]];
-    let at = times.into_iter().find_map(text::time).or_else(|| created(&event));
-    (!is_older(scope, at, max_age)).then(|| string(&event["message"]).to_owned())
+    let object = events.find(|it| Event::of(it).reason() == reason && Event::of(it).kind() == "Warning")?;
+    let event = Event::of(&object);
+    let at = event.series().last_observed_time().or(event.last_timestamp()).or(event.event_time()).or(created(&object));
+    (!is_older(scope, at, max_age)).then(|| event.message().to_owned())
 }
 
 #[cfg(test)]

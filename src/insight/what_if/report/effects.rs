@@ -2,12 +2,12 @@
 
 use std::collections::BTreeSet;
 
-use serde_json::Value;
-
+use skein_object::typed::Workload;
 use skein_object::{Key, kinds};
 use skein_state::store::Snapshot;
 
 use crate::text::{count, name};
+use crate::views::Autoscaler;
 use crate::what_if::prediction::ObjectAction;
 use crate::what_if::server::Refusal;
 use crate::what_if::services::has_endpoint;
@@ -71,20 +71,21 @@ pub fn workloads(reporter: &mut Reporter<'_>, simulation: &Simulation<'_>) {
             let summary = format!("The operator of {} is not simulated, so its pods are not shown.", name(key));
             reporter.add(key, Finding::warning("NotSimulated", key, summary));
         } else if !explained.contains(&key.into())
-            && let Some(finding) = shortfall(key, &new)
+            && let Some(finding) = shortfall(key, Workload::of(&new))
         {
             reporter.add(key, finding);
         }
-        if !old.is_null() && old["spec"]["replicas"] != new["spec"]["replicas"] && new["spec"]["replicas"] != 0 {
+        let [had, wanted] = [&old, &new].map(|workload| Workload::of(workload).spec().replicas());
+        if !old.is_null() && had != wanted && wanted != Some(0) {
             autoscalers(reporter, simulation.sandbox.view(), key);
         }
     }
 }
 
-fn shortfall(key: &Key, workload: &Value) -> Option<Finding> {
-    let (spec, status) = (&workload["spec"], &workload["status"]);
+fn shortfall(key: &Key, workload: Workload<'_>) -> Option<Finding> {
+    let (spec, status) = (workload.spec(), workload.status());
     let [wanted, ready, updated] =
-        [&spec["replicas"], &status["readyReplicas"], &status["updatedReplicas"]].map(|n| n.as_u64().unwrap_or(0));
+        [spec.replicas(), status.ready_replicas(), status.updated_replicas()].map(|n| n.unwrap_or(0));
     let rolls_out = [&kinds::DEPLOYMENT, &kinds::STATEFUL_SET].contains(&key.kind);
     let summary = match () {
         () if ready < wanted => format!("{} would have {ready} of {wanted} pods ready.", name(key)),
@@ -94,7 +95,7 @@ fn shortfall(key: &Key, workload: &Value) -> Option<Finding> {
         () => return None,
     };
     let evidence = match () {
-        () if spec["paused"] == true => "It is paused.",
+        () if spec.paused() => "It is paused.",
         () if ready < wanted => "Pods that are not ready now are assumed to stay so.",
         () => "Its update strategy, or the lack of a leader, holds back the others.",
     };
@@ -103,9 +104,10 @@ fn shortfall(key: &Key, workload: &Value) -> Option<Finding> {
 
 fn autoscalers(reporter: &mut Reporter<'_>, view: &Snapshot, target: &Key) {
     for autoscaler in view.list(&kinds::HORIZONTAL_POD_AUTOSCALER, Some(&target.namespace)) {
-        let spec = autoscaler.value()["spec"].take();
-        if spec["scaleTargetRef"]["kind"] == target.kind.kind && spec["scaleTargetRef"]["name"] == *target.name {
-            let (key, min, max) = (&autoscaler.key, spec["minReplicas"].as_u64().unwrap_or(1), &spec["maxReplicas"]);
+        let object = autoscaler.value();
+        let spec = Autoscaler::of(&object).spec();
+        if spec.scale_target_ref().kind() == target.kind.kind && spec.scale_target_ref().name() == target.name {
+            let (key, min, max) = (&autoscaler.key, spec.min_replicas().unwrap_or(1), spec.max_replicas());
             let summary = format!("{} would scale {} again, to between {min} and {max}.", name(key), name(target));
             reporter.add(key, Finding::warning("Autoscaled", key, summary));
         }

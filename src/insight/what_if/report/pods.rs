@@ -3,10 +3,11 @@
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
+use skein_object::typed::{self, Toleration};
 use skein_object::{Key, hold, kinds};
 use skein_state::store::Entry;
 
-use crate::text::{count, items, name};
+use crate::text::{count, name};
 use crate::what_if::pod::{is_active, is_tied_to_node, workload};
 use crate::what_if::prediction::{PodAction, PodChange};
 use crate::what_if::quorum::Authority;
@@ -101,7 +102,8 @@ fn fates<'a>(simulation: &'a Simulation<'_>) -> Vec<Fate<'a>> {
 
 /// Returns whether a pod's node is lost already.
 fn was_lost(pod: &Entry) -> bool {
-    memchr::memmem::find(&pod.json.get(), b"NodeLost").is_some() && pod.value()["status"]["reason"] == "NodeLost"
+    memchr::memmem::find(&pod.json.get(), b"NodeLost").is_some()
+        && typed::Pod::of(&pod.value()).status().reason() == "NodeLost"
 }
 
 /// Pairs pods with the same name, then those on the same node, then the rest.
@@ -187,7 +189,7 @@ fn issues(simulation: &Simulation<'_>, fate: Fate<'_>, action: PodAction) -> Vec
 }
 
 fn has_scratch_disk(pod: &Entry) -> bool {
-    items(&pod.value()["spec"]["volumes"]).iter().any(|volume| volume["emptyDir"].is_object())
+    typed::Pod::of(&pod.value()).spec().volumes().any(|volume| volume.empty_dir().is_object())
 }
 
 fn describe(
@@ -242,17 +244,17 @@ fn why_not_replaced(simulation: &Simulation<'_>, pod: &Entry) -> Option<&'static
     let view = simulation.sandbox.view();
     let owner = view.by_uid(pod.controller?)?;
     let is_listed = view.by_uid(pod.uid).is_some_and(|pod| is_active(pod));
-    let tolerates_loss = |toleration: &serde_json::Value| {
-        [None, Some(""), Some(skein_state::store::UNREACHABLE)].contains(&toleration["key"].as_str())
-            && toleration["effect"] != "NoSchedule"
-            && toleration["tolerationSeconds"].is_null()
+    let tolerates_loss = |toleration: Toleration<'_>| {
+        ["", skein_state::store::UNREACHABLE].contains(&toleration.key())
+            && toleration.effect() != "NoSchedule"
+            && toleration.toleration_seconds().is_none()
     };
     Some(match () {
         () if simulation.authority == Authority::Nobody => return None,
         () if simulation.controllers.refused.keys().any(|(_, key)| *key == owner.key) => {
             "Its replacement would be refused."
         }
-        () if is_listed && items(&pod.value()["spec"]["tolerations"]).iter().any(tolerates_loss) => {
+        () if is_listed && typed::Pod::of(&pod.value()).spec().tolerations().any(tolerates_loss) => {
             "It tolerates an unreachable node without a time limit."
         }
         () if simulation.authority == Authority::Caretaker => "Its controller starts no pods without a leader.",

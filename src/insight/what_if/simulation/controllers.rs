@@ -9,11 +9,11 @@ use serde_json::Value;
 use skein_base::time::{Mono, Now};
 use skein_control::controllers::{self, Controller, MAX_DEPENDENTS_PER_PLAN};
 use skein_object::pod_security::Rules;
+use skein_object::typed::{Object, Workload};
 use skein_object::{Key, kinds, write};
 use skein_state::storage;
 use skein_state::store::{Change, Rejected, Snapshot, WatchEvent};
 
-use crate::text::time;
 use crate::what_if::quorum::Authority;
 use crate::what_if::sandbox::Sandbox;
 use crate::what_if::scenario::ScenarioError;
@@ -52,7 +52,7 @@ impl Controllers {
         let key = event.key();
         let is_limit = [&kinds::RESOURCE_QUOTA, &kinds::LIMIT_RANGE, &kinds::NAMESPACE].contains(&key.kind);
         let spec = |side: &Option<Arc<skein_state::store::Entry>>| {
-            side.as_ref().map(|entry| (entry.value()["spec"].take(), Arc::clone(&entry.labels)))
+            side.as_ref().map(|entry| (Object::of(&entry.value()).spec().clone(), Arc::clone(&entry.labels)))
         };
         if is_limit && event.old.is_some() && spec(&event.old) != spec(&event.new) {
             // The leader retries refused creations with a backoff, and so notices a raised limit.
@@ -143,15 +143,16 @@ fn check_plan_size(view: &Snapshot, (controller, key): &Work) -> Result<(), Scen
     let Some(owner) = view.get(key).filter(|owner| owner.json.len() * MAX_DEPENDENTS_PER_PLAN > MAX_PLAN_BYTES) else {
         return Ok(());
     };
-    let spec = owner.value().get_mut("spec").map(Value::take).unwrap_or_default();
-    let number = |field: &str| spec[field].as_u64().and_then(|number| usize::try_from(number).ok());
+    let object = owner.value();
+    let spec = Workload::of(&object).spec();
+    let number = |number: Option<u64>| usize::try_from(number?).ok();
     let pods = match controller {
-        Controller::ReplicaSet | Controller::ReplicationController | Controller::StatefulSet => number("replicas"),
-        Controller::Job => number("parallelism"),
+        Controller::ReplicaSet | Controller::ReplicationController | Controller::StatefulSet => number(spec.replicas()),
+        Controller::Job => number(spec.parallelism()),
         Controller::DaemonSet => Some(view.list(&kinds::NODE, None).count()),
         _ => None,
     };
-    let bytes = pods.unwrap_or(0).min(MAX_DEPENDENTS_PER_PLAN) * spec.to_string().len();
+    let bytes = pods.unwrap_or(0).min(MAX_DEPENDENTS_PER_PLAN) * spec.json().to_string().len();
     if bytes > MAX_PLAN_BYTES { Err(ScenarioError::TooLarge(MAX_PLAN_BYTES >> 20)) } else { Ok(()) }
 }
 
@@ -162,7 +163,8 @@ fn reaches_deadline(sandbox: &Sandbox, key: &Key, wait: Duration) -> bool {
         return *key.kind == kinds::DEPLOYMENT;
     }
     let job = sandbox.view().get(key).map(|job| job.value()).unwrap_or_default();
-    let deadline = time(&job["status"]["startTime"]).zip(job["spec"]["activeDeadlineSeconds"].as_u64());
+    let job = Workload::of(&job);
+    let deadline = job.status().start_time().zip(job.spec().active_deadline_seconds());
     deadline.is_some_and(|(start, seconds)| (sandbox.now.wall + wait).since(start).as_secs() + 1 >= seconds)
 }
 

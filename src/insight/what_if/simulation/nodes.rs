@@ -5,16 +5,17 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::time::Duration;
 
-use serde_json::{Value, json};
+use serde_json::json;
 
 use skein_base::ids::Uid;
+use skein_object::typed::{Container, EnvVar, Metadata, Pod, PodSpec, Reference};
 use skein_object::{Key, Kind, kinds};
 use skein_state::storage::actions::{self, LocalReplica, LocalState, VolumeAction};
 use skein_state::storage::{Claim, Volume, VolumeBinding, VolumeKind};
 use skein_state::store::{Change, DeleteOptions, Entry, Snapshot, WatchEvent, class};
 
 use crate::Scope;
-use crate::text::{items, name};
+use crate::text::name;
 use crate::what_if::pod::{is_active, is_reachable};
 use crate::what_if::sandbox::Sandbox;
 
@@ -83,7 +84,7 @@ impl Nodes {
             let Some(pod) = sandbox.view().get(&key).filter(|pod| pod.terminating).cloned() else { continue };
             if pod.node.as_ref().is_some_and(|node| self.is_up(sandbox.view(), node)) {
                 let stopped = sandbox.edit(&pod, |pod| {
-                    if pod["status"]["phase"] != "Succeeded" {
+                    if Pod::of(pod).status().phase() != "Succeeded" {
                         pod["status"]["phase"] = "Failed".into();
                     }
                 });
@@ -150,7 +151,7 @@ impl Nodes {
     fn start(&mut self, sandbox: &mut Sandbox, pod: &Arc<Entry>) {
         let now = sandbox.now.wall.to_string();
         let ready = json!({"type": "Ready", "status": "True", "lastTransitionTime": now});
-        sandbox.edit(pod, |pod| pod["status"] = json!({"phase": "Running", "startTime": now, "conditions": [ready]}));
+        sandbox.set_status(pod, json!({"phase": "Running", "startTime": now, "conditions": [ready]}));
         self.blocked.remove(&pod.uid);
         self.started.insert(pod.uid, sandbox.now.mono.0);
     }
@@ -159,7 +160,7 @@ impl Nodes {
 /// Returns the volume that a storage driver is assumed to create for a claim.
 fn provision_externally(view: &Snapshot, entry: &Entry) -> Option<Change> {
     let claim = Claim::by_uid(view, entry.uid).filter(|claim| claim.volume_name().is_none())?;
-    claim.object["metadata"]["annotations"].get(PROVISIONER)?;
+    Metadata::of_object(&claim.object).annotation(PROVISIONER)?;
     let class = claim.class(view).filter(|class| class.provisions() == Some(VolumeKind::Foreign))?;
     let binding = VolumeBinding::new(&format!("pvc-{}", entry.uid), VolumeKind::Foreign, None, "");
     let Change::Create { key, mut object } = Volume::provisioned(&binding, &claim, &class) else { return None };
@@ -178,25 +179,25 @@ fn has_volumes(view: &Snapshot, pod: &Entry) -> bool {
 
 /// Returns a ConfigMap or Secret that a pod requires and that the user knows not to exist.
 fn missing_config(view: &Snapshot, scope: &Scope<'_>, pod: &Entry) -> Option<Key> {
-    let spec = pod.value()["spec"].take();
-    let containers = || items(&spec["initContainers"]).iter().chain(items(&spec["containers"]));
-    let variables = containers().flat_map(|container| items(&container["env"])).map(|variable| &variable["valueFrom"]);
-    let projected = items(&spec["volumes"]).iter().flat_map(|volume| items(&volume["projected"]["sources"]));
-    let imports = containers().flat_map(|container| items(&container["envFrom"]));
-    let sources = items(&spec["volumes"]).iter().chain(projected).chain(imports).chain(variables);
+    let object = pod.value();
     let mut required =
-        sources.filter_map(required_object).map(|(kind, name)| Key::new(kind, &*pod.key.namespace, name));
+        required_config(Pod::of(&object).spec()).map(|(kind, name)| Key::new(kind, &*pod.key.namespace, name));
     required.find(|key| {
         key.name != class::ROOT_CA && view.get(key).is_none() && !view.is_undecryptable(key) && scope.may_get(key)
     })
 }
 
-/// Returns the ConfigMap or Secret that a volume or a source of variables cannot do without.
-fn required_object(source: &Value) -> Option<(&'static Kind, &str)> {
-    let (field, reference) = source.as_object()?.iter().find(|(field, reference)| {
-        reference.is_object() && (field.starts_with("configMap") || field.starts_with("secret"))
-    })?;
-    let name = reference["name"].as_str().or(reference["secretName"].as_str())?;
-    let kind = if field.starts_with("secret") { &kinds::SECRET } else { &kinds::CONFIG_MAP };
-    (reference["optional"] != true).then_some((kind, name))
+/// Lists the ConfigMaps and Secrets that a pod's volumes and variables cannot do without.
+fn required_config<'a>(spec: PodSpec<'a>) -> impl Iterator<Item = (&'static Kind, &'a str)> {
+    let needed = |reference: Option<Reference<'a>>| reference.filter(|it| !it.optional()).map(Reference::name);
+    let volumes = spec.volumes().map(move |volume| {
+        (needed(volume.config_map()), volume.secret().filter(|it| !it.optional()).map(|it| it.secret_name()))
+    });
+    let projected = spec.volumes().flat_map(|it| it.projected().sources()).map(|it| (it.config_map(), it.secret()));
+    let imports = spec.all_containers().flat_map(Container::env_from).map(|it| (it.config_map_ref(), it.secret_ref()));
+    let variables = spec.all_containers().flat_map(Container::env).map(EnvVar::value_from);
+    let others = projected.chain(imports).chain(variables.map(|it| (it.config_map_key_ref(), it.secret_key_ref())));
+    let names = volumes.chain(others.map(move |(config_map, secret)| (needed(config_map), needed(secret))));
+    let objects = names.flat_map(|(config_map, secret)| [(&kinds::CONFIG_MAP, config_map), (&kinds::SECRET, secret)]);
+    objects.filter_map(|(kind, name)| Some((kind, name.filter(|name| !name.is_empty())?)))
 }

@@ -131,7 +131,7 @@ impl Scheduler {
             Ok(node) => {
                 failures.clear();
                 view.assume(entry, &node);
-                sandbox.edit(entry, |object| object["spec"]["nodeName"] = node.into());
+                sandbox.bind(entry, node);
             }
             Err(why) => {
                 let is_nominated = has_leader && self.preempt(sandbox, view, entry, &pod);
@@ -158,7 +158,7 @@ impl Scheduler {
             view.assume_terminating(victim.uid);
             let Some(current) = sandbox.view().by_uid(victim.uid).cloned() else { continue };
             let status = Disruption::Preemption.updated_status(&current.value(), sandbox.now.wall);
-            let marked = status.map(|status| sandbox.edit(&current, |object| object["status"] = status).entry);
+            let marked = status.map(|status| sandbox.set_status(&current, status).entry);
             sandbox.delete(&marked.unwrap_or(current), DeleteOptions::default());
             self.preempted.insert(victim.uid, Arc::clone(entry));
         }

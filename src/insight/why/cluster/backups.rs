@@ -1,5 +1,6 @@
 //! Backup schedules that are invalid, failing or overdue.
 
+use skein_object::typed::Node;
 use skein_object::{Key, kinds};
 use skein_state::store::Entry;
 use skein_updates::backups::{self, Schedule};
@@ -55,7 +56,7 @@ fn obstacle(scope: &Scope<'_>, schedule: &Schedule) -> Option<String> {
     }
     let name = schedule.settings.node.as_ref()?;
     let node = scope.get(&Key::cluster(&kinds::NODE, name));
-    let is_lost = |node: &Entry| text::condition(&node.value(), "Ready").is_none_or(|it| it["status"] == "Unknown");
+    let is_lost = |node: &Entry| Node::of(&node.value()).condition("Ready").is_none_or(|it| it.status() == "Unknown");
     let state = match node.found() {
         Some(node) if is_lost(node) => "is unreachable",
         None if node.is_absent() => "does not exist",

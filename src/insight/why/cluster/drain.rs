@@ -5,13 +5,15 @@ use std::sync::Arc;
 use serde_json::Value;
 
 use skein_control::scheduler::{self, View};
-use skein_object::{Key, Selector, kinds};
+use skein_object::typed::Metadata;
+use skein_object::{Key, kinds};
 use skein_state::storage::{Claim, VolumeBinding, VolumeKind};
 use skein_state::store::Entry;
 
 use crate::finding::Finding;
 use crate::scope::Scope;
 use crate::text;
+use crate::views::Budget;
 use crate::why::{support, workloads};
 
 /// Maximum number of pods in a cluster for which the scheduler is asked, since it parses them all.
@@ -25,7 +27,7 @@ pub fn remaining<'a>(scope: &Scope<'a>, node: &'a Key) -> Vec<&'a Arc<Entry>> {
             || memchr::memmem::find(&pod.json.get(), b"\"kubernetes.io/config.mirror\"").is_some()
     };
     let mut pods = scope.visible(scope.snapshot.on_node(&node.name));
-    pods.retain(|pod| !matches!(pod.phase.as_deref(), Some("Succeeded" | "Failed")) && !is_pinned(pod));
+    pods.retain(|pod| !pod.is_finished() && !is_pinned(pod));
     pods
 }
 
@@ -77,17 +79,14 @@ pub fn without_place(scope: &Scope<'_>, node: &Key) -> Vec<Finding> {
 fn budget(scope: &Scope<'_>, node: &Key, pod: &Entry) -> Option<Finding> {
     let candidates =
         scope.visible(scope.snapshot.selecting(&kinds::POD_DISRUPTION_BUDGET, &pod.key.namespace, &pod.labels));
-    let covers = |budget: &Value| {
-        let selector = budget["spec"].get("selector").and_then(|selector| Selector::of_object(selector).ok());
-        pod.phase.as_deref() != Some("Pending") && selector.is_some_and(|selector| selector.matches(&pod.labels))
-    };
+    let covers = |budget: &Value| pod.phase.as_deref() != Some("Pending") && Budget::of(budget).covers(pod);
     let budgets: Vec<_> = candidates.into_iter().map(|it| (&it.key, it.value())).filter(|(_, it)| covers(it)).collect();
     let (key, first) = budgets.first()?;
-    let count = |name: &str| first["status"][name].as_i64().unwrap_or_default();
-    let (healthy, needed) = (count("currentHealthy"), count("desiredHealthy"));
-    let frees_unready = healthy >= needed && needed > 0 || first["spec"]["unhealthyPodEvictionPolicy"] == "AlwaysAllow";
+    let (spec, status) = (Budget::of(first).spec(), Budget::of(first).status());
+    let (healthy, needed) = (status.current_healthy(), status.desired_healthy());
+    let frees_unready = healthy >= needed && needed > 0 || spec.unhealthy_pod_eviction_policy() == "AlwaysAllow";
     let evidence = match budgets.len() {
-        1 if count("disruptionsAllowed") > 0 || frees_unready && !workloads::is_ready(pod) => return None,
+        1 if status.disruptions_allowed() > 0 || frees_unready && !workloads::is_ready(pod) => return None,
         1 => format!("The budget needs {needed} ready, and has {healthy}."),
         count => format!("{count} budgets select the pod, and an eviction works with at most one."),
     };
@@ -113,7 +112,7 @@ fn unmanaged(node: &Key, pod: &Entry) -> Option<Finding> {
 }
 
 fn stuck(scope: &Scope<'_>, node: &Key, pod: &Entry) -> Option<Finding> {
-    let due = text::time(&pod.value()["metadata"]["deletionTimestamp"]).filter(|due| *due < scope.now)?;
+    let due = Metadata::of_object(&pod.value()).deletion_timestamp().filter(|due| *due < scope.now)?;
     let summary = format!(
         "A drain of node {} waits for {}, which is still there after its grace period.",
         node.name,

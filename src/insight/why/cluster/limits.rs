@@ -3,29 +3,29 @@
 use serde_json::{Value, json};
 
 use skein_object::Quantity;
+use skein_object::typed::Object;
 use skein_state::storage::kept;
 use skein_state::store::Entry;
 
 use crate::finding::Finding;
 use crate::scope::Scope;
 use crate::text::{self, string};
+use crate::views::{Budget, Quota};
 use crate::why::support;
 
 /// Explains a PodDisruptionBudget.
 pub fn budget(entry: &Entry) -> Finding {
     let (key, name, object) = (&entry.key, text::name(&entry.key), entry.value());
-    let count =
-        |name: &str| object["status"][name].as_u64().and_then(|it| usize::try_from(it).ok()).unwrap_or_default();
-    let (allowed, expected, healthy, needed) =
-        (count("disruptionsAllowed"), count("expectedPods"), count("currentHealthy"), count("desiredHealthy"));
+    let status = Budget::of(&object).status();
+    let [allowed, expected, healthy, needed] =
+        [status.disruptions_allowed(), status.expected_pods(), status.current_healthy(), status.desired_healthy()]
+            .map(|count| usize::try_from(count).unwrap_or_default());
     let counts = format!("It covers {}, needs {needed} ready, and has {healthy}.", text::count(expected, "pod"));
     let pods = format!("kubectl get pods -n {} --show-labels", text::quote(&key.namespace));
-    let failure = text::condition(&object, "DisruptionAllowed").filter(|it| it["reason"] == "SyncFailed");
+    let failure = Object::of(&object).condition("DisruptionAllowed").filter(|it| it.reason() == "SyncFailed");
     if let Some(failure) = failure {
         let summary = format!("{name} allows no eviction because it cannot tell how many pods there should be.");
-        Finding::warning("BudgetAllowsNothing", key, summary)
-            .evidence(string(&failure["message"]))
-            .command(support::edit(key))
+        Finding::warning("BudgetAllowsNothing", key, summary).evidence(failure.message()).command(support::edit(key))
     } else if allowed > 0 {
         Finding::info("Healthy", key, format!("{name} allows {}.", text::count(allowed, "eviction"))).evidence(counts)
     } else if expected == 0 {
@@ -53,8 +53,9 @@ pub fn quota(entry: &Entry) -> Finding {
     let (key, name, object) = (&entry.key, text::name(&entry.key), entry.value());
     let amount = |value: &Value| Quantity::of(value).ok().filter(|amount| !amount.is_zero());
     let (mut exhausted, mut lines) = (Vec::new(), Vec::new());
-    for (resource, hard) in object["status"]["hard"].as_object().into_iter().flatten() {
-        let used = &object["status"]["used"][resource];
+    let status = Quota::of(&object).status();
+    for (resource, hard) in status.hard().iter() {
+        let used = status.used().get(resource).unwrap_or(&Value::Null);
         lines.push(format!("{resource}: {} of {} used", used.as_str().unwrap_or("0"), string(hard)));
         exhausted.extend(amount(used).zip(amount(hard)).filter(|(used, hard)| used >= hard).map(|_| resource));
     }

@@ -7,12 +7,13 @@ use serde_json::Value;
 
 use skein_node::partition::Partition;
 use skein_node::{CARETAKER, LEADER};
+use skein_object::typed::{NodeInfo, NodeSpec};
 use skein_object::{Key, kinds};
 use skein_state::store::{Entry, UNREACHABLE};
 
 use crate::finding::{Finding, ObjectRef};
 use crate::scope::Scope;
-use crate::text::{self, items, string};
+use crate::text;
 use crate::why::support;
 
 /// Lists the problems of the cluster, for a user who may list Nodes.
@@ -64,7 +65,7 @@ fn parse(node: &Entry) -> PartialNode {
 fn silent_voters<'a>(scope: &Scope<'a>) -> Vec<&'a str> {
     let is_silent = |name: &&str| {
         let node = scope.snapshot.get(&Key::cluster(&kinds::NODE, *name));
-        node.is_some_and(|node| items(&parse(node).spec["taints"]).iter().any(|taint| taint["key"] == UNREACHABLE))
+        node.is_some_and(|node| NodeSpec::of(&parse(node).spec).taints().any(|taint| taint.key() == UNREACHABLE))
     };
     let mut silent: Vec<_> =
         scope.trust.members.trusted().map(|member| member.name.as_str()).filter(is_silent).collect();
@@ -127,10 +128,8 @@ fn since(partition: &Partition) -> Option<skein_base::time::Wall> {
 fn mixed_builds(scope: &Scope<'_>) -> Option<Finding> {
     let mut versions: BTreeMap<String, Vec<&str>> = BTreeMap::new();
     for node in scope.list(&kinds::NODE, None) {
-        versions
-            .entry(string(&parse(node).status.node_info["kubeletVersion"]).to_owned())
-            .or_default()
-            .push(&node.key.name);
+        let version = NodeInfo::of(&parse(node).status.node_info).kubelet_version().to_owned();
+        versions.entry(version).or_default().push(&node.key.name);
     }
     versions.remove("");
     let summary = "The nodes run different versions of Skein, so the newer one's features may be off.";

@@ -2,12 +2,14 @@
 
 use std::sync::Arc;
 
+use skein_object::typed::{Metadata, Object};
 use skein_object::{Key, kinds};
 use skein_state::store::{Entry, class};
 
 use crate::finding::{Finding, Severity};
 use crate::scope::Scope;
-use crate::text::{self, items, string};
+use crate::text;
+use crate::views::Namespace;
 use crate::why::{support, workloads};
 
 use super::extensions;
@@ -25,13 +27,13 @@ pub fn deletion(scope: &Scope<'_>, namespace: &Entry) -> Finding {
         .or_else(|| stuck_pod(scope, key, &contents))
         .or_else(|| own_finalizer(namespace).filter(|_| support::is_overdue(scope, &object)))
         .or_else(|| support::lacks_leader(scope).then(|| without_leader(key)));
-    let conditions = items(&object["status"]["conditions"]).iter().filter(|condition| condition["status"] == "True");
+    let conditions = Object::of(&object).status().conditions().filter(|condition| condition.is_true());
     let finding = match finding {
         Some(finding) => support::with_evidence(finding, unavailable_apis(scope)),
         None => in_progress(namespace, &contents),
     };
-    let finding = support::with_evidence(finding, conditions.map(|condition| string(&condition["message"]).to_owned()));
-    finding.since(text::time(&object["metadata"]["deletionTimestamp"]))
+    let finding = support::with_evidence(finding, conditions.map(|condition| condition.message().to_owned()));
+    finding.since(Metadata::of_object(&object).deletion_timestamp())
 }
 
 /// Lists the visible objects that the namespace controller has deleted and waits for.
@@ -93,7 +95,7 @@ fn own_finalizer(namespace: &Entry) -> Option<Finding> {
     let (finalizer, command) = match support::foreign_finalizer(&object) {
         Some((index, finalizer)) => (finalizer, support::remove_finalizer(key, index, finalizer)),
         None => {
-            let finalizer = items(&object["spec"]["finalizers"]).iter().map(string).find(|it| *it != "kubernetes")?;
+            let finalizer = Namespace::of(&object).spec().finalizers().find(|it| *it != "kubernetes")?;
             let body = serde_json::json!({"apiVersion": "v1", "kind": "Namespace", "metadata": {"name": key.name}, "spec": {"finalizers": []}});
             let path = text::quote(&format!("/api/v1/namespaces/{}/finalize", key.name));
             (finalizer, format!("echo {} | kubectl replace --raw {path} -f -", text::quote(&body.to_string())))

@@ -2,16 +2,15 @@
 
 use std::time::Duration;
 
-use serde_json::Value;
-
 use skein_kubelet::node_status::{CLOCK_SKEWED, DATA_LOST};
+use skein_object::typed::{Node, Taint};
 use skein_object::{Key, kinds};
-use skein_state::storage::disk::{RUNTIME_DOWN, WAL_UNWRITABLE};
+use skein_state::storage::disk::{StorageNode, WAL_UNWRITABLE};
 use skein_state::store::{Entry, UNREACHABLE};
 
 use crate::finding::Finding;
 use crate::scope::Scope;
-use crate::text::{self, items, string};
+use crate::text;
 use crate::why::support;
 
 use super::{drain, members};
@@ -65,7 +64,7 @@ const FAULTS: [Fault; 5] = [
 /// Explains a node.
 pub fn explain(scope: &Scope<'_>, node: &Entry) -> Vec<Finding> {
     let (key, object) = (&node.key, node.value());
-    let mut findings = faults(scope, key, &object);
+    let mut findings = faults(scope, key, Node::of(&object));
     if let Some(message) = support::recent_warning(scope, node, "FirewallFailed", MAX_EVENT_AGE) {
         let summary = format!(
             "{} failed to set up its firewall within the last hour, which Services and policies need.",
@@ -77,13 +76,13 @@ pub fn explain(scope: &Scope<'_>, node: &Entry) -> Vec<Finding> {
             "sudo agent doctor",
         ));
     }
-    if object["spec"]["unschedulable"] == true {
+    if Node::of(&object).spec().unschedulable() {
         findings.extend(drain::blockers(scope, key));
         findings.extend(drain::without_place(scope, key));
         findings.push(cordoned(scope, key));
     }
     if findings.is_empty() {
-        findings.push(healthy(scope, key, &object));
+        findings.push(healthy(scope, key, Node::of(&object)));
     }
     findings
 }
@@ -91,45 +90,43 @@ pub fn explain(scope: &Scope<'_>, node: &Entry) -> Vec<Finding> {
 /// Lists a node's problems. A cordon need not be a drain, so what would block one is only evidence.
 pub fn problems(scope: &Scope<'_>, node: &Entry) -> Vec<Finding> {
     let (key, object) = (&node.key, node.value());
-    let mut findings = faults(scope, key, &object);
-    if object["spec"]["unschedulable"] == true {
+    let mut findings = faults(scope, key, Node::of(&object));
+    if Node::of(&object).spec().unschedulable() {
         let blockers = drain::blockers(scope, key).into_iter().map(|blocker| blocker.summary);
         findings.push(support::with_evidence(cordoned(scope, key), blockers));
     }
     findings
 }
 
-fn faults(scope: &Scope<'_>, key: &Key, node: &Value) -> Vec<Finding> {
+fn faults(scope: &Scope<'_>, key: &Key, node: Node<'_>) -> Vec<Finding> {
     // The other conditions of an unreachable node are out of date.
     if let Some(finding) = unreachable(scope, key, node) {
         return vec![finding];
     }
     let of_fault = |fault: &Fault| {
-        let condition = text::condition(node, fault.condition).filter(|it| it["status"] == "True")?;
-        let (cause, effect) = if condition["reason"] == WAL_UNWRITABLE {
+        let condition = node.condition(fault.condition).filter(|it| it.is_true())?;
+        let (cause, effect) = if condition.reason() == WAL_UNWRITABLE {
             ("NodeDiskUnwritable", "cannot write to its data directory, so it rejects changes")
         } else {
             (fault.cause, fault.effect)
         };
         let make = if fault.condition == CLOCK_SKEWED { Finding::warning } else { Finding::problem };
-        let finding =
-            make(cause, key, format!("{} {effect}.", text::name(key))).evidence(string(&condition["message"]));
-        Some(on_machine(finding, key, fault.command).since(text::time(&condition["lastTransitionTime"])))
+        let finding = make(cause, key, format!("{} {effect}.", text::name(key))).evidence(condition.message());
+        Some(on_machine(finding, key, fault.command).since(condition.last_transition_time()))
     };
-    not_ready(key, node).into_iter().chain(FAULTS.iter().filter_map(of_fault)).collect()
+    not_ready(scope, key, node).into_iter().chain(FAULTS.iter().filter_map(of_fault)).collect()
 }
 
 fn on_machine(finding: Finding, node: &Key, command: &str) -> Finding {
     finding.evidence(format!("Run the command on {}.", node.name)).command(command)
 }
 
-fn unreachable(scope: &Scope<'_>, key: &Key, node: &Value) -> Option<Finding> {
-    let taints: Vec<_> = items(&node["spec"]["taints"]).iter().filter(|taint| taint["key"] == UNREACHABLE).collect();
-    let since = text::time(&taints.first()?["timeAdded"]);
+fn unreachable(scope: &Scope<'_>, key: &Key, node: Node<'_>) -> Option<Finding> {
+    let since = node.taint(UNREACHABLE)?.time_added();
     let summary =
         format!("{} does not respond: its machine or agent is down, or the network is partitioned.", text::name(key));
     let pods = text::count(pod_count(scope, key), "pod");
-    let fate = if taints.iter().any(|taint| taint["effect"] == "NoExecute") {
+    let fate = if node.spec().taints().any(|taint| taint.key() == UNREACHABLE && taint.effect() == "NoExecute") {
         format!(
             "It counts as lost. It had {pods}: those of Deployments are replaced, and those of StatefulSets wait for it."
         )
@@ -144,30 +141,31 @@ fn unreachable(scope: &Scope<'_>, key: &Key, node: &Value) -> Option<Finding> {
     Some(on_machine(finding, key, "sudo agent doctor").since(since))
 }
 
-fn not_ready(key: &Key, node: &Value) -> Option<Finding> {
+fn not_ready(scope: &Scope<'_>, key: &Key, node: Node<'_>) -> Option<Finding> {
     let name = text::name(key);
-    let Some(ready) = text::condition(node, "Ready") else {
+    let Some(ready) = node.condition("Ready") else {
         let finding = Finding::problem(
             "NodeNotReady",
             key,
             format!("{name} is not ready because no agent has reported for it yet."),
         );
-        return Some(on_machine(finding, key, "systemctl status skein").since(support::created(node)));
+        return Some(on_machine(finding, key, "systemctl status skein").since(node.metadata().creation_timestamp()));
     };
-    let message = (ready["status"] != "True").then(|| string(&ready["message"]))?;
-    let (cause, why, command) = if message.starts_with(RUNTIME_DOWN) {
+    let message = (!ready.is_true()).then(|| ready.message())?;
+    let host = StorageNode::of(scope.snapshot, &key.name);
+    let (cause, why, command) = if host.is_some_and(|host| host.runtime_failure().is_some()) {
         ("ContainerRuntimeDown", "Docker does not answer there", "sudo systemctl start docker")
     } else {
         ("NodeNotReady", "its agent says so", "systemctl status skein")
     };
     let finding = Finding::problem(cause, key, format!("{name} is not ready and starts no pods, because {why}."))
         .evidence(message);
-    Some(on_machine(finding, key, command).since(text::time(&ready["lastTransitionTime"])))
+    Some(on_machine(finding, key, command).since(ready.last_transition_time()))
 }
 
 fn pod_count(scope: &Scope<'_>, node: &Key) -> usize {
     let pods = scope.visible(scope.snapshot.on_node(&node.name));
-    pods.iter().filter(|pod| !matches!(pod.phase.as_deref(), Some("Succeeded" | "Failed"))).count()
+    pods.iter().filter(|pod| !pod.is_finished()).count()
 }
 
 fn cordoned(scope: &Scope<'_>, key: &Key) -> Finding {
@@ -177,23 +175,15 @@ fn cordoned(scope: &Scope<'_>, key: &Key) -> Finding {
         .command(format!("kubectl uncordon {}", text::quote(&key.name)))
 }
 
-fn healthy(scope: &Scope<'_>, key: &Key, node: &Value) -> Finding {
-    let info = &node["status"]["nodeInfo"];
+fn healthy(scope: &Scope<'_>, key: &Key, node: Node<'_>) -> Finding {
+    let info = node.status().node_info();
     let pods =
         scope.may_list(&kinds::POD, None).then(|| format!(" and runs {}", text::count(pod_count(scope, key), "pod")));
-    let taint = |it: &Value| {
-        format!(
-            "Only pods that tolerate its taint {}:{} are meant to run on it.",
-            string(&it["key"]),
-            string(&it["effect"])
-        )
+    let taint = |it: Taint<'_>| {
+        format!("Only pods that tolerate its taint {}:{} are meant to run on it.", it.key(), it.effect())
     };
     let finding = Finding::info("Healthy", key, format!("{} is ready{}.", text::name(key), pods.unwrap_or_default()))
-        .evidence(format!(
-            "It runs {} with {}.",
-            string(&info["kubeletVersion"]),
-            string(&info["containerRuntimeVersion"])
-        ))
+        .evidence(format!("It runs {} with {}.", info.kubelet_version(), info.container_runtime_version()))
         .evidence(members::role(scope, &key.name));
-    support::with_evidence(finding, items(&node["spec"]["taints"]).iter().map(taint))
+    support::with_evidence(finding, node.spec().taints().map(taint))
 }

@@ -97,7 +97,7 @@ fn refused_pods(scope: &Scope<'_>, namespace: &Entry) -> Option<String> {
     }
     let label = |it: &str| if it == ENFORCE { Some("baseline") } else { namespace.labels.get(it).map(String::as_str) };
     let (rules, mut pods, mut seen) = (Rules::read(name, label, None), scope.list(&POD, Some(name)), BTreeSet::new());
-    pods.retain(|pod| !matches!(pod.phase.as_deref(), Some("Succeeded" | "Failed")));
+    pods.retain(|pod| !pod.is_finished());
     pods.retain(|pod| pod.controller.is_none_or(|uid| seen.insert(uid)));
     // `baseline` allows no host path, so the place of the data directory does not matter.
     let is_refused = |pod: &Entry| rules.check_pod(&pod.value(), &Value::Null, Path::new("/")).refused.is_some();

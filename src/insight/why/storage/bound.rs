@@ -6,6 +6,7 @@ use std::rc::Rc;
 
 use skein_base::time::Now;
 use skein_control::controllers::{self, Controller};
+use skein_object::typed::{self, Condition, Object};
 use skein_object::{Key, Quantity, kinds};
 use skein_state::storage::damage::{self, Cause};
 use skein_state::storage::disk::StorageNode;
@@ -13,7 +14,7 @@ use skein_state::storage::{Claim, PROMOTE, Volume, VolumeBinding, VolumeKind, re
 
 use crate::finding::Finding;
 use crate::scope::Scope;
-use crate::text::{self, string};
+use crate::text;
 use crate::why::support;
 
 use super::replicas;
@@ -53,7 +54,7 @@ pub fn explain(scope: &Scope<'_>, hosts: &Hosts, claim: &Claim, volume: &Volume)
 fn healthy(scope: &Scope<'_>, claim: &Claim, volume: &Volume, binding: Option<&VolumeBinding>) -> Finding {
     let key = &claim.entry.key;
     let node = binding.filter(|_| scope.may_get(&volume.entry.key)).map(|it| format!(" on node {}", it.primary));
-    let size = string(&claim.object["status"]["capacity"]["storage"]);
+    let size = typed::Claim::of(&claim.object).status().capacity().get("storage").unwrap_or_default();
     let summary = format!("{} is bound to the volume {}{}.", text::name(key), volume.name(), node.unwrap_or_default());
     let users: Vec<_> =
         scope.visible(claim.users(scope.snapshot).map(|(pod, _)| pod)).iter().map(|it| text::name(&it.key)).collect();
@@ -83,7 +84,7 @@ fn outage(scope: &Scope<'_>, claim: &Claim, binding: &VolumeBinding, host: Optio
         return may_tell.then(|| with_remedy(scope, finding, claim, binding));
     };
     let found = damage::of(claim, host, &binding.volume)?;
-    let message = text::condition(&claim.object, damage::DAMAGED).map_or("", |it| string(&it["message"]));
+    let message = Object::of(&claim.object).condition(damage::DAMAGED).map_or("", Condition::message);
     let finding = if found.cause == Cause::Runtime {
         Finding::problem(
             "VolumeRuntimeDown",

@@ -8,6 +8,7 @@ mod volume;
 use std::sync::Arc;
 
 use skein_object::kinds::{PERSISTENT_VOLUME, PERSISTENT_VOLUME_CLAIM};
+use skein_object::typed::Metadata;
 use skein_state::storage::{Claim, Volume};
 use skein_state::store::Entry;
 
@@ -61,7 +62,7 @@ fn explain_claim(scope: &Scope<'_>, hosts: &Hosts, entry: &Arc<Entry>) -> Vec<Fi
 
 fn terminating(scope: &Scope<'_>, claim: &Claim) -> Finding {
     let (key, name) = (&claim.entry.key, text::name(&claim.entry.key));
-    let since = text::time(&claim.object["metadata"]["deletionTimestamp"]);
+    let since = Metadata::of_object(&claim.object).deletion_timestamp();
     let users = scope.visible(scope.snapshot.tied(&skein_object::kinds::POD, Some(&key.namespace), &key.name));
     let users: Vec<_> = users.into_iter().filter(|pod| pod.node.is_some() && !pod.terminating).collect();
     if let Some(first) = users.first() {

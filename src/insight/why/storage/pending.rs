@@ -4,12 +4,12 @@ use std::time::Duration;
 
 use skein_base::time::Now;
 use skein_control::controllers::{self, Controller};
-use skein_object::{Key, Note, kinds};
-use skein_state::storage::{Claim, Volume, VolumeBinding, disk};
+use skein_object::{Key, Note, kinds, typed};
+use skein_state::storage::{Claim, Volume, VolumeBinding, VolumeKind, disk};
 
 use crate::finding::Finding;
 use crate::scope::Scope;
-use crate::text::{self, string};
+use crate::text;
 use crate::why::support;
 
 /// Time that an external provisioner gets before its silence is a problem.
@@ -44,6 +44,7 @@ fn of_note(scope: &Scope<'_>, claim: &Claim, note: &Note) -> Finding {
     let (key, name) = (&claim.entry.key, text::name(&claim.entry.key));
     let class = claim.class(scope.snapshot);
     let is_manual = class.as_ref().is_some_and(|class| class.provisions().is_none());
+    let is_local = class.as_ref().is_some_and(|class| class.provisions() == Some(VolumeKind::Local));
     match (note.reason, claim.volume_name()) {
         ("ClaimLost", volume) => {
             let summary =
@@ -61,12 +62,11 @@ fn of_note(scope: &Scope<'_>, claim: &Claim, note: &Note) -> Finding {
             no_match(scope, claim)
         }
         ("WaitForFirstConsumer", _) => waiting_for_consumer(scope, claim),
-        ("ExternalProvisioning", _) => {
-            external(scope, claim, class.as_ref().map_or("", |it| string(&it.0["provisioner"])))
-        }
+        ("ExternalProvisioning", _) => external(scope, claim, class.as_ref().map_or("", |it| it.provisioner())),
         ("ProvisioningFailed", _) if class.is_none() => class_missing(scope, claim),
         _ if is_manual || class.is_none() => no_match(scope, claim),
-        _ if note.message.contains("but at most") => {
+        // The controller refuses a local volume only if `source` rejects the claim, or for lack of room.
+        ("ProvisioningFailed", _) if is_local && claim.source(scope.snapshot, VolumeKind::Local).is_ok() => {
             let summary = format!("{name} gets no volume because no node that could hold it has enough room.");
             Finding::problem("NoRoomForVolume", key, summary)
                 .evidence(&note.message)
@@ -106,9 +106,9 @@ fn class_missing(scope: &Scope<'_>, claim: &Claim) -> Finding {
 fn no_match(scope: &Scope<'_>, claim: &Claim) -> Finding {
     let key = &claim.entry.key;
     let summary = format!("{} matches no free volume, and it has no StorageClass that creates one.", text::name(key));
-    let spec = &claim.object["spec"];
-    let modes: Vec<_> = text::items(&spec["accessModes"]).iter().map(string).collect();
-    let size = string(&spec["resources"]["requests"]["storage"]);
+    let asked = typed::Claim::of(&claim.object);
+    let modes: Vec<_> = asked.spec().access_modes().collect();
+    let size = asked.requested_size().unwrap_or_default();
     let wanted = format!("It asks for {size}, {}, of the class {:?}.", support::list(&modes), claim.class_name());
     let volumes = scope.list(&kinds::PERSISTENT_VOLUME, None).into_iter();
     let unbound = volumes.filter(|it| it.phase.as_deref() != Some("Bound")).take(MAX_VOLUMES_SHOWN).map(Volume::read);

@@ -2,13 +2,14 @@
 
 use std::time::Duration;
 
+use skein_object::typed::{Condition, Object};
 use skein_object::{Key, kinds};
 use skein_state::storage::replicas::{self, ReplicaStatus};
 use skein_state::storage::{Claim, VolumeBinding, disk};
 
 use crate::finding::Finding;
 use crate::scope::Scope;
-use crate::text::{self, string};
+use crate::text;
 use crate::why::support;
 
 /// Time that a replica may lag, on top of [`MAX_MISSED_SYNCS`] intervals. Syncs that change nothing are reported
@@ -63,8 +64,8 @@ fn stale_replica(scope: &Scope<'_>, claim: &Claim, replica: &ReplicaStatus) -> F
             format!("The replica of {name} on node {} is out of date, so a failover would lose data.", node.name);
         Finding::warning("ReplicaStale", key, summary).command(support::describe(key))
     };
-    let condition = text::condition(&claim.object, &format!("CopyOn-{}", node.name));
-    let finding = finding.evidence(condition.map_or("", |it| string(&it["message"]))).since(replica.as_of);
+    let condition = Object::of(&claim.object).condition(&format!("CopyOn-{}", node.name));
+    let finding = finding.evidence(condition.map_or("", Condition::message)).since(replica.as_of);
     support::with_evidence(finding, lines(scope, claim))
 }
 

@@ -4,25 +4,26 @@ use serde_json::json;
 
 use skein_base::time::Now;
 use skein_control::controllers::{self, Controller};
-use skein_object::{Key, kinds};
+use skein_object::{Key, kinds, typed};
 use skein_state::storage::Volume;
 
 use crate::finding::Finding;
 use crate::scope::Scope;
-use crate::text::{self, string};
+use crate::text;
 use crate::why::support;
 
 /// Explains a volume's phase.
 pub fn explain(scope: &Scope<'_>, volume: &Volume) -> Finding {
     let (key, name) = (&volume.entry.key, text::name(&volume.entry.key));
-    let reference = &volume.object["spec"]["claimRef"];
-    let claim = Key::new(&kinds::PERSISTENT_VOLUME_CLAIM, string(&reference["namespace"]), string(&reference["name"]));
+    let object = typed::Volume::of(&volume.object);
+    let (namespace, claim) = object.spec().claim_ref().map(|it| (it.namespace(), it.name())).unwrap_or_default();
+    let claim = Key::new(&kinds::PERSISTENT_VOLUME_CLAIM, namespace, claim);
     let owner = text::name(&claim);
     match volume.entry.phase.as_deref() {
         Some("Bound") if volume.entry.terminating => {
             Finding::warning("VolumeInUse", key, format!("{name} is not deleted yet because {owner} still uses it."))
                 .command(support::describe(&claim))
-                .since(text::time(&volume.object["metadata"]["deletionTimestamp"]))
+                .since(object.metadata().deletion_timestamp())
         }
         Some("Bound") => Finding::info("Healthy", key, format!("{name} is bound to {owner}.")),
         Some("Failed") => Finding::warning(
@@ -30,7 +31,7 @@ pub fn explain(scope: &Scope<'_>, volume: &Volume) -> Finding {
             key,
             format!("{name} cannot be cleaned up now that its claim is deleted."),
         )
-        .evidence(string(&volume.object["status"]["message"]))
+        .evidence(object.status().message())
         .evidence("Delete the volume's data yourself, and then the object.")
         .command(format!("kubectl delete {}", text::arguments(key))),
         Some("Released") if volume.policy() == "Delete" => erasure(scope, volume),

@@ -4,6 +4,7 @@ use std::time::Duration;
 
 use serde_json::Value;
 
+use skein_object::typed::{Data, Metadata};
 use skein_object::{Key, kinds};
 use skein_routing::certificates::{
     CertManagerAnnotations, INCOMPLETE, ISSUED_ANNOTATION, ISSUER_ANNOTATION, NOT_RENEWED, default_covers,
@@ -36,7 +37,8 @@ pub struct SecretUse {
 /// Explains a Secret's own certificate. Returns `None` if it has none.
 pub fn explain(context: &Context<'_>, secret: &Entry) -> Option<Finding> {
     let object = secret.value();
-    let is_tls = object["type"] == "kubernetes.io/tls" && !context.scope.snapshot.is_undecryptable(&secret.key);
+    let is_tls =
+        Data::of(&object).kind() == "kubernetes.io/tls" && !context.scope.snapshot.is_undecryptable(&secret.key);
     is_tls.then(|| inspect(context, &secret.key, &object).0)
 }
 
@@ -103,9 +105,9 @@ fn replace(secret: &Key) -> String {
 }
 
 fn validity(context: &Context<'_>, key: &Key, secret: &Value, leaf: &Leaf) -> Finding {
-    let (name, now, annotations) = (text::name(key), context.scope.now, &secret["metadata"]["annotations"]);
+    let (name, now, annotations) = (text::name(key), context.scope.now, Metadata::of_object(secret).annotations());
     let is_renewed =
-        annotations[ISSUED_ANNOTATION].is_string() || annotations["cert-manager.io/certificate-name"].is_string();
+        [ISSUED_ANNOTATION, "cert-manager.io/certificate-name"].iter().any(|key| annotations.get(key).is_some());
     let notice = if is_renewed {
         EXPIRY_NOTICE.min(leaf.not_after.since(leaf.not_before) / OVERDUE_DIVISOR)
     } else {

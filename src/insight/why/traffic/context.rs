@@ -6,6 +6,7 @@ use std::rc::Rc;
 
 use serde_json::Value;
 
+use skein_object::typed::{Metadata, Object};
 use skein_object::{Key, Note, kinds};
 use skein_routing::certificates::{self, Order};
 use skein_routing::members::CLOSED_PORTS;
@@ -15,7 +16,6 @@ use skein_routing::status;
 use skein_state::store::Change;
 
 use crate::scope::Scope;
-use crate::text;
 
 use super::spec::Templates;
 
@@ -69,7 +69,7 @@ impl<'a> Context<'a> {
 
     /// Returns the status that routing gives an object, whether or not a leader has written it yet.
     pub fn status<'b>(&'b self, key: &Key, object: &'b Value) -> &'b Value {
-        self.verdicts().statuses.get(key).unwrap_or(&object["status"])
+        self.verdicts().statuses.get(key).unwrap_or(Object::of(object).status().json())
     }
 
     /// Returns the order under which Skein issues a Secret's certificate.
@@ -97,7 +97,7 @@ impl<'a> Context<'a> {
             for node in self.scope.list(&kinds::NODE, None) {
                 if memchr::memmem::find(&node.json.get(), CLOSED_PORTS.as_bytes()).is_some() {
                     let object = node.value();
-                    let ports = text::string(&object["metadata"]["annotations"][CLOSED_PORTS]).split(',');
+                    let ports = Metadata::of_object(&object).annotation(CLOSED_PORTS).unwrap_or_default().split(',');
                     all.extend(ports.map(|port| (port.to_owned(), node.key.name.clone())));
                 }
             }

@@ -5,12 +5,13 @@ use std::sync::Arc;
 
 use serde_json::{Value, json};
 
+use skein_object::typed::{Condition, Service, ServiceStatus};
 use skein_object::{Key, kinds};
 use skein_routing::addresses::{ON_NODES, PORTS_REFUSED};
 use skein_state::store::Entry;
 
 use crate::finding::Finding;
-use crate::text::{self, items, string};
+use crate::text;
 use crate::why::support;
 
 use super::context::Context;
@@ -21,19 +22,20 @@ const HOP: &str = "load balancer -> Service";
 
 /// Lists the addresses in the status of a Service or Ingress.
 pub fn addresses(status: &Value) -> Vec<&str> {
-    let points = items(&status["loadBalancer"]["ingress"]).iter();
-    points.filter_map(|point| point["ip"].as_str().or(point["hostname"].as_str())).collect()
+    let points = ServiceStatus::of(status).load_balancer().ingress();
+    points.filter_map(|point| point.ip().or(point.hostname())).collect()
 }
 
 /// Checks the load balancer of a Service of that type.
 pub fn load_balancer(context: &Context<'_>, service: &Entry) -> Option<Finding> {
     let (key, name, object) = (&service.key, text::name(&service.key), service.value());
     let status = context.status(key, &object);
-    let is_ours = |it: &&Value| ["AllocationFailed", "LanAddress", ON_NODES].contains(&string(&it["reason"]));
-    let Some(condition) = items(&status["conditions"]).iter().find(is_ours) else {
+    let conditions = ServiceStatus::of(status).conditions();
+    let is_ours = |it: &Condition<'_>| ["AllocationFailed", "LanAddress", ON_NODES].contains(&it.reason());
+    let Some(condition) = conditions.clone().find(is_ours) else {
         return addresses(status).is_empty().then(|| foreign(key, &object));
     };
-    let message = context.redact(&key.namespace, string(&condition["message"]));
+    let message = context.redact(&key.namespace, condition.message());
     let finding = if message.contains("is taken by") {
         Finding::problem(
             "LoadBalancerPortConflict",
@@ -43,16 +45,19 @@ pub fn load_balancer(context: &Context<'_>, service: &Entry) -> Option<Finding> 
         .evidence(message)
         .evidence("Use another port, or give each Service its own address: agent settings set lan-addresses FIRST-LAST")
         .command(support::edit(key))
-    } else if items(&status["conditions"]).iter().any(|it| it["type"] == PORTS_REFUSED) {
+    } else if conditions.named(PORTS_REFUSED).is_some() {
         Finding::problem("LoadBalancerNoAddress", key, format!("{name} gets no address."))
             .evidence(message)
             .command(support::describe(key))
-    } else if condition["reason"] == "AllocationFailed" {
+    } else if condition.reason() == "AllocationFailed" {
         Finding::problem("LoadBalancerNoAddress", key, format!("{name} gets no address because {message}."))
             .command("agent settings ls")
     } else if !message.is_empty() {
         host_port_taken(key, &message, addresses(status).is_empty())
-    } else if addresses(&object["status"]).is_empty() && support::lacks_leader(context.scope) && context.is_full() {
+    } else if addresses(Service::of(&object).status().json()).is_empty()
+        && support::lacks_leader(context.scope)
+        && context.is_full()
+    {
         Finding::problem(
             "LoadBalancerWaitsForLeader",
             key,
@@ -66,7 +71,7 @@ pub fn load_balancer(context: &Context<'_>, service: &Entry) -> Option<Finding> 
 }
 
 fn foreign(key: &Key, object: &Value) -> Finding {
-    let owner = match object["spec"]["loadBalancerClass"].as_str() {
+    let owner = match Service::of(object).spec().load_balancer_class() {
         Some(class) => format!("the controller of its loadBalancerClass {class}"),
         None => "the cloud provider".to_owned(),
     };

@@ -2,25 +2,27 @@
 
 use serde_json::{Value, json};
 
+use skein_object::typed::{Condition, List};
 use skein_object::{Key, gateway, kinds};
 use skein_routing::http::{CLASS, CONTROLLER};
 use skein_state::store::Entry;
 
 use crate::finding::Finding;
 use crate::scope::Lookup;
-use crate::text::{self, items, string};
+use crate::text;
 use crate::why::support;
 
 use super::certificate::{self, SecretUse};
 use super::context::{Context, mentions};
+use super::views::{Gateway, GatewayAddress, GatewayClass, GatewayStatus, ListenerStatus};
 
 /// The hop at which a connection arrives.
 const HOP: &str = "client -> Gateway";
 
-/// Returns the reason and message of a condition of `holder` that is false.
-pub fn failure<'a>(holder: &'a Value, name: &str) -> Option<(&'a str, &'a str)> {
-    let condition = items(&holder["conditions"]).iter().find(|it| it["type"] == name && it["status"] == "False")?;
-    Some((string(&condition["reason"]), string(&condition["message"])))
+/// Returns the reason and message of the condition `name`, if it is false.
+pub fn failure<'a>(mut conditions: List<'a, Condition<'a>>, name: &str) -> Option<(&'a str, &'a str)> {
+    let condition = conditions.find(|it| it.kind() == name && it.is_false())?;
+    Some((condition.reason(), condition.message()))
 }
 
 /// Explains a Gateway.
@@ -29,8 +31,8 @@ pub fn explain(context: &Context<'_>, entry: &Entry) -> Vec<Finding> {
     if let Some(finding) = class(context, key, &object) {
         return vec![finding];
     }
-    let status = context.status(key, &object);
-    let mut findings: Vec<_> = items(&status["listeners"]).iter().filter_map(|it| listener(context, key, it)).collect();
+    let status = GatewayStatus::of(context.status(key, &object));
+    let mut findings: Vec<_> = status.listeners().filter_map(|it| listener(context, key, it)).collect();
     findings.extend(whole(context, key, status).filter(|it| findings.is_empty() || it.cause == "GatewayNotAccepted"));
     let secrets = secrets(key, &object);
     let is_denied = findings.iter().any(|finding| finding.cause == "ReferenceNotPermitted");
@@ -46,15 +48,12 @@ pub fn explain(context: &Context<'_>, entry: &Entry) -> Vec<Finding> {
 /// Lists the TLS Secrets that a Gateway's listeners name.
 pub fn secrets(key: &Key, object: &Value) -> Vec<SecretUse> {
     let mut all = Vec::new();
-    for listener in items(&object["spec"]["listeners"]).iter().filter(|it| it["tls"]["mode"] != "Passthrough") {
-        let references = items(&listener["tls"]["certificateRefs"]);
+    for listener in Gateway::of(object).spec().listeners().filter(|it| it.tls().mode() != "Passthrough") {
+        let references = listener.tls().certificate_refs();
         // Among several certificates, each may be for other names.
-        let hosts = Vec::from_iter(listener["hostname"].as_str().filter(|_| references.len() == 1).map(str::to_owned));
-        for to in references.iter().filter(|to| to["kind"].as_str().is_none_or(|kind| kind == "Secret")) {
-            let secret =
-                Key::new(&kinds::SECRET, to["namespace"].as_str().unwrap_or(&key.namespace), string(&to["name"]));
-            all.push(SecretUse { secret, hosts: hosts.clone() });
-        }
+        let hosts = Vec::from_iter(listener.hostname().filter(|_| references.len() == 1).map(str::to_owned));
+        let secrets = references.filter_map(|to| to.key(&kinds::SECRET, key));
+        all.extend(secrets.map(|secret| SecretUse { secret, hosts: hosts.clone() }));
     }
     all
 }
@@ -78,15 +77,15 @@ pub fn not_permitted(from: &Key, message: &str) -> Finding {
 }
 
 fn class(context: &Context<'_>, key: &Key, object: &Value) -> Option<Finding> {
-    let (name, class) = (text::name(key), string(&object["spec"]["gatewayClassName"]));
-    let is_pending = !items(&context.status(key, object)["conditions"]).iter().any(|it| it["status"] != "Unknown");
+    let (name, class) = (text::name(key), Gateway::of(object).spec().gateway_class_name());
+    let is_pending = GatewayStatus::of(context.status(key, object)).conditions().all(|it| it.status() == "Unknown");
     let finding = match context.scope.get(&Key::cluster(gateway::kind("GatewayClass"), class)) {
         Lookup::Absent => Finding::problem(
             "GatewayClassMissing",
             key,
             format!("{name} is not served because its GatewayClass {class} does not exist."),
         ),
-        Lookup::Found(entry) if entry.value()["spec"]["controllerName"] == CONTROLLER => return None,
+        Lookup::Found(entry) if GatewayClass::of(&entry.value()).spec().controller_name() == CONTROLLER => return None,
         _ if is_pending => Finding::problem(
             "GatewayNotAccepted",
             key,
@@ -98,9 +97,11 @@ fn class(context: &Context<'_>, key: &Key, object: &Value) -> Option<Finding> {
     Some(finding.evidence(format!("Skein's own class is {CLASS}.")).command(command).hop(HOP))
 }
 
-fn whole(context: &Context<'_>, key: &Key, status: &Value) -> Option<Finding> {
+fn whole(context: &Context<'_>, key: &Key, status: GatewayStatus<'_>) -> Option<Finding> {
     let name = text::name(key);
-    let (finding, message) = match failure(status, "Accepted").filter(|(reason, _)| *reason != "ListenersNotValid") {
+    let (finding, message) = match failure(status.conditions(), "Accepted")
+        .filter(|(reason, _)| *reason != "ListenersNotValid")
+    {
         Some((_, message)) => (
             Finding::problem(
                 "GatewayNotAccepted",
@@ -111,34 +112,35 @@ fn whole(context: &Context<'_>, key: &Key, status: &Value) -> Option<Finding> {
         ),
         None => (
             Finding::problem("GatewayNoAddress", key, format!("{name} is not reachable because it has no address.")),
-            failure(status, "Programmed")?.1,
+            failure(status.conditions(), "Programmed")?.1,
         ),
     };
     Some(finding.evidence(context.redact(&key.namespace, message)).command(support::edit(key)).hop(HOP))
 }
 
-fn listener(context: &Context<'_>, key: &Key, status: &Value) -> Option<Finding> {
-    let (reason, message) = failure(status, "Accepted").or_else(|| failure(status, "ResolvedRefs"))?;
+fn listener(context: &Context<'_>, key: &Key, status: ListenerStatus<'_>) -> Option<Finding> {
+    let (reason, message) =
+        failure(status.conditions(), "Accepted").or_else(|| failure(status.conditions(), "ResolvedRefs"))?;
     match (reason, mentions(message).first()) {
         ("RefNotPermitted", _) => Some(not_permitted(key, message).hop(HOP)),
         ("InvalidCertificateRef", Some(secret)) => {
             (!context.scope.may_get(secret)).then(|| certificate::unusable(context, key, message))
         }
         _ => {
-            let (listener, message) = (string(&status["name"]), context.redact(&key.namespace, message));
+            let (listener, message) = (status.name(), context.redact(&key.namespace, message));
             let summary = format!("The listener {listener} of {} does not work because {message}.", text::name(key));
             Some(Finding::problem("ListenerInvalid", key, summary).command(support::edit(key)).hop(HOP))
         }
     }
 }
 
-fn healthy(key: &Key, status: &Value) -> Finding {
-    let addresses: Vec<_> = items(&status["addresses"]).iter().map(|address| string(&address["value"])).collect();
+fn healthy(key: &Key, status: GatewayStatus<'_>) -> Finding {
+    let addresses: Vec<_> = status.addresses().map(GatewayAddress::value).collect();
     let at = if addresses.is_empty() { String::new() } else { format!(" at {}", support::list(&addresses)) };
-    let line = |listener: &Value| {
-        let routes = listener["attachedRoutes"].as_u64().and_then(|it| usize::try_from(it).ok()).unwrap_or_default();
-        format!("The listener {} has {}.", string(&listener["name"]), text::count(routes, "route"))
+    let line = |listener: ListenerStatus<'_>| {
+        let routes = usize::try_from(listener.attached_routes()).unwrap_or_default();
+        format!("The listener {} has {}.", listener.name(), text::count(routes, "route"))
     };
     let finding = Finding::info("Healthy", key, format!("{} is served{at}.", text::name(key)));
-    support::with_evidence(finding, items(&status["listeners"]).iter().map(line))
+    support::with_evidence(finding, status.listeners().map(line))
 }

@@ -2,19 +2,21 @@
 
 use serde_json::{Value, json};
 
+use skein_object::typed::{Metadata, Object};
 use skein_object::{Key, Note, kinds};
 use skein_routing::http::traefik::ingress_route;
 use skein_routing::http::{CLASS, CONTROLLER};
 use skein_state::store::Entry;
 
 use crate::finding::Finding;
-use crate::text::{self, items, string};
+use crate::text;
 use crate::why::support;
 
 use super::backend::{self, Backend};
 use super::certificate::{self, SecretUse};
 use super::context::{Context, mentions};
 use super::exposure;
+use super::views::{Ingress, IngressBackend, IngressClass, IngressPath, IngressTls};
 
 /// The hop at which the gateway picks a rule.
 const HOP: &str = "gateway -> Ingress";
@@ -53,34 +55,32 @@ pub fn follow(
 
 /// Lists the TLS Secrets that an Ingress names.
 pub fn secrets(key: &Key, ingress: &Value) -> Vec<SecretUse> {
-    let usage = |tls: &Value| {
-        let name = tls["secretName"].as_str().filter(|name| !name.is_empty())?;
-        let hosts = items(&tls["hosts"]).iter().map(|host| string(host).to_owned()).collect();
+    let usage = |tls: IngressTls<'_>| {
+        let name = Some(tls.secret_name()).filter(|name| !name.is_empty())?;
+        let hosts = tls.hosts().map(str::to_owned).collect();
         Some(SecretUse { secret: Key::new(&kinds::SECRET, &*key.namespace, name), hosts })
     };
-    items(&ingress["spec"]["tls"]).iter().filter_map(usage).collect()
+    Ingress::of(ingress).spec().tls().filter_map(usage).collect()
 }
 
 fn backends(key: &Key, ingress: &Value) -> Vec<Backend> {
-    let backend = |requests: String, backend: &Value| {
-        let (name, port) = (backend["service"]["name"].as_str()?, &backend["service"]["port"]);
-        let port = port.get("name").filter(|name| *name != "").unwrap_or(&port["number"]).clone();
+    let backend = |requests: String, backend: IngressBackend<'_>| {
+        let (name, port) = (backend.service().name()?, backend.service().port());
+        let port = if port.name().is_empty() { port.number().into() } else { port.name().into() };
         Some(Backend { requests, service: Key::new(&kinds::SERVICE, &*key.namespace, name), port })
     };
-    let mut all = Vec::new();
-    for rule in items(&ingress["spec"]["rules"]) {
-        let requests =
-            |path: &Value| format!("{}{}", rule["host"].as_str().unwrap_or("*"), path["path"].as_str().unwrap_or("/"));
-        all.extend(items(&rule["http"]["paths"]).iter().filter_map(|path| backend(requests(path), &path["backend"])));
+    let (spec, mut all) = (Ingress::of(ingress).spec(), Vec::new());
+    for rule in spec.rules() {
+        let requests = |path: IngressPath<'_>| format!("{}{}", rule.host().unwrap_or("*"), path.path().unwrap_or("/"));
+        all.extend(rule.http().paths().filter_map(|path| backend(requests(path), path.backend())));
     }
-    all.extend(backend("all other requests".to_owned(), &ingress["spec"]["defaultBackend"]));
+    all.extend(backend("all other requests".to_owned(), spec.default_backend()));
     all
 }
 
 fn class_name(ingress: &Value) -> Option<&str> {
-    ingress["spec"]["ingressClassName"]
-        .as_str()
-        .or(ingress["metadata"]["annotations"]["kubernetes.io/ingress.class"].as_str())
+    let ingress = Ingress::of(ingress);
+    ingress.spec().ingress_class_name().or(ingress.metadata().annotation("kubernetes.io/ingress.class"))
 }
 
 /// Explains an Ingress that Skein leaves to another controller, or to none.
@@ -89,15 +89,16 @@ fn class(context: &Context<'_>, key: &Key, ingress: &Value) -> Option<Finding> {
     let Some(class) = class_name(ingress) else {
         let classes = scope.list(&kinds::INGRESS_CLASS, None);
         let is_default = |class: &Entry| {
-            class.value()["metadata"]["annotations"]["ingressclass.kubernetes.io/is-default-class"] == "true"
+            Metadata::of_object(&class.value()).annotation("ingressclass.kubernetes.io/is-default-class")
+                == Some("true")
         };
         let summary = format!("{name} is not served because it names no IngressClass and none is the default.");
         return (!classes.is_empty() && !classes.iter().any(|class| is_default(class)))
             .then(|| class_missing(key, summary));
     };
     let class = scope.get(&Key::cluster(&kinds::INGRESS_CLASS, class)).found()?.value();
-    let controller = class["spec"]["controller"].as_str().filter(|controller| *controller != CONTROLLER)?;
-    let finding = if exposure::addresses(&ingress["status"]).is_empty() && context.is_full() {
+    let controller = IngressClass::of(&class).spec().controller().filter(|controller| *controller != CONTROLLER)?;
+    let finding = if exposure::addresses(Object::of(ingress).status().json()).is_empty() && context.is_full() {
         Finding::warning(
             "OtherController",
             key,
@@ -148,7 +149,7 @@ fn of_note(context: &Context<'_>, key: &Key, ingress: &Value, note: &Note) -> Op
             let is_hidden = mentions(&note.message).first().is_some_and(|secret| !context.scope.may_get(secret));
             return is_hidden.then(|| certificate::unusable(context, key, &note.message));
         }
-        "PortUnavailable" if !message.contains("is taken by") => {
+        "PortUnavailable" if mentions(&note.message).is_empty() => {
             let is_everywhere =
                 *key.kind == kinds::INGRESS && exposure::addresses(context.status(key, ingress)).is_empty();
             return Some(exposure::host_port_taken(key, &message, is_everywhere).hop("client -> gateway"));

@@ -8,11 +8,12 @@ use skein_routing::policy::Admission;
 use skein_state::store::Entry;
 
 use crate::finding::Finding;
-use crate::text::{self, items};
+use crate::text;
 use crate::why::support;
 
 use super::context::Context;
 use super::spec::{PodPorts, ServicePort};
+use super::views::NetworkPolicy;
 
 /// The policies that select a pod, as they apply to the target of one Service port.
 pub struct Restriction<'a> {
@@ -92,12 +93,13 @@ impl<'a> Restriction<'a> {
     fn absent_clients(&self, context: &Context<'_>) -> Option<String> {
         let (scope, mut selectors) = (context.scope, Vec::new());
         for policy in self.admission.policies.iter().filter_map(|key| scope.get(key).found()) {
-            for rule in items(&policy.value()["spec"]["ingress"]) {
-                for peer in Some(items(&rule["from"])).filter(|peers| !peers.is_empty())? {
-                    let pods = peer.get("podSelector").filter(|_| peer.get("namespaceSelector").is_none())?;
-                    let selector = Selector::of_object(pods).ok()?;
+            for rule in NetworkPolicy::of(&policy.value()).spec().ingress().into_iter().flatten() {
+                for peer in Some(rule.peers()).filter(|peers| !peers.is_empty())? {
+                    let pods = peer.pod_selector().filter(|_| peer.namespace_selector().is_none())?;
+                    let selector = Selector::of_object(pods.json()).ok()?;
                     let matching = scope.snapshot.selected(&kinds::POD, Some(&self.service.namespace), &selector);
-                    matching.is_empty().then(|| selectors.push(pods.get("matchLabels").unwrap_or(pods).to_string()))?;
+                    let shown = Some(pods.match_labels().json()).filter(|it| !it.is_null()).unwrap_or(pods.json());
+                    matching.is_empty().then(|| selectors.push(shown.to_string()))?;
                 }
             }
         }
@@ -107,7 +109,7 @@ impl<'a> Restriction<'a> {
 
 /// Returns the command that adds an ingress rule to a policy.
 fn add_rule(policy: &Entry, rule: &Value) -> String {
-    let has_rules = policy.value()["spec"]["ingress"].is_array();
+    let has_rules = NetworkPolicy::of(&policy.value()).spec().ingress().is_some();
     let (path, value) = if has_rules { ("/spec/ingress/-", json!(rule)) } else { ("/spec/ingress", json!([rule])) };
     support::patch(&policy.key, &json!([{"op": "add", "path": path, "value": value}]))
 }

@@ -1,39 +1,37 @@
 //! Follows a Gateway API route from its Gateways to its pods.
 
-use serde_json::Value;
-
 use skein_object::{Key, gateway as api, kinds};
 use skein_state::store::Entry;
 
 use crate::finding::{Finding, Severity};
-use crate::text::{self, items, string};
+use crate::text;
 use crate::why::support;
 
 use super::backend::{self, Backend};
 use super::context::Context;
 use super::gateway::{self, failure};
+use super::views::{ParentStatus, Route, RouteSpec, RouteStatus, Target};
 
 /// Explains a route of any kind.
 pub fn explain(context: &Context<'_>, route: &Entry) -> Vec<Finding> {
     let (key, object) = (&route.key, route.value());
-    let (statuses, mut findings, mut lines) = (items(&context.status(key, &object)["parents"]), Vec::new(), Vec::new());
-    let parents = items(&object["spec"]["parentRefs"]);
+    let (status, mut findings, mut lines) = (RouteStatus::of(context.status(key, &object)), Vec::new(), Vec::new());
+    let parents = Route::of(&object).spec().parent_refs();
     if parents.is_empty() {
         let summary = format!("{} gets no requests because it names no Gateway in parentRefs.", text::name(key));
         findings.push(Finding::problem("GatewayMissing", key, summary).command(support::edit(key)).hop(hop(key)));
     }
     for to in parents {
-        let parent = parent_key(key, to);
-        let is_same = |it: &&Value| {
-            parent_key(key, &it["parentRef"]) == parent
-                && ["sectionName", "port"].iter().all(|name| it["parentRef"][name] == to[name])
+        let gateway_of = |to: Target<'_>| to.key(api::kind("Gateway"), key);
+        let Some(parent) = &gateway_of(to) else { continue };
+        let is_same = |it: Target<'_>| {
+            gateway_of(it).as_ref() == Some(parent) && it.section_name() == to.section_name() && it.port() == to.port()
         };
-        let Some(parent) = &parent else { continue };
-        findings.extend(of_parent(context, key, parent, statuses.iter().find(is_same)));
+        findings.extend(of_parent(context, key, parent, status.parents().find(|it| is_same(it.parent_ref()))));
         lines.push(format!("It is attached to {}.", text::name(parent)));
     }
     let is_denied = findings.iter().any(|finding| finding.cause == "ReferenceNotPermitted");
-    let mut backends = backends(key, &object);
+    let mut backends = backends(key, Route::of(&object).spec());
     backends.retain(|backend| !is_denied || backend.service.namespace == key.namespace);
     let (behind, paths) = backend::follow(context, key, &backends);
     findings.extend(behind);
@@ -48,16 +46,7 @@ fn hop(route: &Key) -> String {
     format!("Gateway -> {}", route.kind.kind)
 }
 
-/// Returns the Gateway that a `parentRef` names; `None` if it names something else.
-fn parent_key(route: &Key, to: &Value) -> Option<Key> {
-    let namespace = to["namespace"].as_str().unwrap_or(&route.namespace);
-    to["kind"]
-        .as_str()
-        .is_none_or(|kind| kind == "Gateway")
-        .then(|| Key::new(api::kind("Gateway"), namespace, string(&to["name"])))
-}
-
-fn of_parent(context: &Context<'_>, key: &Key, parent: &Key, status: Option<&Value>) -> Vec<Finding> {
+fn of_parent(context: &Context<'_>, key: &Key, parent: &Key, status: Option<ParentStatus<'_>>) -> Vec<Finding> {
     let (name, parent_name, lookup) = (text::name(key), text::name(parent), context.scope.get(parent));
     if lookup.is_absent() {
         let finding = Finding::problem(
@@ -83,11 +72,10 @@ fn of_parent(context: &Context<'_>, key: &Key, parent: &Key, status: Option<&Val
     findings
 }
 
-fn acceptance(context: &Context<'_>, key: &Key, parent: &Key, status: &Value) -> Option<Finding> {
+fn acceptance(context: &Context<'_>, key: &Key, parent: &Key, status: ParentStatus<'_>) -> Option<Finding> {
     let name = text::name(key);
-    let accepted = items(&status["conditions"]).iter().find(|condition| condition["type"] == "Accepted")?;
-    let message = string(&accepted["message"]);
-    let finding = match failure(status, "Accepted") {
+    let message = status.conditions().named("Accepted")?.message();
+    let finding = match failure(status.conditions(), "Accepted") {
         Some(("UnsupportedValue", _)) => {
             Finding::problem("RuleInvalid", key, format!("{name} is not served because a rule is unsupported."))
                 .evidence(message)
@@ -112,8 +100,8 @@ fn acceptance(context: &Context<'_>, key: &Key, parent: &Key, status: &Value) ->
     Some(finding.hop(hop(key)))
 }
 
-fn references(context: &Context<'_>, key: &Key, status: &Value) -> Option<Finding> {
-    let finding = match failure(status, "ResolvedRefs")? {
+fn references(context: &Context<'_>, key: &Key, status: ParentStatus<'_>) -> Option<Finding> {
+    let finding = match failure(status.conditions(), "ResolvedRefs")? {
         ("BackendNotFound", message) => backend::not_found(context, key, message),
         ("RefNotPermitted", message) => gateway::not_permitted(key, message),
         (_, message) => Finding::problem(
@@ -127,15 +115,13 @@ fn references(context: &Context<'_>, key: &Key, status: &Value) -> Option<Findin
     Some(finding.hop(format!("{} -> Service", key.kind.kind)))
 }
 
-fn backends(key: &Key, route: &Value) -> Vec<Backend> {
-    let (hosts, mut all) = (items(&route["spec"]["hostnames"]), Vec::new());
-    for rule in items(&route["spec"]["rules"]) {
-        let requests = format!("{}{}", hosts.first().map_or("*", string), string(&rule["matches"][0]["path"]["value"]));
-        let is_used = |to: &&Value| to["kind"].as_str().is_none_or(|kind| kind == "Service") && to["weight"] != 0;
-        for to in items(&rule["backendRefs"]).iter().filter(is_used) {
-            let service =
-                Key::new(&kinds::SERVICE, to["namespace"].as_str().unwrap_or(&key.namespace), string(&to["name"]));
-            all.push(Backend { requests: requests.clone(), service, port: to["port"].clone() });
+fn backends(key: &Key, spec: RouteSpec<'_>) -> Vec<Backend> {
+    let (host, mut all) = (spec.hostnames().next().unwrap_or("*"), Vec::new());
+    for rule in spec.rules() {
+        let requests = format!("{host}{}", rule.matches().next().map_or("", |first| first.path().value()));
+        for to in rule.backend_refs().filter(|to| to.weight() != Some(0)) {
+            let Some(service) = to.key(&kinds::SERVICE, key) else { continue };
+            all.push(Backend { requests: requests.clone(), service, port: to.port().clone() });
         }
     }
     all

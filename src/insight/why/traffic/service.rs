@@ -3,13 +3,14 @@
 use std::net::Ipv4Addr;
 use std::sync::Arc;
 
+use skein_object::typed::EndpointSlice;
 use skein_object::{Key, Selector, kinds};
 use skein_routing::slices::SERVICE_NAME;
 use skein_state::store::Entry;
 
 use crate::finding::{Finding, Severity};
 use crate::scope::Scope;
-use crate::text::{self, items};
+use crate::text;
 use crate::why::{support, workloads};
 
 use super::context::Context;
@@ -57,7 +58,7 @@ fn is_placeholder(service: &Entry, spec: &ServiceSpec, cause: &str) -> bool {
 /// Lists the unfinished pods that a selector matches. The caller checks the user's rights.
 pub fn pods<'a>(scope: &Scope<'a>, service: &'a Key, labels: &Labels) -> Vec<&'a Arc<Entry>> {
     let mut pods = scope.snapshot.selected(&kinds::POD, Some(&service.namespace), &Selector::of_labels(labels));
-    pods.retain(|pod| !matches!(pod.phase.as_deref(), Some("Succeeded" | "Failed")));
+    pods.retain(|pod| !pod.is_finished());
     pods
 }
 
@@ -196,8 +197,8 @@ fn endpoints(scope: &Scope<'_>, key: &Key) -> Option<(usize, usize)> {
         scope.snapshot.selected(&kinds::ENDPOINT_SLICE, namespace, &Selector::of_labels([(SERVICE_NAME, &key.name)]));
     let count = |(ready, all): (usize, usize), slice: &Arc<Entry>| {
         let slice = slice.value();
-        let endpoints = items(&slice["endpoints"]);
-        (ready + endpoints.iter().filter(|it| it["conditions"]["ready"] != false).count(), all + endpoints.len())
+        let endpoints = EndpointSlice::of(&slice).endpoints();
+        (ready + endpoints.clone().filter(|it| it.conditions().ready() != Some(false)).count(), all + endpoints.len())
     };
     may_list.then(|| slices.into_iter().fold((0, 0), count))
 }

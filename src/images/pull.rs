@@ -251,10 +251,10 @@ impl Puller<'_> {
                 None => self.listing.clone().await.map(|listing| listing.digest),
             };
             let Some(digest) = digest else { return Ok(Some(Found::Nowhere)) };
-            if present.is_some_and(|present| has_digest(present, &digest)) {
+            if present.is_some_and(|present| present.has_digest(&digest)) {
                 return Ok(Some(Found::Present));
             }
-            offers.retain(|(_, held)| has_digest(held, &digest));
+            offers.retain(|(_, held)| held.has_digest(&digest));
         }
         if self.policy == Policy::Offline {
             offers.retain(|(_, held)| present.is_none_or(|present| present.created < held.created));
@@ -272,7 +272,7 @@ impl Puller<'_> {
         }
         let Some(listing) = self.listing.clone().await else { return Ok(None) };
         let unconfirmed = if self.query.is_ahead { Err(Error::Unconfirmed) } else { Ok(None) };
-        offers.retain(|(_, held)| has_digest(held, &listing.digest));
+        offers.retain(|(_, held)| held.has_digest(&listing.digest));
         if offers.is_empty() {
             return unconfirmed;
         }
@@ -355,10 +355,6 @@ impl Puller<'_> {
 
 fn trusted(answers: &[Answer]) -> impl Iterator<Item = &Answer> {
     answers.iter().filter(|answer| answer.member.is_trusted)
-}
-
-fn has_digest(held: &Held, digest: &str) -> bool {
-    held.digests.iter().any(|name| name.split_once('@').is_some_and(|(_, own)| own == digest))
 }
 
 /// Puts the member first that has described the image. It has exported it if need be, and so is the quickest source.

@@ -1,14 +1,16 @@
-//! Reads a manifest from a registry, to verify an image from a worker, or that the registry has an image.
+//! Reads a manifest from a registry, to verify an image from a worker, that the registry has an image, or that a tag
+//! has not moved.
 //!
 //! Docker tells the digest of a tag's manifest, but not its content. That content is checked against the digest, so
 //! nothing here is trusted, and after any failure Docker pulls the image itself.
 
 use serde_json::Value;
+use url::Url;
 
 use crate::image::Digest;
 use crate::repository::Repository;
 use crate::service::Images;
-use crate::traits::{Access, Http};
+use crate::traits::{Access, Held, Http};
 
 /// A registry's answer to Docker about a name.
 #[derive(Clone, Default)]
@@ -45,6 +47,21 @@ impl Images {
             || listing.read(&*self.http, "manifests", id).await.is_some()
     }
 
+    /// Returns the digest of `tag` if the registry says that it is still that of the `present` image. The request is a
+    /// HEAD, which Docker Hub does not count as a pull, unlike the GET with which Docker looks up a digest.
+    pub async fn confirm_tag(&self, listing: &Listing, tag: &str, present: &Held) -> Option<String> {
+        let listing = self.vetted(listing).await;
+        for base in listing.urls() {
+            // Nothing checks the answer, so it must not come over a plain connection.
+            if is_secure(&base)
+                && let Ok(digest) = listing.open(&*self.http, base).digest(tag).await
+            {
+                return Some(digest.to_string()).filter(|digest| present.has_digest(digest));
+            }
+        }
+        None
+    }
+
     /// Counts a registry as the administrator's choice if Docker's `insecure-registries` have its name.
     pub(crate) async fn vetted(&self, listing: &Listing) -> Listing {
         let listed = async { self.store()?.insecure_registries().await }.await.unwrap_or_default();
@@ -62,17 +79,28 @@ impl Listing {
 
     /// Reads a document by its digest, and returns it with the client that got it.
     async fn read<'a>(&'a self, http: &'a dyn Http, collection: &str, digest: &str) -> Option<(Repository<'a>, Value)> {
-        for scheme in ["https", "http"] {
-            let base = Repository::url(scheme, &self.registry, &self.repository)?;
-            let is_secure = scheme == "https" || matches!(base.host_str(), Some("localhost" | "127.0.0.1"));
-            let login = self.login.as_deref().filter(|_| is_secure);
-            let mut repository = Repository::new(http, base, login, self.chosen_by.as_deref());
+        for base in self.urls() {
+            let mut repository = self.open(http, base);
             if let Ok(document) = repository.read(collection, digest).await {
                 return Some((repository, document));
             }
         }
         None
     }
+
+    fn urls(&self) -> Vec<Url> {
+        let url = |scheme| Repository::url(scheme, &self.registry, &self.repository);
+        ["https", "http"].into_iter().filter_map(url).collect()
+    }
+
+    fn open<'a>(&'a self, http: &'a dyn Http, base: Url) -> Repository<'a> {
+        let login = self.login.as_deref().filter(|_| is_secure(&base));
+        Repository::new(http, base, login, self.chosen_by.as_deref())
+    }
+}
+
+fn is_secure(url: &Url) -> bool {
+    url.scheme() == "https" || matches!(url.host_str(), Some("localhost" | "127.0.0.1"))
 }
 
 async fn resolve(repository: &mut Repository<'_>, top: Value, architecture: &str) -> Option<Manifest> {

@@ -169,4 +169,9 @@ impl Held {
     pub fn is(&self, image: &Image) -> bool {
         self.config == Some(image.config.digest) || self.id == image.config.digest.to_string()
     }
+
+    /// Returns whether a registry has the image under the `digest` of a manifest or index.
+    pub(crate) fn has_digest(&self, digest: &str) -> bool {
+        self.digests.iter().any(|name| name.split_once('@').is_some_and(|(_, own)| own == digest))
+    }
 }

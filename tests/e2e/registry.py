@@ -3,7 +3,8 @@
     python3 registry.py FOLDER USER:PASSWORD [PORT [CERTIFICATE KEY]]
 
 With an empty USER:PASSWORD it is open to all. With a certificate it speaks only HTTPS. The repository `forged`
-has the manifest's tag and nothing else.
+has the manifest's tag and nothing else. The repository `limited` is like Docker Hub: it names a manifest's digest in a
+header, and answers 429 for manifests to the methods that the file FOLDER/limited lists.
 """
 
 import base64
@@ -14,6 +15,7 @@ import ssl
 import subprocess
 import sys
 from http.server import BaseHTTPRequestHandler, ThreadingHTTPServer
+from pathlib import Path
 
 MANIFEST = "application/vnd.docker.distribution.manifest.v2+json"
 blobs = {"": b"{}"}
@@ -30,7 +32,7 @@ config = {"os": "linux", "architecture": {"x86_64": "amd64", "aarch64": "arm64"}
           "rootfs": {"type": "layers", "diff_ids": [layer["digest"]]}, "config": {}}
 blobs["1"] = json.dumps({"schemaVersion": 2, "mediaType": MANIFEST, "layers": [layer],
                          "config": part("container.image.v1+json", json.dumps(config).encode())}).encode()
-part("", blobs["1"])
+manifest = part("", blobs["1"])
 
 
 class Registry(BaseHTTPRequestHandler):
@@ -47,10 +49,15 @@ class Registry(BaseHTTPRequestHandler):
             return
         known = not sys.argv[2] or self.headers["Authorization"] == f"Basic {base64.b64encode(sys.argv[2].encode()).decode()}"
         body = blobs[self.path.rsplit("/", 1)[1]] if known else b'{"errors": [{"code": "UNAUTHORIZED", "message": "who?"}]}'
-        self.send_response(200 if known else 401)
+        status, is_hub = 200 if known else 401, "/limited/manifests/" in self.path
+        if is_hub and self.command in Path(sys.argv[1], "limited").read_text():
+            status, body = 429, b'{"errors": [{"code": "TOOMANYREQUESTS", "message": "You have reached your pull rate limit"}]}'
+        self.send_response(status)
+        if is_hub and status == 200:
+            self.send_header("Docker-Content-Digest", manifest["digest"])
         self.send_header("Docker-Distribution-API-Version", "registry/2.0")
         self.send_header("WWW-Authenticate", 'Basic realm="tests"')
-        self.send_header("Content-Type", MANIFEST if known else "application/json")
+        self.send_header("Content-Type", MANIFEST if status == 200 else "application/json")
         self.send_header("Content-Length", len(body))
         self.end_headers()
         if self.command == "GET":

@@ -89,10 +89,10 @@ def arrived(node):
 
 
 class Images(unittest.TestCase):
-    def serve(self, node, https=False, login="goose:secret", registry=REGISTRY):
+    def serve(self, node, https=False, login="goose:secret", registry=REGISTRY, root=RUN / "images/web-1"):
         script = Path(__file__).with_name("registry.py")
         tls = [Path(os.environ["SSL_CERT_FILE"]).with_name(name) for name in ("tls.crt", "tls.key") if https]
-        server = started(node, sys.executable, script, RUN / "images/web-1", login, registry.split(":")[1], *tls, stdout=subprocess.PIPE)
+        server = started(node, sys.executable, script, root, login, registry.split(":")[1], *tls, stdout=subprocess.PIPE)
         self.addCleanup(server.communicate)
         self.addCleanup(server.kill)
         server.stdout.readline()
@@ -210,6 +210,33 @@ class Images(unittest.TestCase):
         for name in names:
             self.assertIn("has just failed to answer", event(name, "RegistryUnreachable"))
             self.assertEqual(received(name)[0], ["n1"])
+
+    def test_2d_a_shared_image_starts_without_a_counted_pull_and_despite_the_rate_limit(self):
+        registry, root = "127.0.0.1:5080", RUN / "images/limited"
+        image, refused = f"{registry}/limited:1", root / "limited"
+        (root / "bin").mkdir(parents=True)
+        sh("cp", CONTEXT / "busybox", root / "bin")
+        (root / "bin/unique").write_bytes(os.urandom(16))
+        refused.write_text("")
+        for node in ("n1", "n2"):
+            self.serve(node, login="", registry=registry, root=root)
+        run("puller", "n1", image, "Always")
+        settled(1, "app=puller")
+        run("sharer", "n2", image, "Always")
+        self.assertEqual(received("sharer")[0], ["n1"])
+
+        # Docker Hub counts only the GETs of manifests.
+        refused.write_text("GET")
+        for node in ("n1", "n2"):
+            run(f"uncounted-{node}", node, image, "Always")
+            event(f"uncounted-{node}", "Started")
+        self.assertNotIn("429 Too Many", kubectl(*at("n2"), "describe", "pod", "uncounted-n2"))
+
+        refused.write_text("GET HEAD")
+        run("limited", "n2", image, "Always")
+        self.assertIn("429 Too Many Requests", event("limited", "RegistryUnreachable"))
+        settled(1, "app=limited")
+        kubectl("delete", "pod", "puller", "sharer", "uncounted-n1", "uncounted-n2", "limited", "--wait=false")
 
     def test_3_a_full_disk_and_wrong_bytes_are_named_and_leave_no_image(self):
         build("bad:1", 3 * MB)

@@ -189,7 +189,7 @@ impl Node {
     }
 }
 
-/// A registry that wants a token and redirects to another host.
+/// A registry that wants a token and redirects to another host. A HEAD gets the digest of the tag's own name.
 impl Http for Net {
     fn send<'a>(
         &'a self,
@@ -206,6 +206,12 @@ impl Http for Net {
             ("https://auth.example", Some("Basic dTpw")) if last == "token?service=r&scope=repository%3Aapp%3Apull" => {
                 (answer, json!({"token": "t"}).to_string())
             }
+            ("https://r.example/v2/app/manifests", Some("Bearer t")) | ("http://plain.example/v2/app/manifests", _)
+                if request.method() == "HEAD" =>
+            {
+                (answer.header("docker-content-digest", Digest::of(last.as_bytes()).to_string()), String::new())
+            }
+            ("https://plain.example/v2/app/manifests", _) => (answer.status(400), String::new()),
             ("https://r.example/v2/app/manifests", Some("Bearer t")) => {
                 (answer.status(307).header("location", format!("https://cdn.example/{last}")), String::new())
             }

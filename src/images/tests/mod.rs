@@ -315,6 +315,19 @@ async fn a_manifest_must_have_its_digest() {
 }
 
 #[tokio::test]
+async fn a_head_confirms_only_the_present_image_with_the_login_and_over_https() {
+    let (net, digest) = (net(), Digest::of(b"1").to_string());
+    let (node, listing) = (net.add("a"), net.publish(&mut small()));
+    let present = Content { digests: vec![format!("app@{digest}")], ..small() }.held();
+    assert_eq!(node.images.confirm_tag(&listing, "1", &present).await, Some(digest));
+    assert_eq!(node.images.confirm_tag(&listing, "moved", &present).await, None);
+    let plain = Listing { registry: "plain.example".into(), ..listing.clone() };
+    for other in [plain, Listing { login: None, ..listing }] {
+        assert_eq!(node.images.confirm_tag(&other, "1", &present).await, None, "{}", other.registry);
+    }
+}
+
+#[tokio::test]
 async fn no_image_is_served_by_its_id() {
     let (net, app) = (net(), small());
     let (_a, b) = (net.add("a").with(APP, &app), net.add("b"));

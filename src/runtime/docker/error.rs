@@ -39,7 +39,7 @@ pub enum Error {
     /// A registry stopped answering.
     #[error("{0}")]
     Stalled(String),
-    /// An image's registry cannot be reached, and no mirror has the image.
+    /// An image's registry cannot be reached or limits its rate, and no mirror has the image.
     #[error("{0}")]
     Offline(String),
     /// The daemon's response was invalid.
@@ -83,6 +83,11 @@ impl Error {
     /// Returns whether the daemon responded with 409 Conflict, e.g. for a name in use.
     pub fn is_conflict(&self) -> bool {
         matches!(self, Self::Refused { status: 409, .. })
+    }
+
+    /// Returns whether a registry responded with 429 Too Many Requests.
+    pub fn is_limited(&self) -> bool {
+        matches!(self, Self::Refused { status: 429, .. })
     }
 
     /// Returns whether the call's outcome is unknown.

@@ -46,7 +46,7 @@ impl Engine {
             None => None,
         };
         let local_name = &local_name(reference);
-        let (policy, listing) = (asker.policy, self.listing(client, reference, asker).boxed());
+        let (policy, listing) = (asker.policy, self.listing(client, reference, asker, present.as_ref()).boxed());
         let want =
             Want { reference, local_name, namespace: asker.namespace, present: present.as_ref(), policy, listing };
         let pull = images.pull(want).await;
@@ -107,21 +107,35 @@ impl Engine {
     }
 
     /// Returns the digest that a pull of `reference` would get, and from where.
-    async fn listing(&self, client: &Client, reference: &str, asker: &Asker<'_>) -> Option<Listing> {
+    async fn listing(
+        &self,
+        client: &Client,
+        reference: &str,
+        asker: &Asker<'_>,
+        present: Option<&Held>,
+    ) -> Option<Listing> {
+        let images = self.images.get()?;
         for source in self.registry_settings().await.sources(reference, asker.logins) {
+            let path = split_image(&source.reference).1;
+            let tag = path.split_once(':').filter(|_| !path.contains('@')).map(|(_, tag)| tag);
             for login in source.logins.iter().filter(|_| !self.pulls.is_silent(&source.registry)) {
+                let listing = Listing {
+                    repository: path.split([':', '@']).next()?.into(),
+                    registry: source.registry.clone(),
+                    digest: String::new(),
+                    login: login.as_ref().map(|login| format!("{}:{}", login.user, login.password)),
+                    access: access_of(login.as_ref(), asker.logins, asker.namespace),
+                    chosen_by: (!source.is_configured).then(|| asker.namespace.into()),
+                };
+                // Docker Hub counts Docker's question as a pull, so it is not asked about an image that is current.
+                if let Some((tag, present)) = tag.zip(present)
+                    && let Some(digest) = images.confirm_tag(&listing, tag, present).await
+                {
+                    return Some(Listing { digest, ..listing });
+                }
                 let started = Instant::now();
                 match client.registry_digest(&source.reference, login.as_ref()).await {
-                    Ok(digest) => {
-                        return Some(Listing {
-                            repository: split_image(&source.reference).1.split([':', '@']).next()?.into(),
-                            registry: source.registry.clone(),
-                            digest: digest?,
-                            login: login.as_ref().map(|login| format!("{}:{}", login.user, login.password)),
-                            access: access_of(login.as_ref(), asker.logins, asker.namespace),
-                            chosen_by: (!source.is_configured).then(|| asker.namespace.into()),
-                        });
-                    }
+                    Ok(digest) => return Some(Listing { digest: digest?, ..listing }),
                     // The pull that follows would wait as long again.
                     Err(error) if matches!(error, Error::Timeout { .. }) || is_silence(&error, started.elapsed()) => {
                         self.pulls.mark_silent(&source.registry);

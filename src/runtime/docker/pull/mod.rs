@@ -62,7 +62,8 @@ impl Engine {
     }
 
     /// Pulls `reference`, which has a tag or a digest. `logins` are the pod's, and go only to the image's own registry.
-    /// A pod that `has_fallback` does not wait for a registry that has just failed to answer.
+    /// A pod that `has_fallback` does not wait for a registry that has just failed to answer, and takes a
+    /// rate limit for an outage.
     pub(super) async fn pull(
         &self,
         pod: &PodRef,
@@ -96,7 +97,8 @@ impl Engine {
             }
             mirror_errors.push(format!("; mirror {}: {error}", source.reference));
         }
-        let is_offline = origin_error.as_ref().is_some_and(is_unreachable);
+        let is_offline =
+            origin_error.as_ref().is_some_and(|error| is_unreachable(error) || has_fallback && error.is_limited());
         let message = origin_error.map(|error| error.to_string()).unwrap_or_default() + &mirror_errors.concat();
         Err(if is_offline { Error::Offline(message) } else { Error::Refused { status: 500, message } })
     }
@@ -164,12 +166,14 @@ fn is_silence(error: &Error, waited: Duration) -> bool {
 fn explained(registry: &str, error: Error) -> Error {
     let text = error.to_string();
     let has = |signs: &[&str]| signs.iter().any(|sign| text.to_lowercase().contains(sign));
-    let message = if has(&["toomanyrequests", "too many requests", "rate limit"]) {
-        format!(
+    if has(&["toomanyrequests", "too many requests", "rate limit"]) {
+        let message = format!(
             "{registry} refused the pull with 429 Too Many Requests, its rate limit; the pull will be retried, and a \
              registry login or a mirror avoids the limit: {text}"
-        )
-    } else if has(&["http response to https client"]) {
+        );
+        return Error::Refused { status: 429, message };
+    }
+    let message = if has(&["http response to https client"]) {
         format!("{text}; add {registry:?} to \"insecure-registries\" in /etc/docker/daemon.json and reload Docker")
     } else if has(&["x509:", "certificate required", "bad certificate"]) {
         format!("{text}; Docker reads ca.crt, client.cert and client.key from /etc/docker/certs.d/{registry}/")
@@ -216,7 +220,9 @@ mod tests {
             ("http: server gave HTTP response to HTTPS client", "add \"r.example\" to \"insecure-registries\""),
             ("x509: certificate signed by unknown authority", "/etc/docker/certs.d/r.example/"),
         ] {
-            let text = explained("r.example", Error::Refused { status: 500, message: said.into() }).to_string();
+            let error = explained("r.example", Error::Refused { status: 500, message: said.into() });
+            assert_eq!(error.is_limited(), remedy.contains("429"), "{said}");
+            let text = error.to_string();
             assert!(text.contains(said) && text.contains(remedy), "{text}");
         }
         assert!(explained("r", Error::Refused { status: 404, message: "manifest unknown".into() }).is_missing());

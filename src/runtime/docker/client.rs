@@ -7,7 +7,7 @@ use std::time::Duration;
 use bollard::auth::DockerCredentials;
 use bollard::models::{
     ContainerCreateBody, ContainerInspectResponse, ContainerSummary, ContainerUpdateBody, CreateImageInfo,
-    EventMessage, ImageInspect, ImageSummary, SystemInfo,
+    EventMessage, ImageInspect, ImageSummary, SystemInfo, SystemVersion,
 };
 use bollard::query_parameters::{
     CreateContainerOptionsBuilder, CreateImageOptionsBuilder, EventsOptionsBuilder, ImportImageOptions,
@@ -73,6 +73,11 @@ impl Client {
     /// Returns the daemon's system information.
     pub async fn info(&self) -> Result<SystemInfo, Error> {
         self.call("return its system information", READ_TIMEOUT, self.docker.info()).await
+    }
+
+    /// Returns the description of the daemon's build.
+    pub async fn version(&self) -> Result<SystemVersion, Error> {
+        self.call("return its version", READ_TIMEOUT, self.docker.version()).await
     }
 
     /// Streams the `actions` events of containers with `label`, replaying those since `since` (in seconds). The stream

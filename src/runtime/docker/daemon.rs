@@ -2,7 +2,7 @@
 
 use std::path::{Path, PathBuf};
 
-use bollard::models::SystemInfo;
+use bollard::models::{SystemInfo, SystemVersion};
 
 use skein_kubelet::action::architecture;
 
@@ -40,11 +40,14 @@ pub struct Host {
 }
 
 impl Host {
-    pub fn of(info: &SystemInfo) -> Self {
+    pub fn of(info: &SystemInfo, version: &SystemVersion) -> Self {
+        // The daemon pulls for its own build. `info` names the kernel's architecture, and 32-bit Raspberry Pi OS boots
+        // a 64-bit kernel. The ARM variant is left to the daemon, since no pull names a platform.
+        let built_for = version.arch.as_deref().filter(|name| !name.is_empty()).or(info.architecture.as_deref());
         let mut log_drivers = info.plugins.iter().flat_map(|plugins| plugins.log.iter().flatten());
         let is_docker = log_drivers.any(|name| name == LOCAL_LOG_DRIVER);
         Self {
-            architecture: architecture(info.architecture.as_deref().unwrap_or_default()).into(),
+            architecture: architecture(built_for.unwrap_or_default()).into(),
             cores: info.ncpu.and_then(|n| u32::try_from(n).ok()).unwrap_or_default(),
             lacks_memory_limits: info.memory_limit == Some(false),
             root: info.docker_root_dir.clone().unwrap_or_default().into(),
@@ -94,9 +97,26 @@ mod tests {
     fn the_log_driver_is_one_that_the_daemon_has() {
         let driver = |offered: [&str; 2]| {
             let plugins = Some(PluginsInfo { log: Some(offered.map(Into::into).into()), ..PluginsInfo::default() });
-            Host::of(&SystemInfo { plugins, ..SystemInfo::default() }).log_driver
+            Host::of(&SystemInfo { plugins, ..SystemInfo::default() }, &SystemVersion::default()).log_driver
         };
         assert_eq!([["json-file", "local"], ["k8s-file", "journald"]].map(driver), ["local", "json-file"]);
+    }
+
+    #[test]
+    fn the_architecture_is_the_daemons_and_not_the_kernels() {
+        for (kernel, daemon, expected) in [
+            ("aarch64", Some("arm"), "arm"),
+            ("aarch64", Some("arm64"), "arm64"),
+            ("x86_64", Some("amd64"), "amd64"),
+            ("armv6l", Some("arm"), "arm"),
+            ("armv7l", Some("arm"), "arm"),
+            ("x86_64", Some(""), "amd64"),
+            ("aarch64", None, "arm64"),
+        ] {
+            let info = SystemInfo { architecture: Some(kernel.into()), ..SystemInfo::default() };
+            let version = SystemVersion { arch: daemon.map(Into::into), ..SystemVersion::default() };
+            assert_eq!(Host::of(&info, &version).architecture, expected, "{daemon:?} on {kernel}");
+        }
     }
 
     #[test]

@@ -8,9 +8,7 @@ use bollard::models::{EventMessage, SystemInfo, SystemInfoCgroupDriverEnum};
 use futures_util::StreamExt;
 use tokio::time::{MissedTickBehavior, interval_at};
 
-use skein_kubelet::action::{
-    ContainerState, ListedPod, Observation, PodEvent, PodRef, RuntimeInfo, architecture, labels,
-};
+use skein_kubelet::action::{ContainerState, ListedPod, Observation, PodEvent, PodRef, RuntimeInfo, labels};
 
 use super::client::Client;
 use super::error::Error;
@@ -108,16 +106,16 @@ impl Session<'_> {
         let since = SystemTime::now().duration_since(SystemTime::UNIX_EPOCH).unwrap_or_default();
         let since = format!("{}.{:09}", since.as_secs(), since.subsec_nanos());
         let client = Client::connect(&engine.config.socket).await?;
-        let info = client.info().await?;
+        let (info, version) = (client.info().await?, client.version().await?);
         engine.systemd.store(info.cgroup_driver == Some(SystemInfoCgroupDriverEnum::SYSTEMD), Ordering::Relaxed);
         if let Some(why) = quirks::incompatibility(&info, &engine.config.dir) {
             return Err(Error::Disconnected(why));
         }
         engine.apparmor.store(quirks::has_security_option(&info, "apparmor"), Ordering::Relaxed);
         engine.selinux.store(quirks::has_security_option(&info, "selinux"), Ordering::Relaxed);
-        *lock(&engine.host) = daemon::Host::of(&info);
+        *lock(&engine.host) = daemon::Host::of(&info, &version);
         engine.slice_weighted.store(false, Ordering::Relaxed);
-        self.info = describe(info);
+        self.info = describe(info, lock(&engine.host).architecture.clone());
         *lock(&engine.client) = Ok(client.clone());
         if let Err(error) = engine.ensure_network().await {
             tracing::warn!(%error, "failed to set up the pod network");
@@ -254,12 +252,12 @@ fn track_listing(engine: &Engine, pods: &[ListedPod]) {
     }
 }
 
-fn describe(info: SystemInfo) -> RuntimeInfo {
+fn describe(info: SystemInfo, architecture: String) -> RuntimeInfo {
     RuntimeInfo {
         version: format!("docker://{}", info.server_version.unwrap_or_default()),
         os_image: info.operating_system.unwrap_or_default(),
         kernel: info.kernel_version.unwrap_or_default(),
-        architecture: architecture(&info.architecture.unwrap_or_default()).to_owned(),
+        architecture,
         operating_system: info.os_type.unwrap_or_default(),
         cpus: info.ncpu.and_then(|n| u32::try_from(n).ok()).unwrap_or_default(),
         memory: info.mem_total.and_then(|n| u64::try_from(n).ok()).unwrap_or_default(),

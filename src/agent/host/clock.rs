@@ -1,9 +1,9 @@
 //! Reads the system clocks for the rest of the code, and sets the wall clock on boards without a clock battery, which
-//! boot in 1970.
+//! boot in 1970, or at the last time that systemd-timesyncd has saved.
 
 use std::path::Path;
 use std::sync::atomic::{AtomicI64, Ordering};
-use std::sync::{Mutex, PoisonError};
+use std::sync::{LazyLock, Mutex, PoisonError};
 use std::time::{Duration, UNIX_EPOCH};
 
 use futures_util::StreamExt as _;
@@ -20,8 +20,9 @@ const EPOCH: Wall = Wall(1_735_689_600_000_000);
 static OFFSET_MICROS: AtomicI64 = AtomicI64::new(0);
 /// Notified whenever the agent corrects its wall clock.
 static CORRECTED: Notify = Notify::const_new();
-/// `Some` while the wall clock is an estimate.
-static GUESS: Mutex<Option<Guess>> = Mutex::new(None);
+/// `Some` while the wall clock is an estimate: the agent's own, or one that [`is_restored`].
+static GUESS: LazyLock<Mutex<Option<Guess>>> =
+    LazyLock::new(|| Mutex::new(is_restored(Path::new("/")).then(|| Guess { boot_time: boot_time(), until: None })));
 /// Period after the first report during which members' times are accepted. A member whose clock goes wrong later must
 /// not affect others.
 const SYNC_WINDOW: Duration = Duration::from_secs(3_600);
@@ -32,6 +33,14 @@ struct Guess {
     /// The wall time of boot, in microseconds. A change means that something else, such as NTP, has set the clock.
     boot_time: i64,
     until: Option<Mono>,
+}
+
+impl Guess {
+    /// Returns whether members' times are no longer accepted. The first call starts the [`SYNC_WINDOW`].
+    fn has_ended(&mut self, now: Mono, boot_time: i64) -> bool {
+        now > *self.until.get_or_insert(now + SYNC_WINDOW)
+            || Duration::from_micros(self.boot_time.abs_diff(boot_time)) > STEP_THRESHOLD
+    }
 }
 
 /// Returns the current monotonic time (`CLOCK_BOOTTIME`, which includes suspend) and wall time.
@@ -64,13 +73,15 @@ fn guess(time: Wall) {
 /// Handles a time reported by a trusted member. While the local clock is an estimate it adopts the latest time, since
 /// every estimate is too early.
 pub fn on_peer_time(reported: Wall) {
-    let (mut guess, now) = (GUESS.lock().unwrap_or_else(PoisonError::into_inner), now());
-    guess.take_if(|guess| {
-        now.mono > *guess.until.get_or_insert(now.mono + SYNC_WINDOW)
-            || Duration::from_micros(guess.boot_time.abs_diff(boot_time())) > STEP_THRESHOLD
-    });
-    if let Some(guess) = guess.as_mut().filter(|_| reported > now.wall + STEP_THRESHOLD) {
-        guess.boot_time = set(reported);
+    let (mut guess, before) = (GUESS.lock().unwrap_or_else(PoisonError::into_inner), now());
+    guess.take_if(|guess| guess.has_ended(before.mono, boot_time()));
+    let Some(current) = guess.as_mut().filter(|_| reported > before.wall + STEP_THRESHOLD) else { return };
+    current.boot_time = set(reported);
+    if reported > now().wall + STEP_THRESHOLD {
+        // The offset corrects only an unset clock, so every later report would fail too.
+        *guess = None;
+        tracing::warn!("failed to set the clock to {reported}, as reported by a member");
+    } else {
         tracing::info!("set the clock to {reported}, as reported by a member");
     }
 }
@@ -78,6 +89,16 @@ pub fn on_peer_time(reported: Wall) {
 /// Returns whether the clock is an estimate, so that [`on_peer_time`] may adjust it.
 pub fn is_guessed() -> bool {
     GUESS.lock().unwrap_or_else(PoisonError::into_inner).is_some()
+}
+
+/// Returns whether the time is only the one that systemd-timesyncd saved before the last shutdown: it has reached no
+/// server since boot (see systemd-timesyncd(8)), and no hardware clock has the time. That of a Raspberry Pi 5 without a
+/// battery reads 1970.
+fn is_restored(root: &Path) -> bool {
+    let hardware = std::fs::read_to_string(root.join("sys/class/rtc/rtc0/since_epoch")).unwrap_or_default();
+    let has_battery = hardware.trim().parse().is_ok_and(|seconds: i64| seconds >= EPOCH.0 / 1_000_000);
+    let timesyncd = root.join("run/systemd/timesync");
+    !has_battery && timesyncd.is_dir() && !timesyncd.join("synchronized").exists()
 }
 
 /// Sets the host's clock, since pods need the time too. Returns the new wall time of boot.
@@ -132,5 +153,32 @@ mod tests {
         let ahead = last.0;
         assert_eq!(corrected(Wall(5_000_000), ahead), Wall(last.0 + 5_000_000));
         assert_eq!(corrected(EPOCH, ahead), EPOCH);
+    }
+
+    #[test]
+    fn a_time_from_timesyncds_file_is_an_estimate_without_a_battery_or_a_server() {
+        let root = tempfile::tempdir().unwrap();
+        let [rtc, timesyncd] = ["sys/class/rtc/rtc0", "run/systemd/timesync"].map(|dir| root.path().join(dir));
+        assert!(!is_restored(root.path()), "timesyncd does not run");
+        for dir in [&rtc, &timesyncd] {
+            std::fs::create_dir_all(dir).unwrap();
+        }
+        assert!(is_restored(root.path()));
+        for (seconds, expected) in [("1800000000\n", false), ("12\n", true)] {
+            std::fs::write(rtc.join("since_epoch"), seconds).unwrap();
+            assert_eq!(is_restored(root.path()), expected, "{seconds}");
+        }
+        std::fs::write(timesyncd.join("synchronized"), "").unwrap();
+        assert!(!is_restored(root.path()));
+    }
+
+    #[test]
+    fn an_estimate_ends_when_the_clock_jumps_by_hours_or_an_hour_has_passed() {
+        let (start, hours) = (Mono(Duration::from_secs(30)), 5 * 3_600_000_000);
+        let mut guess = Guess { boot_time: EPOCH.0, until: None };
+        assert!(!guess.has_ended(start, EPOCH.0));
+        assert!(!guess.has_ended(start + SYNC_WINDOW, EPOCH.0 + 1_000));
+        assert!(guess.has_ended(start, EPOCH.0 + hours));
+        assert!(guess.has_ended(start + SYNC_WINDOW + STEP_THRESHOLD, EPOCH.0));
     }
 }

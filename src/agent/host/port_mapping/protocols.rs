@@ -29,6 +29,8 @@ const SEARCH_TIMEOUTS: [Duration; 2] = [Duration::from_secs(1), Duration::from_s
 const PROTOCOL_TIMEOUT: Duration = Duration::from_secs(10);
 /// Maximum number of UPnP requests with other ports or lifetimes.
 const MAX_UPNP_ATTEMPTS: usize = 5;
+/// Timeout for finding an entry in the router's table, which takes one request for each entry before it.
+const LOOKUP_TIMEOUT: Duration = Duration::from_secs(3);
 /// Maximum length of an error, which may quote the router.
 const MAX_ERROR_CHARS: usize = 160;
 const NO_OUTSIDE_ADDRESS: &str = "it has no public address, so it is offline or itself behind NAT";
@@ -152,7 +154,7 @@ impl Request {
         })?;
         let (mut port, mut lifetime) = (self.outside_port, LIFETIME_SECS);
         for _ in 0..MAX_UPNP_ATTEMPTS {
-            match gateway.add_port(TCP, port, (self.host, self.port.get()).into(), lifetime, "skein").await {
+            match self.add_or_renew(&gateway, port, lifetime).await {
                 Ok(()) => return Ok(self.lease((address, port).into(), LIFETIME_SECS, Grant::Upnp(gateway))),
                 Err(AddPortError::PortInUse) => port = port.saturating_add(1),
                 Err(AddPortError::SamePortValuesRequired) => port = self.port.get(),
@@ -161,6 +163,31 @@ impl Request {
             }
         }
         bail!("port {} and those after it are taken or forbidden", self.outside_port)
+    }
+
+    /// Adds an entry. Some routers answer a renewal with 718 (`ConflictInMappingEntry`), so this node's own entry is
+    /// deleted and added again, or kept if the router refuses that too.
+    async fn add_or_renew(self, gateway: &Gateway<Tokio>, port: u16, lifetime: u32) -> Result<(), AddPortError> {
+        let add = || gateway.add_port(TCP, port, (self.host, self.port.get()).into(), lifetime, "skein");
+        let added = add().await;
+        if matches!(added, Err(AddPortError::PortInUse))
+            && tokio::time::timeout(LOOKUP_TIMEOUT, self.has_entry(gateway, port)).await == Ok(true)
+        {
+            return if gateway.remove_port(TCP, port).await.is_ok() { add().await } else { Ok(()) };
+        }
+        added
+    }
+
+    /// Returns whether the router lists the outside `port` as forwarded to this node.
+    async fn has_entry(self, gateway: &Gateway<Tokio>, port: u16) -> bool {
+        let mut index = 0;
+        while let Ok(entry) = gateway.get_generic_port_mapping_entry(index).await {
+            if (entry.protocol, entry.external_port) == (TCP, port) {
+                return entry.internal_client.parse() == Ok(self.host) && entry.internal_port == self.port.get();
+            }
+            index += 1;
+        }
+        false
     }
 
     fn options(self) -> PortMappingOptions {
@@ -196,6 +223,89 @@ impl Lease {
         match self.grant {
             Grant::Pcp(mapping) | Grant::NatPmp(mapping) => drop(mapping.try_drop().await),
             Grant::Upnp(gateway) => drop(gateway.remove_port(TCP, self.outside.port()).await),
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use std::collections::BTreeMap;
+
+    use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
+    use tokio::net::TcpListener;
+
+    use super::*;
+
+    /// Answers like a router that refuses every port in its `table`, even to the host that has it.
+    fn answer(table: &mut BTreeMap<u16, String>, request: &str, deletes: bool) -> String {
+        let field = |name: &str| Some(request.split_once(&format!("<New{name}>"))?.1.split_once('<')?.0);
+        let number = |name| field(name).unwrap().parse::<u16>().unwrap();
+        let action = request.split_once('#').unwrap().1.split_once('"').unwrap().0;
+        let result = match action {
+            "GetExternalIPAddress" => Ok("<NewExternalIPAddress>203.0.113.7</NewExternalIPAddress>".into()),
+            "AddPortMapping" if table.contains_key(&number("ExternalPort")) => Err(718),
+            "AddPortMapping" => {
+                table.insert(number("ExternalPort"), field("InternalClient").unwrap().into());
+                Ok(String::new())
+            }
+            "DeletePortMapping" if deletes => table.remove(&number("ExternalPort")).map(|_| String::new()).ok_or(714),
+            "DeletePortMapping" => Err(606),
+            _ => table.iter().nth(number("PortMappingIndex").into()).ok_or(713).map(|(port, host)| {
+                format!(
+                    "<NewRemoteHost/><NewExternalPort>{port}</NewExternalPort><NewProtocol>TCP</NewProtocol>\
+                     <NewInternalPort>7443</NewInternalPort><NewInternalClient>{host}</NewInternalClient>\
+                     <NewEnabled>1</NewEnabled><NewPortMappingDescription/><NewLeaseDuration>9</NewLeaseDuration>"
+                )
+            }),
+        };
+        let body = match result {
+            Ok(fields) => format!("<{action}Response>{fields}</{action}Response>"),
+            Err(code) => format!(
+                "<Fault><detail><UPnPError><errorCode>{code}</errorCode><errorDescription>no</errorDescription>\
+                 </UPnPError></detail></Fault>"
+            ),
+        };
+        format!("HTTP/1.0 200 OK\r\n\r\n<Envelope><Body>{body}</Body></Envelope>")
+    }
+
+    async fn router(deletes: bool) -> Gateway<Tokio> {
+        let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
+        let (addr, mut table) = (listener.local_addr().unwrap(), BTreeMap::new());
+        tokio::spawn(async move {
+            while let Ok((mut stream, _)) = listener.accept().await {
+                let mut request = Vec::new();
+                while !request.trim_ascii_end().ends_with(b"</s:Envelope>") {
+                    assert_ne!(stream.read_buf(&mut request).await.unwrap(), 0);
+                }
+                let response = answer(&mut table, &String::from_utf8(request).unwrap(), deletes);
+                stream.write_all(response.as_bytes()).await.unwrap();
+            }
+        });
+        let arguments = ["NewExternalPort", "NewInternalClient"].map(String::from).to_vec();
+        Gateway {
+            addr,
+            root_url: "/".into(),
+            control_url: "/control".into(),
+            control_schema_url: "/schema".into(),
+            control_schema: [
+                ("AddPortMapping".into(), arguments),
+                ("DeletePortMapping".into(), vec!["NewExternalPort".into()]),
+            ]
+            .into(),
+            service_type: "urn:schemas-upnp-org:service:WANIPConnection:1".into(),
+            provider: Tokio,
+        }
+    }
+
+    #[tokio::test]
+    async fn a_conflict_moves_the_port_only_if_the_entry_is_another_hosts() {
+        for deletes in [true, false] {
+            let gateway = router(deletes).await;
+            for (host, expected) in [(2, 20_000), (2, 20_000), (3, 20_001), (3, 20_001), (2, 20_000)] {
+                let (host, port) = (Ipv4Addr::new(192, 0, 2, host), NonZeroU16::new(7443).unwrap());
+                let request = Request { router: Ipv4Addr::LOCALHOST, host, port, outside_port: 20_000, nonce: [0; 3] };
+                assert_eq!(request.add_port(gateway.clone()).await.unwrap().outside.port(), expected, "{host}");
+            }
         }
     }
 }

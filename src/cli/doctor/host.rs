@@ -1,4 +1,4 @@
-//! Observes the host. Nothing here changes it, or sends anything to another machine.
+//! Observes the host. Nothing here changes it, and only [`dns`] sends anything to another machine.
 
 use std::collections::BTreeSet;
 use std::io::{self, Write as _};
@@ -9,9 +9,9 @@ use std::time::{Duration, Instant};
 
 use serde_json::Value;
 use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
-use tokio::net::{UdpSocket, UnixStream};
+use tokio::net::UnixStream;
 
-use skein_insight::doctor::facts::{Disk, Dns, Docker, Facts, Firewall, Kernel, Observed, Port, Space};
+use skein_insight::doctor::facts::{Disk, Docker, Facts, Firewall, Kernel, Observed, Port, Space};
 use skein_insight::text::{items, string};
 
 use skein_agent::bootstrap::preflight;
@@ -19,15 +19,12 @@ use skein_agent::host::{clock, routes};
 use skein_config::Config;
 
 use super::bounded::{HOST_TIMEOUT, blocking, observe, output};
+use super::dns;
 
 /// Maximum size of Docker's description of itself.
 const MAX_INFO_BYTES: u64 = 1 << 20;
 /// Timeout for measuring Docker's disk, which can start only once Docker has responded.
 const DOCKER_DISK_TIMEOUT: Duration = Duration::from_secs(1);
-/// Interval between DNS queries, which may be lost.
-const DNS_RETRY_INTERVAL: Duration = Duration::from_secs(1);
-/// A DNS query for the address of the `kubernetes` Service, which the cluster DNS answers without forwarding.
-const DNS_QUERY: &[u8] = b"sk\0\0\0\x01\0\0\0\0\0\0\x0akubernetes\x07default\x03svc\x07cluster\x05local\0\0\x01\0\x01";
 
 /// Fills in the facts about the host. The role, the agent and the user must be set already.
 pub async fn observe_into(facts: &mut Facts, config: &Config) {
@@ -38,7 +35,7 @@ pub async fn observe_into(facts: &mut Facts, config: &Config) {
         blocking(HOST_TIMEOUT, move || sync_time(&data)),
         docker(config, facts.is_witness),
         firewall(facts.is_root),
-        dns(config, facts.agent.is_running()),
+        dns::facts(config, facts.agent.is_running()),
         tokio::time::timeout(HOST_TIMEOUT, routes::all()),
     );
     disks.extend(docker_disk);
@@ -197,25 +194,6 @@ async fn firewall(is_root: bool) -> Firewall {
     let (nft, iptables, ufw, firewalld) =
         tokio::join!(output("nft list ruleset"), output("iptables-save"), output("ufw status verbose"), firewalld);
     Firewall { nft, iptables, ufw, firewalld }
-}
-
-async fn dns(config: &Config, is_running: bool) -> Dns {
-    let (file, address) = (read("/etc/resolv.conf"), config.dns_address());
-    let servers = file.lines().filter_map(|line| line.strip_prefix("nameserver")?.split_whitespace().next());
-    let resolves = if is_running { observe(HOST_TIMEOUT, resolves(address)).await } else { Observed::Absent };
-    Dns { servers: servers.map(Into::into).collect(), cluster_address: address.to_string(), resolves }
-}
-
-async fn resolves(server: Ipv4Addr) -> io::Result<bool> {
-    let (socket, mut response) = (UdpSocket::bind((Ipv4Addr::UNSPECIFIED, 0)).await?, [0; 512]);
-    socket.connect((server, 53)).await?;
-    loop {
-        socket.send(DNS_QUERY).await?;
-        if let Ok(length) = tokio::time::timeout(DNS_RETRY_INTERVAL, socket.recv(&mut response)).await {
-            // Bytes 6 and 7 count the answers.
-            return Ok(length? >= 12 && response[6..8] != [0, 0]);
-        }
-    }
 }
 
 #[cfg(test)]

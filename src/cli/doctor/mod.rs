@@ -2,6 +2,7 @@
 
 mod bounded;
 mod bundle;
+mod dns;
 mod gather;
 mod host;
 mod render;

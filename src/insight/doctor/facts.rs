@@ -365,4 +365,6 @@ pub struct Dns {
     pub cluster_address: String,
     /// Whether the cluster DNS resolves the `kubernetes` Service.
     pub resolves: Observed<bool>,
+    /// The host's search domains in which a name that nobody has chosen resolves.
+    pub wildcards: Vec<String>,
 }

@@ -18,6 +18,7 @@ pub(super) fn judge(facts: &Facts) -> Vec<Check> {
     checks.extend([sync(facts), docker(facts)]);
     checks.extend((!facts.is_witness).then(|| cgroups(&facts.kernel)));
     checks.push(host_dns(&facts.dns));
+    checks.extend(facts.dns.wildcards.iter().filter(|_| !facts.is_witness).map(|domain| wildcard(domain)));
     checks.extend(cluster_dns(&facts.dns));
     checks.extend([clock(facts), address(facts), ranges(facts)]);
     checks
@@ -128,6 +129,15 @@ fn host_dns(dns: &Dns) -> Check {
     } else {
         Ok.of("dns", format!("external names go to {}", dns.servers.join(", ")))
     }
+}
+
+fn wildcard(domain: &str) -> Check {
+    Warning
+        .of("dns", format!("the search domain {domain} has a wildcard record, which captures pods' external names"))
+        .evidence([
+            format!("with ndots:5, a pod looks up example.com as example.com.{domain} first"),
+            "remove the domain from the host's search list, or set the option ndots to 1 in the pods' dnsConfig".into(),
+        ])
 }
 
 fn cluster_dns(Dns { cluster_address: address, resolves, .. }: &Dns) -> Option<Check> {

@@ -58,6 +58,7 @@ fn healthy() -> Facts {
             servers: vec!["192.0.2.53".into()],
             cluster_address: "10.96.0.10".into(),
             resolves: Observed::Value(true),
+            wildcards: Vec::new(),
         },
         now: Some(Wall(2_000_000)),
         is_clock_set: true,
@@ -150,6 +151,7 @@ fn faults_of_the_host_are_named() {
     });
     only(Status::Problem, "ip_forward is off", |facts| facts.kernel.forwards = false);
     only(Status::Problem, "forward to itself", |facts| facts.dns.servers = vec!["10.96.0.10".into()]);
+    only(Status::Warning, "home.example has a wildcard", |facts| facts.dns.wildcards = vec!["home.example".into()]);
     only(Status::Warning, "not installed", |facts| facts.firewall.nft = Observed::Absent);
     only(Status::Warning, "overlaps", |facts| facts.overlap = Some("it overlaps".into()));
     let pi = only(Status::Warning, "memory controller is off", |facts| {

@@ -7,10 +7,8 @@ use k8s_openapi::api::core::v1::{Pod, PodAffinityTerm};
 use skein_object::Selector;
 use skein_state::store::Entry;
 
+use super::reason::Reason;
 use super::view::{IncomingPod, NodeView, View};
-
-/// Filter reason for unmet pod affinity. Preemption cannot resolve it.
-pub(super) const AFFINITY_MISMATCH: &str = "node(s) didn't match pod affinity rules";
 
 /// A set of topology domains: label values by topology key.
 #[derive(Default)]
@@ -52,16 +50,16 @@ impl<'a> Affinity<'a> {
     }
 
     /// Returns the reason why the pod cannot run on `node`, if any.
-    pub(super) fn misfit(&self, node: &NodeView) -> Option<&'static str> {
+    pub(super) fn misfit(&self, node: &NodeView) -> Option<Reason> {
         let is_beside = |(key, domains): &(String, Option<BTreeSet<String>>)| {
             node.label(key).is_some_and(|domain| domains.as_ref().is_none_or(|d| d.contains(domain)))
         };
         if !self.affinity.iter().all(is_beside) {
-            Some(AFFINITY_MISMATCH)
+            Some(Reason::Affinity)
         } else if self.anti_affinity.contains(node) {
-            Some("node(s) didn't match pod anti-affinity rules")
+            Some(Reason::AntiAffinity)
         } else if self.existing_anti_affinity.contains(node) {
-            Some("node(s) didn't satisfy existing pods anti-affinity rules")
+            Some(Reason::ExistingAntiAffinity)
         } else {
             None
         }

@@ -5,10 +5,10 @@ use k8s_openapi::api::core::v1::Pod;
 use skein_object::fit::{self, Misfit, PodRequirements, Usage};
 
 use super::affinity::Affinity;
+use super::reason::Reason;
 use super::spread::Spread;
 use super::view::{NodeView, Reservation, View};
 use super::volumes::VolumeFilter;
-use super::workers;
 
 /// A pod's constraints, precomputed for all nodes.
 pub(super) struct Filter<'a> {
@@ -48,22 +48,22 @@ impl<'a> Filter<'a> {
     }
 
     /// Returns the reasons why the pod does not fit `node`; empty if it fits.
-    pub fn misfits(&self, node: &NodeView) -> Vec<String> {
+    pub fn misfits(&self, node: &NodeView) -> Vec<Reason> {
         let misfits = self.shortages(node);
         if !misfits.is_empty() {
-            return misfits.iter().map(ToString::to_string).collect();
+            return misfits.into_iter().map(Reason::Node).collect();
         }
         let misfit = self
             .trust_misfit(node)
             .or_else(|| self.volumes.misfit(self.view, node))
             .or_else(|| self.spread.misfit(node))
             .or_else(|| self.affinity.misfit(node));
-        misfit.map_or_else(|| self.view.crowding(node, self.pod), |why| vec![why.to_owned()])
+        misfit.map_or_else(|| self.view.crowding(node, self.pod), |why| vec![why])
     }
 
-    fn trust_misfit(&self, node: &NodeView) -> Option<&'static str> {
+    fn trust_misfit(&self, node: &NodeView) -> Option<Reason> {
         (self.is_privileged && node.is_worker && !fit::asks_for_worker(self.pod.spec.as_ref()?, &node.node))
-            .then_some(workers::NOT_REQUESTED)
+            .then_some(Reason::Worker)
     }
 
     /// Checks the pod against the node and its usage, including resources reserved for nominated pods.

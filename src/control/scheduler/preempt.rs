@@ -25,14 +25,10 @@ use skein_object::fit::PodRequirements;
 use skein_object::{Key, Selector, disruption};
 use skein_state::store::Entry;
 
-use super::affinity::AFFINITY_MISMATCH;
 use super::filter::{Filter, is_unresolvable};
-use super::spread::NO_DOMAIN;
+use super::reason::Reason;
 use super::view::{Placement, View, priority};
 use super::{Unschedulable, start_index};
-
-const NO_VICTIMS: &str = "No preemption victims found for incoming pod";
-const NO_HELP: &str = "Preemption is not helpful for scheduling";
 
 /// Minimum number of candidate nodes to compare. The search stops at a tenth of all nodes or this many, whichever is
 /// more.
@@ -111,7 +107,7 @@ pub fn preempt(view: &mut View, pod: &Pod) -> Result<Preemption, PreemptionError
 }
 
 /// Returns the candidate nodes for preemption, and the counted reasons for excluding the others.
-fn candidates(view: &View, pod: &Pod) -> (Vec<String>, BTreeMap<String, usize>) {
+fn candidates(view: &View, pod: &Pod) -> (Vec<String>, BTreeMap<Reason, usize>) {
     let (requirements, priority) = (PodRequirements::of(pod), priority(pod));
     // Without this check, every rollout would trigger useless dry runs for its terminating pods.
     let helps = view.nodes().any(|node| node.has_victims(priority));
@@ -127,8 +123,10 @@ fn candidates(view: &View, pod: &Pod) -> (Vec<String>, BTreeMap<String, usize>) 
     }
     let from = start_index(nodes.len(), pod);
     nodes.rotate_left(from);
-    let reasons = [(NO_HELP, unresolvable), (NO_VICTIMS, spared)].into_iter().filter(|(_, count)| *count > 0);
-    (nodes, reasons.map(|(reason, count)| (reason.to_owned(), count)).collect())
+    let reasons = [(Reason::PreemptionUseless, unresolvable), (Reason::NoVictims, spared)]
+        .into_iter()
+        .filter(|(_, count)| *count > 0);
+    (nodes, reasons.collect())
 }
 
 /// Returns whether pods preempted for `pod` are still terminating.
@@ -181,7 +179,7 @@ impl RemovedPod {
 }
 
 /// Selects a minimal set of victims on `node`. Returns the filter reasons if preemption would not help.
-fn select_victims(view: &mut View, pod: &Pod, node: &str) -> Result<Candidate, Vec<String>> {
+fn select_victims(view: &mut View, pod: &Pod, node: &str) -> Result<Candidate, Vec<Reason>> {
     let others: Vec<Arc<Entry>> = view.preemptible(node, priority(pod)).cloned().collect();
     let removed = others.into_iter().filter_map(|entry| {
         let placement = view.remove_pod(entry.uid)?;
@@ -212,13 +210,13 @@ fn select_victims(view: &mut View, pod: &Pod, node: &str) -> Result<Candidate, V
     Ok(Candidate { node: node.to_owned(), victims: gone.into_iter().map(|removed| removed.entry).collect(), cost })
 }
 
-fn misfits(view: &View, pod: &Pod, node: &str) -> Vec<String> {
+fn misfits(view: &View, pod: &Pod, node: &str) -> Vec<Reason> {
     view.node(node).map(|node| Filter::of(view, pod).misfits(node)).unwrap_or_default()
 }
 
-/// Maps reasons that preemption cannot resolve to `NO_HELP`.
-fn normalize_reason(reason: String) -> String {
-    if [AFFINITY_MISMATCH, NO_DOMAIN].contains(&&*reason) { NO_HELP.into() } else { reason }
+/// Maps reasons that preemption cannot resolve to [`Reason::PreemptionUseless`].
+fn normalize_reason(reason: Reason) -> Reason {
+    if matches!(reason, Reason::Affinity | Reason::NoDomain) { Reason::PreemptionUseless } else { reason }
 }
 
 /// Marks the pods whose eviction would violate a disruption budget, assuming that the preceding pods are evicted too.

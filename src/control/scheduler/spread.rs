@@ -6,10 +6,8 @@ use k8s_openapi::api::core::v1::{Pod, PodSpec, TopologySpreadConstraint};
 
 use skein_object::{Selector, fit};
 
+use super::reason::Reason;
 use super::view::{IncomingPod, NodeView, View};
-
-/// Filter reason for a node that lacks the topology key.
-pub(super) const NO_DOMAIN: &str = "node(s) didn't match pod topology spread constraints (missing required label)";
 
 /// A pod's `DoNotSchedule` constraints, with precomputed counts.
 pub(super) struct Spread<'a>(Vec<Counted<'a>>);
@@ -33,14 +31,14 @@ impl<'a> Spread<'a> {
     }
 
     /// Returns the reason why the pod cannot run on `node`, if any.
-    pub(super) fn misfit(&self, node: &NodeView) -> Option<&'static str> {
+    pub(super) fn misfit(&self, node: &NodeView) -> Option<Reason> {
         for constraint in &self.0 {
             let Some(domain) = node.label(&constraint.key) else {
-                return Some(NO_DOMAIN);
+                return Some(Reason::NoDomain);
             };
             let count = constraint.counts.get(domain).copied().unwrap_or_default();
             if count + constraint.own - constraint.min_count > constraint.max_skew {
-                return Some("node(s) didn't match pod topology spread constraints");
+                return Some(Reason::Skew);
             }
         }
         None

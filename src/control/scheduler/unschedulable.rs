@@ -3,13 +3,15 @@
 use std::collections::BTreeMap;
 use std::fmt;
 
+use super::reason::{AVAILABLE, PREEMPTION, Reason};
+
 /// The reasons why a pod fits no node.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Unschedulable {
     /// Total number of nodes.
     pub nodes: usize,
     /// Number of nodes per reason; 0 for a reason that concerns the pod itself.
-    pub reasons: BTreeMap<String, usize>,
+    pub reasons: BTreeMap<Reason, usize>,
     /// The reason why preemption did not help, if it was tried.
     pub preemption: Option<String>,
 }
@@ -18,17 +20,18 @@ pub struct Unschedulable {
 impl fmt::Display for Unschedulable {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         if self.nodes == 0 {
-            return f.write_str("no nodes available to schedule pods");
+            return Reason::NoNodes.fmt(f);
         }
-        write!(f, "0/{} nodes are available:", self.nodes)?;
-        let counted =
-            |(reason, count): (&String, &usize)| if *count == 0 { reason.clone() } else { format!("{count} {reason}") };
+        write!(f, "0/{}{AVAILABLE}", self.nodes)?;
+        let counted = |(reason, count): (&Reason, &usize)| {
+            if *count == 0 { reason.to_string() } else { format!("{count} {reason}") }
+        };
         let mut reasons: Vec<_> = self.reasons.iter().map(counted).collect();
         reasons.sort();
         if !reasons.is_empty() {
             write!(f, " {}.", reasons.join(", "))?;
         }
-        self.preemption.as_ref().map_or(Ok(()), |why| write!(f, " preemption: {why}"))
+        self.preemption.as_ref().map_or(Ok(()), |why| write!(f, "{PREEMPTION}{why}"))
     }
 }
 

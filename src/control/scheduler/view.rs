@@ -21,6 +21,7 @@ use skein_state::store::{Entry, Snapshot, UNREACHABLE, WatchEvent};
 use super::architectures::{Architectures, Mismatch};
 use super::indexes::{ANY, ByLabel, index_labels, pairs};
 use super::node_images;
+use super::reason::Reason;
 use super::workers::Workers;
 
 pub(super) const MAX_SCORE: i64 = 100;
@@ -344,14 +345,15 @@ impl View {
     }
 
     /// In cautious mode, returns a reason for each resource that the node would run short of.
-    pub(super) fn crowding(&self, node: &NodeView, pod: &Pod) -> Vec<String> {
+    pub(super) fn crowding(&self, node: &NodeView, pod: &Pod) -> Vec<Reason> {
         let Some(spec) = pod.spec.as_ref().filter(|_| self.cautious) else { return Vec::new() };
         let (cpu, memory) = fit::scored_requests(spec);
         let wanted = [
             ("cpu", node.scored.0.saturating_add(cpu), node.size.0),
             ("memory", node.scored.1.saturating_add(memory), node.size.1),
         ];
-        wanted.iter().filter(|(_, info, all)| info > all).map(|(name, ..)| format!("Insufficient {name}")).collect()
+        let short = wanted.into_iter().filter(|(_, info, all)| info > all);
+        short.map(|(name, ..)| Reason::Node(fit::Misfit::Insufficient(name.into()))).collect()
     }
 
     /// Returns the node called `name`.

@@ -14,20 +14,16 @@ use skein_state::storage::{Claim, Volume, VolumeBinding, VolumeKind, replicas};
 use skein_state::store::Snapshot;
 
 use super::csi_capacity;
+use super::reason::Reason;
 use super::view::{NodeView, View};
 
 const SELECTED_NODE: &str = "volume.kubernetes.io/selected-node";
-const NODE_CONFLICT: &str = "node(s) had volume node affinity conflict";
-const NO_VOLUME: &str = "node(s) didn't find available persistent volumes to bind";
-const NOT_ENOUGH_SPACE: &str = "node(s) did not have enough free storage";
-const IN_USE: &str = "node has pod using PersistentVolumeClaim with the same name and ReadWriteOncePod access mode";
-const UNBOUND: &str = "pod has unbound immediate PersistentVolumeClaims";
 
 /// The node constraints from a pod's claims.
 #[derive(Default)]
 pub(super) struct VolumeFilter {
     /// A reason that rules out every node.
-    pub blocker: Option<String>,
+    pub blocker: Option<Reason>,
     /// The replicas of the volumes that have to move.
     replicas: Vec<replicas::ReplicaStatus>,
     is_in_use: bool,
@@ -60,7 +56,10 @@ impl VolumeFilter {
     pub fn of(view: &View, pod: &Pod) -> Self {
         let mut all = Self::default();
         for volume in pod.spec.iter().flat_map(|spec| spec.volumes.iter().flatten()) {
-            let claim = Claim::for_pod_volume(view.cluster(), pod, volume);
+            let claim = Claim::for_pod_volume(view.cluster(), pod, volume).map_err(|why| {
+                let named = volume.persistent_volume_claim.as_ref();
+                named.map_or(Reason::ClaimUnusable(why), |source| Reason::ClaimMissing(source.claim_name.clone()))
+            });
             if let Err(why) = claim.and_then(|claim| claim.map_or(Ok(()), |claim| all.add(view, claim))) {
                 all.blocker.get_or_insert(why);
             }
@@ -68,10 +67,10 @@ impl VolumeFilter {
         all
     }
 
-    fn add(&mut self, view: &View, claim: Claim) -> Result<(), String> {
+    fn add(&mut self, view: &View, claim: Claim) -> Result<(), Reason> {
         let (cluster, name) = (view.cluster(), claim.entry.key.name.clone());
         if claim.entry.terminating {
-            return Err(format!("persistentvolumeclaim {name:?} is being deleted"));
+            return Err(Reason::ClaimUnusable(format!("persistentvolumeclaim {name:?} is being deleted")));
         }
         self.is_in_use |= claim.has_mode("ReadWriteOncePod") && claim.users(cluster).next().is_some();
         let binding = VolumeBinding::of_claim(cluster, claim.entry.uid);
@@ -81,10 +80,12 @@ impl VolumeFilter {
             (_, Some(volume)) => self.bound.push(volume),
             (Some(_), None) => {}
             (None, None) => {
-                let unbound = Unbound::of(cluster, claim).filter(|_| !view.is_cautious()).ok_or(UNBOUND)?;
+                let unbound =
+                    Unbound::of(cluster, claim).filter(|_| !view.is_cautious()).ok_or(Reason::ClaimUnbound)?;
                 if unbound.class.provisions() == Some(VolumeKind::Local) && unbound.candidates.is_empty() {
                     let source = unbound.claim.source(cluster, VolumeKind::Local);
-                    let source = source.map_err(|why| format!("persistentvolumeclaim {name:?}: {why}"))?;
+                    let source = source
+                        .map_err(|why| Reason::ClaimUnusable(format!("persistentvolumeclaim {name:?}: {why}")))?;
                     self.required_nodes.extend(source.map(|source| source.primary));
                 }
                 self.required_nodes.extend(unbound.claim.users(cluster).next().map(|(_, node)| node.to_owned()));
@@ -131,15 +132,15 @@ impl VolumeFilter {
     }
 
     /// Returns the reason why the pod cannot run on `node`, if any.
-    pub fn misfit(&self, view: &View, node: &NodeView) -> Option<&str> {
+    pub fn misfit(&self, view: &View, node: &NodeView) -> Option<Reason> {
         if self.blocker.is_some() {
-            self.blocker.as_deref()
+            self.blocker.clone()
         } else if self.is_in_use {
-            Some(IN_USE)
+            Some(Reason::ClaimInUse)
         } else if self.required_nodes.iter().any(|primary| *primary != node.name)
             || !self.bound.iter().all(|v| v.allows_node(&node.node))
         {
-            Some(NODE_CONFLICT)
+            Some(Reason::VolumeNodeConflict)
         } else if self.unbound.is_empty() && self.moving == 0 {
             None
         } else {
@@ -148,7 +149,7 @@ impl VolumeFilter {
     }
 
     /// Simulates allocating the node's volumes and free space, serving the claims of pods already on the node first.
-    fn shortage(&self, cluster: &Snapshot, node: &NodeView) -> Option<&'static str> {
+    fn shortage(&self, cluster: &Snapshot, node: &NodeView) -> Option<Reason> {
         let pods = cluster.on_node(&node.name).filter(|pod| pod.phase.as_deref() == Some("Pending"));
         let claims =
             pods.flat_map(|pod| pod.ties.iter().filter_map(|name| Claim::named(cluster, &pod.key.namespace, name)));
@@ -163,17 +164,20 @@ impl VolumeFilter {
                     return None;
                 }
                 match class.provisions().filter(|_| class.allows(&labels)) {
-                    None => return Some(NO_VOLUME),
-                    Some(VolumeKind::Local) if free < claim.size() => return Some(NOT_ENOUGH_SPACE),
+                    None => return Some(Reason::NoVolume),
+                    Some(VolumeKind::Local) if free < claim.size() => return Some(Reason::NotEnoughSpace),
                     Some(VolumeKind::Local) => free -= claim.size(),
                     Some(_) if room.as_ref().is_some_and(|all| !all.iter().any(|it| it.matches(&labels))) => {
-                        return Some(NOT_ENOUGH_SPACE);
+                        return Some(Reason::NotEnoughSpace);
                     }
                     Some(_) => {}
                 }
                 None
             });
         }
-        self.unbound.iter().find_map(|own| lacks[&own.claim.entry.uid]).or((free < 0).then_some(NOT_ENOUGH_SPACE))
+        self.unbound
+            .iter()
+            .find_map(|own| lacks[&own.claim.entry.uid].clone())
+            .or((free < 0).then_some(Reason::NotEnoughSpace))
     }
 }

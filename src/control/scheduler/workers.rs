@@ -10,10 +10,6 @@ use skein_state::store::Snapshot;
 
 use super::view::NodeView;
 
-/// The reason for not placing a privileged pod on a worker.
-pub(super) const NOT_REQUESTED: &str =
-    "node(s) were workers (a pod of kube-system or with cluster-wide rights must tolerate skein.dev/worker)";
-
 /// The scheduler's state about workers. It stays empty in a cluster without any.
 #[derive(Clone, Debug, Default)]
 pub(super) struct Workers {

@@ -12,6 +12,7 @@ use skein_state::store::Snapshot;
 use super::Config;
 use super::device_plugins::DevicePlugins;
 use super::pod::{Refusal, Worker};
+use super::reasons::Rejection;
 use super::resources::Capacity;
 use super::sandbox::sysctls;
 
@@ -26,7 +27,7 @@ pub(super) fn refusal(
     if let Some(entry) =
         sysctls(pod.spec.as_ref()?).find(|entry| !sysctl::is_allowed(&entry.name, &config.options.sysctls))
     {
-        return Some(("SysctlForbidden", format!("forbidden sysctl: {:?} not allowlisted", entry.name)));
+        return Some((Rejection::Sysctl.reason(), format!("forbidden sysctl: {:?} not allowlisted", entry.name)));
     }
     let mut node: Node = view.get(&Key::cluster(&kinds::NODE, &config.node))?.typed()?;
     // Taints and cordons, including the not-ready taints, only affect scheduling. They do not reject a bound pod.
@@ -89,24 +90,25 @@ fn to_refusal(misfit: &Misfit, requested: &Resources, usage: &Usage, allocatable
             let used = i64::try_from(usage.pods).unwrap_or(i64::MAX);
             return insufficient("pods", 1, used, allocatable.get("pods").map_or(0, |q| q.value()));
         }
-        Misfit::HostPorts => "NodePorts",
-        Misfit::Affinity => "NodeAffinity",
-        Misfit::Unschedulable => "NodeUnschedulable",
-        Misfit::Taint { .. } => "TaintToleration",
+        Misfit::HostPorts => Rejection::HostPorts,
+        Misfit::Affinity => Rejection::Affinity,
+        Misfit::Unschedulable => Rejection::Cordon,
+        Misfit::Taint { .. } => Rejection::Taint,
     };
+    let predicate = predicate.reason();
     (predicate, format!("Predicate {predicate} failed: {misfit}"))
 }
 
 fn insufficient(resource: &str, requested: i64, used: i64, capacity: i64) -> Refusal {
     let numbers = format!("requested: {requested}, used: {used}, capacity: {capacity}");
-    let reason = match resource {
-        "cpu" => "OutOfcpu",
-        "memory" => "OutOfmemory",
-        "ephemeral-storage" => "OutOfephemeral-storage",
-        "pods" => "OutOfpods",
-        _ => "UnexpectedAdmissionError",
+    let rejection = match resource {
+        "cpu" => Rejection::Cpu,
+        "memory" => Rejection::Memory,
+        "ephemeral-storage" => Rejection::Storage,
+        "pods" => Rejection::Pods,
+        _ => Rejection::OtherResource,
     };
-    (reason, format!("Node didn't have enough resource: {resource}, {numbers}"))
+    (rejection.reason(), format!("Node didn't have enough resource: {resource}, {numbers}"))
 }
 
 /// Converts an amount to upstream's unit: millicores for CPU, whole units otherwise.

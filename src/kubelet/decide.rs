@@ -15,6 +15,7 @@ use super::dependencies::{Leniency, Outcome};
 use super::launch::container_spec;
 use super::pod::{Context, PendingStep, Worker};
 use super::pull_secrets::credentials;
+use super::reasons::NoAddress;
 use super::restart::Policy;
 use super::sandbox::{needs_pause, runtime_handler, sandbox_spec};
 use super::slot::{ContainerSlot, Kill, NextStart, RestartMode, Role, Wait};
@@ -191,7 +192,7 @@ impl Worker {
         if !self.host_network() && self.address.is_none() {
             self.address = cx.addresses.allocate(self.pod.uid);
             if self.address.is_none() {
-                return self.refuse_sandbox(cx, &format!("no free address in {}", cx.config.pod_range));
+                return self.refuse_sandbox(cx, &NoAddress(cx.config.pod_range).to_string());
             }
         }
         self.volumes.written = Some(volumes.clone());

@@ -7,6 +7,7 @@ use std::collections::BTreeMap;
 use skein_base::ids::Uid;
 
 use super::pod::{Refusal, Worker};
+use super::reasons::Rejection;
 use super::resources::request;
 use super::slot::{ContainerSlot, Role};
 
@@ -69,7 +70,7 @@ fn take(slot: &mut ContainerSlot, resource: &str, candidates: &[Device]) -> Opti
     slot.devices.extend(found);
     let why =
         format!("requested number of devices unavailable for {resource}. Requested: {missing}, Available: {available}");
-    (available < missing).then_some(("UnexpectedAdmissionError", why))
+    (available < missing).then_some((Rejection::OtherResource.reason(), why))
 }
 
 /// Returns the devices of the containers that run concurrently.

@@ -5,11 +5,12 @@ use std::collections::BTreeMap;
 use k8s_openapi::api::core::v1::{ConfigMap, Container, EnvFromSource, EnvVar, Secret, SecretKeySelector, Service};
 
 use skein_object::container_options::HIDDEN_VARIABLE_PREFIX;
-use skein_object::{Key, kinds};
+use skein_object::{Key, Kind, kinds};
 use skein_state::store::Snapshot;
 
 use super::expansion;
 use super::fields::DownwardApi;
+use super::reasons::Missing;
 
 /// A resolved environment.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
@@ -103,9 +104,10 @@ impl Env {
         }
         if let Some(r) = &from.config_map_key_ref {
             let optional = r.optional.unwrap_or(false);
-            let map = require(config_map(view, namespace, &r.name), optional, "configmap", &r.name)?;
+            let map = require(config_map(view, namespace, &r.name), optional, &kinds::CONFIG_MAP, &r.name)?;
             let value = map.as_ref().and_then(|m| m.data.as_ref()?.get(&r.key).cloned());
-            let missing = || format!("couldn't find key {} in ConfigMap {namespace}/{}", r.key, r.name);
+            let missing =
+                || Missing::Key { kind: &kinds::CONFIG_MAP, namespace, name: &r.name, key: &r.key }.to_string();
             return if value.is_none() && !optional { Err(missing()) } else { Ok(value) };
         }
         if let Some(r) = &from.secret_key_ref {
@@ -142,27 +144,33 @@ pub(super) fn secret(view: &Snapshot, namespace: &str, name: &str) -> Result<Opt
 /// Returns one value of a Secret; `None` if it is optional and missing.
 pub(super) fn secret_value(view: &Snapshot, namespace: &str, r: &SecretKeySelector) -> Result<Option<String>, String> {
     let optional = r.optional.unwrap_or(false);
-    let secret = require(secret(view, namespace, &r.name)?, optional, "secret", &r.name)?;
+    let secret = require(secret(view, namespace, &r.name)?, optional, &kinds::SECRET, &r.name)?;
     let value = secret.as_ref().and_then(|s| s.data.as_ref()?.get(&r.key));
-    let missing = || format!("couldn't find key {} in Secret {namespace}/{}", r.key, r.name);
+    let missing = || Missing::Key { kind: &kinds::SECRET, namespace, name: &r.name, key: &r.key }.to_string();
     let value = value.map(|bytes| String::from_utf8_lossy(&bytes.0).into_owned());
     if value.is_none() && !optional { Err(missing()) } else { Ok(value) }
 }
 
 /// Returns upstream's "not found" error if `object` is `None` and not optional.
-pub(super) fn require<T>(object: Option<T>, optional: bool, kind: &str, name: &str) -> Result<Option<T>, String> {
-    if object.is_none() && !optional { Err(format!("{kind} {name:?} not found")) } else { Ok(object) }
+pub(super) fn require<T>(
+    object: Option<T>,
+    optional: bool,
+    kind: &'static Kind,
+    name: &str,
+) -> Result<Option<T>, String> {
+    if object.is_none() && !optional { Err(Missing::Object(kind, name).to_string()) } else { Ok(object) }
 }
 
 fn env_from(view: &Snapshot, namespace: &str, source: &EnvFromSource) -> Result<Vec<(String, String)>, String> {
     let prefix = source.prefix.as_deref().unwrap_or_default();
     let mut out = Vec::new();
     if let Some(r) = &source.config_map_ref {
-        let map = require(config_map(view, namespace, &r.name), r.optional.unwrap_or(false), "configmap", &r.name)?;
+        let map =
+            require(config_map(view, namespace, &r.name), r.optional.unwrap_or(false), &kinds::CONFIG_MAP, &r.name)?;
         out.extend(map.and_then(|m| m.data).into_iter().flatten());
     }
     if let Some(r) = &source.secret_ref {
-        let secret = require(secret(view, namespace, &r.name)?, r.optional.unwrap_or(false), "secret", &r.name)?;
+        let secret = require(secret(view, namespace, &r.name)?, r.optional.unwrap_or(false), &kinds::SECRET, &r.name)?;
         let data = secret.and_then(|s| s.data).into_iter().flatten();
         out.extend(data.map(|(k, v)| (k, String::from_utf8_lossy(&v.0).into_owned())));
     }

@@ -12,6 +12,7 @@ use skein_object::{Quantity, fit};
 
 use super::gauges::DiskUsage;
 use super::pod::{Context, Worker};
+use super::reasons::LowOn;
 use super::resources::limit;
 use super::slot::RestartMode;
 
@@ -67,8 +68,8 @@ pub(super) fn victim(
     let [threshold, available, used] =
         [shortage.threshold, shortage.available, used[&uid]].map(|n| bytes(n / 1024 * 1024));
     let message = format!(
-        "The node was low on resource: {resource}. Threshold quantity: {threshold}, available: {available}. \
-         The pod was using {used}, request is {requested}."
+        "{} Threshold quantity: {threshold}, available: {available}. The pod was using {used}, request is {requested}.",
+        LowOn(resource)
     );
     Some((uid, message))
 }

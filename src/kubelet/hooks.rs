@@ -12,6 +12,7 @@ use super::action::{PodStep, ProbeId, ProbeKind, ProbeSpec};
 use super::hidden::Hidden;
 use super::pod::{Context, Worker};
 use super::probes::{self, ProbeOutcome, ProbeTarget};
+use super::reasons::{FAILED_POST_START_HOOK, ProbeResult};
 use super::slot::{ContainerSlot, Hook, Kill, RestartMode};
 
 /// Timeout for a `postStart` hook. Upstream has none, but the runtime requires a bound.
@@ -59,8 +60,7 @@ impl Worker {
                     Err(message) => self.record_probe_result(cx, i, probe.id.probe, false, &message),
                 },
                 Err((kind, message)) => {
-                    let message = format!("{} probe errored: {message}", kind_name(kind));
-                    self.note_on(cx, &name, Warning, "Unhealthy", message);
+                    self.note_probe(cx, &name, kind, ProbeResult::Errored, &message);
                 }
             }
         }
@@ -101,21 +101,24 @@ impl Worker {
         self.dirty |= outcome != ProbeOutcome::Nothing;
         if was_in_flight && !ok {
             let message = self.hidden(cx.view, i).redact(message);
-            self.note_on(cx, &name, Warning, "Unhealthy", format!("{} probe failed: {message}", kind_name(kind)));
+            self.note_probe(cx, &name, kind, ProbeResult::Failed, &message);
         }
         if was_in_flight && ok && !message.is_empty() && self.slots[i].running().is_some_and(|r| r.probes.is_http(kind))
         {
             // The probe was redirected to another host, so its success says little about this container.
-            self.note_on(cx, &name, Warning, "ProbeWarning", format!("{} probe warning: {message}", kind_name(kind)));
+            self.note_probe(cx, &name, kind, ProbeResult::Warning, message);
         }
         if let ProbeOutcome::Restart(own) = outcome {
             let grace = own.and_then(|secs| u64::try_from(secs).ok()).map_or(pod_grace, Duration::from_secs);
             let restart = self.slots[i].restart_mode(self.policy());
             self.slots[i].kill = Some(Kill { deadline: cx.now.mono + grace, restart });
-            let probe = kind_name(kind).to_lowercase();
-            let message = format!("Container {name} failed {probe} probe, will be restarted");
-            self.note_on(cx, &name, Normal, "Killing", message);
+            self.note_probe(cx, &name, kind, ProbeResult::Killed, "");
         }
+    }
+
+    fn note_probe(&self, cx: &mut Context<'_>, container: &str, probe: ProbeKind, result: ProbeResult, output: &str) {
+        let kind = if result == ProbeResult::Killed { Normal } else { Warning };
+        self.note_on(cx, container, kind, result.reason(), result.message(probe, container, output));
     }
 
     /// Runs the postStart hook of a container that has just started.
@@ -156,7 +159,7 @@ impl Worker {
         if !ok {
             slot.kill = Some(Kill { deadline, restart: RestartMode::ByPolicy });
             self.dirty = true;
-            self.note_on(cx, &name, Warning, "FailedPostStartHook", "PostStartHook failed");
+            self.note_on(cx, &name, Warning, FAILED_POST_START_HOOK, "PostStartHook failed");
         }
     }
 
@@ -216,15 +219,5 @@ impl Worker {
         let probe = ProbeSpec { id, container: run.id.clone(), handler: handler.ok()?, timeout };
         self.send(cx, PodStep::Probe(probe));
         Some(Hook::Until(limit))
-    }
-}
-
-fn kind_name(kind: ProbeKind) -> &'static str {
-    match kind {
-        ProbeKind::Startup => "Startup",
-        ProbeKind::Liveness => "Liveness",
-        ProbeKind::Readiness => "Readiness",
-        ProbeKind::PostStart => "PostStart",
-        ProbeKind::PreStop => "PreStop",
     }
 }

@@ -16,6 +16,7 @@ use super::env::Env;
 use super::fields::DownwardApi;
 use super::options;
 use super::persistent::is_read_only;
+use super::reasons::RootUser;
 use super::resources::resources;
 use super::volumes::is_kubelet_written;
 
@@ -210,15 +211,12 @@ fn apparmor_from_annotation(pod: &Pod, container: &Container) -> Option<Profile>
 /// Returns the error for a `runAsNonRoot` container that may run as root (upstream's `verifyRunAsNonRoot`).
 fn verify_non_root(user: Option<i64>, image_user: &str, options: &ContainerOptions) -> Option<String> {
     if let Some(own) = options.text("user") {
-        let why = format!("container has runAsNonRoot and its options set the user {own:?}, which may be root");
-        return options.may_run_as_root().then_some(why);
+        return options.may_run_as_root().then(|| RootUser::ByOption(own).to_string());
     }
     match (user, image_user.parse::<i64>()) {
-        (Some(0), _) => Some("container's runAsUser breaks non-root policy".into()),
-        (None, Ok(0)) => Some("container has runAsNonRoot and image will run as root".into()),
-        (None, Err(_)) => Some(format!(
-            "container has runAsNonRoot and image has non-numeric user ({image_user}), cannot verify user is non-root"
-        )),
+        (Some(0), _) => Some(RootUser::BySpec.to_string()),
+        (None, Ok(0)) => Some(RootUser::ByImage.to_string()),
+        (None, Err(_)) => Some(RootUser::Named(image_user).to_string()),
         _ => None,
     }
 }

@@ -3,6 +3,7 @@
 use k8s_openapi::api::core::v1::{Pod, Volume as PodVolume};
 use serde_json::{Value, json};
 
+use skein_object::kinds;
 use skein_state::storage::disk::StorageNode;
 use skein_state::storage::{Claim, Volume, VolumeBinding, VolumeKind, drivers, items, text};
 use skein_state::store::Snapshot;
@@ -11,6 +12,7 @@ use skein_updates::rollback;
 use super::action::{VolumeSource, VolumeSpec};
 use super::env::secret;
 use super::persistent_source::is_persistent;
+use super::reasons::{Missing, MountFailure};
 use super::volumes::fs_group;
 
 pub use super::persistent_source::{CsiVolume, NfsShare, PersistentSource, StringMap};
@@ -28,7 +30,7 @@ pub fn find(view: &Snapshot, node: &str, pod: &Pod) -> Result<Vec<VolumeSpec>, S
     let volumes = pod.spec.iter().flat_map(|spec| spec.volumes.iter().flatten()).filter(|volume| is_persistent(volume));
     let found = volumes.map(|volume| {
         let found = VolumeResolver { view, node, pod, volume }.find();
-        found.map_err(|why| format!("MountVolume.SetUp failed for volume {:?} : {why}", volume.name))
+        found.map_err(|why| MountFailure { volume: &volume.name, why: &why }.to_string())
     });
     found.collect()
 }
@@ -173,7 +175,7 @@ impl VolumeResolver<'_> {
 pub fn driver_secret(view: &Snapshot, reference: &Value, namespace: &str) -> Result<StringMap, String> {
     let Some(name) = reference["name"].as_str() else { return Ok(StringMap::new()) };
     let namespace = reference["namespace"].as_str().unwrap_or(namespace);
-    let found = secret(view, namespace, name)?.ok_or_else(|| format!("secret {name:?} not found"))?;
+    let found = secret(view, namespace, name)?.ok_or_else(|| Missing::Object(&kinds::SECRET, name).to_string())?;
     Ok(found.data.into_iter().flatten().map(|(name, value)| (name, String::from_utf8_lossy(&value.0).into())).collect())
 }
 

@@ -6,13 +6,14 @@ use std::collections::{BTreeMap, BTreeSet};
 use k8s_openapi::ByteString;
 use k8s_openapi::api::core::v1::{ConfigMap, DownwardAPIVolumeFile, KeyToPath, Pod, Volume, VolumeProjection};
 
-use skein_object::{Key, Quantity, kinds};
+use skein_object::{Key, Kind, Quantity, kinds};
 use skein_state::store::Snapshot;
 
 use super::action::{FileSpec, VolumeSource, VolumeSpec};
 use super::env::{config_map, require, secret};
 use super::fields::DownwardApi;
 use super::persistent_source::is_persistent;
+use super::reasons::{Missing, MountFailure};
 use super::tokens::{TokenMinter, account_key};
 
 const DEFAULT_MODE: i32 = 0o644;
@@ -32,7 +33,7 @@ pub(super) fn volumes(
         .filter(|volume| !is_persistent(volume))
         .map(|volume| {
             let source = source(view, downward, minter, volume)
-                .map_err(|e| format!("MountVolume.SetUp failed for volume {:?} : {e}", volume.name))?;
+                .map_err(|why| MountFailure { volume: &volume.name, why: &why }.to_string())?;
             Ok(VolumeSpec { name: volume.name.clone(), source, group: fs_group(downward.pod) })
         })
         .collect()
@@ -181,8 +182,8 @@ impl FileResolver<'_> {
         mode: Option<i32>,
     ) -> Result<Vec<FileSpec>, String> {
         let optional = optional.unwrap_or(false);
-        let map = require(config_map(self.view, self.namespace(), name), optional, "configmap", name)?;
-        pick(&map.map(contents).unwrap_or_default(), items, mode, optional, "config")
+        let map = require(config_map(self.view, self.namespace(), name), optional, &kinds::CONFIG_MAP, name)?;
+        pick(&map.map(contents).unwrap_or_default(), items, mode, optional, &kinds::CONFIG_MAP)
     }
 
     fn of_secret(
@@ -193,10 +194,10 @@ impl FileResolver<'_> {
         mode: Option<i32>,
     ) -> Result<Vec<FileSpec>, String> {
         let optional = optional.unwrap_or(false);
-        let secret = require(secret(self.view, self.namespace(), name)?, optional, "secret", name)?;
+        let secret = require(secret(self.view, self.namespace(), name)?, optional, &kinds::SECRET, name)?;
         let data = secret.and_then(|s| s.data).unwrap_or_default();
         let data = data.into_iter().map(|(k, ByteString(v))| (k, v)).collect();
-        pick(&data, items, mode, optional, "secret")
+        pick(&data, items, mode, optional, &kinds::SECRET)
     }
 
     fn of_pod(&self, items: Option<&[DownwardAPIVolumeFile]>, mode: Option<i32>) -> Result<Vec<FileSpec>, String> {
@@ -247,7 +248,7 @@ fn pick(
     items: Option<&[KeyToPath]>,
     mode: Option<i32>,
     optional: bool,
-    kind: &str,
+    kind: &'static Kind,
 ) -> Result<Vec<FileSpec>, String> {
     let Some(items) = items.filter(|items| !items.is_empty()) else {
         let file =
@@ -261,7 +262,7 @@ fn pick(
                 out.push(FileSpec { path: item.path.clone(), bytes: bytes.clone(), mode: mode_bits(item.mode, mode) });
             }
             None if optional => {}
-            None => return Err(format!("references non-existent {kind} key: {}", item.key)),
+            None => return Err(Missing::Item(kind, &item.key).to_string()),
         }
     }
     Ok(out)

@@ -2,35 +2,64 @@
 
 use std::time::Duration;
 
-use serde_json::{Value, json};
+use serde_json::json;
 
 use skein_object::Key;
+use skein_object::typed::{Condition, List, Reference};
 use skein_state::store::Entry;
 
 use super::cause::{ask, between, kubectl};
-use super::refusal::{cite, number};
+use super::refusal::cite;
 use super::{groups, owners};
 use crate::finding::{Finding, Severity};
 use crate::scope::Scope;
-use crate::text::{self, string};
+use crate::text;
 
 /// Time that new pods get to report their first metrics.
 const METRICS_GRACE: Duration = Duration::from_secs(120);
 
+skein_object::views! {
+    /// A HorizontalPodAutoscaler.
+    struct Autoscaler in "api.autoscaling.v2.HorizontalPodAutoscaler" {
+        "spec" => spec: Spec<'a>,
+        "status" => status: Status<'a>,
+    }
+
+    /// The spec of an [`Autoscaler`].
+    struct Spec in "api.autoscaling.v2.HorizontalPodAutoscalerSpec" {
+        "minReplicas" => min_replicas: u64,
+        "maxReplicas" => max_replicas: u64,
+        "scaleTargetRef" => scale_target_ref: Reference<'a>,
+    }
+
+    /// The status of an [`Autoscaler`].
+    struct Status in "api.autoscaling.v2.HorizontalPodAutoscalerStatus" {
+        "desiredReplicas" => desired_replicas: u64,
+        "conditions" => conditions: List<'a, Condition<'a>>,
+    }
+}
+
+impl<'a> Autoscaler<'a> {
+    fn condition(self, kind: &str) -> Option<Condition<'a>> {
+        self.status().conditions().named(kind)
+    }
+}
+
 /// Explains an autoscaler. If it lacks metrics, the problems of its target's pods follow.
 pub fn explain(scope: &Scope<'_>, entry: &Entry) -> Vec<Finding> {
     let (object, key) = (entry.value(), &entry.key);
+    let autoscaler = Autoscaler::of(&object);
     let Some(finding) = obstacle(scope, entry) else {
-        let [min, max] = ["minReplicas", "maxReplicas"].map(|field| number(&object["spec"][field]));
-        let (name, replicas) = (text::name(key), number(&object["status"]["desiredReplicas"]));
-        let Some(active) = text::condition(&object, "ScalingActive") else {
+        let (min, max) = (autoscaler.spec().min_replicas(), autoscaler.spec().max_replicas());
+        let (name, replicas) = (text::name(key), autoscaler.status().desired_replicas());
+        let Some(active) = autoscaler.condition("ScalingActive") else {
             return vec![Finding::info("Progressing", key, format!("{name} has not read its metrics yet."))];
         };
         let summary = format!("{name} works, and wants {replicas} replicas in its range of {min} to {max}.");
-        let able = text::condition(&object, "AbleToScale").map(cite).unwrap_or_default();
-        return vec![Finding::info("Healthy", key, summary).evidence(cite(active)).evidence(able)];
+        let able = autoscaler.condition("AbleToScale").map(|able| cite(able.json())).unwrap_or_default();
+        return vec![Finding::info("Healthy", key, summary).evidence(cite(active.json())).evidence(able)];
     };
-    let target = target(scope, key, &object).filter(|_| finding.cause == "AutoscalerNoMetrics");
+    let target = target(scope, key, autoscaler).filter(|_| finding.cause == "AutoscalerNoMetrics");
     let target = target.and_then(|target| scope.get(&target).found());
     [finding].into_iter().chain(target.into_iter().flat_map(|target| groups::of_workload(scope, target))).collect()
 }
@@ -38,12 +67,13 @@ pub fn explain(scope: &Scope<'_>, entry: &Entry) -> Vec<Finding> {
 /// Returns what keeps an autoscaler from scaling.
 pub fn obstacle(scope: &Scope<'_>, entry: &Entry) -> Option<Finding> {
     let (object, key) = (entry.value(), &entry.key);
-    let is_false = |name| text::condition(&object, name).filter(|condition| condition["status"] == "False");
+    let autoscaler = Autoscaler::of(&object);
+    let is_false = |name| autoscaler.condition(name).filter(|condition| condition.is_false());
     let Some(condition) = is_false("AbleToScale").or_else(|| is_false("ScalingActive")) else {
-        return at_maximum(key, &object);
+        return at_maximum(key, autoscaler);
     };
-    let (cause, reason, command) = classify(key, &object, target(scope, key, &object).as_ref(), condition);
-    let since = text::time(&condition["lastTransitionTime"]);
+    let (cause, reason, command) = classify(key, autoscaler, target(scope, key, autoscaler).as_ref(), condition);
+    let since = condition.last_transition_time();
     let is_early = since.is_some_and(|since| scope.now.since(since) < METRICS_GRACE);
     let severity = match cause {
         "AutoscalerDisabled" => Severity::Info,
@@ -51,19 +81,24 @@ pub fn obstacle(scope: &Scope<'_>, entry: &Entry) -> Option<Finding> {
         _ => Severity::Problem,
     };
     let finding = Finding::problem(cause, key, format!("{} does not scale because {reason}.", text::name(key)));
-    Some(Finding { severity, ..finding.evidence(cite(condition)).command(command).since(since) })
+    Some(Finding { severity, ..finding.evidence(cite(condition.json())).command(command).since(since) })
 }
 
-fn classify(key: &Key, object: &Value, target: Option<&Key>, condition: &Value) -> (&'static str, String, String) {
-    let reference = &object["spec"]["scaleTargetRef"];
-    let name = format!("{} {}", string(&reference["kind"]), string(&reference["name"]));
-    let (message, target) = (string(&condition["message"]), target.unwrap_or(key));
+fn classify(
+    key: &Key,
+    autoscaler: Autoscaler<'_>,
+    target: Option<&Key>,
+    condition: Condition<'_>,
+) -> (&'static str, String, String) {
+    let reference = autoscaler.spec().scale_target_ref();
+    let name = format!("{} {}", reference.kind(), reference.name());
+    let (message, target) = (condition.message(), target.unwrap_or(key));
     if let Some(resource) = between(message, "missing request for ", " ") {
         let container = between(message, " in container ", " ").unwrap_or_default();
         let reason = format!("the container {container} of {name} has no {resource} request to compare its use with");
         return ("AutoscalerNeedsRequests", reason, owners::edit(target));
     }
-    match string(&condition["reason"]) {
+    match condition.reason() {
         "FailedGetScale" => {
             let reason = format!("its target {name} does not exist or cannot be scaled");
             ("AutoscalerTargetMissing", reason, kubectl("edit", key))
@@ -84,18 +119,18 @@ fn classify(key: &Key, object: &Value, target: Option<&Key>, condition: &Value) 
     }
 }
 
-fn at_maximum(key: &Key, object: &Value) -> Option<Finding> {
-    let limited = text::condition(object, "ScalingLimited").filter(|it| it["reason"] == "TooManyReplicas")?;
-    let max = number(&object["spec"]["maxReplicas"]);
+fn at_maximum(key: &Key, autoscaler: Autoscaler<'_>) -> Option<Finding> {
+    let limited = autoscaler.condition("ScalingLimited").filter(|it| it.reason() == "TooManyReplicas")?;
+    let max = autoscaler.spec().max_replicas();
     let summary = format!("{} needs more replicas than its maxReplicas of {max} allows.", text::name(key));
     let patch = text::quote(&json!({"spec": {"maxReplicas": max + max.div_ceil(2)}}).to_string());
-    let finding = Finding::warning("AutoscalerAtMaximum", key, summary).evidence(cite(limited));
+    let finding = Finding::warning("AutoscalerAtMaximum", key, summary).evidence(cite(limited.json()));
     let finding = finding.command(format!("{} --type=merge -p {patch}", kubectl("patch", key)));
-    Some(finding.since(text::time(&limited["lastTransitionTime"])))
+    Some(finding.since(limited.last_transition_time()))
 }
 
-fn target(scope: &Scope<'_>, key: &Key, object: &Value) -> Option<Key> {
-    let reference = &object["spec"]["scaleTargetRef"];
-    let kind = scope.snapshot.kind_of(string(&reference["apiVersion"]), string(&reference["kind"]))?;
-    Some(Key::new(kind, &key.namespace, string(&reference["name"])))
+fn target(scope: &Scope<'_>, key: &Key, autoscaler: Autoscaler<'_>) -> Option<Key> {
+    let reference = autoscaler.spec().scale_target_ref();
+    let kind = scope.snapshot.kind_of(reference.api_version(), reference.kind())?;
+    Some(Key::new(kind, &key.namespace, reference.name()))
 }

@@ -3,6 +3,7 @@
 use serde_json::Value;
 
 use skein_object::Key;
+use skein_object::typed::Metadata;
 use skein_state::store::Entry;
 
 use super::cause::{ask, some_of};
@@ -16,9 +17,9 @@ const FOREGROUND: &str = "foregroundDeletion";
 
 /// Explains an object that is being deleted. Returns `None` for any other.
 pub fn explain(scope: &Scope<'_>, entry: &Entry, object: &Value) -> Option<Finding> {
-    let since = text::time(&object["metadata"]["deletionTimestamp"])?;
+    let since = Metadata::of_object(object).deletion_timestamp()?;
     let (key, name, waited) = (&entry.key, text::name(&entry.key), scope.now.since(since));
-    let names = some_of(support::finalizers(object));
+    let names = some_of(Metadata::of_object(object).finalizers());
     let finding = if names.is_empty() {
         Finding::info("Terminating", key, format!("{name} is being deleted."))
     } else if waited < FINALIZER_GRACE {
@@ -51,6 +52,6 @@ pub fn remedy(key: &Key, object: &Value) -> (&'static str, String) {
 }
 
 fn dependent<'a>(scope: &Scope<'a>, entry: &Entry, object: &Value) -> Option<&'a Key> {
-    support::finalizers(object).into_iter().find(|name| *name == FOREGROUND)?;
+    Metadata::of_object(object).finalizers().find(|name| *name == FOREGROUND)?;
     scope.snapshot.owned_by(entry.uid).map(|dependent| &dependent.key).find(|key| scope.may_get(key))
 }

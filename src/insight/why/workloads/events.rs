@@ -1,10 +1,11 @@
 //! Events as evidence.
 
 use skein_base::time::Wall;
+use skein_object::typed;
 use skein_state::store::Entry;
 
 use crate::scope::Scope;
-use crate::text::{self, string};
+use crate::text;
 
 /// Maximum number of an object's Events that are read.
 const MAX_EVENTS: usize = 40;
@@ -29,21 +30,16 @@ pub struct Event {
 impl Event {
     /// Parses an Event.
     pub fn of(entry: &Entry) -> Self {
-        let event = entry.value();
-        let path = string(&event["involvedObject"]["fieldPath"]);
-        let times = [
-            &event["series"]["lastObservedTime"],
-            &event["lastTimestamp"],
-            &event["eventTime"],
-            &event["metadata"]["creationTimestamp"],
-        ];
+        let object = entry.value();
+        let event = typed::Event::of(&object);
+        let at = event.series().last_observed_time().or(event.last_timestamp()).or(event.event_time());
         Self {
-            reason: string(&event["reason"]).to_owned(),
-            message: string(&event["message"]).trim().to_owned(),
-            container: path.split(['{', '}']).nth(1).unwrap_or_default().to_owned(),
-            is_warning: event["type"] == "Warning",
-            count: event["series"]["count"].as_u64().or(event["count"].as_u64()).unwrap_or(1),
-            at: times.into_iter().find_map(text::time),
+            reason: event.reason().to_owned(),
+            message: event.message().trim().to_owned(),
+            container: event.involved_object().field_path().split(['{', '}']).nth(1).unwrap_or_default().to_owned(),
+            is_warning: event.kind() == "Warning",
+            count: event.series().count().or(event.count()).unwrap_or(1),
+            at: at.or_else(|| event.metadata().creation_timestamp()),
         }
     }
 

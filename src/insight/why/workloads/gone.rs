@@ -7,9 +7,11 @@ use memchr::memmem::Finder;
 use serde_json::Value;
 
 use skein_base::ids::Revision;
+use skein_kubelet::reasons::LowOn;
 use skein_object::Key;
 use skein_object::disruption::TARGET;
 use skein_object::kinds::{DAEMON_SET, DEPLOYMENT, EVENT, JOB, NODE, POD, REPLICA_SET};
+use skein_object::typed::{self, Condition, Metadata, Node, Object, Pod, Workload};
 use skein_state::store::Entry;
 
 use super::cause::{ask, between, kubectl, some_of};
@@ -17,7 +19,7 @@ use super::events::{self, Event};
 use super::owners;
 use crate::finding::{Finding, Severity};
 use crate::scope::Scope;
-use crate::text::{self, items, string};
+use crate::text;
 
 /// Maximum time from a Deployment's scaling to the deletion of a pod that it causes.
 const MAX_SCALING_DELAY: Duration = Duration::from_secs(60);
@@ -72,22 +74,25 @@ pub fn explain(scope: &Scope<'_>, key: &Key) -> Option<Finding> {
 impl<'a> Traces<'a> {
     fn of(scope: &'a Scope<'a>, key: &'a Key) -> Self {
         let last = last_state(scope, key).map(|entry| entry.value()).unwrap_or_default();
-        let reference = |to: &Value| {
-            let kind = scope.snapshot.kind_of(string(&to["apiVersion"]), string(&to["kind"]))?;
-            Some(Key::new(kind, if kind.namespaced { key.namespace.as_str() } else { "" }, string(&to["name"])))
+        let reference = |api_version: &str, kind: &str, name: &str| {
+            let kind = scope.snapshot.kind_of(api_version, kind)?;
+            Some(Key::new(kind, if kind.namespaced { key.namespace.as_str() } else { "" }, name))
         };
-        let owner = items(&last["metadata"]["ownerReferences"]).iter().find(|owner| owner["controller"] == true);
-        let mut traces =
-            Self { scope, key, owner: owner.and_then(reference), last, events: Vec::new(), deletion: None };
-        let mut uid = traces.last["metadata"]["uid"].clone();
+        let metadata = Metadata::of_object(&last);
+        let owner = metadata.controller().and_then(|it| reference(it.api_version(), it.kind(), it.name()));
+        let mut uid = metadata.uid().to_owned();
+        let mut traces = Self { scope, key, owner, last, events: Vec::new(), deletion: None };
         for entry in mentions(scope, key) {
-            let (event, about) = (Event::of(entry), entry.value()["involvedObject"].take());
-            if about["kind"] == key.kind.kind && about["name"] == *key.name {
+            let (event, object) = (Event::of(entry), entry.value());
+            let about = typed::Event::of(&object).involved_object();
+            if about.kind() == key.kind.kind && about.name() == key.name {
                 // Earlier objects of the same name have their own stories.
-                uid = if uid.is_null() { about["uid"].clone() } else { uid };
-                traces.events.extend((about["uid"] == uid).then_some(event));
+                if uid.is_empty() {
+                    about.uid().clone_into(&mut uid);
+                }
+                traces.events.extend((about.uid() == uid).then_some(event));
             } else if is_about_child(&event, key) {
-                traces.owner = traces.owner.or_else(|| reference(&about));
+                traces.owner = traces.owner.or_else(|| reference(about.api_version(), about.kind(), about.name()));
                 traces.deletion = traces.deletion.or((event.reason != "SuccessfulCreate").then_some(event));
             }
         }
@@ -100,30 +105,30 @@ impl<'a> Traces<'a> {
 
     fn node(&self) -> Option<&str> {
         let scheduled = || self.event("Scheduled")?.message.rsplit(' ').next();
-        self.last["spec"]["nodeName"].as_str().or_else(scheduled)
+        Pod::of(&self.last).spec().node_name().or_else(scheduled)
     }
 
-    /// Returns the pod's node as it is now, or null.
-    fn node_now(&self) -> Value {
-        let node = self.node().and_then(|node| self.scope.get(&Key::cluster(&NODE, node)).found());
-        node.map(|node| node.value()).unwrap_or_default()
+    /// Returns whether the user can see that a node is cordoned.
+    fn is_cordoned(&self, node: &str) -> bool {
+        let node = self.scope.get(&Key::cluster(&NODE, node)).found();
+        node.is_some_and(|node| Node::of(&node.value()).spec().unschedulable())
     }
 
     /// Recognizes the deletions that the cluster decided on.
     fn disrupted(&self) -> Option<Fate> {
-        let told = text::condition(&self.last, TARGET).map_or("", |condition| string(&condition["reason"]));
-        let (node, status) = (self.node().unwrap_or("?"), &self.last["status"]);
+        let told = Object::of(&self.last).condition(TARGET).map_or("", Condition::reason);
+        let (node, status) = (self.node().unwrap_or("?"), Object::of(&self.last).status());
         let (cause, reason) = if told == "PreemptionByScheduler" || self.event("Preempted").is_some() {
             ("Preempted", format!("{} needed its room on node {node}", self.preemptor()))
         } else if told == "DeletionByTaintManager" || self.event("TaintManagerEviction").is_some() {
             ("EvictedByTaint", format!("its node {node} got a NoExecute taint that it does not tolerate"))
-        } else if status["reason"] == "NodeLost" {
+        } else if status.reason() == "NodeLost" {
             ("NodeLost", format!("its node {node} stopped responding"))
         } else if told == "DeletionByPodGC" {
             ("NodeMissing", format!("its node {node} does not exist"))
-        } else if status["reason"] == "Evicted" || self.event("Evicted").is_some() {
-            let message = self.event("Evicted").map_or(string(&status["message"]), |event| &event.message);
-            let resource = between(message, "low on resource: ", ".").unwrap_or("the pod's share of the disk");
+        } else if status.reason() == "Evicted" || self.event("Evicted").is_some() {
+            let message = self.event("Evicted").map_or(status.message(), |event| &event.message);
+            let resource = LowOn::decode(message).map_or("the pod's share of the disk", |LowOn(resource)| resource);
             ("Evicted", format!("node {node} evicted it when {resource} ran out"))
         } else if told == "EvictionByEvictionAPI" {
             return Some(("Drained", Severity::Info, format!("it was evicted from node {node}, as by kubectl drain")));
@@ -169,19 +174,20 @@ impl<'a> Traces<'a> {
     /// Returns whether the pod's template was outdated when it was deleted.
     fn is_superseded(&self, owner: &Entry, deletion: &Event) -> bool {
         let Some(deployment) = owners::controller(self.scope, owner).filter(|it| *it.key.kind == DEPLOYMENT) else {
-            let revision = self.last["metadata"]["labels"]["controller-revision-hash"].as_str();
+            let revision = Metadata::of_object(&self.last).label("controller-revision-hash");
             let pods = owners::children(self.scope, owner, &POD);
             let mut revisions = pods.iter().filter_map(|pod| pod.labels.get("controller-revision-hash")).peekable();
             return revision.is_some_and(|old| revisions.peek().is_some() && revisions.all(|new| new != old));
         };
         let revision = |set: &Value| {
-            string(&set["metadata"]["annotations"]["deployment.kubernetes.io/revision"]).parse::<u64>().unwrap_or(0)
+            let revision = Metadata::of_object(set).annotation("deployment.kubernetes.io/revision");
+            revision.and_then(|it| it.parse::<u64>().ok()).unwrap_or(0)
         };
         let own = revision(&owner.value());
         // With the strategy Recreate, the new ReplicaSet is created only after the old pods are gone.
-        let is_recreated = deployment.value()["spec"]["strategy"]["type"] == "Recreate";
+        let is_recreated = Workload::of(&deployment.value()).spec().strategy().kind() == "Recreate";
         owners::children(self.scope, deployment, &REPLICA_SET).iter().map(|set| set.value()).any(|set| {
-            revision(&set) > own && (is_recreated || text::time(&set["metadata"]["creationTimestamp"]) <= deletion.at)
+            revision(&set) > own && (is_recreated || Metadata::of_object(&set).creation_timestamp() <= deletion.at)
         })
     }
 
@@ -199,12 +205,13 @@ impl<'a> Traces<'a> {
 
     /// Infers a drain from a cordoned node, once the pod's last state is forgotten.
     fn drained(&self) -> Option<Fate> {
-        let node = self.node().filter(|_| self.last.is_null() && self.node_now()["spec"]["unschedulable"] == true)?;
+        let node = self.node().filter(|node| self.last.is_null() && self.is_cordoned(node))?;
         Some(("Drained", Severity::Info, format!("its node {node} is cordoned and was probably drained")))
     }
 
     fn deleted(&self) -> Fate {
-        let has_ttl = self.last["spec"]["ttlSecondsAfterFinished"].is_u64() && self.last["status"]["active"].is_null();
+        let job = Workload::of(&self.last);
+        let has_ttl = job.spec().ttl_seconds_after_finished().is_some() && job.status().active().is_none();
         let reason =
             if has_ttl { "it finished and has ttlSecondsAfterFinished" } else { "a user or a program deleted it" };
         ("Deleted", Severity::Info, reason.into())

@@ -5,13 +5,14 @@ use serde_json::Value;
 use skein_object::Key;
 use skein_object::kinds::{CRON_JOB, RESOURCE_QUOTA};
 use skein_object::pod_security::ENFORCE;
+use skein_object::typed::{Condition, Object};
 use skein_state::store::Entry;
 
 use super::cause::{between, has_any, kubectl};
 use super::{events, owners};
 use crate::finding::Finding;
 use crate::scope::Scope;
-use crate::text::{self, quote, string};
+use crate::text::{self, quote};
 
 /// The part of a refusal that blames a hostPath over the agent's data directory.
 const EXPOSES_AGENT: &str = "exposes the agent's data directory";
@@ -22,8 +23,9 @@ pub fn explain(scope: &Scope<'_>, creator: &Entry, object: &Value, subject: &Key
     let attempts = ["FailedCreate", "ReplicaSetCreateError", "SuccessfulCreate", "ScalingReplicaSet"];
     let event = events.iter().find(|event| attempts.contains(&event.reason.as_str())).filter(|event| event.is_warning);
     // The condition keeps the first refusal, and the Event has the latest.
-    let condition = text::condition(object, "ReplicaFailure").unwrap_or(&Value::Null);
-    let message = event.map(|event| event.message.as_str()).or(condition["message"].as_str())?;
+    let condition = Object::of(object).condition("ReplicaFailure");
+    let message =
+        event.map(|event| event.message.as_str()).or(condition.map(Condition::message).filter(|it| !it.is_empty()))?;
     let template = &owners::workload(scope, creator).key;
     let (cause, reason, command) = by_limits(message, template).unwrap_or_else(|| by_admission(message, template));
     let what = if *creator.key.kind == CRON_JOB { "Jobs" } else { "pods" };
@@ -31,7 +33,7 @@ pub fn explain(scope: &Scope<'_>, creator: &Entry, object: &Value, subject: &Key
         Finding::problem(cause, subject, format!("{} cannot create {what} because {reason}.", text::name(subject)));
     let evidence = event.map_or_else(|| format!("Condition ReplicaFailure: {message}"), |event| event.line(scope.now));
     let finding = finding.evidence(evidence).evidence(privilege_warning(message, template));
-    Some(finding.command(command).since(text::time(&condition["lastTransitionTime"])))
+    Some(finding.command(command).since(condition.and_then(Condition::last_transition_time)))
 }
 
 /// Names the label that would admit a hostPath over the agent's data, and its price. Empty for other refusals.
@@ -105,15 +107,11 @@ fn webhook_service(message: &str) -> Option<String> {
     Some(format!("agent why {} -n {}", quote(&format!("service/{name}")), quote(namespace)))
 }
 
-/// Returns a count in a spec or status, which omits zeros.
-pub fn number(field: &Value) -> u64 {
-    field.as_u64().unwrap_or(0)
-}
-
 /// Quotes a condition as evidence.
 pub fn cite(condition: &Value) -> String {
-    let [kind, status, reason, message] =
-        ["type", "status", "reason", "message"].map(|field| string(&condition[field]));
+    let condition = Condition::of(condition);
+    let (kind, status, reason, message) =
+        (condition.kind(), condition.status(), condition.reason(), condition.message());
     let reason = if reason.is_empty() { String::new() } else { format!(" ({reason})") };
     format!("Condition {kind} is {status}{reason}{}{message}", if message.is_empty() { "." } else { ": " })
 }

@@ -3,6 +3,7 @@
 use std::time::Duration;
 
 use skein_base::time::Wall;
+use skein_object::typed::Workload;
 use skein_object::{Key, kinds};
 use skein_state::store::Entry;
 use skein_updates::rollback::{self, Failure, Phase, ROLLBACK_FAILED, ROLLED_BACK, Record, UPDATE_BLOCKED};
@@ -28,13 +29,13 @@ pub fn explain(scope: &Scope<'_>, entry: &Entry) -> Vec<Finding> {
     let mut findings = Vec::new();
     let record = Record::of(scope.snapshot, entry.uid).unwrap_or_default();
     let object = if scan::status_has(entry, UPDATE_BLOCKED) { entry.value() } else { serde_json::Value::Null };
-    if let Some(condition) = text::condition(&object, UPDATE_BLOCKED) {
-        let summary = format!("The update of {name} is blocked. {}.", text::string(&condition["message"]));
-        let wanted = rollback::version(&object["spec"]["template"]);
+    if let Some(condition) = Workload::of(&object).condition(UPDATE_BLOCKED) {
+        let summary = format!("The update of {name} is blocked. {}.", condition.message());
+        let wanted = rollback::version(Workload::of(&object).spec().template().json());
         let is_held = record.hold.as_ref().is_some_and(|it| it.version == wanted) && record.phase == Phase::Idle;
         let mut finding = Finding::warning(UPDATE_BLOCKED, key, summary)
             .command(if is_held { retry(key) } else { kubectl("describe", key) })
-            .since(text::time(&condition["lastTransitionTime"]));
+            .since(condition.last_transition_time());
         if record.is_stopped() {
             finding.severity = Severity::Problem;
         }

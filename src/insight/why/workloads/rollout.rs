@@ -3,10 +3,11 @@
 use serde_json::{Value, json};
 
 use skein_object::kinds::{DAEMON_SET, DEPLOYMENT, POD, REPLICA_SET, STATEFUL_SET};
+use skein_object::typed::{Workload, WorkloadSpec};
 use skein_state::store::Entry;
 
 use super::cause::kubectl;
-use super::refusal::{self, cite, number};
+use super::refusal::{self, cite};
 use super::{events, groups, owners, pod, rollbacks, scan};
 use crate::finding::{Finding, Severity};
 use crate::scope::Scope;
@@ -61,15 +62,25 @@ pub fn obstacles(scope: &Scope<'_>, entry: &Entry) -> Vec<Finding> {
 impl<'a> Rollout<'a> {
     fn of(scope: &'a Scope<'a>, entry: &'a Entry) -> Self {
         let object = entry.value();
-        let count = |field: &str| number(&object["status"][field]);
-        let [wanted, existing, updated, ready] = if *entry.key.kind == DAEMON_SET {
-            ["desiredNumberScheduled", "currentNumberScheduled", "updatedNumberScheduled", "numberReady"].map(count)
+        let (spec, status) = (Workload::of(&object).spec(), Workload::of(&object).status());
+        let counts = if *entry.key.kind == DAEMON_SET {
+            [
+                status.desired_number_scheduled(),
+                status.current_number_scheduled(),
+                status.updated_number_scheduled(),
+                status.number_ready(),
+            ]
         } else {
             let has_revisions = [&DEPLOYMENT, &STATEFUL_SET].contains(&entry.key.kind);
-            let updated = count(if has_revisions { "updatedReplicas" } else { "replicas" });
-            [number(&object["spec"]["replicas"]), count("replicas"), updated, count("readyReplicas")]
+            let updated = if has_revisions { status.updated_replicas() } else { status.replicas() };
+            [spec.replicas(), status.replicas(), updated, status.ready_replicas()]
         };
+        let [wanted, existing, updated, ready] = counts.map(Option::unwrap_or_default);
         Self { scope, entry, name: text::name(&entry.key), object, wanted, existing, updated, ready }
+    }
+
+    fn spec(&self) -> WorkloadSpec<'_> {
+        Workload::of(&self.object).spec()
     }
 
     fn obstacles(&self) -> Vec<Finding> {
@@ -80,7 +91,8 @@ impl<'a> Rollout<'a> {
     }
 
     fn is_observed(&self) -> bool {
-        number(&self.object["status"]["observedGeneration"]) >= number(&self.object["metadata"]["generation"])
+        let workload = Workload::of(&self.object);
+        workload.status().observed_generation().unwrap_or(0) >= workload.metadata().generation().unwrap_or(0)
     }
 
     fn is_rolling(&self) -> bool {
@@ -110,7 +122,7 @@ impl<'a> Rollout<'a> {
 
     fn paused(&self) -> Option<Finding> {
         let key = &self.entry.key;
-        let finding = if self.object["spec"]["paused"] != true {
+        let finding = if !self.spec().paused() {
             return None;
         } else if self.updated < self.wanted || self.is_rolling() {
             let summary = format!("{} does not roll out its latest template because it is paused.", self.name);
@@ -123,15 +135,15 @@ impl<'a> Rollout<'a> {
 
     /// Recognizes a rollout that its update strategy holds back.
     fn held(&self) -> Option<Finding> {
-        let (key, strategy) = (&self.entry.key, &self.object["spec"]["updateStrategy"]);
-        let partition = number(&strategy["rollingUpdate"]["partition"]);
+        let (key, strategy) = (&self.entry.key, self.spec().update_strategy());
+        let partition = strategy.rolling_update().partition().unwrap_or(0);
         let patch = |strategy: Value| {
             let patch = json!({"spec": {"updateStrategy": strategy}}).to_string();
             format!("{} --type=merge -p {}", kubectl("patch", key), text::quote(&patch))
         };
         if !self.is_rolling() || !self.is_observed() {
             None
-        } else if strategy["type"] == "OnDelete" {
+        } else if strategy.kind() == "OnDelete" {
             let summary = format!("{} updates a pod only when you delete it, as its strategy is OnDelete.", self.name);
             Some(Finding::info("RolloutOnDelete", key, summary).command(patch(json!({"type": "RollingUpdate"}))))
         } else if partition > 0 && self.updated >= self.wanted.saturating_sub(partition) {
@@ -149,7 +161,7 @@ impl<'a> Rollout<'a> {
         if *self.entry.key.kind != DAEMON_SET || self.wanted > 0 || !self.is_observed() {
             return None;
         }
-        let reason = match pod::selection(&self.object["spec"]["template"]["spec"]) {
+        let reason = match pod::selection(self.spec().template().spec()) {
             selection if selection.is_empty() => "it does not tolerate the taints of any node".to_owned(),
             selection => format!("no node that it tolerates has {selection}"),
         };
@@ -165,17 +177,19 @@ impl<'a> Rollout<'a> {
 
     /// Returns whether a DaemonSet is for a kind of node that the cluster lacks, as charts ship for Windows or GPUs.
     fn awaits_nodes(&self) -> bool {
-        let spec = &self.object["spec"]["template"]["spec"];
+        let spec = self.spec().template().spec();
         !pod::selection(spec).is_empty() && !pod::selects_any(self.scope, spec) && self.workers_skipped().is_none()
     }
 
     fn timed_out(&self) -> Option<Finding> {
-        let condition = text::condition(&self.object, "Progressing").filter(|it| it["reason"] == DEADLINE_EXCEEDED)?;
-        let (key, seconds) = (&self.entry.key, &self.object["spec"]["progressDeadlineSeconds"]);
+        let condition =
+            Workload::of(&self.object).condition("Progressing").filter(|it| it.reason() == DEADLINE_EXCEEDED)?;
+        let (key, seconds) = (&self.entry.key, self.spec().progress_deadline_seconds().unwrap_or(0));
         let summary = format!("The rollout of {} has made no progress within its deadline of {seconds} s.", self.name);
         let command = kubectl(if self.is_rolling() { "rollout undo" } else { "describe" }, key);
-        let finding = Finding::problem(DEADLINE_EXCEEDED, key, summary).evidence(cite(condition)).command(command);
-        Some(finding.since(text::time(&condition["lastTransitionTime"])))
+        let finding =
+            Finding::problem(DEADLINE_EXCEEDED, key, summary).evidence(cite(condition.json())).command(command);
+        Some(finding.since(condition.last_transition_time()))
     }
 
     /// Describes how far the workload has come, as evidence for its first finding.
@@ -186,8 +200,7 @@ impl<'a> Rollout<'a> {
             let undo = kubectl("rollout undo", &self.entry.key);
             lines.push(format!("The rollout is incomplete, with {new} new and {old} old pods. `{undo}` goes back."));
         }
-        let is_ordered =
-            *self.entry.key.kind == STATEFUL_SET && self.object["spec"]["podManagementPolicy"] != "Parallel";
+        let is_ordered = *self.entry.key.kind == STATEFUL_SET && self.spec().pod_management_policy() != "Parallel";
         if is_ordered && self.existing < self.wanted && self.ready < self.existing {
             lines.push("A StatefulSet creates its next pod only when the earlier ones are ready.".into());
         }

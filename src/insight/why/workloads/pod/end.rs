@@ -2,28 +2,29 @@
 
 use std::time::Duration;
 
+use skein_kubelet::reasons::{LowOn, Rejection};
 use skein_object::disruption::TARGET;
 
 use super::subject::Pod;
 use super::{exit, readiness};
 use crate::finding::Severity;
-use crate::text::{self, string};
-use crate::why::support::{self, FINALIZER_GRACE};
-use crate::why::workloads::cause::{Cause, EVICTED, FAILED, STOPPING, STUCK, ask, between, kubectl, some_of};
+use crate::text;
+use crate::why::support::FINALIZER_GRACE;
+use crate::why::workloads::cause::{Cause, EVICTED, FAILED, STOPPING, STUCK, ask, kubectl, some_of};
 use crate::why::workloads::deletion;
 
 /// Explains a pod in the phase `Failed`.
 pub fn failed(pod: &Pod<'_>) -> Cause {
-    let status = &pod.object["status"];
-    let (message, node) = (string(&status["message"]).trim(), pod.node_name());
-    let cause = match string(&status["reason"]) {
+    let status = pod.status();
+    let (message, node) = (status.message().trim(), pod.node_name());
+    let cause = match status.reason() {
         "Evicted" => evicted(pod, message),
         "DeadlineExceeded" => {
-            let seconds = &pod.spec()["activeDeadlineSeconds"];
+            let seconds = pod.spec().active_deadline_seconds().unwrap_or(0);
             Cause::new("PodDeadlineExceeded", FAILED, format!("the activeDeadlineSeconds of {seconds} s ran out"))
         }
         "Terminated" => Cause::new("NodeShutDown", EVICTED, format!("node {node} was shut down")),
-        reason if message.starts_with("Pod was rejected") => {
+        reason if Rejection::decode(reason).is_some() => {
             Cause::new("RejectedByNode", FAILED, format!("node {node} refused to run the pod ({reason})"))
                 .command(pod.edit())
         }
@@ -31,14 +32,14 @@ pub fn failed(pod: &Pod<'_>) -> Cause {
     };
     let command = cause.command.clone().unwrap_or_else(|| pod.describe());
     let said = if message.is_empty() { String::new() } else { format!("The kubelet says: {message}") };
-    let since = text::time(&pod.condition("Ready")["lastTransitionTime"]).or_else(|| text::time(&status["startTime"]));
+    let since = pod.condition("Ready").last_transition_time().or_else(|| status.start_time());
     let containers = pod.containers();
-    let ended = containers.iter().filter_map(|container| text::time(&container.last_exit()?["finishedAt"])).max();
+    let ended = containers.iter().filter_map(|container| container.status.last_exit()?.finished_at()).max();
     cause.evidence(said).command(command).since(ended.or(since))
 }
 
 fn evicted(pod: &Pod<'_>, message: &str) -> Cause {
-    let Some(resource) = between(message, "low on resource: ", ".") else {
+    let Some(LowOn(resource)) = LowOn::decode(message) else {
         return Cause::new(
             "EvictedForStorageLimit",
             EVICTED,
@@ -55,7 +56,7 @@ fn evicted(pod: &Pod<'_>, message: &str) -> Cause {
 fn crashed(pod: &Pod<'_>) -> Cause {
     let containers = pod.containers();
     let failed = containers.iter().find_map(|container| {
-        let ended = container.last_exit().filter(|ended| ended["exitCode"] != 0)?;
+        let ended = container.status.last_exit().filter(|ended| ended.exit_code() != Some(0))?;
         Some(Cause { state: FAILED, ..exit::explain(pod, container, ended, FAILED) })
     });
     failed.unwrap_or_else(|| Cause::new("PodFailed", FAILED, ""))
@@ -63,14 +64,13 @@ fn crashed(pod: &Pod<'_>) -> Cause {
 
 /// Explains a pod that is being deleted.
 pub fn terminating(pod: &Pod<'_>) -> Cause {
-    let metadata = &pod.object["metadata"];
     // The timestamp is the end of the grace period.
-    let deadline = text::time(&metadata["deletionTimestamp"]);
+    let deadline = pod.metadata().deletion_timestamp();
     let overdue = deadline.map(|deadline| pod.scope.now.since(deadline)).unwrap_or_default();
     if overdue < FINALIZER_GRACE {
         return stopping(pod, deadline.map(|deadline| deadline.since(pod.scope.now)).unwrap_or_default());
     }
-    let finalizers = some_of(support::finalizers(&pod.object));
+    let finalizers = some_of(pod.metadata().finalizers());
     let is_running = pod.containers().iter().any(|container| container.running_since().is_some());
     let by_node =
         (pod.entry.node.is_some() && (is_running || finalizers.is_empty())).then(|| readiness::node_fault(pod, STUCK));
@@ -94,13 +94,13 @@ pub fn terminating(pod: &Pod<'_>) -> Cause {
 }
 
 fn stopping(pod: &Pod<'_>, left: Duration) -> Cause {
-    let reason = match string(&pod.condition(TARGET)["reason"]) {
+    let reason = match pod.condition(TARGET).reason() {
         "EvictionByEvictionAPI" => "an eviction was requested, as by a drain",
         "PreemptionByScheduler" => "a pod of higher priority needs the room",
         "DeletionByTaintManager" => "the node has a NoExecute taint",
         _ => "a deletion was requested",
     };
-    let finalizers = some_of(support::finalizers(&pod.object));
+    let finalizers = some_of(pod.metadata().finalizers());
     let containers = pod.containers();
     let running = some_of(containers.iter().filter(|it| it.running_since().is_some()).map(|it| it.name));
     let wait = format!("Still running: {running}. What ignores SIGTERM is killed in {}.", text::duration(left));

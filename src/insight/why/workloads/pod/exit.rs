@@ -5,17 +5,20 @@
 
 use std::time::Duration;
 
-use serde_json::Value;
-
+use skein_kubelet::action::ProbeKind;
+use skein_kubelet::reasons::{FAILED_POST_START_HOOK, ProbeResult, probe_name};
 use skein_object::Quantity;
 use skein_object::container_options::{self, ANNOTATION};
 use skein_object::kinds::CRON_JOB;
+use skein_object::typed::Terminated;
 
+use super::docker::StartError;
 use super::start::runtime_error;
 use super::subject::{Container, Pod, probe_action, probe_timing};
 use crate::finding::Severity;
-use crate::text::{self, string};
+use crate::text;
 use crate::why::workloads::cause::{BLOCKED, Cause, RESTARTED, RESTARTING, State, UNREADY, kubectl};
+use crate::why::workloads::events::Event;
 use crate::why::workloads::owners;
 
 /// Running time after which a container has left its crash loop in any case. The kubelet resets its back-off then.
@@ -25,25 +28,25 @@ const RECOVERY_MARGIN: Duration = Duration::from_secs(60);
 
 /// Explains a container that has exited and is restarted. Returns `None` once it has recovered.
 pub fn restarting(pod: &Pod<'_>, container: &Container<'_>) -> Option<Cause> {
-    let exit = container.last_exit()?;
-    let has_ended = container.status["state"]["terminated"].is_object();
-    let is_final = container.is_init || pod.spec()["restartPolicy"] != "Always";
-    if exit["exitCode"] == 0 && has_ended && is_final {
+    let exit = container.status.last_exit()?;
+    let has_ended = container.status.state().terminated().is_some();
+    let is_final = container.is_init || pod.spec().restart_policy() != "Always";
+    if exit.exit_code() == Some(0) && has_ended && is_final {
         return None;
     }
     if has_ended && stays_exited(pod, container, exit) {
         let cause = explain(pod, container, exit, UNREADY).evidence("Its option restart leaves it exited.");
-        return Some(cause.severity(if exit["exitCode"] == 0 { Severity::Info } else { Severity::Problem }));
+        return Some(cause.severity(if exit.exit_code() == Some(0) { Severity::Info } else { Severity::Problem }));
     }
     let lifetime = lifetime(exit);
     let running = container.running_since().map(|since| pod.scope.now.since(since));
     if running.is_some_and(|running| running >= (lifetime * 2 + RECOVERY_MARGIN).min(MAX_LOOP_PERIOD)) {
         return None;
     }
-    if has_ended && pod.spec()["restartPolicy"] == "Never" {
+    if has_ended && pod.spec().restart_policy() == "Never" {
         return Some(explain(pod, container, exit, UNREADY));
     }
-    let exits = container.status["restartCount"].as_u64().unwrap_or(0) + u64::from(running.is_none());
+    let exits = container.status.restart_count() + u64::from(running.is_none());
     let is_loop = exits > 1 && lifetime < MAX_LOOP_PERIOD;
     let cause = explain(pod, container, exit, if is_loop { RESTARTING } else { RESTARTED });
     let severity = match cause.name.as_str() {
@@ -55,18 +58,18 @@ pub fn restarting(pod: &Pod<'_>, container: &Container<'_>) -> Option<Cause> {
 }
 
 /// Returns whether the container's option `restart` keeps it from being restarted after `exit`.
-fn stays_exited(pod: &Pod<'_>, container: &Container<'_>, exit: &Value) -> bool {
-    let all = container_options::parse(string(&pod.object["metadata"]["annotations"][ANNOTATION])).unwrap_or_default();
+fn stays_exited(pod: &Pod<'_>, container: &Container<'_>, exit: Terminated<'_>) -> bool {
+    let all = container_options::parse(pod.metadata().annotation(ANNOTATION).unwrap_or_default()).unwrap_or_default();
     let max = all.iter().find(|(name, _)| name == container.name).and_then(|(_, options)| options.max_restarts());
-    max.is_some_and(|max| exit["exitCode"] == 0 || container.status["restartCount"].as_u64() >= Some(max.into()))
+    max.is_some_and(|max| exit.exit_code() == Some(0) || container.status.restart_count() >= u64::from(max))
 }
 
 /// Explains one exit of a container.
-pub fn explain(pod: &Pod<'_>, container: &Container<'_>, exit: &Value, state: State) -> Cause {
-    let message = string(&exit["message"]).trim();
-    let cause = if exit["reason"] == "OOMKilled" {
+pub fn explain(pod: &Pod<'_>, container: &Container<'_>, exit: Terminated<'_>, state: State) -> Cause {
+    let message = exit.message().trim();
+    let cause = if exit.reason() == "OOMKilled" {
         out_of_memory(pod, container, state)
-    } else if exit["reason"] == "StartError" || message.contains("exec format error") {
+    } else if exit.reason() == "StartError" || StartError::of(message) == StartError::WrongArchitecture {
         runtime_error(pod, container, message)
     } else {
         killed_by_kubelet(pod, container, exit, state).unwrap_or_else(|| by_code(pod, container, exit, state))
@@ -76,29 +79,30 @@ pub fn explain(pod: &Pod<'_>, container: &Container<'_>, exit: &Value, state: St
 }
 
 /// Describes a container's latest exit and its restarts.
-pub fn history(pod: &Pod<'_>, container: &Container<'_>, exit: &Value) -> String {
-    let ago = text::time(&exit["finishedAt"]).map(|at| pod.scope.now.since(at)).unwrap_or_default();
-    let restarts = container.status["restartCount"].as_u64().and_then(|count| count.try_into().ok()).unwrap_or(0);
-    let backoff = if container.waiting().0 == "CrashLoopBackOff" { " and is in CrashLoopBackOff" } else { "" };
+pub fn history(pod: &Pod<'_>, container: &Container<'_>, exit: Terminated<'_>) -> String {
+    let ago = exit.finished_at().map(|at| pod.scope.now.since(at)).unwrap_or_default();
+    let restarts = container.status.restart_count().try_into().unwrap_or(0);
+    let backoff =
+        if container.status.waiting_reason() == "CrashLoopBackOff" { " and is in CrashLoopBackOff" } else { "" };
     format!(
         "Container {} ended {} ago with code {} ({}) after running for {}; it has had {}{backoff}.",
         container.name,
         text::duration(ago),
-        exit["exitCode"],
-        string(&exit["reason"]),
+        exit.exit_code().unwrap_or(0),
+        exit.reason(),
         text::duration(lifetime(exit)),
         text::count(restarts, "restart"),
     )
 }
 
-fn lifetime(exit: &Value) -> Duration {
+fn lifetime(exit: Terminated<'_>) -> Duration {
     // A container that never started has the Unix epoch as its start time.
-    let started = text::time(&exit["startedAt"]).filter(|started| started.0 > 0);
-    started.zip(text::time(&exit["finishedAt"])).map(|(started, finished)| finished.since(started)).unwrap_or_default()
+    let started = exit.started_at().filter(|started| started.0 > 0);
+    started.zip(exit.finished_at()).map(|(started, finished)| finished.since(started)).unwrap_or_default()
 }
 
 fn out_of_memory(pod: &Pod<'_>, container: &Container<'_>, state: State) -> Cause {
-    let Ok(limit) = Quantity::of(&container.spec["resources"]["limits"]["memory"]) else {
+    let Ok(limit) = Quantity::of(&container.spec.resources().limits().json()["memory"]) else {
         return Cause::new("OutOfMemory", state, format!("the kernel killed {} for lack of memory", container.title()))
             .evidence("The container has no memory limit of its own, so the pod or the node ran out.")
             .command(pod.edit());
@@ -115,26 +119,27 @@ fn out_of_memory(pod: &Pod<'_>, container: &Container<'_>, state: State) -> Caus
 }
 
 /// Recognizes an exit that the kubelet brought about, for a failed probe or hook.
-fn killed_by_kubelet(pod: &Pod<'_>, container: &Container<'_>, exit: &Value, state: State) -> Option<Cause> {
-    let started = text::time(&exit["startedAt"]);
-    let since_start = |part: &str| pod.event(container, part).filter(|event| event.at >= started);
-    if let Some(event) = since_start("PostStartHook failed") {
+fn killed_by_kubelet(pod: &Pod<'_>, container: &Container<'_>, exit: Terminated<'_>, state: State) -> Option<Cause> {
+    let is_of_run = |event: &&Event| event.at >= exit.started_at();
+    if let Some(event) = pod.event(container, |event| event.reason == FAILED_POST_START_HOOK).filter(is_of_run) {
         let cause =
             Cause::new("PostStartHookFailed", state, format!("the postStart hook of {} fails", container.title()));
         return Some(cause.evidence(pod.cite(Some(event))).command(pod.edit()));
     }
-    [("liveness", "Liveness"), ("startup", "Startup")].into_iter().find_map(|(kind, title)| {
-        let probe = container.spec.get(format!("{kind}Probe"))?;
-        since_start(&format!("failed {kind} probe"))?;
-        let reason = format!("{} fails its {kind} probe ({})", container.title(), probe_action(probe));
-        let cause = Cause::new(&format!("{title}ProbeFailed"), state, reason);
-        let failure = pod.cite(pod.event(container, &format!("{title} probe failed")));
+    let probes =
+        [(ProbeKind::Liveness, container.spec.liveness_probe()), (ProbeKind::Startup, container.spec.startup_probe())];
+    probes.into_iter().find_map(|(kind, probe)| {
+        let (probe, name) = (probe?, probe_name(kind));
+        pod.probe_event(container, kind, &[ProbeResult::Killed]).filter(is_of_run)?;
+        let reason = format!("{} fails its {} probe ({})", container.title(), name.to_lowercase(), probe_action(probe));
+        let cause = Cause::new(&format!("{name}ProbeFailed"), state, reason);
+        let failure = pod.cite(pod.probe_event(container, kind, &[ProbeResult::Failed]));
         Some(cause.evidence(failure).evidence(probe_timing(probe)).command(last_logs(pod, container)))
     })
 }
 
-fn by_code(pod: &Pod<'_>, container: &Container<'_>, exit: &Value, state: State) -> Cause {
-    let (title, code) = (container.title(), exit["exitCode"].as_i64().unwrap_or(0));
+fn by_code(pod: &Pod<'_>, container: &Container<'_>, exit: Terminated<'_>, state: State) -> Cause {
+    let (title, code) = (container.title(), exit.exit_code().unwrap_or(0));
     let (name, reason, hint) = match code {
         0 => ("ContainerCompletes", format!("{title} ends without an error and is expected to keep running"), RUN_ONCE),
         126 => ("CommandNotExecutable", format!("{title} cannot execute a command (exit code 126)"), ""),

@@ -1,5 +1,6 @@
 //! Finds the root cause of a pod's state, by following its life: scheduling, start, exits, readiness and end.
 
+mod docker;
 mod end;
 mod exit;
 mod image;
@@ -10,13 +11,14 @@ mod start;
 mod subject;
 
 use skein_object::kinds::STATEFUL_SET;
+use skein_object::typed::Workload;
 use skein_state::store::Entry;
 
 use super::cause::{BLOCKED, Cause, PENDING, RESTARTED, RESTARTING, STARTING, UNREADY, kubectl};
 use super::scan;
 use crate::finding::{Finding, Severity};
 use crate::scope::Scope;
-use crate::text::{self, string};
+use crate::text;
 pub use exit::MAX_LOOP_PERIOD;
 pub use nodes::{selection, selects_any};
 use subject::Pod;
@@ -78,12 +80,11 @@ fn outdated(pod: &Pod<'_>, cause: Cause) -> Cause {
         return cause;
     }
     let set = pod.scope.snapshot.get(pod.workload).map(|set| set.value()).unwrap_or_default();
-    let (spec, newest) = (&set["spec"], string(&set["status"]["updateRevision"]));
+    let (spec, newest) = (Workload::of(&set).spec(), Workload::of(&set).status().update_revision().unwrap_or_default());
     let ordinal = pod.entry.key.name.rsplit('-').next().and_then(|ordinal| ordinal.parse::<u64>().ok()).unwrap_or(0);
-    let first = spec["ordinals"]["start"].as_u64().unwrap_or(0);
-    let is_held = ordinal < first + spec["updateStrategy"]["rollingUpdate"]["partition"].as_u64().unwrap_or(0);
+    let is_held = ordinal < spec.ordinals().start() + spec.update_strategy().rolling_update().partition().unwrap_or(0);
     let is_old = pod.entry.labels.get("controller-revision-hash").is_some_and(|revision| revision != newest);
-    let waits = spec["updateStrategy"]["type"] == "OnDelete";
+    let waits = spec.update_strategy().kind() == "OnDelete";
     if newest.is_empty() || !is_old || is_held || !waits {
         return cause;
     }
@@ -101,10 +102,10 @@ fn healthy(pod: &Pod<'_>) -> Finding {
     let summary = format!("{} is running and ready, on node {} because {reason}.", text::name(key), pod.node_name());
     let mut finding = Finding::info("Healthy", key, summary).since(pod.changed("Ready"));
     finding.evidence.extend(ties.map(|tie| format!("Also, {tie}.")));
-    for container in pod.containers().iter().filter(|container| container.status["restartCount"] != 0) {
-        finding.evidence.extend(container.last_exit().map(|exit| exit::history(pod, container, exit)));
+    for container in pod.containers().iter().filter(|container| container.status.restart_count() != 0) {
+        finding.evidence.extend(container.status.last_exit().map(|exit| exit::history(pod, container, exit)));
     }
-    let resize = string(&pod.condition("PodResizePending")["message"]);
+    let resize = pod.condition("PodResizePending").message();
     let resize = if resize.is_empty() { String::new() } else { format!("A resize is pending: {resize}") };
     finding.evidence(resize).evidence(pod.cite(pod.events().iter().find(|event| event.reason == "Scheduled")))
 }

@@ -4,62 +4,39 @@ use std::time::Duration;
 
 use serde_json::{Value, json};
 
+use skein_control::scheduler::{self, Reason};
+use skein_object::fit::Misfit;
 use skein_object::kinds::{NODE, PERSISTENT_VOLUME_CLAIM};
+use skein_object::typed::{Container, Reference};
 use skein_object::validation::names::is_extended_resource;
 use skein_state::store::Entry;
 
 use super::nodes;
 use super::subject::Pod;
 use crate::finding::Severity;
-use crate::text::{self, items, string};
+use crate::text;
 use crate::why::storage;
-use crate::why::workloads::cause::{Cause, PENDING, STARTING, State, ask, between, has_any, kubectl, some_of};
+use crate::why::workloads::cause::{Cause, PENDING, STARTING, State, ask, has_any, kubectl, some_of};
 use crate::why::workloads::owners;
 
 /// Time that a scheduler gets to look at a new pod.
 const SCHEDULING_GRACE: Duration = Duration::from_secs(30);
 /// Time that gates, preemption and the provisioning of volumes may take.
 const WAITING_GRACE: Duration = Duration::from_secs(120);
-
-/// The scheduler's reasons, in reverse order of its filters. A node that fails only a late filter is nearest to taking
-/// the pod, so the first match is the cause. Each row has a part of the message, the cause and its wording.
-const REASONS: &[(&str, &str, &str)] = &[
-    (
-        "existing pods anti-affinity",
-        "PodAntiAffinity",
-        "the anti-affinity of running pods rules out every suitable node",
-    ),
-    ("pod anti-affinity", "PodAntiAffinity", "every suitable node has a pod that the anti-affinity rules avoid"),
-    ("pod affinity", "PodAffinity", "no suitable node has the pods that the pod affinity rules ask for"),
-    ("missing required label", "TopologySpread", "no suitable node has the label of the topology spread constraint"),
-    ("topology spread", "TopologySpread", "every suitable node would break the topology spread constraints"),
-    ("ReadWriteOncePod", "ClaimInUse", "another pod uses a claim that only one pod may use"),
-    ("volume node affinity", "VolumeNodeConflict", "a volume is on a node that cannot take the pod"),
-    ("enough free storage", "InsufficientStorage", "no suitable node has enough disk space for a new volume"),
-    ("available persistent volumes", "ClaimNotBound", "no volume matches a claim"),
-    ("unbound immediate", "ClaimNotBound", "a claim has no volume yet"),
-    ("persistentvolumeclaim", "ClaimNotBound", "a claim cannot be used"),
-    ("were workers", "WorkersNotAllowed", "only workers have room, and pods with cluster-wide rights avoid them"),
-    ("Insufficient ", "InsufficientResource", ""),
-    ("Too many pods", "TooManyPods", "every suitable node already runs as many pods as it may"),
-    ("free ports", "HostPortInUse", "a host port is taken on every suitable node"),
-    ("were unschedulable", "NodesCordoned", "every suitable node is cordoned"),
-    ("untolerated taint", "UntoleratedTaint", ""),
-    ("node affinity/selector", "NodeSelectorMismatch", ""),
-    ("no nodes available", "NoNodes", "the cluster has no node that runs pods"),
-];
+/// The wording of a verdict about which nothing more is known.
+const NO_NODE: &str = "no node can take the pod";
 
 /// Explains why a pod has no node. `is_detailed` adds the figures of the nodes, which takes a pass over their pods.
 pub fn explain(pod: &Pod<'_>, is_detailed: bool) -> Cause {
     let (since, now) = (pod.changed("PodScheduled"), pod.scope.now);
-    if !items(&pod.spec()["schedulingGates"]).is_empty() {
+    if !pod.spec().scheduling_gates().is_empty() {
         return gated(pod).normal_for(WAITING_GRACE, since, now);
     }
-    let message = string(&pod.condition("PodScheduled")["message"]);
+    let message = pod.condition("PodScheduled").message();
     if message.is_empty() {
         return unexamined(pod).normal_for(SCHEDULING_GRACE, since, now);
     }
-    let cause = if let Some(node) = pod.object["status"]["nominatedNodeName"].as_str() {
+    let cause = if let Some(node) = pod.status().nominated_node_name() {
         let reason = format!("pods of lower priority must first stop on node {node}");
         Cause::new("WaitingForPreemption", STARTING, reason).command(pod.describe()).normal_for(
             WAITING_GRACE,
@@ -67,19 +44,19 @@ pub fn explain(pod: &Pod<'_>, is_detailed: bool) -> Cause {
             now,
         )
     } else {
-        claim_fault(pod, PENDING).unwrap_or_else(|| refused(pod, message, is_detailed))
+        claim_fault(pod, PENDING).unwrap_or_else(|| refused(pod, &Reason::decode_all(message), is_detailed))
     };
-    cause.evidence(format!("The scheduler says: {}", verdict(message))).since(since)
+    // The remark on preemption repeats the reasons in other words.
+    cause.evidence(format!("The scheduler says: {}", scheduler::without_preemption(message))).since(since)
 }
 
 /// Returns the fault of the first claim that the pod cannot use.
 pub fn claim_fault(pod: &Pod<'_>, state: State) -> Option<Cause> {
+    let reasons = Reason::decode_all(pod.condition("PodScheduled").message());
     pod.entry.ties.iter().find_map(|name| {
         let key = pod.sibling(&PERSISTENT_VOLUME_CLAIM, name);
-        let message = string(&pod.condition("PodScheduled")["message"]);
-        let is_named = |volume: &Value| volume["persistentVolumeClaim"]["claimName"] == **name;
-        if (pod.scope.get(&key).is_absent() && items(&pod.spec()["volumes"]).iter().any(is_named))
-            || message.contains(&format!("persistentvolumeclaim {name:?} not found"))
+        if (pod.scope.get(&key).is_absent() && pod.spec().claims().any(|claim| claim.claim_name() == &**name))
+            || reasons.iter().any(|reason| matches!(reason, Reason::ClaimMissing(missing) if **missing == **name))
         {
             let list = format!("kubectl get persistentvolumeclaims -n {}", text::quote(&key.namespace));
             return Some(Cause::new("ClaimMissing", state, format!("the claim {name} does not exist")).command(list));
@@ -92,13 +69,8 @@ pub fn claim_fault(pod: &Pod<'_>, state: State) -> Option<Cause> {
     })
 }
 
-/// Drops the remark on preemption, which repeats the reasons in other words.
-fn verdict(message: &str) -> &str {
-    message.split_once(" preemption: ").map_or(message, |(verdict, _)| verdict)
-}
-
 fn gated(pod: &Pod<'_>) -> Cause {
-    let gates = some_of(items(&pod.spec()["schedulingGates"]).iter().map(|gate| string(&gate["name"])));
+    let gates = some_of(pod.spec().scheduling_gates().map(Reference::name));
     let patch = text::quote(&json!({"spec": {"schedulingGates": null}}).to_string());
     Cause::new("SchedulingGated", PENDING, format!("nothing has removed the scheduling gate {gates}"))
         .severity(Severity::Warning)
@@ -107,8 +79,7 @@ fn gated(pod: &Pod<'_>) -> Cause {
 }
 
 fn unexamined(pod: &Pod<'_>) -> Cause {
-    let scheduler = string(&pod.spec()["schedulerName"]);
-    if !["", "default-scheduler"].contains(&scheduler) {
+    if let Some(scheduler) = pod.spec().scheduler_name().filter(|name| !["", scheduler::NAME].contains(name)) {
         return Cause::new("OtherScheduler", PENDING, format!("the scheduler {scheduler} has not chosen a node"))
             .evidence("The built-in scheduler ignores pods with another spec.schedulerName. Check that this one runs.")
             .command(pod.edit());
@@ -123,25 +94,71 @@ fn unexamined(pod: &Pod<'_>) -> Cause {
         .command(pod.describe())
 }
 
-fn refused(pod: &Pod<'_>, message: &str, is_detailed: bool) -> Cause {
-    let message = verdict(message);
-    // A witness refuses every pod, so its taint is the cause only if there is no other.
-    let of_others = message.replace(&format!("untolerated taint {{{}:", nodes::WITNESS), "");
-    let reason_in = |message: &str| REASONS.iter().find(|(part, ..)| message.contains(part));
-    let Some((_, name, reason)) = reason_in(&of_others).or_else(|| reason_in(message)) else {
-        return Cause::new("Unschedulable", PENDING, "no node can take the pod").command(pod.describe());
+/// Ranks a reason in reverse order of the scheduler's filters, and gives its cause and wording. A node that fails only
+/// a late filter is nearest to taking the pod, so the lowest rank is the cause.
+fn ranked(reason: &Reason) -> (u8, &'static str, &'static str) {
+    match reason {
+        Reason::ExistingAntiAffinity => {
+            (0, "PodAntiAffinity", "the anti-affinity of running pods rules out every suitable node")
+        }
+        Reason::AntiAffinity => {
+            (1, "PodAntiAffinity", "every suitable node has a pod that the anti-affinity rules avoid")
+        }
+        Reason::Affinity => (2, "PodAffinity", "no suitable node has the pods that the pod affinity rules ask for"),
+        Reason::NoDomain => (3, "TopologySpread", "no suitable node has the label of the topology spread constraint"),
+        Reason::Skew => (4, "TopologySpread", "every suitable node would break the topology spread constraints"),
+        Reason::ClaimInUse => (5, "ClaimInUse", "another pod uses a claim that only one pod may use"),
+        Reason::VolumeNodeConflict => (6, "VolumeNodeConflict", "a volume is on a node that cannot take the pod"),
+        Reason::NotEnoughSpace => (7, "InsufficientStorage", "no suitable node has enough disk space for a new volume"),
+        Reason::NoVolume => (8, "ClaimNotBound", "no volume matches a claim"),
+        Reason::ClaimUnbound => (9, "ClaimNotBound", "a claim has no volume yet"),
+        Reason::ClaimMissing(_) | Reason::ClaimUnusable(_) => (10, "ClaimNotBound", "a claim cannot be used"),
+        Reason::Worker => {
+            (11, "WorkersNotAllowed", "only workers have room, and pods with cluster-wide rights avoid them")
+        }
+        Reason::Node(Misfit::Insufficient(_)) => (12, "InsufficientResource", ""),
+        Reason::Node(Misfit::TooManyPods) => {
+            (13, "TooManyPods", "every suitable node already runs as many pods as it may")
+        }
+        Reason::Node(Misfit::HostPorts) => (14, "HostPortInUse", "a host port is taken on every suitable node"),
+        Reason::Node(Misfit::Unschedulable) => (15, "NodesCordoned", "every suitable node is cordoned"),
+        // A witness refuses every pod, so its taint is the cause only if there is no other.
+        Reason::Node(Misfit::Taint { key, .. }) if key == nodes::WITNESS => (18, "UntoleratedTaint", NO_NODE),
+        Reason::Node(Misfit::Taint { .. }) => (16, "UntoleratedTaint", NO_NODE),
+        Reason::Node(Misfit::Affinity) => (17, "NodeSelectorMismatch", NO_NODE),
+        Reason::NoNodes => (19, "NoNodes", "the cluster has no node that runs pods"),
+        Reason::NoVictims | Reason::PreemptionUseless => (20, "Unschedulable", NO_NODE),
+    }
+}
+
+fn refused(pod: &Pod<'_>, reasons: &[Reason], is_detailed: bool) -> Cause {
+    let Some(reason) = reasons.iter().min_by_key(|reason| ranked(reason).0) else {
+        return Cause::new("Unschedulable", PENDING, NO_NODE).command(pod.describe());
     };
-    let cause = Cause::new(name, PENDING, *reason).command(pod.edit());
-    match *name {
-        "InsufficientResource" => shortage(pod, message, is_detailed),
-        "TooManyPods" => cause.evidence(nearest(pod, "pods", is_detailed)).command("kubectl get nodes".into()),
-        "HostPortInUse" => cause.evidence(format!("The pod asks for the host port {}.", host_ports(pod))),
-        "NodesCordoned" | "UntoleratedTaint" | "NodeSelectorMismatch" => closed(pod, &of_others, cause),
-        "WorkersNotAllowed" => cause.evidence("A toleration of skein.dev/worker lets such a pod run on a worker."),
-        "NoNodes" => cause.command("kubectl get nodes".into()),
-        "ClaimNotBound" => claims(pod, cause).normal_for(WAITING_GRACE, pod.changed("PodScheduled"), pod.scope.now),
-        "ClaimInUse" | "VolumeNodeConflict" | "InsufficientStorage" => claims(pod, cause),
-        _ => cause.evidence(pod_rules(pod, name)),
+    let (_, name, words) = ranked(reason);
+    let cause = Cause::new(name, PENDING, words).command(pod.edit());
+    let affinity = pod.spec().affinity();
+    match reason {
+        Reason::Node(Misfit::Insufficient(resource)) => shortage(pod, resource, is_detailed),
+        Reason::Node(Misfit::TooManyPods) => {
+            cause.evidence(nearest(pod, "pods", is_detailed)).command("kubectl get nodes".into())
+        }
+        Reason::Node(Misfit::HostPorts) => {
+            cause.evidence(format!("The pod asks for the host port {}.", host_ports(pod)))
+        }
+        Reason::Node(misfit) => closed(pod, reasons, misfit, cause),
+        Reason::Worker => cause.evidence("A toleration of skein.dev/worker lets such a pod run on a worker."),
+        Reason::NoNodes => cause.command("kubectl get nodes".into()),
+        Reason::NoVolume | Reason::ClaimUnbound | Reason::ClaimMissing(_) | Reason::ClaimUnusable(_) => {
+            claims(pod, cause).normal_for(WAITING_GRACE, pod.changed("PodScheduled"), pod.scope.now)
+        }
+        Reason::ClaimInUse | Reason::VolumeNodeConflict | Reason::NotEnoughSpace => claims(pod, cause),
+        Reason::Affinity => cause.evidence(first_rule(affinity.pod_affinity().required().json())),
+        Reason::AntiAffinity | Reason::ExistingAntiAffinity => {
+            cause.evidence(first_rule(affinity.pod_anti_affinity().required().json()))
+        }
+        Reason::NoDomain | Reason::Skew => cause.evidence(first_rule(pod.spec().topology_spread_constraints().json())),
+        Reason::NoVictims | Reason::PreemptionUseless => cause.command(pod.describe()),
     }
 }
 
@@ -149,8 +166,7 @@ fn nearest(pod: &Pod<'_>, resource: &str, is_detailed: bool) -> String {
     is_detailed.then(|| nodes::nearest(pod, resource)).flatten().unwrap_or_default()
 }
 
-fn shortage(pod: &Pod<'_>, message: &str, is_detailed: bool) -> Cause {
-    let resource = between(message, "Insufficient ", ",").unwrap_or_default().trim_end_matches('.');
+fn shortage(pod: &Pod<'_>, resource: &str, is_detailed: bool) -> Cause {
     let name = match resource {
         "cpu" => "InsufficientCpu",
         "memory" => "InsufficientMemory",
@@ -168,14 +184,14 @@ fn shortage(pod: &Pod<'_>, message: &str, is_detailed: bool) -> Cause {
 
 /// Tells cordons, taints and selectors apart. The scheduler checks the selector last, so its message also blames
 /// cordons and taints of nodes that the pod would not accept anyway.
-fn closed(pod: &Pod<'_>, message: &str, by_message: Cause) -> Cause {
-    let is_witness = |node: &Value| nodes::untolerated(pod, node).iter().any(|taint| taint["key"] == nodes::WITNESS);
+fn closed(pod: &Pod<'_>, reasons: &[Reason], blamed: &Misfit, by_reason: Cause) -> Cause {
+    let is_witness = |node: &Value| nodes::untolerated(pod, node).iter().any(|(key, _)| *key == nodes::WITNESS);
     let (witnesses, others): (Vec<_>, Vec<_>) = nodes::candidates(pod).into_iter().partition(|(_, it)| is_witness(it));
     let only_witnesses = others.is_empty() && !witnesses.is_empty();
     let candidates = if only_witnesses { witnesses } else { others };
     let selection = nodes::selection(pod.spec());
     let none_match = candidates.is_empty() && pod.scope.may_list(&NODE, None) && !selection.is_empty();
-    if none_match || (by_message.name == "NodeSelectorMismatch" && !only_witnesses) {
+    if none_match || (*blamed == Misfit::Affinity && !only_witnesses) {
         let command = if none_match { "kubectl get nodes --show-labels".into() } else { pod.edit() };
         return Cause::new("NodeSelectorMismatch", PENDING, format!("no node has {selection}")).command(command);
     }
@@ -184,22 +200,21 @@ fn closed(pod: &Pod<'_>, message: &str, by_message: Cause) -> Cause {
         return Cause::new("NodesCordoned", PENDING, format!("node {} is cordoned and no other fits", node.key.name))
             .command(format!("kubectl uncordon {}", text::quote(&node.key.name)));
     }
-    by_taint(pod, message, &candidates).unwrap_or_else(|| {
-        let reason = if by_message.reason.is_empty() { "no node can take the pod".into() } else { by_message.reason };
-        Cause { reason, ..by_message }.command(pod.describe())
-    })
+    by_taint(pod, reasons, &candidates).unwrap_or_else(|| by_reason.command(pod.describe()))
 }
 
-/// Blames a taint of the candidates, or else one in the scheduler's message. An outage comes before a deliberate taint.
-fn by_taint(pod: &Pod<'_>, message: &str, candidates: &[(&Entry, Value)]) -> Option<Cause> {
+/// Blames a taint of the candidates, or else one that the scheduler names. An outage comes before a deliberate taint.
+fn by_taint(pod: &Pod<'_>, reasons: &[Reason], candidates: &[(&Entry, Value)]) -> Option<Cause> {
     let seen = candidates
         .iter()
         .flat_map(|(entry, node)| nodes::untolerated(pod, node).into_iter().map(move |it| (*entry, it)));
-    let seen = seen.min_by_key(|(_, taint)| !is_outage(string(&taint["key"])));
-    let told = message.split("untolerated taint {").skip(1).filter_map(|rest| rest.split_once('}')?.0.split_once(':'));
-    let told = told.min_by_key(|(key, _)| !is_outage(key));
-    let (key, value) = seen.as_ref().map(|(_, taint)| (string(&taint["key"]), string(&taint["value"]))).or(told)?;
-    let taint = format!("{key}={}", value.trim());
+    let seen = seen.min_by_key(|(_, (key, _))| !is_outage(key));
+    let told = reasons.iter().filter_map(|reason| match reason {
+        Reason::Node(Misfit::Taint { key, value }) if key != nodes::WITNESS => Some((key.as_str(), value.as_str())),
+        _ => None,
+    });
+    let (key, value) = seen.map(|(_, taint)| taint).or_else(|| told.min_by_key(|(key, _)| !is_outage(key)))?;
+    let taint = format!("{key}={value}");
     let cause = tainted(pod, taint.trim_end_matches('='));
     let Some((node, _)) = &seen else { return Some(cause) };
     let cause = cause.evidence(format!(
@@ -232,19 +247,12 @@ fn claims(pod: &Pod<'_>, cause: Cause) -> Cause {
 }
 
 fn host_ports(pod: &Pod<'_>) -> String {
-    let containers = pod.containers();
-    let ports = containers.iter().flat_map(|container| items(&container.spec["ports"]));
-    let ports: Vec<_> = ports.filter_map(|port| Some(port["hostPort"].as_u64()?.to_string())).collect();
+    let ports = pod.spec().all_containers().flat_map(Container::ports);
+    let ports: Vec<_> = ports.filter_map(|port| Some(port.host_port()?.to_string())).collect();
     some_of(ports.iter().map(String::as_str))
 }
 
-/// Quotes the pod's first rule of the kind that the cause `name` blames.
-fn pod_rules(pod: &Pod<'_>, name: &str) -> String {
-    let required = |kind: &str| &pod.spec()["affinity"][kind]["requiredDuringSchedulingIgnoredDuringExecution"][0];
-    let rule = match name {
-        "PodAffinity" => required("podAffinity"),
-        "PodAntiAffinity" => required("podAntiAffinity"),
-        _ => &pod.spec()["topologySpreadConstraints"][0],
-    };
-    if rule.is_null() { String::new() } else { format!("The pod's first such rule: {rule}") }
+/// Quotes the first of the pod's rules of one kind.
+fn first_rule(rules: &[Value]) -> String {
+    rules.first().map(|rule| format!("The pod's first such rule: {rule}")).unwrap_or_default()
 }

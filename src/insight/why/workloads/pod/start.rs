@@ -2,16 +2,17 @@
 
 use std::time::Duration;
 
-use serde_json::Value;
-
+use skein_kubelet::reasons::{Missing, MountFailure, NoAddress, RootUser};
+use skein_object::Key;
 use skein_object::container_options::{DEPENDENCY_FAILED, WAITING};
 use skein_object::kinds::{CONFIG_MAP, SECRET};
-use skein_object::{Key, Kind};
+use skein_object::typed::{Data, List, Reference};
 
+use super::docker::{self, StartError};
 use super::scheduling::claim_fault;
 use super::subject::{Container, Pod};
-use crate::text::{self, items, string};
-use crate::why::workloads::cause::{BLOCKED, Cause, STARTING, ask, between, has_any, kubectl, some_of};
+use crate::text;
+use crate::why::workloads::cause::{BLOCKED, Cause, STARTING, ask, kubectl, some_of};
 use crate::why::workloads::owners;
 
 /// Time that a node gets to create a pod's network, volumes and containers.
@@ -22,6 +23,22 @@ pub const WORK_GRACE: Duration = Duration::from_secs(300);
 const LEASE_GRACE: Duration = Duration::from_secs(45);
 /// Time that a volume gets to be created, moved or attached.
 const MOUNT_GRACE: Duration = Duration::from_secs(30);
+
+skein_object::views! {
+    /// A volume, or one source of a projected volume.
+    struct Holder in "api.core.v1.Volume" {
+        "configMap" => config_map: Source<'a>,
+        "secret" => secret: Source<'a>,
+    }
+
+    /// The ConfigMap or Secret behind a [`Holder`].
+    struct Source in "api.core.v1.ConfigMapVolumeSource" | "api.core.v1.SecretVolumeSource" {
+        "name" => name: Option<&'a str>,
+        "secretName" => secret_name: Option<&'a str>,
+        "optional" => optional: bool,
+        "items" => items: List<'a, Reference<'a>>,
+    }
+}
 
 /// Explains a container that the kubelet or the runtime refuses to create.
 pub fn refused(pod: &Pod<'_>, container: &Container<'_>) -> Option<Cause> {
@@ -41,29 +58,29 @@ pub fn refused(pod: &Pod<'_>, container: &Container<'_>) -> Option<Cause> {
 
 /// Explains the runtime's failure to start a container's process.
 pub fn runtime_error(pod: &Pod<'_>, container: &Container<'_>, message: &str) -> Cause {
-    let named = between(message, "exec: \"", "\"").or(container.spec["command"][0].as_str());
+    let named = docker::program(message).or(container.spec.command().next());
     let program =
         named.map_or_else(|| format!("the command of {}", container.title()), |it| format!("the command {it}"));
-    let image = string(&container.spec["image"]);
-    let is_exec = has_any(message, &["exec:", "exec "]);
-    let (name, reason) = if message.contains("exec format error") {
-        ("ImageWrongArchitecture", format!("{program} in the image {image} is not built for the node's processor"))
-    } else if is_exec && has_any(message, &["executable file not found", "no such file or directory"]) {
-        ("CommandNotFound", format!("{program} does not exist in the image {image}"))
-    } else if is_exec && has_any(message, &["permission denied", "is a directory"]) {
-        ("CommandNotExecutable", format!("{program} in the image {image} is not executable"))
-    } else if message.to_lowercase().contains("no command specified") {
-        ("CommandNotFound", format!("neither {} nor the image {image} has a command", container.title()))
-    } else if has_any(message, &["error mounting", "mount source path", "invalid mount", "subPath", "hostPath"]) {
-        ("MountFailed", format!("a volume cannot be mounted in {}", container.title()))
-    } else {
-        ("ContainerStartFailed", format!("Docker cannot start {}", container.title()))
+    let image = container.spec.image();
+    let (name, reason) = match StartError::of(message) {
+        StartError::WrongArchitecture => {
+            ("ImageWrongArchitecture", format!("{program} in the image {image} is not built for the node's processor"))
+        }
+        StartError::NotFound => ("CommandNotFound", format!("{program} does not exist in the image {image}")),
+        StartError::NotExecutable => {
+            ("CommandNotExecutable", format!("{program} in the image {image} is not executable"))
+        }
+        StartError::NoCommand => {
+            ("CommandNotFound", format!("neither {} nor the image {image} has a command", container.title()))
+        }
+        StartError::Mount => ("MountFailed", format!("a volume cannot be mounted in {}", container.title())),
+        StartError::Other => ("ContainerStartFailed", format!("Docker cannot start {}", container.title())),
     };
     Cause::new(name, BLOCKED, reason).command(pod.edit())
 }
 
 fn bad_config(pod: &Pod<'_>, container: &Container<'_>, message: &str) -> Cause {
-    let cause = if has_any(message, &["runAsNonRoot", "non-root policy"]) {
+    let cause = if RootUser::decode(message).is_some() {
         let reason = format!("runAsNonRoot is set, but {} has no numeric user other than root", container.title());
         Cause::new("RunsAsRoot", BLOCKED, reason).evidence("Set securityContext.runAsUser to a number other than 0.")
     } else {
@@ -102,15 +119,16 @@ fn unleased(pod: &Pod<'_>) -> Cause {
         .normal_for(LEASE_GRACE, pod.changed("Ready"), pod.scope.now)
 }
 
-/// Recognizes the kubelet's messages about a missing ConfigMap, Secret or key.
+/// Explains the ConfigMap, Secret or key that the kubelet reports as missing.
 fn missing_source(pod: &Pod<'_>, message: &str) -> Option<Cause> {
-    [&CONFIG_MAP, &SECRET].into_iter().find_map(|kind| {
-        let name = between(message, &format!("{} \"", kind.singular), "\"");
-        if let Some(name) = name.filter(|_| message.ends_with("not found")) {
-            return Some(missing_object(&pod.sibling(kind, name)));
+    Some(match Missing::decode(message)? {
+        Missing::Object(kind, name) => missing_object(&pod.sibling(kind, name)),
+        Missing::Key { kind, name, key, .. } => missing_key(pod, &pod.sibling(kind, name), key),
+        Missing::Item(kind, key) => {
+            let mut sources = mounted_sources(pod).into_iter().filter(|(object, _)| object.kind == kind);
+            let (object, _) = sources.find(|(_, source)| source.items().any(|item| item.key() == key))?;
+            missing_key(pod, &object, key)
         }
-        let (key, source) = message.strip_prefix("couldn't find key ")?.split_once(&format!(" in {} ", kind.kind))?;
-        Some(missing_key(pod, &pod.sibling(kind, source.rsplit('/').next()?), key))
     })
 }
 
@@ -126,24 +144,21 @@ fn missing_object(key: &Key) -> Cause {
 
 fn missing_key(pod: &Pod<'_>, source: &Key, key: &str) -> Cause {
     let object = pod.scope.get(source).found().map(|entry| entry.value()).unwrap_or_default();
-    let keys =
-        ["data", "binaryData"].into_iter().filter_map(|part| object[part].as_object()).flat_map(|map| map.keys());
-    let keys = some_of(keys.map(String::as_str));
+    let keys = some_of(Data::of(&object).data().keys().chain(Data::of(&object).binary_data().keys()));
     let kind = source.kind.kind;
     Cause::new(&format!("{kind}KeyMissing"), BLOCKED, format!("the {kind} {} has no key {key}", source.name))
         .evidence(if keys.is_empty() { keys } else { format!("Its keys: {keys}.") })
         .command(kubectl("edit", source))
 }
 
-/// Lists the ConfigMaps and Secrets that the pod's volumes require, each with the keys that they select.
-fn mounted_sources<'p>(pod: &'p Pod<'_>) -> Vec<(Key, &'p [Value])> {
-    let volumes = items(&pod.spec()["volumes"]).iter();
-    let holders = volumes.flat_map(|volume| items(&volume["projected"]["sources"]).iter().chain([volume]));
-    let fields: [(&str, &'static Kind); 2] = [("configMap", &CONFIG_MAP), ("secret", &SECRET)];
-    let sources = holders.flat_map(|holder| fields.map(|(field, kind)| (&holder[field], kind)));
-    let required = sources.filter(|(source, _)| source["optional"] != true).filter_map(|(source, kind)| {
-        let name = source["name"].as_str().or(source["secretName"].as_str())?;
-        Some((pod.sibling(kind, name), items(&source["items"])))
+/// Lists the ConfigMaps and Secrets that the pod's volumes require.
+fn mounted_sources<'p>(pod: &'p Pod<'_>) -> Vec<(Key, Source<'p>)> {
+    let volumes = pod.spec().volumes();
+    let holders = volumes.flat_map(|it| it.projected().sources().json().iter().chain([it.json()])).map(Holder::of);
+    let sources = holders.flat_map(|holder| [(holder.config_map(), &CONFIG_MAP), (holder.secret(), &SECRET)]);
+    let required = sources.filter(|(source, _)| !source.optional()).filter_map(|(source, kind)| {
+        let name = source.name().or(source.secret_name())?;
+        Some((pod.sibling(kind, name), source))
     });
     required.collect()
 }
@@ -158,7 +173,8 @@ pub fn creating(pod: &Pod<'_>) -> Cause {
         "FailedMount" | "FailedAttachVolume" => unmounted(pod, message),
         "FailedCreatePodSandBox" => no_sandbox(pod, message),
         "Pulling" => {
-            let image = between(message, "\"", "\"").unwrap_or_default();
+            let container = event.and_then(|event| pod.spec().all_containers().find(|it| it.name() == event.container));
+            let image = container.map_or("", |container| container.image());
             let cause = Cause::new("PullingImage", STARTING, format!("the node is still pulling the image {image}"));
             cause.command(pod.describe()).normal_for(WORK_GRACE, since, now)
         }
@@ -183,14 +199,8 @@ fn absent_source(pod: &Pod<'_>) -> Option<Cause> {
 }
 
 fn unmounted(pod: &Pod<'_>, message: &str) -> Cause {
-    let lacking = message.split_once(" key: ").and_then(|(before, key)| {
-        let selects = |(source, keys): &(Key, &[Value])| {
-            (*source.kind == SECRET) == before.ends_with("secret") && keys.iter().any(|item| item["key"] == key)
-        };
-        Some(missing_key(pod, &mounted_sources(pod).into_iter().find(selects)?.0, key))
-    });
-    lacking.or_else(|| missing_source(pod, message)).or_else(|| claim_fault(pod, BLOCKED)).unwrap_or_else(|| {
-        let volume = between(message, "volume \"", "\"").map_or("a volume".into(), |name| format!("the volume {name}"));
+    missing_source(pod, message).or_else(|| claim_fault(pod, BLOCKED)).unwrap_or_else(|| {
+        let volume = MountFailure::decode(message).map_or("a volume".into(), |it| format!("the volume {}", it.volume));
         let cause = Cause::new("MountFailed", BLOCKED, format!("{volume} cannot be mounted"));
         if pod.entry.ties.is_empty() {
             return cause.command(pod.edit());
@@ -201,7 +211,7 @@ fn unmounted(pod: &Pod<'_>, message: &str) -> Cause {
 
 fn no_sandbox(pod: &Pod<'_>, message: &str) -> Cause {
     let node = pod.node_name();
-    let cause = if message.contains("no free address") {
+    let cause = if NoAddress::decode(message).is_some() {
         Cause::new("NoPodAddress", BLOCKED, format!("node {node} has no free pod address"))
     } else {
         Cause::new("SandboxFailed", BLOCKED, format!("node {node} cannot set up the pod's sandbox and network"))

@@ -5,11 +5,14 @@ use std::cell::OnceCell;
 use serde_json::Value;
 
 use skein_base::time::Wall;
+use skein_kubelet::action::ProbeKind;
+use skein_kubelet::reasons::ProbeResult;
+use skein_object::typed::{self, Condition, ContainerStatus, Metadata, PodSpec, PodStatus, Probe, ProbeAction};
 use skein_object::{Key, kinds};
 use skein_state::store::Entry;
 
 use crate::scope::Scope;
-use crate::text::{self, items, string};
+use crate::text;
 use crate::why::workloads::cause::kubectl;
 use crate::why::workloads::events::{self, Event};
 use crate::why::workloads::owners;
@@ -33,9 +36,9 @@ pub struct Container<'a> {
     /// The container's name.
     pub name: &'a str,
     /// The container's spec.
-    pub spec: &'a Value,
-    /// The container's status, or null.
-    pub status: &'a Value,
+    pub spec: typed::Container<'a>,
+    /// The container's status, which may be empty.
+    pub status: ContainerStatus<'a>,
     /// Whether it must run to completion before the next container starts.
     pub is_init: bool,
 }
@@ -47,31 +50,45 @@ impl<'a> Pod<'a> {
         Self { scope, entry, object: entry.value(), workload, events: OnceCell::new() }
     }
 
-    /// Returns the pod's spec.
-    pub fn spec(&self) -> &Value {
-        &self.object["spec"]
+    /// Returns the pod's metadata.
+    pub fn metadata(&self) -> Metadata<'_> {
+        Metadata::of_object(&self.object)
     }
 
-    /// Returns a condition, or null.
-    pub fn condition(&self, name: &str) -> &Value {
-        text::condition(&self.object, name).unwrap_or(&Value::Null)
+    /// Returns the pod's spec.
+    pub fn spec(&self) -> PodSpec<'_> {
+        typed::Pod::of(&self.object).spec()
+    }
+
+    /// Returns the pod's status.
+    pub fn status(&self) -> PodStatus<'_> {
+        typed::Pod::of(&self.object).status()
+    }
+
+    /// Returns a condition, which is empty if the pod lacks it.
+    pub fn condition(&self, name: &str) -> Condition<'_> {
+        self.status().conditions().named(name).unwrap_or(Condition::of(&Value::Null))
     }
 
     /// Returns the time at which a condition last changed, or else the pod's creation time.
     pub fn changed(&self, condition: &str) -> Option<Wall> {
-        let changed = text::time(&self.condition(condition)["lastTransitionTime"]);
-        changed.or_else(|| text::time(&self.object["metadata"]["creationTimestamp"]))
+        self.condition(condition).last_transition_time().or_else(|| self.metadata().creation_timestamp())
     }
 
     /// Lists the containers in the order in which they start.
     pub fn containers(&self) -> Vec<Container<'_>> {
+        let (spec, status) = (self.spec(), self.status());
+        let lists = [
+            (spec.init_containers(), status.init_container_statuses(), true),
+            (spec.containers(), status.container_statuses(), false),
+        ];
         let mut containers = Vec::new();
-        for (list, statuses) in [("initContainers", "initContainerStatuses"), ("containers", "containerStatuses")] {
-            for spec in items(&self.spec()[list]) {
-                let status = items(&self.object["status"][statuses]).iter().find(|it| it["name"] == spec["name"]);
-                let is_init = list == "initContainers" && spec["restartPolicy"] != "Always";
-                let status = status.unwrap_or(&Value::Null);
-                containers.push(Container { name: string(&spec["name"]), spec, status, is_init });
+        for (specs, statuses, are_first) in lists {
+            for spec in specs {
+                let status = statuses.clone().find(|it| it.name() == spec.name());
+                let status = status.unwrap_or(ContainerStatus::of(&Value::Null));
+                let is_init = are_first && spec.restart_policy() != "Always";
+                containers.push(Container { name: spec.name(), spec, status, is_init });
             }
         }
         containers
@@ -82,9 +99,17 @@ impl<'a> Pod<'a> {
         self.events.get_or_init(|| events::about(self.scope, self.entry))
     }
 
-    /// Returns the newest Event about a container whose message contains `part`.
-    pub fn event(&self, container: &Container<'_>, part: &str) -> Option<&Event> {
-        self.events().iter().find(|event| event.container == container.name && event.message.contains(part))
+    /// Returns the newest Event about a container that `is_wanted` accepts.
+    pub fn event(&self, container: &Container<'_>, is_wanted: impl Fn(&Event) -> bool) -> Option<&Event> {
+        self.events().iter().find(|event| event.container == container.name && is_wanted(event))
+    }
+
+    /// Returns the newest Event that reports one of `results` for a container's probe.
+    pub fn probe_event(&self, container: &Container<'_>, probe: ProbeKind, results: &[ProbeResult]) -> Option<&Event> {
+        self.event(container, |event| {
+            let result = ProbeResult::decode(probe, container.name, &event.reason, &event.message);
+            result.is_some_and(|result| results.contains(&result))
+        })
     }
 
     /// Formats an Event as evidence, or returns an empty string.
@@ -131,43 +156,36 @@ impl Container<'_> {
 
     /// Returns the reason and message of a waiting container, or empty strings.
     pub fn waiting(&self) -> (&str, &str) {
-        let waiting = &self.status["state"]["waiting"];
-        (string(&waiting["reason"]), string(&waiting["message"]))
+        self.status.state().waiting().map_or(("", ""), |waiting| (waiting.reason(), waiting.message()))
     }
 
     /// Returns the start time of a running container.
     pub fn running_since(&self) -> Option<Wall> {
-        text::time(&self.status["state"]["running"]["startedAt"])
-    }
-
-    /// Returns the container's latest exit.
-    pub fn last_exit(&self) -> Option<&Value> {
-        self.status["state"].get("terminated").or(self.status["lastState"].get("terminated"))
+        self.status.state().running()?.started_at()
     }
 }
 
 /// Describes what a probe does, such as `GET /healthz on port 8080`.
-pub fn probe_action(probe: &Value) -> String {
-    let port = |handler: &str| probe[handler]["port"].to_string().replace('"', "");
-    if probe["httpGet"].is_object() {
-        format!("GET {} on port {}", string(&probe["httpGet"]["path"]), port("httpGet"))
-    } else if probe["tcpSocket"].is_object() {
-        format!("a connection to port {}", port("tcpSocket"))
-    } else if probe["grpc"].is_object() {
-        format!("a gRPC health check on port {}", port("grpc"))
+pub fn probe_action(probe: Probe<'_>) -> String {
+    let port = |action: ProbeAction<'_>| action.port().to_string().replace('"', "");
+    if let Some(get) = probe.http_get() {
+        format!("GET {} on port {}", get.path(), port(get))
+    } else if let Some(socket) = probe.tcp_socket() {
+        format!("a connection to port {}", port(socket))
+    } else if let Some(grpc) = probe.grpc() {
+        format!("a gRPC health check on port {}", port(grpc))
     } else {
-        format!("the command {}", string(&probe["exec"]["command"][0]))
+        format!("the command {}", probe.exec().and_then(|exec| exec.command().next()).unwrap_or_default())
     }
 }
 
 /// Describes a probe's timing as evidence.
-pub fn probe_timing(probe: &Value) -> String {
-    let number = |field: &str| probe[field].as_u64().unwrap_or(0);
+pub fn probe_timing(probe: Probe<'_>) -> String {
     format!(
         "The probe starts after {} s, runs every {} s with a timeout of {} s, and has a failureThreshold of {}.",
-        number("initialDelaySeconds"),
-        number("periodSeconds"),
-        number("timeoutSeconds"),
-        number("failureThreshold")
+        probe.initial_delay_seconds().unwrap_or(0),
+        probe.period_seconds().unwrap_or(0),
+        probe.timeout_seconds().unwrap_or(0),
+        probe.failure_threshold().unwrap_or(0)
     )
 }

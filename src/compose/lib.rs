@@ -7,6 +7,7 @@ pub mod convert;
 pub mod diagnostic;
 pub mod files;
 pub mod load;
+pub mod model;
 pub mod project;
 
 pub use diagnostic::{Error, Position, Warning};

@@ -7,6 +7,7 @@ use std::sync::Arc;
 use serde_json::Value;
 
 use crate::diagnostic::{Position, Warning};
+use crate::model::{Model, Service};
 
 /// The variables that one string refers to, each with the text that it has contributed.
 pub type Substituted = Arc<BTreeMap<String, String>>;
@@ -38,6 +39,22 @@ pub struct Project {
 }
 
 impl Project {
+    /// Returns [`Self::model`] as structs.
+    pub fn view(&self) -> Model<'_> {
+        Model::of(&self.model)
+    }
+
+    /// Returns a service, enabled or not. It is empty if there is none.
+    pub fn service(&self, name: &str) -> Service<'_> {
+        self.disabled.get(name).map_or_else(|| self.view().service(name), Service::of)
+    }
+
+    /// Lists the enabled services, and then the disabled ones.
+    pub fn all_services(&self) -> impl Iterator<Item = (&str, Service<'_>)> {
+        let disabled = self.disabled.iter().map(|(name, service)| (name.as_str(), Service::of(service)));
+        self.view().services().iter().chain(disabled)
+    }
+
     /// Whether the value at `path` in the model, or a part of it, is among [`Self::substituted`].
     pub fn uses_variables(&self, path: &[&str]) -> bool {
         let path: Vec<String> = path.iter().map(|&key| key.to_owned()).collect();

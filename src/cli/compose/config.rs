@@ -50,7 +50,13 @@ fn listing(project: &Project, args: &Config) -> Option<Vec<String>> {
         profiles.dedup();
         Some(profiles)
     } else if args.images {
-        Some(services.map(|(name, service)| names::image_name(&project.name, name, service)).collect())
+        Some(
+            services
+                .map(|(name, service)| {
+                    names::image_name(&project.name, name, skein_compose::model::Service::of(service))
+                })
+                .collect(),
+        )
     } else {
         args.environment.then(|| project.environment.iter().map(|(name, value)| format!("{name}={value}")).collect())
     }

@@ -2,6 +2,8 @@
 
 use serde_json::{Value, json};
 
+use skein_object::typed::Object;
+
 use super::context::{Context, Pod};
 use super::conversion::{Conversion, Converted, WorkloadKind};
 use super::names::{self, MANAGED_BY, MANAGER, PINNED, PROJECT};
@@ -40,7 +42,7 @@ pub fn convert(project: &Project, target: &Target, files: &dyn Files) -> Result<
     network::objects(&mut cx, &gateway_ports)?;
     values::note_credentials(&mut cx, &workloads);
     for kind in FIRST_KINDS {
-        conversion.objects.extend(cx.objects.extract_if(.., |object| object["kind"] == kind));
+        conversion.objects.extend(cx.objects.extract_if(.., |object| Object::of(object).kind() == kind));
     }
     conversion.objects.extend(cx.objects.into_iter().chain(workloads));
     conversion.warnings = cx.warnings;
@@ -54,7 +56,7 @@ fn namespace_object(cx: &mut Context<'_>) -> Result<Value, Error> {
         json!({ "name": cx.namespace, "labels": { MANAGED_BY: MANAGER }, "annotations": { PROJECT: cx.project.name } });
     let mut object = json!({ "apiVersion": "v1", "kind": "Namespace", "metadata": metadata });
     // This also covers the claims for an image's volumes, which the cluster creates.
-    if let Some(backup) = cx.project.model[settings::KEY].get("backup") {
+    if let Some(backup) = cx.project.view().settings().backup() {
         object["metadata"]["annotations"][skein_updates::backups::BACKUP] = scalar(backup).into();
     }
     network::namespace(cx, &mut object)?;

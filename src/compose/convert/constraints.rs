@@ -2,10 +2,12 @@
 
 use serde_json::{Value, json};
 
+use skein_object::typed::PodSpec;
+
 use super::context::{Context, Pod, Service};
 use super::names::{is_label_key, is_label_value};
 use super::report::{note, warn};
-use super::value::{integer, items, push, text};
+use super::value::{integer, push};
 
 /// The node label that tells nodes apart.
 pub const HOSTNAME: &str = "kubernetes.io/hostname";
@@ -13,23 +15,24 @@ const ARCH: &str = "kubernetes.io/arch";
 
 /// Adds the placement rules of `service` to its pod, and its requirements of node labels to `expressions`.
 pub fn apply(cx: &mut Context<'_>, service: &Service<'_>, pod: &mut Pod<'_>, expressions: &mut Vec<Value>) {
-    let placement = &service.spec["deploy"]["placement"];
-    for (index, constraint) in items(&placement["constraints"]).iter().enumerate() {
-        expressions.extend(expression(cx, service, index, text(constraint)));
+    let placement = service.spec.deploy().placement();
+    for (index, constraint) in placement.constraints().enumerate() {
+        expressions.extend(expression(cx, service, index, constraint));
     }
     expressions.extend(platform(cx, service));
     let selector = json!({ "matchLabels": cx.selector(service) });
-    for preference in items(&placement["preferences"]) {
-        let Some(key) = node_label(text(&preference["spread"])) else {
-            warn(cx, service, "deploy.placement.preferences", &format!("the preference {preference} is ignored"));
+    for preference in placement.preferences() {
+        let Some(key) = node_label(preference.spread()) else {
+            let message = format!("the preference {} is ignored", preference.json());
+            warn(cx, service, "deploy.placement.preferences", &message);
             continue;
         };
-        if !items(&pod.spec["topologySpreadConstraints"]).iter().any(|spread| spread["topologyKey"] == key) {
+        if !PodSpec::of(&pod.spec).topology_spread_constraints().any(|spread| spread.topology_key() == key) {
             let spread = json!({ "maxSkew": 1, "topologyKey": key, "whenUnsatisfiable": "ScheduleAnyway", "labelSelector": selector });
             push(&mut pod.spec["topologySpreadConstraints"], spread);
         }
     }
-    match integer(&placement["max_replicas_per_node"]) {
+    match integer(placement.max_replicas_per_node()) {
         None | Some(0) => {}
         Some(1) => {
             pod.spec["affinity"]["podAntiAffinity"]["requiredDuringSchedulingIgnoredDuringExecution"] =
@@ -77,7 +80,7 @@ fn architecture(name: &str) -> &str {
 }
 
 fn platform(cx: &mut Context<'_>, service: &Service<'_>) -> Option<Value> {
-    let platform = text(&service.spec["platform"]);
+    let platform = service.spec.platform();
     let arch = match platform.split('/').collect::<Vec<_>>()[..] {
         ["" | "linux"] => return None,
         ["linux", arch, ..] | [arch] if is_label_value(arch) => architecture(arch),

@@ -6,6 +6,7 @@ use super::names::{MANAGED_BY, MANAGER, SERVICE};
 use super::target::Target;
 use crate::diagnostic::{Error, Warning};
 use crate::files::Files;
+use crate::model;
 use crate::project::Project;
 
 /// An enabled service.
@@ -14,7 +15,7 @@ pub struct Service<'a> {
     /// Its name in the project.
     pub name: &'a str,
     /// Its part of the model.
-    pub spec: &'a Value,
+    pub spec: model::Service<'a>,
     /// The name of its container and objects: a DNS label of at most 52 bytes that starts with a letter, unique among
     /// the services.
     pub label: String,
@@ -65,6 +66,11 @@ impl<'a> Context<'a> {
     /// Returns the enabled service `name`.
     pub fn service(&self, name: &str) -> Option<&'a Service<'a>> {
         self.services.binary_search_by(|service| service.name.cmp(name)).ok().map(|index| &self.services[index])
+    }
+
+    /// Lists the enabled services' parts of the model, and then the disabled ones'.
+    pub fn all_specs(&self) -> impl Iterator<Item = model::Service<'a>> + use<'a> {
+        self.services.iter().map(|service| service.spec).chain(self.project.disabled.values().map(model::Service::of))
     }
 
     /// Returns the service whose pod `service` runs in.

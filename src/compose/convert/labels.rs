@@ -2,8 +2,10 @@
 
 use serde_json::{Map, Value};
 
+use skein_object::typed::Entries;
+
 use super::names::{MANAGED_BY, OTHER_LABELS, PART_OF, is_label_key, is_label_value};
-use super::value::{entries, scalar};
+use super::value::scalar;
 
 /// The keys that controllers select pods by.
 const CONTROLLER_KEYS: [&str; 7] = [
@@ -20,8 +22,8 @@ const USER_KEYS: [&str; 2] = ["skein.dev/partition", "skein.dev/rebalance"];
 
 /// Adds Docker's `labels` to `metadata`. One that cannot be a label is an annotation, or else an entry of
 /// [`OTHER_LABELS`]. Traefik's labels are left out: they become routes, and can hold password hashes.
-pub fn add_labels(metadata: &mut Value, labels: &Value) {
-    for (key, value) in entries(labels).into_iter().filter(|(key, _)| !key.starts_with("traefik.")) {
+pub fn add_labels(metadata: &mut Value, labels: Entries<'_, &Value>) {
+    for (key, value) in labels.iter().filter(|(key, _)| !key.starts_with("traefik.")) {
         let value = scalar(value);
         let is_label = is_label_value(&value) && !USER_KEYS.contains(&key);
         add(metadata, if is_label { "labels" } else { "annotations" }, key, value);
@@ -29,8 +31,8 @@ pub fn add_labels(metadata: &mut Value, labels: &Value) {
 }
 
 /// Adds Docker's `annotations` to `metadata`.
-pub fn add_annotations(metadata: &mut Value, annotations: &Value) {
-    for (key, value) in entries(annotations) {
+pub fn add_annotations(metadata: &mut Value, annotations: Entries<'_, &Value>) {
+    for (key, value) in annotations.iter() {
         add(metadata, "annotations", key, scalar(value));
     }
 }

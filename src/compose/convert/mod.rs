@@ -30,5 +30,8 @@ mod yaml;
 pub use assemble::convert;
 pub use conversion::{Claim, Conversion, Converted, Import, Origin, WorkloadKind};
 pub use network::check_ports;
+#[cfg(test)]
+pub(crate) use settings::is_setting;
+pub use storage::{Remembered, RememberedPath};
 pub use target::{Node, Secrecy, Target};
 pub use yaml::to_yaml;

@@ -2,8 +2,9 @@
 
 use std::collections::BTreeSet;
 
-use serde_json::Value;
 use sha2::{Digest, Sha256};
+
+use crate::model::Service;
 
 /// The label that every object has, with the value [`MANAGER`].
 pub const MANAGED_BY: &str = "app.kubernetes.io/managed-by";
@@ -51,8 +52,8 @@ pub fn namespace(name: &str) -> String {
 }
 
 /// Returns the image of a service: its `image`, or the name that Compose gives to what it builds.
-pub fn image_name(project: &str, service: &str, spec: &Value) -> String {
-    match spec["image"].as_str() {
+pub fn image_name(project: &str, service: &str, spec: Service<'_>) -> String {
+    match spec.image() {
         Some(image) if !image.is_empty() => image.to_owned(),
         _ => format!("{project}-{service}").to_ascii_lowercase(),
     }

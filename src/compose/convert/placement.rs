@@ -8,12 +8,10 @@ use serde_json::{Value, json};
 use super::constraints::{self, HOSTNAME};
 use super::context::{Context, Pod, Service};
 use super::names::{GROUP, is_subdomain};
-use super::pod::security::device_requests;
 use super::report::{error, note, warn};
 use super::settings::{chosen_node, host_node};
 use super::storage::host::{holds_data, is_on_every_host};
 use super::storage::{Source, Storage};
-use super::value::{is_set, items, text};
 use crate::diagnostic::Error;
 
 const REQUIRED: &str = "requiredDuringSchedulingIgnoredDuringExecution";
@@ -66,11 +64,11 @@ fn host_resource<'a>(storage: &Storage<'a>, pod: &Pod<'a>) -> Option<HostResourc
                 return found(&mount.key, format!("the host path {path:?}"));
             }
         }
-        let mut devices = items(&service.spec["devices"]).iter().map(|device| text(&device["source"]));
+        let mut devices = service.spec.devices().map(|device| device.source());
         if let Some(device) = devices.find(|device| !is_on_every_host(Path::new(device))) {
             return found("devices", format!("the device {device:?}"));
         }
-        device_requests(service.spec).next().and_then(|_| found("gpus", "its GPU".to_owned()))
+        service.spec.device_requests().next().and_then(|_| found("gpus", "its GPU".to_owned()))
     })
 }
 
@@ -133,7 +131,7 @@ fn group_node<'a>(
     }
     check_pins(cx, &pins)?;
     let node = pins.pop().map(|pin| pin.node).or_else(|| Some(chosen_node(cx, pods[group[0]].owner)?.0));
-    let is_constrained = resources.iter().any(|used| is_set(&used.service.spec["deploy"]["placement"]["constraints"]));
+    let is_constrained = resources.iter().any(|used| !used.service.spec.deploy().placement().constraints().is_empty());
     let Some(used) = resources.first().filter(|_| node.is_none() && !is_constrained) else { return Ok(node) };
     // Every project picks the same node, since projects share host paths too.
     let first = cx.target.nodes.iter().filter(|node| node.schedulable).map(|node| &node.name).min();

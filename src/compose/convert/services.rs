@@ -1,12 +1,11 @@
 //! The services' names, the pods that they share, and their order.
 
-use serde_json::Value;
-
 use super::context::{Context, Service};
 use super::conversion::Condition;
 use super::names::{MAX_SERVICE_BYTES, Names, dns_label};
-use super::value::{entries, integer, items, text};
+use super::value::integer;
 use crate::diagnostic::Error;
+use crate::model;
 use crate::project::Project;
 
 /// The most services in a project.
@@ -21,18 +20,18 @@ pub struct Dependency<'a> {
     /// The state that it has to reach.
     pub condition: Condition,
     /// The entry.
-    pub spec: &'a Value,
+    pub spec: model::Dependency<'a>,
 }
 
 /// Returns the enabled services, sorted by name.
 pub fn list(project: &Project) -> Result<Vec<Service<'_>>, Error> {
-    let specs = entries(&project.model["services"]);
+    let specs: Vec<_> = project.view().services().iter().collect();
     if specs.len() > MAX_SERVICES {
         let message = format!("the project has {} services, and the limit is {MAX_SERVICES}", specs.len());
         return Err(Error::new(project.position(&["services"]), message));
     }
     let labels = labels(project, &specs);
-    let parents: Vec<Option<usize>> = specs.iter().map(|(_, spec)| network_parent(&specs, spec)).collect();
+    let parents: Vec<Option<usize>> = specs.iter().map(|(_, spec)| network_parent(&specs, *spec)).collect();
     let mut services = Vec::new();
     for (index, (&(name, spec), label)) in specs.iter().zip(labels).enumerate() {
         let fail = |key: &str, problem: &str| {
@@ -42,12 +41,10 @@ pub fn list(project: &Project) -> Result<Vec<Service<'_>>, Error> {
         let Some(owner) = chain.take(specs.len()).find(|&member| parents[member].is_none()) else {
             return fail("network_mode", "network_mode leads to a cycle");
         };
-        if !spec["provider"].is_null() {
+        if !spec.provider().is_null() {
             return fail("provider", "a provider is a plugin of Docker Compose, and cannot run in a cluster");
         }
-        if ["volumes", "secrets", "configs", "tmpfs"].iter().map(|key| items(&spec[key]).len()).sum::<usize>()
-            > MAX_MOUNTS
-        {
+        if spec.volumes().len() + spec.secrets().len() + spec.configs().len() + spec.tmpfs().len() > MAX_MOUNTS {
             return fail("volumes", &format!("it has more than {MAX_MOUNTS} mounts"));
         }
         services.push(Service { name, spec, label, owner });
@@ -57,7 +54,7 @@ pub fn list(project: &Project) -> Result<Vec<Service<'_>>, Error> {
 
 /// Names the services. A name that is valid as it is has priority, and the disabled services take part, so that a
 /// service has the same name whichever profiles are on.
-fn labels(project: &Project, specs: &[(&str, &Value)]) -> Vec<String> {
+fn labels(project: &Project, specs: &[(&str, model::Service<'_>)]) -> Vec<String> {
     let mut all: Vec<&str> =
         specs.iter().map(|spec| spec.0).chain(project.disabled.keys().map(String::as_str)).collect();
     all.sort_unstable();
@@ -73,10 +70,10 @@ fn labels(project: &Project, specs: &[(&str, &Value)]) -> Vec<String> {
     labels
 }
 
-fn network_parent(specs: &[(&str, &Value)], spec: &Value) -> Option<usize> {
-    match text(&spec["network_mode"]).split_once(':')? {
+fn network_parent(specs: &[(&str, model::Service<'_>)], spec: model::Service<'_>) -> Option<usize> {
+    match spec.network_mode().split_once(':')? {
         ("service", name) => specs.iter().position(|other| other.0 == name),
-        ("container", name) => specs.iter().position(|other| other.1["container_name"] == name),
+        ("container", name) => specs.iter().position(|other| other.1.container_name() == Some(name)),
         _ => None,
     }
 }
@@ -85,22 +82,22 @@ fn network_parent(specs: &[(&str, &Value)], spec: &Value) -> Option<usize> {
 pub fn referenced<'a>(cx: &Context<'a>, reference: &str) -> Option<&'a Service<'a>> {
     match reference.split_once(':')? {
         ("service", name) => cx.service(name),
-        ("container", name) => cx.services.iter().find(|service| service.spec["container_name"] == name),
+        ("container", name) => cx.services.iter().find(|service| service.spec.container_name() == Some(name)),
         _ => None,
     }
 }
 
 /// Returns the enabled services that `service` depends on.
 pub fn dependencies<'a>(cx: &Context<'a>, service: &Service<'a>) -> Vec<Dependency<'a>> {
-    let dependency = |(name, spec): (&str, &'a Value)| {
-        let condition = match text(&spec["condition"]) {
+    let dependency = |(name, spec): (&str, model::Dependency<'a>)| {
+        let condition = match spec.condition() {
             "service_healthy" => Condition::Healthy,
             "service_completed_successfully" => Condition::Completed,
             _ => Condition::Started,
         };
         Some(Dependency { service: cx.service(name)?, condition, spec })
     };
-    entries(&service.spec["depends_on"]).into_iter().filter_map(dependency).collect()
+    service.spec.depends_on().iter().filter_map(dependency).collect()
 }
 
 /// Returns the services of the pod of the service at index `owner`, that service first.
@@ -132,7 +129,7 @@ pub fn pod_order(cx: &Context<'_>) -> Vec<usize> {
 
 /// Returns the number of a service's containers.
 pub fn replicas(cx: &Context<'_>, service: &Service<'_>) -> u32 {
-    let written = integer(&service.spec["scale"]).or(integer(&service.spec["deploy"]["replicas"]));
+    let written = integer(service.spec.scale()).or(integer(service.spec.deploy().replicas()));
     let count = cx.target.scale.get(service.name).map(|count| i64::from(*count)).or(written);
     count.unwrap_or(1).clamp(0, i32::MAX.into()) as u32
 }

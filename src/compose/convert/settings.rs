@@ -5,11 +5,10 @@ use serde_json::Value;
 use super::context::{Context, Service};
 use super::names::is_subdomain;
 use super::updates::{OF_WORKLOAD, objection};
-use super::value::{entries, integer, items, scalar, seconds, text};
+use super::value::{entries, integer, scalar, seconds, text};
 use crate::diagnostic::Error;
+pub use crate::model::SETTINGS_KEY as KEY;
 
-/// The extension's key.
-pub const KEY: &str = "x-skein";
 /// The settings of a claim that become its annotations of the same names.
 pub const REPLICATION: [&str; 4] = ["copies", "copies-on", "copy-every", "when-lost"];
 
@@ -17,18 +16,25 @@ const OF_CLAIM: &str = "size, copies, copies-on, copy-every, when-lost, trash, b
 const OF_SERVICE: &str = "node, volumes, backup-hook, backup-hook-timeout, update, rollback-volumes";
 const OF_PROJECT: &str = "node, volumes, size, copies, copies-on, copy-every, when-lost, trash, backup, update";
 
+/// Whether `key` is a setting at any level.
+#[cfg(test)]
+pub fn is_setting(key: &str) -> bool {
+    [OF_CLAIM, OF_SERVICE, OF_PROJECT, OF_WORKLOAD].iter().any(|keys| keys.split(", ").any(|known| known == key))
+}
+
 /// Validates every `x-skein` of the project.
 pub fn check(cx: &Context<'_>) -> Result<(), Error> {
-    let model = &cx.project.model;
-    check_one(cx, &[KEY], &model[KEY], &format!("{OF_PROJECT}, {OF_WORKLOAD}"))?;
-    for (name, volume) in entries(&model["volumes"]) {
-        check_one(cx, &["volumes", name, KEY], &volume[KEY], OF_CLAIM)?;
+    let model = cx.project.view();
+    check_one(cx, &[KEY], model.settings().json(), &format!("{OF_PROJECT}, {OF_WORKLOAD}"))?;
+    for (name, volume) in model.volumes().iter() {
+        check_one(cx, &["volumes", name, KEY], volume.settings().json(), OF_CLAIM)?;
     }
     let of_service = format!("{OF_SERVICE}, {OF_WORKLOAD}");
     for service in cx.services {
-        check_one(cx, &["services", service.name, KEY], &service.spec[KEY], &of_service)?;
-        for (index, mount) in items(&service.spec["volumes"]).iter().enumerate() {
-            check_one(cx, &["services", service.name, "volumes", &index.to_string(), KEY], &mount[KEY], OF_CLAIM)?;
+        check_one(cx, &["services", service.name, KEY], service.spec.settings().json(), &of_service)?;
+        for (index, mount) in service.spec.volumes().enumerate() {
+            let path = ["services", service.name, "volumes", &index.to_string(), KEY];
+            check_one(cx, &path, mount.settings().json(), OF_CLAIM)?;
         }
     }
     Ok(())
@@ -89,21 +95,21 @@ pub fn quantity(value: &Value) -> Option<String> {
 /// Returns the node that the file chooses for a service, with the path of the choice in the model.
 pub fn chosen_node(cx: &Context<'_>, service: &Service<'_>) -> Option<(String, Vec<String>)> {
     let found = |node: &str, path: &[&str]| Some((node.to_owned(), path.iter().map(|&key| key.to_owned()).collect()));
-    if let Some(node) = service.spec[KEY]["node"].as_str() {
+    if let Some(node) = service.spec.settings().node() {
         return found(node, &["services", service.name, KEY, "node"]);
     }
-    for constraint in items(&service.spec["deploy"]["placement"]["constraints"]) {
-        if let Some((_, node)) = text(constraint).split_once("==").filter(|(key, _)| key.trim() == "node.hostname") {
+    for constraint in service.spec.deploy().placement().constraints() {
+        if let Some((_, node)) = constraint.split_once("==").filter(|(key, _)| key.trim() == "node.hostname") {
             let path = ["services", service.name, "deploy", "placement", "constraints"];
             return found(&node.trim().to_ascii_lowercase(), &path);
         }
     }
-    found(cx.project.model[KEY]["node"].as_str().filter(|_| !is_global(service))?, &[KEY, "node"])
+    found(cx.project.view().settings().node().filter(|_| !is_global(service))?, &[KEY, "node"])
 }
 
 /// Whether a service runs on every node.
 pub fn is_global(service: &Service<'_>) -> bool {
-    service.spec["deploy"]["mode"] == "global"
+    service.spec.deploy().mode() == "global"
 }
 
 /// Returns the node that has a service's host paths: the file's choice, an earlier one, or the caller's.

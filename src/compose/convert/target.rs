@@ -7,8 +7,10 @@ use base64::Engine;
 use base64::engine::general_purpose::STANDARD;
 use serde_json::Value;
 
+use skein_object::typed::{Claim, Data, Object, Workload};
+
 use super::names::{IMAGE_IDS, PINNED, SALT, SERVICE, SERVICES, VALUES, digest};
-use super::value::{entries, items, text};
+use super::value::{entries, text};
 
 /// The place where a project is to run. The default is a laptop that knows nothing about the cluster.
 #[derive(Clone, Debug, Default)]
@@ -69,28 +71,28 @@ impl Target {
 
     /// Records what an earlier `up` decided, from one of the project's workloads or claims.
     pub fn observe(&mut self, object: &Value) {
-        let (metadata, template) = (&object["metadata"], &object["spec"]["template"]);
-        if object["spec"]["accessModes"].is_array() {
-            self.claims.insert(text(&metadata["name"]).to_owned());
+        let (metadata, template) = (Workload::of(object).metadata(), Workload::of(object).spec().template());
+        if !Claim::of(object).spec().access_modes().is_empty() {
+            self.claims.insert(metadata.name().to_owned());
         }
-        if let Some(volume) = metadata["annotations"][Self::VOLUME_NAME].as_str() {
-            self.volumes.insert(text(&metadata["name"]).to_owned(), volume.to_owned());
+        if let Some(volume) = metadata.annotation(Self::VOLUME_NAME) {
+            self.volumes.insert(metadata.name().to_owned(), volume.to_owned());
         }
-        if let Some(secret) = template["metadata"]["annotations"].get(VALUES) {
-            for container in ["initContainers", "containers"].iter().flat_map(|list| items(&template["spec"][list])) {
-                let read =
-                    items(&container["env"]).iter().filter(|it| it["valueFrom"]["secretKeyRef"]["name"] == *secret);
-                self.secret_variables
-                    .extend(read.map(|it| (text(&container["name"]).to_owned(), text(&it["name"]).to_owned())));
+        if let Some(secret) = template.metadata().annotation(VALUES) {
+            for container in template.spec().all_containers() {
+                let read = container
+                    .env()
+                    .filter(|it| it.value_from().secret_key_ref().is_some_and(|key| key.name() == secret));
+                self.secret_variables.extend(read.map(|it| (container.name().to_owned(), it.name().to_owned())));
             }
         }
-        let parse = |json: &Value| serde_json::from_str::<Value>(text(json)).unwrap_or_default();
-        let image_ids = parse(&template["metadata"]["annotations"][IMAGE_IDS]);
-        for (container, service) in entries(&parse(&metadata["annotations"][SERVICES])) {
+        let parse = |json: Option<&str>| serde_json::from_str::<Value>(json.unwrap_or_default()).unwrap_or_default();
+        let image_ids = parse(template.metadata().annotation(IMAGE_IDS));
+        for (container, service) in entries(&parse(metadata.annotation(SERVICES))) {
             if let Some(id) = image_ids[container].as_str() {
                 self.image_ids.insert(text(service).to_owned(), id.to_owned());
             }
-            if let Some(node) = metadata["annotations"][PINNED].as_str() {
+            if let Some(node) = metadata.annotation(PINNED) {
                 self.pinned.insert(text(service).to_owned(), node.to_owned());
             }
         }
@@ -98,12 +100,11 @@ impl Target {
 
     /// Finds the salts among the objects of the project's namespace. That of a workload's present Secret wins.
     pub fn observe_salts(&mut self, objects: &[Value]) {
-        let templates = objects.iter().map(|object| &object["spec"]["template"]);
-        let in_use: Vec<_> = templates.filter_map(|it| it["metadata"]["annotations"].get(VALUES)).collect();
-        for secret in objects.iter().filter(|object| object["kind"] == "Secret") {
-            if let Some((workload, salt)) =
-                secret["metadata"]["labels"][SERVICE].as_str().zip(secret["data"][SALT].as_str())
-                && (in_use.contains(&&secret["metadata"]["name"]) || !self.salts.contains_key(workload))
+        let templates = objects.iter().map(|object| Workload::of(object).spec().template());
+        let in_use: Vec<_> = templates.filter_map(|it| it.metadata().annotation(VALUES)).collect();
+        for secret in objects.iter().filter(|object| Object::of(object).kind() == "Secret").map(Data::of) {
+            if let Some((workload, salt)) = secret.metadata().label(SERVICE).zip(secret.data().get(SALT))
+                && (in_use.contains(&secret.metadata().name()) || !self.salts.contains_key(workload))
             {
                 self.salts.insert(workload.to_owned(), salt.to_owned());
             }

@@ -3,6 +3,7 @@
 use serde_json::{Value, json};
 
 use skein_object::kinds::{DEPLOYMENT, PERSISTENT_VOLUME_CLAIM};
+use skein_object::typed::{Metadata, Object, PodSpec};
 use skein_updates::backups::HOOK;
 use skein_updates::images::is_followed;
 use skein_updates::rollback::{CLAIMS, ROLLBACK, WATCH};
@@ -11,7 +12,7 @@ use super::context::{Context, Pod, Service};
 use super::conversion::{Claim, Origin};
 use super::report::{error, note};
 use super::settings::KEY;
-use super::value::{entries, is_set, items, scalar, text};
+use super::value::{entries, scalar};
 use crate::diagnostic::Error;
 
 /// The keys of a workload, which have defaults at the top level.
@@ -39,7 +40,7 @@ pub fn objection(key: &str, value: &Value, is_of_claim: bool) -> Option<String> 
 
 /// Annotates the workload of `pod`.
 pub fn annotate(cx: &mut Context<'_>, pod: &Pod<'_>, claims: &[Claim], workload: &mut Value) -> Result<(), Error> {
-    let (is_job, owner, defaults) = (workload["kind"] == "Job", pod.owner, &cx.project.model[KEY]);
+    let (is_job, owner, defaults) = (Object::of(workload).kind() == "Job", pod.owner, cx.project.view().settings());
     for member in &pod.members {
         check_place(cx, member, owner, is_job)?;
         add_hook(cx, member, &mut workload["spec"]["template"])?;
@@ -49,20 +50,20 @@ pub fn annotate(cx: &mut Context<'_>, pod: &Pod<'_>, claims: &[Claim], workload:
     }
     let annotations = &mut workload["metadata"]["annotations"];
     for key in OF_WORKLOAD.split(", ") {
-        if let Some(value) = owner.spec[KEY].get(key).or(defaults.get(key)) {
+        if let Some(value) = owner.spec.settings().get(key).or(defaults.get(key)) {
             annotations[format!("skein.dev/{key}")] = annotation(key, value);
         }
     }
-    for (member, container) in pod.members.iter().zip(items(&pod.spec["containers"])) {
+    for (member, container) in pod.members.iter().zip(PodSpec::of(&pod.spec).containers()) {
         // No registry has an image that the project builds.
-        let default = defaults.get("update").filter(|_| !is_set(&member.spec["build"]));
-        let Some(rule) = member.spec[KEY].get("update").or(default) else { continue };
-        let hooks = items(&pod.spec["initContainers"]).iter().filter(|it| it["image"] == container["image"]);
+        let default = defaults.update().filter(|_| member.spec.build().is_none());
+        let Some(rule) = member.spec.settings().update().or(default) else { continue };
+        let hooks = PodSpec::of(&pod.spec).init_containers().filter(|it| it.image() == container.image());
         for container in hooks.chain([container]) {
-            annotations[format!("update.skein.dev/{}", text(&container["name"]))] = annotation("update", rule);
+            annotations[format!("update.skein.dev/{}", container.name())] = annotation("update", rule);
         }
     }
-    let shared = items(&owner.spec[KEY]["rollback-volumes"]).iter().map(|it| claim_of(cx, owner, claims, text(it)));
+    let shared = owner.spec.settings().rollback_volumes().map(|it| claim_of(cx, owner, claims, it));
     let shared = shared.collect::<Result<Vec<_>, _>>()?;
     if !shared.is_empty() {
         annotations[CLAIMS] = shared.join(",").into();
@@ -77,7 +78,7 @@ fn annotation(key: &str, value: &Value) -> Value {
 
 /// Refuses the keys that would have no effect on `service`.
 fn check_place(cx: &Context<'_>, service: &Service<'_>, owner: &Service<'_>, is_job: bool) -> Result<(), Error> {
-    for (key, value) in entries(&service.spec[KEY]) {
+    for (key, value) in entries(service.spec.settings().json()) {
         let is_of_pod = OF_WORKLOAD.split(", ").any(|it| it == key) || key == "rollback-volumes";
         let message = if is_job && (is_of_pod || key == "update") && value != false {
             format!("{KEY}.{key} does not apply to a service that runs once, as a Job")
@@ -92,14 +93,14 @@ fn check_place(cx: &Context<'_>, service: &Service<'_>, owner: &Service<'_>, is_
 }
 
 fn add_hook(cx: &Context<'_>, service: &Service<'_>, template: &mut Value) -> Result<(), Error> {
-    let Some(hook) = service.spec[KEY].get("backup-hook") else { return Ok(()) };
+    let Some(hook) = service.spec.settings().backup_hook() else { return Ok(()) };
     let annotations = &mut template["metadata"]["annotations"];
     if annotations.get(HOOK).is_some() {
         return Err(error(cx, service, "x-skein.backup-hook", "its pod already has a backup hook"));
     }
     annotations[HOOK] = scalar(hook).into();
     annotations[format!("{HOOK}-container")] = service.label.as_str().into();
-    if let Some(timeout) = service.spec[KEY].get("backup-hook-timeout") {
+    if let Some(timeout) = service.spec.settings().backup_hook_timeout() {
         annotations[format!("{HOOK}-timeout")] = scalar(timeout).into();
     }
     Ok(())
@@ -107,13 +108,14 @@ fn add_hook(cx: &Context<'_>, service: &Service<'_>, template: &mut Value) -> Re
 
 /// Finds the claim of a named volume or of a path. One whose service is not part of this run is in the cluster.
 fn claim_of(cx: &Context<'_>, service: &Service<'_>, claims: &[Claim], volume: &str) -> Result<String, Error> {
-    let docker_name = &cx.project.model["volumes"][volume]["name"];
+    let docker_name = cx.project.view().volumes().get(volume).map(|it| it.name());
     let planned = claims.iter().find(|claim| match &claim.origin {
-        Origin::Volume { name, .. } => docker_name == name,
+        Origin::Volume { name, .. } => docker_name == Some(name),
         Origin::Path(path) => *path == cx.project.dir.join(volume),
         Origin::Anonymous { .. } => false,
     });
-    let existing = || cx.target.volumes.iter().find(|(_, name)| docker_name == *name).map(|(claim, _)| claim.clone());
+    let existing =
+        || cx.target.volumes.iter().find(|(_, name)| docker_name == Some(name)).map(|(claim, _)| claim.clone());
     planned.map(|claim| claim.name.clone()).or_else(existing).ok_or_else(|| {
         let message = format!("{KEY}.rollback-volumes names {volume:?}, which no selected service mounts as a claim");
         error(cx, service, "x-skein.rollback-volumes", &message)
@@ -122,22 +124,21 @@ fn claim_of(cx: &Context<'_>, service: &Service<'_>, claims: &[Claim], volume: &
 
 /// Applies `failure_action` and `monitor` where `x-skein` is silent. As in Swarm, they roll back no data.
 fn follow_update_config(cx: &mut Context<'_>, service: &Service<'_>, workload: &mut Value) {
-    let config = &service.spec["deploy"]["update_config"];
-    if config["failure_action"] != "rollback" {
-        for key in ["failure_action", "monitor"].into_iter().filter(|key| is_set(&config[key])) {
+    let config = service.spec.deploy().update_config();
+    if config.failure_action() != "rollback" {
+        let keys = [("failure_action", !config.failure_action().is_empty()), ("monitor", config.monitor().is_some())];
+        for (key, _) in keys.into_iter().filter(|(_, is_set)| *is_set) {
             let key = format!("deploy.update_config.{key}");
             note(cx, service, &key, &format!("{key} is ignored unless failure_action is rollback"));
         }
         return;
     }
-    let is_silent = workload["metadata"]["annotations"].get(ROLLBACK).is_none() && !is_followed(workload);
+    let is_silent = Metadata::of_object(workload).annotation(ROLLBACK).is_none() && !is_followed(workload);
     let annotations = &mut workload["metadata"]["annotations"];
     if is_silent {
         annotations[ROLLBACK] = "spec".into();
     }
-    if let (None, Some(watch)) =
-        (annotations.get(WATCH), config["monitor"].as_str().or(is_silent.then_some(DEFAULT_MONITOR)))
-    {
+    if let (None, Some(watch)) = (annotations.get(WATCH), config.monitor().or(is_silent.then_some(DEFAULT_MONITOR))) {
         annotations[WATCH] = watch.into();
     }
 }

@@ -10,6 +10,7 @@ use super::pod::lifecycle::{Restart, restart};
 use super::services::dependencies;
 use super::value::{integer, is_set, seconds};
 use crate::diagnostic::Error;
+use crate::model::UpdateConfig;
 
 /// The number of old ReplicaSets or revisions that a workload keeps.
 const MAX_REVISIONS: u32 = 2;
@@ -21,7 +22,7 @@ pub fn build<'a>(cx: &Context<'a>, pod: &Pod<'a>, kind: WorkloadKind, digests: &
     let mut services = json!({});
     for member in &pod.members {
         services[&member.label] = member.name.into();
-        add_labels(&mut object["metadata"], &member.spec["deploy"]["labels"]);
+        add_labels(&mut object["metadata"], member.spec.deploy().labels());
     }
     object["metadata"]["annotations"][SERVICES] = services.to_string().into();
     finish(&mut object["metadata"]);
@@ -32,7 +33,7 @@ pub fn build<'a>(cx: &Context<'a>, pod: &Pod<'a>, kind: WorkloadKind, digests: &
     } else {
         spec["selector"]["matchLabels"] = cx.selector(pod.owner);
         spec["revisionHistoryLimit"] = MAX_REVISIONS.into();
-        rollout(&pod.owner.spec["deploy"]["update_config"], pod.replicas, &mut spec);
+        rollout(pod.owner.spec.deploy().update_config(), pod.replicas, &mut spec);
     }
     object["spec"] = spec;
     Ok(object)
@@ -41,9 +42,9 @@ pub fn build<'a>(cx: &Context<'a>, pod: &Pod<'a>, kind: WorkloadKind, digests: &
 fn template<'a>(cx: &Context<'a>, pod: &Pod<'a>, digests: &[String]) -> Value {
     let (mut metadata, mut followed) = (json!({}), String::new());
     for member in pod.members.iter().rev() {
-        add_labels(&mut metadata, &member.spec["labels"]);
-        add_annotations(&mut metadata, &member.spec["annotations"]);
-        for dependency in dependencies(cx, member).iter().filter(|dependency| is_set(&dependency.spec["restart"])) {
+        add_labels(&mut metadata, member.spec.labels());
+        add_annotations(&mut metadata, member.spec.annotations());
+        for dependency in dependencies(cx, member).iter().filter(|dependency| dependency.spec.restart()) {
             followed.push_str(&digests[dependency.service.owner]);
         }
     }
@@ -76,24 +77,24 @@ fn job(restart: Restart, replicas: u32, spec: &mut Value) {
 }
 
 /// Without `update_config` the old pods stop before the new ones start, as under Compose.
-fn rollout(config: &Value, replicas: Option<u32>, spec: &mut Value) {
-    let step = match integer(&config["parallelism"]).unwrap_or(1) {
+fn rollout(config: UpdateConfig<'_>, replicas: Option<u32>, spec: &mut Value) {
+    let step = match integer(config.parallelism()).unwrap_or(1) {
         ..=0 => "100%".into(),
         step => Value::from(step.min(i32::MAX.into())),
     };
-    let starts_first = config["order"] == "start-first";
+    let starts_first = config.order() == "start-first";
     let (surge, unavailable) = if starts_first { (step, 0.into()) } else { (0.into(), step) };
     let rolling =
         json!({ "type": "RollingUpdate", "rollingUpdate": { "maxSurge": surge, "maxUnavailable": unavailable } });
     match replicas {
         Some(replicas) => {
-            let rolls = starts_first || is_set(config) && replicas > 1;
+            let rolls = starts_first || is_set(config.json()) && replicas > 1;
             spec["replicas"] = replicas.into();
             spec["strategy"] = if rolls { rolling } else { json!({ "type": "Recreate" }) };
         }
         None => spec["updateStrategy"] = rolling,
     }
-    if let Some(delay) = seconds(&config["delay"]).filter(|delay| *delay > 0.0 && replicas != Some(1)) {
+    if let Some(delay) = seconds(config.delay()).filter(|delay| *delay > 0.0 && replicas != Some(1)) {
         // The delay has to stay below the default progress deadline of 600 s.
         spec["minReadySeconds"] = (delay.ceil() as i32).min(599).into();
     }

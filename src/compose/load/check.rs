@@ -3,42 +3,34 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::IpAddr;
 
-use serde_json::Value;
-
-use super::json::{entries, items, text};
+use super::json::text;
 use super::node::quoted;
 use super::select::{RESOURCES, references};
 use super::units;
 use crate::diagnostic::Error;
+use crate::model::{self, DeviceRequest};
 use crate::project::Project;
 
 /// The services of a cycle that a message names.
 const MAX_CYCLE_NAMES: usize = 12;
-
-/// Keys of a service, and the keys below `deploy` that say the same.
-const SYNONYMS: [(&str, &str); 5] = [
-    ("scale", "/deploy/replicas"),
-    ("cpus", "/deploy/resources/limits/cpus"),
-    ("mem_limit", "/deploy/resources/limits/memory"),
-    ("pids_limit", "/deploy/resources/limits/pids"),
-    ("mem_reservation", "/deploy/resources/reservations/memory"),
-];
 
 /// Checks the top-level volumes, secrets and configs.
 pub fn resources(project: &Project) -> Result<(), Error> {
     let fail = |section, name, fault: &str| {
         Err(Error::new(project.position(&[section, name]), format!("{section}.{name} {fault}")))
     };
-    for (name, volume) in entries(&project.model["volumes"]).filter(|(_, volume)| volume["external"] == true) {
-        if let Some(key) = ["driver", "driver_opts", "labels"].iter().find(|key| !volume[key].is_null()) {
+    for (name, volume) in project.view().volumes().iter().filter(|(_, volume)| volume.external()) {
+        if let Some(key) = ["driver", "driver_opts", "labels"].iter().find(|key| !volume.json()[key].is_null()) {
             return fail("volumes", name, &format!("is external, so it cannot have `{key}`"));
         }
     }
-    for (section, keys) in [("secrets", "`file` and `environment`"), ("configs", "`file`, `environment` and `content`")]
-    {
-        for (name, file) in entries(&project.model[section]) {
-            let sources = ["file", "environment", "content"].iter().filter(|key| !file[key].is_null()).count();
-            if sources > 1 || (sources == 0 && file["external"] != true) {
+    for (section, files, keys) in [
+        ("secrets", project.view().secrets(), "`file` and `environment`"),
+        ("configs", project.view().configs(), "`file`, `environment` and `content`"),
+    ] {
+        for (name, file) in files.iter() {
+            let sources = [file.file(), file.environment(), file.content()].iter().flatten().count();
+            if sources > 1 || (sources == 0 && !file.external()) {
                 return fail(section, name, &format!("must have exactly one of {keys}"));
             }
         }
@@ -49,14 +41,14 @@ pub fn resources(project: &Project) -> Result<(), Error> {
 /// Checks the enabled services.
 pub fn services(project: &Project) -> Result<(), Error> {
     let mut containers = BTreeMap::new();
-    for (name, value) in entries(&project.model["services"]) {
+    for (name, value) in project.view().services().iter() {
         let service = Service { project, name, value };
         service.image()?;
         service.references()?;
         service.values()?;
         service.contradictions()?;
         service.mounts()?;
-        if let Some(other) = value["container_name"].as_str().and_then(|container| containers.insert(container, name)) {
+        if let Some(other) = value.container_name().and_then(|container| containers.insert(container, name)) {
             return service.fail(&["container_name"], &format!("has the same container_name as {other}"));
         }
     }
@@ -66,7 +58,7 @@ pub fn services(project: &Project) -> Result<(), Error> {
 struct Service<'a> {
     project: &'a Project,
     name: &'a str,
-    value: &'a Value,
+    value: model::Service<'a>,
 }
 
 impl Service<'_> {
@@ -75,26 +67,21 @@ impl Service<'_> {
         Err(Error::new(at, format!("the service {} {fault}", self.name)))
     }
 
-    fn has(&self, key: &str) -> bool {
-        !self.value[key].is_null()
-    }
-
     fn image(&self) -> Result<(), Error> {
-        let build = &self.value["build"];
-        if !self.has("image") && !self.has("build") && !self.has("provider") {
+        if self.value.image().is_none() && self.value.build().is_none() && self.value.provider().is_null() {
             return self.fail(&["image"], "has neither `image` nor `build`");
         }
-        if build["dockerfile"].is_string() && build["dockerfile_inline"].is_string() {
+        let Some(build) = self.value.build() else { return Ok(()) };
+        if build.dockerfile().is_some() && build.dockerfile_inline().is_some() {
             return self.fail(&["build", "dockerfile"], "has both `dockerfile` and `dockerfile_inline`");
         }
-        if self.has("platform")
-            && build["platforms"].as_array().is_some_and(|all| !all.contains(&self.value["platform"]))
-        {
+        let platform = self.value.platform();
+        if !platform.is_empty() && !build.platforms().is_empty() && build.platforms().all(|it| it != platform) {
             return self.fail(&["platform"], "has a `platform` that is not among `build.platforms`");
         }
-        for (key, context) in entries(&build["additional_contexts"]) {
-            let other = text(context).strip_prefix("service:");
-            if let Some(other) = other.filter(|other| self.project.model["services"][other]["build"].is_null()) {
+        for (key, context) in build.additional_contexts().iter() {
+            let other = context.strip_prefix("service:");
+            if let Some(other) = other.filter(|other| self.project.view().service(other).build().is_none()) {
                 let fault = format!("builds on the service {}, which is missing or has no `build`", quoted(other));
                 return self.fail(&["build", "additional_contexts", key], &fault);
             }
@@ -103,18 +90,18 @@ impl Service<'_> {
     }
 
     fn references(&self) -> Result<(), Error> {
-        let model = &self.project.model;
+        let model = self.project.view();
         for section in RESOURCES {
-            if let Some((name, key)) = references(self.value, section).iter().find(|r| model[section][r.0].is_null()) {
+            if let Some((name, key)) =
+                references(self.value, section).iter().find(|r| model.json()[section][r.0].is_null())
+            {
                 let fault = format!("uses {}, which the top-level `{section}` does not define", quoted(name));
                 return self.fail(&[section, key], &fault);
             }
         }
-        for (name, dependency) in
-            entries(&self.value["depends_on"]).filter(|(name, _)| model["services"][name].is_null())
-        {
+        for (name, dependency) in self.value.depends_on().iter().filter(|(name, _)| !model.services().contains(name)) {
             let reason = match self.project.disabled.contains_key(name) {
-                true if dependency["required"] == false => continue,
+                true if dependency.required() == Some(false) => continue,
                 true => "whose profile is not active",
                 false => "which is not defined",
             };
@@ -124,12 +111,12 @@ impl Service<'_> {
     }
 
     fn values(&self) -> Result<(), Error> {
-        let test = items(&self.value["healthcheck"]["test"]).first();
+        let test = self.value.healthcheck().test().next();
         if test.is_some_and(|word| !matches!(text(word), "CMD" | "CMD-SHELL" | "NONE")) {
             return self
                 .fail(&["healthcheck", "test"], "has a health test that starts with none of CMD, CMD-SHELL and NONE");
         }
-        let policy = text(&self.value["pull_policy"]);
+        let policy = self.value.pull_policy();
         let is_known = matches!(
             policy,
             "" | "always" | "never" | "build" | "missing" | "if_not_present" | "refresh" | "daily" | "weekly"
@@ -137,8 +124,9 @@ impl Service<'_> {
         if !is_known && policy.strip_prefix("every_").and_then(units::duration).is_none() {
             return self.fail(&["pull_policy"], &format!("has the unknown pull_policy {}", quoted(policy)));
         }
-        for (index, port) in items(&self.value["ports"]).iter().enumerate() {
-            if let Some(address) = port["host_ip"].as_str().filter(|address| address.parse::<IpAddr>().is_err()) {
+        for (index, port) in self.value.ports().enumerate() {
+            let address = port.host_ip();
+            if !address.is_empty() && address.parse::<IpAddr>().is_err() {
                 let fault = format!("has the host_ip {}, which is not an IP address", quoted(address));
                 return self.fail(&["ports", &index.to_string(), "host_ip"], &fault);
             }
@@ -147,25 +135,29 @@ impl Service<'_> {
     }
 
     fn contradictions(&self) -> Result<(), Error> {
-        if self.has("network_mode") && self.has("networks") {
+        let (service, deploy) = (self.value, self.value.deploy());
+        if !service.network_mode().is_empty() && !service.networks().is_empty() {
             return self.fail(&["network_mode"], "has both `network_mode` and `networks`");
         }
-        for (key, pointer) in SYNONYMS {
-            if self.has(key) && self.value.pointer(pointer).is_some_and(|other| *other != self.value[key]) {
-                return self.fail(
-                    &[key],
-                    &format!("has different values for `{key}` and `{}`", pointer[1..].replace('/', ".")),
-                );
+        let (limits, reserved) = (deploy.resources().limits(), deploy.resources().reservations());
+        for (key, value, synonym, other) in [
+            ("scale", service.scale(), "replicas", deploy.replicas()),
+            ("cpus", service.cpus(), "resources.limits.cpus", limits.cpus()),
+            ("mem_limit", service.mem_limit(), "resources.limits.memory", limits.memory()),
+            ("pids_limit", service.pids_limit(), "resources.limits.pids", limits.pids()),
+            ("mem_reservation", service.mem_reservation(), "resources.reservations.memory", reserved.memory()),
+        ] {
+            if !value.is_null() && !other.is_null() && value != other {
+                return self.fail(&[key], &format!("has different values for `{key}` and `deploy.{synonym}`"));
             }
         }
-        let replicas = self.value["scale"].as_i64().or(self.value["deploy"]["replicas"].as_i64()).unwrap_or(1);
-        if replicas > 1 && self.has("container_name") {
+        let replicas = service.scale().as_i64().or(deploy.replicas().as_i64()).unwrap_or(1);
+        if replicas > 1 && service.container_name().is_some() {
             return self
                 .fail(&["container_name"], &format!("has {replicas} replicas, which cannot share a container_name"));
         }
-        let reserved = items(&self.value["deploy"]["resources"]["reservations"]["devices"]);
-        if reserved.iter().chain(items(&self.value["gpus"])).any(|r| r["count"].is_i64() && r["device_ids"].is_array())
-        {
+        let has_both = |request: DeviceRequest<'_>| request.count().is_i64() && request.device_ids().is_array();
+        if service.device_requests().any(has_both) {
             return self.fail(&["deploy"], "asks for devices by both `count` and `device_ids`");
         }
         Ok(())
@@ -173,15 +165,15 @@ impl Service<'_> {
 
     fn mounts(&self) -> Result<(), Error> {
         let mut targets = BTreeSet::new();
-        for key in ["tmpfs", "volumes"] {
-            for (index, mount) in items(&self.value[key]).iter().enumerate() {
-                let target = mount.as_str().and_then(|tmpfs| tmpfs.split(':').next()).unwrap_or(text(&mount["target"]));
-                if mount["type"] == "bind" && mount["source"].is_null() {
-                    return self.fail(&[key, &index.to_string()], &format!("binds {} to no `source`", quoted(target)));
-                }
-                if !targets.insert(target) {
-                    return self.fail(&[key, &index.to_string()], &format!("mounts {} twice", quoted(target)));
-                }
+        let tmpfs = self.value.tmpfs().map(|entry| ("tmpfs", entry.split(':').next().unwrap_or_default(), false));
+        let volumes =
+            self.value.volumes().map(|it| ("volumes", it.target(), it.kind() == "bind" && it.source().is_empty()));
+        for (index, (key, target, lacks_source)) in tmpfs.enumerate().chain(volumes.enumerate()) {
+            if lacks_source {
+                return self.fail(&[key, &index.to_string()], &format!("binds {} to no `source`", quoted(target)));
+            }
+            if !targets.insert(target) {
+                return self.fail(&[key, &index.to_string()], &format!("mounts {} twice", quoted(target)));
             }
         }
         Ok(())
@@ -190,17 +182,17 @@ impl Service<'_> {
 
 /// Searches depth first, with a stack of its own, since a chain may be as long as the project.
 fn cycles(project: &Project) -> Result<(), Error> {
-    let services = &project.model["services"];
+    let model = project.view();
     let (mut entered, mut left) = (BTreeSet::new(), BTreeSet::new());
-    for (root, service) in entries(services) {
-        let mut stack = vec![(root.as_str(), entries(&service["depends_on"]))];
-        entered.insert(root.as_str());
+    for (root, service) in model.services().iter() {
+        let mut stack = vec![(root, service.depends_on().keys())];
+        entered.insert(root);
         while let Some((name, dependencies)) = stack.last_mut() {
             let name = *name;
-            match dependencies.next().map(|(next, _)| next.as_str()) {
+            match dependencies.next() {
                 None => drop((left.insert(name), stack.pop())),
                 Some(next) if left.contains(next) => {}
-                Some(next) if entered.insert(next) => stack.push((next, entries(&services[next]["depends_on"]))),
+                Some(next) if entered.insert(next) => stack.push((next, model.service(next).depends_on().keys())),
                 Some(next) => {
                     let mut cycle: Vec<&str> = stack.iter().map(|frame| frame.0).skip_while(|&n| n != next).collect();
                     if cycle.len() > MAX_CYCLE_NAMES {

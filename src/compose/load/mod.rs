@@ -8,7 +8,7 @@ mod check;
 pub(crate) mod flat;
 pub(crate) mod json;
 mod lookup;
-mod model;
+pub(crate) mod model;
 mod node;
 mod normalize;
 mod options;

@@ -4,21 +4,22 @@ use std::path::Path;
 
 use serde_json::{Value, json};
 
-use super::json::{each, entries, items, remove, retain, set_default, text};
+use super::json::{each, entries, items, remove, retain, set_default};
 use super::session::{Session, Variables};
 use super::syntax::dotenv::{self, Syntax};
 use crate::diagnostic::Error;
+use crate::model::{Build, DeviceRequest, EnvFile, Model, Mount, Service};
 use crate::project::Project;
 
 /// Adds the defaults that depend on other keys.
 pub fn add_defaults(model: &mut Value) {
     each(model, "services.*.secrets.*", &mut |secret| {
-        let target = format!("/run/secrets/{}", text(&secret["source"]));
+        let target = format!("/run/secrets/{}", Mount::of(secret).source());
         set_default(secret, "target", target.into());
     });
     for path in ["services.*.gpus.*", "services.*.deploy.resources.reservations.devices.*"] {
         each(model, path, &mut |request| {
-            if request["device_ids"].is_null() {
+            if DeviceRequest::of(request).device_ids().is_null() {
                 set_default(request, "count", (-1).into());
             }
         });
@@ -30,7 +31,7 @@ pub fn add_defaults(model: &mut Value) {
                 remove(service, "dns");
             }
         }
-        if let (Some(scale), true) = (service.get("scale").cloned(), service["deploy"].is_object()) {
+        if let (Some(scale), true) = (service.get("scale").cloned(), Service::of(service).deploy().json().is_object()) {
             set_default(&mut service["deploy"], "replicas", scale);
         }
     });
@@ -39,7 +40,7 @@ pub fn add_defaults(model: &mut Value) {
 /// Adds the default network, the names of resources and the implied dependencies.
 pub fn normalize(model: &mut Value, name: &str) {
     each(model, "services.*", &mut normalize_service);
-    if entries(&model["services"]).any(|(_, service)| service["networks"].get("default").is_some()) {
+    if Model::of(model).services().iter().any(|(_, service)| service.networks().contains("default")) {
         set_default(model, "networks", json!({}));
         set_default(&mut model["networks"], "default", json!({}));
     }
@@ -52,22 +53,22 @@ pub fn normalize(model: &mut Value, name: &str) {
 }
 
 fn normalize_service(service: &mut Value) {
-    if service["network_mode"].is_null() && service["provider"].is_null() {
+    if Service::of(service).network_mode().is_empty() && Service::of(service).provider().is_null() {
         set_default(service, "networks", json!({"default": null}));
     }
-    if service["pull_policy"] == "if_not_present" {
+    if Service::of(service).pull_policy() == "if_not_present" {
         service["pull_policy"] = "missing".into();
     }
     each(service, "build", &mut |build| {
-        if build["dockerfile_inline"].is_null() {
+        if Build::of(build).dockerfile_inline().is_none() {
             set_default(build, "dockerfile", "Dockerfile".into());
         }
         retain(build, "args", &|_, value| !value.is_null());
     });
-    if let Some(image) = service.get("image").cloned() {
+    if let Some(image) = Service::of(service).image().map(Value::from) {
         each(service, "pre_start.*", &mut |hook| set_default(hook, "image", image.clone()));
     }
-    for (name, restarts) in implied_dependencies(service) {
+    for (name, restarts) in implied_dependencies(Service::of(service)) {
         let mut dependency = json!({"condition": "service_started", "required": true});
         if restarts {
             dependency["restart"] = true.into();
@@ -78,13 +79,13 @@ fn normalize_service(service: &mut Value) {
 }
 
 /// Returns the services that other keys name, and whether this one restarts with each.
-fn implied_dependencies(service: &Value) -> Vec<(String, bool)> {
-    let first_part = |value: &Value| text(value).split(':').next().unwrap_or_default().to_owned();
-    let mut found: Vec<_> = items(&service["links"]).iter().map(|link| (first_part(link), true)).collect();
-    for key in ["network_mode", "ipc", "pid", "uts"] {
-        found.extend(text(&service[key]).strip_prefix("service:").map(|name| (name.to_owned(), true)));
+fn implied_dependencies(service: Service<'_>) -> Vec<(String, bool)> {
+    let first_part = |value: &str| value.split(':').next().unwrap_or_default().to_owned();
+    let mut found: Vec<_> = service.links().map(|link| (first_part(link), true)).collect();
+    for mode in [service.network_mode(), service.ipc(), service.pid(), service.uts()] {
+        found.extend(mode.strip_prefix("service:").map(|name| (name.to_owned(), true)));
     }
-    let lenders = items(&service["volumes_from"]).iter().filter(|from| !text(from).starts_with("container:"));
+    let lenders = service.volumes_from().filter(|from| !from.starts_with("container:"));
     found.extend(lenders.map(|from| (first_part(from), false)));
     found
 }
@@ -103,11 +104,11 @@ pub fn read_files(
         let (mut own, mut read) = (Variables::new(), Variables::new());
         own.extend(entries(&service[key]).filter_map(|(name, value)| Some((name.clone(), value.as_str()?.to_owned()))));
         let scopes = if list == "env_file" { &[&project.environment, &own][..] } else { &[] };
-        for (index, file) in items(&service[list]).iter().enumerate() {
+        for (index, file) in items(&service[list]).iter().map(EnvFile::of).enumerate() {
             let at = project.position(&["services", name, list, &index.to_string()]);
-            let path = project.dir.join(Path::new(file.as_str().unwrap_or_else(|| text(&file["path"]))));
-            let syntax = if file["format"] == "raw" { Syntax::Raw } else { Syntax::Quoted };
-            if file["required"] != false || session.is_file(&path) {
+            let path = project.dir.join(Path::new(file.json().as_str().unwrap_or(file.path())));
+            let syntax = if file.format() == "raw" { Syntax::Raw } else { Syntax::Quoted };
+            if file.required() != Some(false) || session.is_file(&path) {
                 dotenv::read(session, &at, &path, syntax, scopes, &mut read)?;
             }
         }

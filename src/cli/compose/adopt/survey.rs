@@ -113,7 +113,7 @@ pub async fn image(
 ) -> anyhow::Result<Image> {
     let (service, id) = (container.service(), string(&container.0["Image"]));
     let spec = &mut project.model["services"][service];
-    let name = image_name(&project.name, service, spec);
+    let name = image_name(&project.name, service, skein_compose::model::Service::of(spec));
     if let Some(current) = docker.image(&name).await?.filter(|image| image["Id"] == id)
         && (name.contains('@') || !pushed::find(client, &name).await?.differs_from(&current))
     {

@@ -31,7 +31,10 @@ const FLAGS: [(&str, &str); 15] = [
 /// Returns the arguments that build the image of `service`. An inline Dockerfile is expected on standard input.
 pub fn of(project: &Project, service: &str, spec: &Value) -> anyhow::Result<Vec<String>> {
     let build = &spec["build"];
-    let mut arguments = vec!["build".to_owned(), format!("--tag={}", image_name(&project.name, service, spec))];
+    let mut arguments = vec![
+        "build".to_owned(),
+        format!("--tag={}", image_name(&project.name, service, skein_compose::model::Service::of(spec))),
+    ];
     for (key, flag) in FLAGS {
         match &build[key] {
             Value::Bool(true) => arguments.push(flag.to_owned()),
@@ -100,7 +103,7 @@ fn ssh(key: &str) -> String {
 fn additional_context(project: &Project, context: &str) -> String {
     let Some(service) = context.strip_prefix("service:") else { return context.to_owned() };
     let spec = project.disabled.get(service).unwrap_or(&project.model["services"][service]);
-    format!("docker-image://{}", image_name(&project.name, service, spec))
+    format!("docker-image://{}", image_name(&project.name, service, skein_compose::model::Service::of(spec)))
 }
 
 /// Returns the value of `--secret`, a line of CSV.

@@ -50,7 +50,7 @@ pub async fn images(
     let (built, plain): (Vec<&str>, Vec<&str>) = wanted.iter().partition(|name| all[**name]["build"].is_object());
     let mut done = BTreeSet::new();
     for name in built.into_iter().chain(plain) {
-        let image = image_name(&project.name, name, &all[name]);
+        let image = image_name(&project.name, name, skein_compose::model::Service::of(&all[name]));
         if let Entry::Vacant(unknown) = ids.entry(image.clone()) {
             let place = || format!("{}: service {name:?}", project.position(&["services", name, "build"]));
             unknown.insert(builder.provide(name, &image, &mut done).await.with_context(place)?);
@@ -58,8 +58,12 @@ pub async fn images(
     }
     let mut by_service = BTreeMap::new();
     for (name, spec) in all.as_object().into_iter().flatten() {
-        by_service
-            .extend(ids.get(&image_name(&project.name, name, spec)).cloned().flatten().map(|id| (name.clone(), id)));
+        by_service.extend(
+            ids.get(&image_name(&project.name, name, skein_compose::model::Service::of(spec)))
+                .cloned()
+                .flatten()
+                .map(|id| (name.clone(), id)),
+        );
     }
     Ok(by_service)
 }
@@ -144,7 +148,7 @@ impl<'a> Builder<'a> {
     /// Makes sure that the caller's Docker has a service's image, after the images that it is built from.
     async fn make(&self, name: &'a str, done: &mut BTreeSet<&'a str>) -> anyhow::Result<()> {
         let (spec, is_new) = (self.spec(name), done.insert(name));
-        let image = image_name(&self.project.name, name, spec);
+        let image = image_name(&self.project.name, name, skein_compose::model::Service::of(spec));
         if !is_new || !spec["build"].is_object() {
             return Ok(());
         }

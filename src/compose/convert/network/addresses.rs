@@ -6,13 +6,13 @@
 use std::net::{IpAddr, Ipv4Addr};
 
 use ipnet::Ipv4Net;
-use serde_json::Value;
 
 use super::attachment::{Attachment, Network};
 use super::unsupported::is_supported_driver;
 use crate::convert::context::{Context, Service};
-use crate::convert::value::{entries, items, text};
+use crate::convert::value::{items, text};
 use crate::diagnostic::Error;
+use crate::model;
 
 /// The default ranges of pods and Services.
 const CLUSTER_RANGES: [Ipv4Net; 2] =
@@ -65,11 +65,11 @@ fn why_refused(cx: &Context<'_>, address: Ipv4Addr) -> Option<&'static str> {
 }
 
 fn lost_on_lan(cx: &Context<'_>, network: &Network<'_>) -> Option<String> {
-    let definition = &cx.project.model["networks"][network.key];
-    if definition["external"] == true {
+    let definition = cx.project.view().network(network.key);
+    if definition.external() {
         return Some(format!("does not answer on the LAN, as it would if {:?} were a macvlan network", network.key));
     }
-    (!is_supported_driver(text(&definition["driver"]))).then(|| "does not answer on the LAN".to_owned())
+    (!is_supported_driver(definition.driver())).then(|| "does not answer on the LAN".to_owned())
 }
 
 fn lost_in_settings(cx: &Context<'_>, holder: &Service<'_>, address: &str) -> Option<String> {
@@ -96,14 +96,15 @@ fn lost_in_settings(cx: &Context<'_>, holder: &Service<'_>, address: &str) -> Op
 }
 
 /// Lists the texts that configure a service's program, each with its key or variable.
-fn settings<'a>(cx: &Context<'a>, spec: &'a Value) -> Vec<(&'a str, &'a str)> {
-    let mut all = entries(&spec["environment"]);
-    for key in ["entrypoint", "command", "dns", "extra_hosts"] {
-        all.extend(items(&spec[key]).iter().chain([&spec[key]]).map(|value| (key, value)));
+fn settings<'a>(cx: &Context<'a>, spec: model::Service<'a>) -> Vec<(&'a str, &'a str)> {
+    let mut all: Vec<_> = spec.environment().iter().map(|(name, value)| (name, text(value))).collect();
+    for (key, words) in [("entrypoint", spec.entrypoint()), ("command", spec.command()), ("dns", spec.dns())] {
+        all.extend(items(words).iter().chain([words]).map(|word| (key, text(word))));
     }
-    let configs = &cx.project.model["configs"];
-    all.extend(items(&spec["configs"]).iter().map(|it| ("configs", &configs[text(&it["source"])]["content"])));
-    all.into_iter().map(|(key, value)| (key, text(value))).collect()
+    all.extend(spec.extra_hosts().map(|entry| ("extra_hosts", entry)));
+    let model = cx.project.view();
+    all.extend(spec.configs().filter_map(|it| Some(("configs", model.configs().get(it.source())?.content()?))));
+    all
 }
 
 fn mentions(text: &str, address: &str) -> bool {

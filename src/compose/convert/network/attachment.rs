@@ -2,8 +2,10 @@
 
 use serde_json::Value;
 
+use skein_object::typed::Entries;
+
 use crate::convert::names::{MAX_LABEL_BYTES, dns_label, with_digest};
-use crate::convert::value::{entries, text};
+use crate::model;
 use crate::project::Project;
 
 /// Prefix of the pod and Namespace labels that name a network.
@@ -12,7 +14,7 @@ const LABEL_PREFIX: &str = "network.skein.dev/";
 const BRIDGE: &str = "bridge";
 
 /// The meaning of a service's `network_mode` and `networks`.
-#[derive(Debug, PartialEq, Eq)]
+#[derive(Debug, PartialEq)]
 pub(super) enum Attachment<'a> {
     /// The node's own network.
     Host,
@@ -25,7 +27,7 @@ pub(super) enum Attachment<'a> {
 }
 
 /// One network of a service.
-#[derive(Debug, PartialEq, Eq)]
+#[derive(Debug, PartialEq)]
 pub(super) struct Network<'a> {
     /// Its key in the project's `networks`, if it is there.
     pub key: &'a str,
@@ -34,16 +36,20 @@ pub(super) struct Network<'a> {
     /// Whether it has no way out.
     pub is_internal: bool,
     /// The service's settings for it.
-    pub settings: &'a Value,
+    pub settings: model::Attachment<'a>,
 }
 
 impl<'a> Attachment<'a> {
     /// Reads the service `spec`.
-    pub fn of(project: &Project, spec: &'a Value) -> Self {
-        let plain =
-            |name: &str| Network { key: "", name: label_name(name), is_internal: false, settings: &Value::Null };
-        match text(&spec["network_mode"]) {
-            "" => Self::of_networks(project, &spec["networks"]),
+    pub fn of(project: &Project, spec: model::Service<'a>) -> Self {
+        let plain = |name: &str| Network {
+            key: "",
+            name: label_name(name),
+            is_internal: false,
+            settings: model::Attachment::of(&Value::Null),
+        };
+        match spec.network_mode() {
+            "" => Self::of_networks(project, spec.networks()),
             "host" => Self::Host,
             "none" => Self::None,
             "default" => Self::Networks(vec![plain(BRIDGE)]),
@@ -52,20 +58,20 @@ impl<'a> Attachment<'a> {
         }
     }
 
-    fn of_networks(project: &Project, listed: &'a Value) -> Self {
-        let mut listed = entries(listed);
+    fn of_networks(project: &Project, listed: Entries<'a, model::Attachment<'a>>) -> Self {
+        let mut listed: Vec<_> = listed.iter().collect();
         if listed.is_empty() {
-            listed.push(("default", &Value::Null));
+            listed.push(("default", model::Attachment::of(&Value::Null)));
         }
         let mut networks: Vec<Network<'a>> = Vec::new();
         for (key, settings) in listed {
-            let definition = &project.model["networks"][key];
-            let name = definition["name"].as_str().map_or_else(|| format!("{}_{key}", project.name), str::to_owned);
-            match (name.as_str(), text(&definition["driver"])) {
+            let definition = project.view().network(key);
+            let name = definition.name().map_or_else(|| format!("{}_{key}", project.name), str::to_owned);
+            match (name.as_str(), definition.driver()) {
                 ("host", _) | (_, "host") => return Self::Host,
                 ("none", _) | (_, "none" | "null") => {}
                 _ => {
-                    let is_internal = definition["internal"] == true || definition["internal"] == "true";
+                    let is_internal = definition.internal() == true || definition.internal() == "true";
                     networks.push(Network { key, name: label_name(&name), is_internal, settings });
                 }
             }
@@ -87,7 +93,7 @@ impl<'a> Attachment<'a> {
 impl Network<'_> {
     /// Returns the service's fixed address on this network, as it is written.
     pub fn address(&self) -> Option<&str> {
-        self.settings["ipv4_address"].as_str().filter(|address| !address.is_empty())
+        Some(self.settings.ipv4_address()).filter(|address| !address.is_empty())
     }
 
     /// Returns the label of the pods and Namespaces on this network.

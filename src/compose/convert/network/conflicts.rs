@@ -5,13 +5,14 @@ use std::net::Ipv4Addr;
 
 use serde_json::Value;
 
+use skein_object::typed::{Metadata, Object, Pod, Service};
+
 use super::attachment::Attachment;
 use super::host_ports::node_with;
 use super::ports;
 use super::services::NODE_ADDRESSES;
 use crate::convert::names::{self, MANAGED_BY, MANAGER, PROJECT, SERVICE};
 use crate::convert::target::Target;
-use crate::convert::value::{entries, items, text};
 use crate::diagnostic::Error;
 use crate::project::Project;
 
@@ -25,7 +26,7 @@ use crate::project::Project;
 /// Names the first port that is taken, its line, and the project or object that has it.
 pub fn check_ports(project: &Project, target: &Target, existing: &[Value]) -> Result<(), Error> {
     let mut taken = Bindings::of_cluster(&names::namespace(&project.name), existing);
-    for (service, spec) in entries(&project.model["services"]) {
+    for (service, spec) in project.view().services().iter() {
         let attachment = Attachment::of(project, spec);
         if !attachment.has_way_out() && attachment != Attachment::Shared {
             continue;
@@ -59,47 +60,48 @@ struct Binding<'a> {
 
 enum Owner<'a> {
     Service(&'a str),
-    Object(&'a Value),
+    Object(Object<'a>),
 }
 
 impl<'a> Bindings<'a> {
     fn of_cluster(namespace: &str, existing: &'a [Value]) -> Self {
         let mut all = Self(BTreeMap::new());
         for object in existing {
-            let metadata = &object["metadata"];
-            let is_own = metadata["namespace"] == namespace && metadata["labels"][MANAGED_BY] == MANAGER;
-            let has_ended = matches!(text(&object["status"]["phase"]), "Succeeded" | "Failed");
-            if !is_own && !has_ended && metadata["deletionTimestamp"].is_null() {
-                all.add_service(object);
-                all.add_pod(object);
+            let metadata = Metadata::of_object(object);
+            let is_own = metadata.namespace() == namespace && metadata.label(MANAGED_BY) == Some(MANAGER);
+            if !is_own && !Pod::of(object).is_finished() && !metadata.is_terminating() {
+                all.add_service(Service::of(object));
+                all.add_pod(Pod::of(object));
             }
         }
         all
     }
 
-    fn add_service(&mut self, service: &'a Value) {
-        let is_on_nodes = service["metadata"]["annotations"][NODE_ADDRESSES] == "true"
-            || items(&service["status"]["conditions"]).iter().any(|condition| condition["reason"] == "NodeAddresses");
-        for port in items(&service["spec"]["ports"]) {
-            self.add(service, port, "nodePort", "");
-            if is_on_nodes && service["spec"]["type"] == "LoadBalancer" {
-                self.add(service, port, "port", "");
+    fn add_service(&mut self, service: Service<'a>) {
+        let is_on_nodes = service.metadata().annotation(NODE_ADDRESSES) == Some("true")
+            || service.status().conditions().any(|condition| condition.reason() == "NodeAddresses");
+        for port in service.spec().ports() {
+            let mut add = |number, address| self.add(service.json(), port.protocol(), number, address);
+            add(port.node_port(), "");
+            if is_on_nodes && service.spec().kind() == "LoadBalancer" {
+                add(port.port(), "");
             }
-            items(&service["spec"]["externalIPs"]).iter().for_each(|ip| self.add(service, port, "port", text(ip)));
+            service.spec().external_ips().for_each(|ip| add(port.port(), ip));
         }
     }
 
-    fn add_pod(&mut self, pod: &'a Value) {
-        for container in ["initContainers", "containers"].iter().flat_map(|list| items(&pod["spec"][list])) {
-            items(&container["ports"]).iter().for_each(|port| self.add(pod, port, "hostPort", text(&port["hostIP"])));
+    fn add_pod(&mut self, pod: Pod<'a>) {
+        for port in pod.spec().all_containers().flat_map(|container| container.ports()) {
+            self.add(pod.json(), port.protocol(), port.host_port(), port.host_ip());
         }
     }
 
-    fn add(&mut self, object: &'a Value, port: &Value, field: &str, address: &str) {
-        let Some(number) = port[field].as_u64().filter(|_| port["protocol"] != "SCTP") else { return };
+    fn add(&mut self, object: &'a Value, protocol: &str, number: Option<u64>, address: &str) {
+        let Some(number) = number.filter(|_| protocol != "SCTP") else { return };
         let address = address.parse().ok().filter(|address: &Ipv4Addr| !address.is_unspecified());
-        let binding = Binding { address, node: object["spec"]["nodeName"].as_str(), owner: Owner::Object(object) };
-        self.0.entry((port["protocol"] == "UDP", number)).or_default().push(binding);
+        let binding =
+            Binding { address, node: Pod::of(object).spec().node_name(), owner: Owner::Object(Object::of(object)) };
+        self.0.entry((protocol == "UDP", number)).or_default().push(binding);
     }
 }
 
@@ -117,15 +119,16 @@ impl Owner<'_> {
             Self::Service(name) => return format!("service {name:?} of this project"),
             Self::Object(object) => object,
         };
-        let (metadata, namespace) = (&object["metadata"], text(&object["metadata"]["namespace"]));
-        if metadata.is_null() {
+        let (metadata, namespace) = (object.metadata(), object.metadata().namespace());
+        if metadata.json().is_null() {
             return "a Service or pod outside this project".to_owned();
         }
-        let Some(service) = metadata["labels"][SERVICE].as_str() else {
-            return format!("{} {namespace}/{}", text(&object["kind"]), text(&metadata["name"]));
+        let Some(service) = metadata.label(SERVICE) else {
+            return format!("{} {namespace}/{}", object.kind(), metadata.name());
         };
-        let found = existing.iter().find(|it| it["kind"] == "Namespace" && it["metadata"]["name"] == namespace);
-        let project = found.and_then(|found| found["metadata"]["annotations"][PROJECT].as_str());
+        let found =
+            existing.iter().map(Object::of).find(|it| it.kind() == "Namespace" && it.metadata().name() == namespace);
+        let project = found.and_then(|found| found.metadata().annotation(PROJECT));
         format!("service {service:?} of project {:?}", project.unwrap_or(namespace))
     }
 }

@@ -19,9 +19,11 @@ mod unsupported;
 
 use serde_json::Value;
 
+use skein_object::typed::Object;
+
 use super::context::{Context, Pod, Service};
 use super::names::{MAX_LABEL_BYTES, Names};
-use super::value::{entries, items, text};
+use super::value::items;
 use crate::diagnostic::Error;
 use attachment::Attachment;
 
@@ -37,7 +39,7 @@ const MAX_ENTRIES: usize = 1_000;
 /// Fails if the project has a port or an address twice, or a service has too many ports or names.
 pub fn namespace(cx: &mut Context<'_>, namespace: &mut Value) -> Result<(), Error> {
     cx.services.iter().try_for_each(|service| check_size(cx, service))?;
-    for spec in cx.services.iter().map(|service| service.spec).chain(cx.project.disabled.values()) {
+    for spec in cx.all_specs() {
         for network in Attachment::of(cx.project, spec).networks() {
             namespace["metadata"]["labels"][network.label()] = "true".into();
         }
@@ -48,8 +50,9 @@ pub fn namespace(cx: &mut Context<'_>, namespace: &mut Value) -> Result<(), Erro
 }
 
 fn check_size(cx: &Context<'_>, Service { name, spec, .. }: &Service<'_>) -> Result<(), Error> {
-    let aliases = entries(&spec["networks"]).into_iter().map(|(_, network)| 1 + items(&network["aliases"]).len());
-    let others = ["links", "external_links", "extra_hosts", "dns_opt"].map(|key| items(&spec[key]).len());
+    let aliases = spec.networks().iter().map(|(_, network)| 1 + network.aliases().len());
+    let others =
+        [spec.links().len(), spec.external_links().len(), spec.extra_hosts().len(), items(spec.dns_opt()).len()];
     let count: usize = aliases.chain(others).sum();
     if count > MAX_ENTRIES {
         let subject = format!("service {name:?}: networks, aliases, links and extra_hosts");
@@ -84,9 +87,9 @@ pub fn pod<'a>(cx: &mut Context<'a>, pod: &mut Pod<'a>) -> Result<(), Error> {
 /// Fails if a port is not valid.
 pub fn objects(cx: &mut Context<'_>, gateway_ports: &[Vec<u16>]) -> Result<(), Error> {
     let mut taken = Names::default();
-    let existing = cx.objects.iter().filter(|object| object["kind"] == "Service");
+    let existing = cx.objects.iter().map(Object::of).filter(|object| object.kind() == "Service");
     let labels = cx.services.iter().map(|service| service.label.as_str());
-    for name in labels.chain(existing.map(|object| text(&object["metadata"]["name"]))) {
+    for name in labels.chain(existing.map(|object| object.metadata().name())) {
         taken.take(name, name, MAX_LABEL_BYTES);
     }
     let mut groups = vec![(Vec::new(), Vec::new()); cx.services.len()];

@@ -2,13 +2,12 @@
 
 use std::net::{IpAddr, Ipv4Addr};
 
-use serde_json::Value;
-
 use super::attachment::Attachment;
 use crate::convert::context::Service;
 use crate::convert::names::digest;
-use crate::convert::value::{items, scalar, text};
+use crate::convert::value::scalar;
 use crate::diagnostic::{Error, Position};
+use crate::model;
 use crate::project::Project;
 
 /// Maximum number of ports that one service publishes. Each is a socket and a firewall rule on every node.
@@ -67,8 +66,12 @@ pub(super) fn of_pod<'a>(
 }
 
 /// Returns the ports that a service lists, without those that are redundant or [unsupported](why_unsupported).
-pub(super) fn of_service<'a>(project: &Project, service: &'a str, spec: &Value) -> Result<Vec<Port<'a>>, Error> {
-    let listed = items(&spec["ports"]);
+pub(super) fn of_service<'a>(
+    project: &Project,
+    service: &'a str,
+    spec: model::Service<'_>,
+) -> Result<Vec<Port<'a>>, Error> {
+    let listed = spec.ports();
     if listed.len() > MAX_PORTS {
         let message = format!(
             "service {service:?}: ports has {} ports, and at most {MAX_PORTS} can be published; use network_mode: host",
@@ -77,10 +80,10 @@ pub(super) fn of_service<'a>(project: &Project, service: &'a str, spec: &Value) 
         return Err(Error::new(project.position(&["services", service, "ports"]), message));
     }
     let mut ports: Vec<Port<'a>> = Vec::new();
-    for (index, entry) in listed.iter().enumerate().filter(|(_, entry)| why_unsupported(entry).is_none()) {
+    for (index, entry) in listed.enumerate().filter(|(_, entry)| why_unsupported(*entry).is_none()) {
         let port = parse(project, service, index, entry).map_err(|key| {
             let at = project.position(&["services", service, "ports", &index.to_string()]);
-            Error::new(at, format!("service {service:?}: ports has the invalid {key} {:?}", scalar(&entry[key])))
+            Error::new(at, format!("service {service:?}: ports has the invalid {key} {:?}", scalar(&entry.json()[key])))
         })?;
         if !ports.iter().any(|known| known.covers(&port)) {
             ports.retain(|known| !port.covers(known));
@@ -91,32 +94,37 @@ pub(super) fn of_service<'a>(project: &Project, service: &'a str, spec: &Value) 
 }
 
 /// Returns the reason why an entry of `ports` is not published, if there is one.
-pub(super) fn why_unsupported(entry: &Value) -> Option<&'static str> {
-    if !matches!(&*text(&entry["protocol"]).to_ascii_lowercase(), "" | "tcp" | "udp") {
+pub(super) fn why_unsupported(entry: model::Port<'_>) -> Option<&'static str> {
+    if !matches!(&*entry.protocol().to_ascii_lowercase(), "" | "tcp" | "udp") {
         return Some("only TCP and UDP are forwarded");
     }
     let is_specific = |address: IpAddr| address.is_ipv6() && !address.is_loopback() && !address.is_unspecified();
     host_address(entry).is_some_and(is_specific).then_some("the cluster has no IPv6")
 }
 
-fn host_address(entry: &Value) -> Option<IpAddr> {
-    match text(&entry["host_ip"]).trim_matches(['[', ']']) {
+fn host_address(entry: model::Port<'_>) -> Option<IpAddr> {
+    match entry.host_ip().trim_matches(['[', ']']) {
         "" => Some(Ipv4Addr::UNSPECIFIED.into()),
         address => address.parse().ok().map(|address: IpAddr| address.to_canonical()),
     }
 }
 
 /// Fails with the key whose value is not valid.
-fn parse<'a>(project: &Project, service: &'a str, index: usize, entry: &Value) -> Result<Port<'a>, &'static str> {
-    let protocol = if text(&entry["protocol"]).eq_ignore_ascii_case("udp") { "UDP" } else { "TCP" };
-    let target: u16 = scalar(&entry["target"]).parse().ok().filter(|port| *port != 0).ok_or("target")?;
+fn parse<'a>(
+    project: &Project,
+    service: &'a str,
+    index: usize,
+    entry: model::Port<'_>,
+) -> Result<Port<'a>, &'static str> {
+    let protocol = if entry.protocol().eq_ignore_ascii_case("udp") { "UDP" } else { "TCP" };
+    let target: u16 = scalar(entry.target()).parse().ok().filter(|port| *port != 0).ok_or("target")?;
     let address = match host_address(entry).ok_or("host_ip")? {
         address if address.is_unspecified() => None,
         IpAddr::V4(address) => Some(address),
         IpAddr::V6(_) => Some(Ipv4Addr::LOCALHOST),
     };
     // Docker takes the first free port of a range.
-    let published = match scalar(&entry["published"]).as_str() {
+    let published = match scalar(entry.published()).as_str() {
         "" | "0" => address.map(|_| chosen_port(&format!("{}/{service}", project.name), target)),
         range => Some(range.split('-').next().and_then(|first| first.parse().ok()).ok_or("published")?),
     };

@@ -26,8 +26,8 @@ pub(super) fn configure<'a>(cx: &mut Context<'a>, pod: &mut Pod<'a>, attachment:
     let is_host = *attachment == Attachment::Host;
     let mut links = Map::new();
     for member in pod.members.clone() {
-        for link in ["links", "external_links"].iter().flat_map(|key| items(&member.spec[key])) {
-            if let Some((name, alias)) = text(link).split_once(':').filter(|(name, alias)| name != alias) {
+        for link in member.spec.links().chain(member.spec.external_links()) {
+            if let Some((name, alias)) = link.split_once(':').filter(|(name, alias)| name != alias) {
                 links.insert(alias.to_ascii_lowercase(), name.trim_start_matches('/').into());
             }
         }
@@ -58,7 +58,7 @@ fn add_extra_hosts(
     is_host: bool,
     links: &mut Map<String, Value>,
 ) {
-    for entry in items(&service.spec["extra_hosts"]).iter().map(text) {
+    for entry in service.spec.extra_hosts() {
         let (name, value) = entry.split_once('=').or_else(|| entry.split_once(':')).unwrap_or((entry, ""));
         let name = name.trim_end_matches('.').to_ascii_lowercase();
         let value = if is_host && value == HOST_GATEWAY { "127.0.0.1" } else { value.trim_matches(['[', ']']) };
@@ -91,7 +91,7 @@ fn add_host_alias(aliases: &mut Value, address: IpAddr, name: String) {
 fn set_servers(cx: &mut Context<'_>, pod: &mut Pod<'_>, attachment: &Attachment<'_>) -> bool {
     let (name, is_on_network) = (pod.owner.name, !attachment.networks().is_empty());
     let mut servers = Vec::new();
-    for server in strings(&pod.owner.spec["dns"]) {
+    for server in strings(pod.owner.spec.dns()) {
         let path = ["services", name, "dns"];
         match server.parse::<IpAddr>() {
             Ok(address) if servers.len() + usize::from(is_on_network) < MAX_SERVERS => {
@@ -119,7 +119,7 @@ fn set_servers(cx: &mut Context<'_>, pod: &mut Pod<'_>, attachment: &Attachment<
 
 fn set_search_and_options(cx: &mut Context<'_>, pod: &mut Pod<'_>, attachment: &Attachment<'_>) {
     let Service { name, spec, .. } = pod.owner;
-    for domain in strings(&spec["dns_search"]) {
+    for domain in strings(spec.dns_search()) {
         match domain.trim_end_matches('.').to_ascii_lowercase() {
             empty if empty.is_empty() => {}
             valid if is_dns_name(&valid) => push(&mut pod.spec["dnsConfig"]["searches"], valid.into()),
@@ -129,7 +129,7 @@ fn set_search_and_options(cx: &mut Context<'_>, pod: &mut Pod<'_>, attachment: &
             }
         }
     }
-    let mut options = strings(&spec["dns_opt"]);
+    let mut options = strings(spec.dns_opt());
     // With the usual 5, a name such as example.com is tried in every search domain first, which Docker never does.
     if !attachment.networks().is_empty() && !options.iter().any(|option| option.starts_with("ndots:")) {
         options.push("ndots:1");
@@ -145,7 +145,7 @@ fn set_search_and_options(cx: &mut Context<'_>, pod: &mut Pod<'_>, attachment: &
 
 fn set_hostname(cx: &mut Context<'_>, pod: &mut Pod<'_>) {
     let Service { name, spec, label, .. } = pod.owner;
-    let (key, wanted) = match (text(&spec["hostname"]), text(&spec["domainname"])) {
+    let (key, wanted) = match (spec.hostname(), spec.domainname()) {
         ("", "") => return,
         (host, "") => ("hostname", host.to_owned()),
         ("", domain) => ("domainname", format!("{label}.{domain}")),
@@ -157,7 +157,7 @@ fn set_hostname(cx: &mut Context<'_>, pod: &mut Pod<'_>) {
         given = dns_label(wanted.split('.').next().unwrap_or_default(), MAX_LABEL_BYTES);
     }
     // The container option carries the exact name, so the pod's field matters only for the domain.
-    let is_exact = exact_hostname(spec).is_some();
+    let is_exact = exact_hostname(*spec).is_some();
     if !is_kept && (!is_exact || key == "domainname") {
         let message = format!("service {name:?}: {key} gives {wanted:?}, which a pod cannot have; it gets {given:?}");
         cx.warn(&["services", name, key], message);

@@ -2,6 +2,8 @@
 
 use serde_json::{Map, Value, json};
 
+use skein_object::typed::ServicePort;
+
 use super::attachment::Attachment;
 use super::ports::{self, Port};
 use crate::convert::context::{Context, Service};
@@ -27,10 +29,10 @@ pub(super) fn add_headless(cx: &mut Context<'_>, members: &[&Service<'_>], taken
     if attachment.networks().is_empty() {
         return;
     }
-    let aliases = attachment.networks().iter().flat_map(|network| items(&network.settings["aliases"]));
-    let further = members.iter().map(|member| &member.spec["container_name"]).chain(aliases);
+    let aliases = attachment.networks().iter().flat_map(|network| network.settings.aliases());
+    let further = members.iter().filter_map(|member| member.spec.container_name()).chain(aliases);
     let mut names: Vec<String> = members.iter().map(|member| member.label.clone()).collect();
-    for name in further.map(|name| text(name).to_ascii_lowercase()).filter(|name| is_service_name(name)) {
+    for name in further.map(str::to_ascii_lowercase).filter(|name| is_service_name(name)) {
         if !names.contains(&name) && taken.take(&name, &name, MAX_LABEL_BYTES) == name {
             names.push(name);
         }
@@ -51,7 +53,7 @@ pub(super) fn add_names(
 ) {
     let (common, mut by_network) = (common_names(cx, members), Map::new());
     for network in attachment.networks() {
-        let aliases = items(&network.settings["aliases"]).iter().map(|alias| text(alias).to_ascii_lowercase());
+        let aliases = network.settings.aliases().map(str::to_ascii_lowercase);
         let known = by_network.get(&network.name).map_or(&[][..], items).iter().map(|name| text(name).to_owned());
         let mut names: Vec<String> = common.iter().cloned().chain(aliases).chain(known).collect();
         names.retain(|name| !name.is_empty());
@@ -79,13 +81,13 @@ pub(super) fn add_names(
 fn common_names(cx: &Context<'_>, members: &[&Service<'_>]) -> Vec<String> {
     let mut names = Vec::new();
     for Service { name, spec, .. } in members {
-        let (hostname, domain) = (text(&spec["hostname"]), text(&spec["domainname"]));
-        names.extend([name, hostname, text(&spec["container_name"])].map(str::to_owned));
+        let (hostname, domain) = (spec.hostname(), spec.domainname());
+        names.extend([name, hostname, spec.container_name().unwrap_or_default()].map(str::to_owned));
         if !hostname.is_empty() && !domain.is_empty() {
             names.push(format!("{hostname}.{domain}"));
         }
-        if text(&spec["container_name"]).is_empty() {
-            let written = || integer(&spec["scale"]).or_else(|| integer(&spec["deploy"]["replicas"]));
+        if spec.container_name().is_none() {
+            let written = || integer(spec.scale()).or_else(|| integer(spec.deploy().replicas()));
             let replicas = cx.target.scale.get(*name).map(|count| i64::from(*count)).or_else(written).unwrap_or(1);
             names.extend((1..=replicas.min(MAX_NUMBERED_NAMES)).map(|n| format!("{}-{name}-{n}", cx.project.name)));
         }
@@ -132,7 +134,7 @@ fn with_ports<'a>(
     for port in ports.filter(|port| port.published.is_some() == has_number) {
         let number = port.published.unwrap_or(port.target);
         let name = format!("{}-{number}", port.protocol.to_ascii_lowercase());
-        if !entries.iter().any(|known: &Value| known["name"] == name) {
+        if !entries.iter().any(|known| ServicePort::of(known).name() == name) {
             entries.push(json!({ "name": name, "port": number, "targetPort": port.target, "protocol": port.protocol }));
         }
     }

@@ -7,6 +7,7 @@ use std::collections::BTreeMap;
 use serde_json::json;
 
 use super::*;
+use crate::convert::value::text;
 use crate::convert::{Conversion, Node, Target, convert};
 use crate::{Position, Project};
 

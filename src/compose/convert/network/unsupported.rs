@@ -1,22 +1,11 @@
 //! Warnings about network settings that have no equivalent.
 
-use serde_json::Value;
-
 use super::attachment::Attachment;
 use super::ports::why_unsupported;
 use crate::convert::context::{Context, Service};
-use crate::convert::value::{entries, is_set, items, scalar, text};
+use crate::convert::value::{is_set, scalar};
+use crate::model::Network;
 
-/// The keys of a service's network that have no effect, each with the reason.
-const ATTACHMENT_KEYS: [(&str, &str); 5] = [
-    ("ipv6_address", "the cluster has no IPv6"),
-    ("link_local_ips", "a pod has one address"),
-    ("mac_address", "a pod's MAC address is not fixed"),
-    ("interface_name", "a pod has one interface, eth0"),
-    ("driver_opts", "networks have no driver"),
-];
-/// The keys that only the service which owns a network namespace can set.
-const OWNER_KEYS: [&str; 5] = ["hostname", "domainname", "dns", "dns_search", "dns_opt"];
 /// The driver options that change nothing that a container relies on.
 const HARMLESS_OPTIONS: [&str; 2] = ["com.docker.network.bridge.name", "com.docker.network.driver.mtu"];
 /// The TCP ports that agents keep for themselves by default.
@@ -24,7 +13,7 @@ const AGENT_PORTS: [&str; 3] = ["6443", "7443", "7843"];
 
 /// Reports the project's networks and services.
 pub(super) fn report(cx: &mut Context<'_>) {
-    for (name, definition) in entries(&cx.project.model["networks"]) {
+    for (name, definition) in cx.project.view().networks().iter() {
         report_network(cx, name, definition);
     }
     for service in cx.services {
@@ -40,21 +29,21 @@ pub(super) fn is_supported_driver(driver: &str) -> bool {
     matches!(driver, "" | "bridge" | "overlay" | "default" | "host" | "none" | "null")
 }
 
-fn report_network(cx: &mut Context<'_>, name: &str, definition: &Value) {
+fn report_network(cx: &mut Context<'_>, name: &str, definition: Network<'_>) {
     let (path, subject) = (|key| ["networks", name, key], format!("network {name:?}:"));
-    let driver = text(&definition["driver"]);
+    let driver = definition.driver();
     if !is_supported_driver(driver) {
         let consequence = "its services get no address on the LAN; publish ports or use network_mode: host";
         cx.warn(&path("driver"), format!("{subject} driver {driver:?} has no equivalent, so {consequence}"));
     }
-    if definition["enable_ipv6"] == true || definition["enable_ipv4"] == false {
-        let key = if definition["enable_ipv6"] == true { "enable_ipv6" } else { "enable_ipv4" };
+    if definition.enable_ipv6() == Some(true) || definition.enable_ipv4() == Some(false) {
+        let key = if definition.enable_ipv6() == Some(true) { "enable_ipv6" } else { "enable_ipv4" };
         cx.warn(&path(key), format!("{subject} {key} has no effect: the cluster has only IPv4"));
     }
-    if entries(&definition["ipam"]).iter().any(|(_, value)| is_set(value) && *value != "default") {
+    if definition.ipam().iter().any(|(_, value)| is_set(value) && value != "default") {
         cx.note(&path("ipam"), format!("{subject} ipam has no effect: pods get addresses of the cluster's range"));
     }
-    for (option, _) in entries(&definition["driver_opts"]) {
+    for option in definition.driver_opts().keys() {
         let report = if HARMLESS_OPTIONS.contains(&option) { Context::note } else { Context::warn };
         report(cx, &path("driver_opts"), format!("{subject} driver_opts {option:?} has no effect"));
     }
@@ -64,30 +53,45 @@ fn report_mode(cx: &mut Context<'_>, service: &Service<'_>, attachment: &Attachm
     let Service { name, spec, .. } = service;
     let (path, is_owner) = (|key| ["services", name, key], cx.owner(service).name == *name);
     if is_owner && *attachment == Attachment::Shared {
-        let mode = text(&spec["network_mode"]);
+        let mode = spec.network_mode();
         let message = format!("network_mode {mode:?} names no service of this project, so it gets no network");
         cx.warn(&path("network_mode"), format!("service {name:?}: {message}"));
     }
-    for key in OWNER_KEYS.into_iter().filter(|key| is_set(&spec[key])) {
+    // Only the service that owns a network namespace can set these.
+    let owner_keys = [
+        ("hostname", !spec.hostname().is_empty()),
+        ("domainname", !spec.domainname().is_empty()),
+        ("dns", is_set(spec.dns())),
+        ("dns_search", is_set(spec.dns_search())),
+        ("dns_opt", is_set(spec.dns_opt())),
+    ];
+    for (key, _) in owner_keys.into_iter().filter(|(_, is_set)| *is_set) {
         if !is_owner {
             cx.warn(&path(key), format!("service {name:?}: {key} has no effect on another service's network"));
         } else if *attachment == Attachment::Host && key == "domainname" {
             cx.warn(&path(key), format!("service {name:?}: {key} has no effect on the host's network"));
         }
     }
-    if is_set(&spec["mac_address"]) {
+    if !spec.mac_address().is_empty() {
         let message = format!("service {name:?}: mac_address has no effect: a pod's MAC address is not fixed");
         cx.warn(&path("mac_address"), message);
     }
-    if spec["deploy"]["endpoint_mode"] == "dnsrr" {
+    if spec.deploy().endpoint_mode() == "dnsrr" {
         let message = format!("service {name:?}: deploy.endpoint_mode has no effect: a name has one balanced address");
         cx.note(&["services", name, "deploy", "endpoint_mode"], message);
     }
 }
 
 fn report_attachments(cx: &mut Context<'_>, Service { name, spec, .. }: &Service<'_>) {
-    for (network, settings) in entries(&spec["networks"]) {
-        for (key, reason) in ATTACHMENT_KEYS.iter().filter(|(key, _)| is_set(&settings[key])) {
+    for (network, settings) in spec.networks().iter() {
+        let ignored = [
+            ("ipv6_address", settings.ipv6_address().is_empty(), "the cluster has no IPv6"),
+            ("link_local_ips", settings.link_local_ips().is_empty(), "a pod has one address"),
+            ("mac_address", settings.mac_address().is_empty(), "a pod's MAC address is not fixed"),
+            ("interface_name", settings.interface_name().is_empty(), "a pod has one interface, eth0"),
+            ("driver_opts", settings.driver_opts().is_empty(), "networks have no driver"),
+        ];
+        for (key, _, reason) in ignored.into_iter().filter(|(_, is_empty, _)| !is_empty) {
             let message = format!("service {name:?}: {key} on network {network:?} has no effect: {reason}");
             cx.warn(&["services", name, "networks", network, key], message);
         }
@@ -95,7 +99,7 @@ fn report_attachments(cx: &mut Context<'_>, Service { name, spec, .. }: &Service
 }
 
 fn report_ports(cx: &mut Context<'_>, Service { name, spec, .. }: &Service<'_>, attachment: &Attachment<'_>) {
-    let ports = items(&spec["ports"]);
+    let ports = spec.ports();
     if !ports.is_empty() && !attachment.has_way_out() {
         let reason = match attachment {
             Attachment::Host => "it listens on its node directly",
@@ -104,13 +108,13 @@ fn report_ports(cx: &mut Context<'_>, Service { name, spec, .. }: &Service<'_>, 
         };
         return cx.note(&["services", name, "ports"], format!("service {name:?}: ports has no effect: {reason}"));
     }
-    for (index, port) in ports.iter().enumerate() {
-        let (index, published) = (index.to_string(), scalar(&port["published"]));
+    for (index, port) in ports.enumerate() {
+        let (index, published) = (index.to_string(), scalar(port.published()));
         let path = ["services", name, "ports", &index];
         if let Some(reason) = why_unsupported(port) {
-            let target = scalar(&port["target"]);
+            let target = scalar(port.target());
             cx.warn(&path, format!("service {name:?}: ports does not publish {target:?}: {reason}"));
-        } else if AGENT_PORTS.contains(&&*published) && port["protocol"] != "udp" {
+        } else if AGENT_PORTS.contains(&&*published) && port.protocol() != "udp" {
             let message = format!("ports publishes {published}, which stays closed on a node whose agent uses it");
             cx.warn(&path, format!("service {name:?}: {message}"));
         }

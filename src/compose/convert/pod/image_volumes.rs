@@ -7,16 +7,16 @@ use crate::convert::context::{Context, Pod, Service};
 use crate::convert::conversion::WorkloadKind;
 use crate::convert::names::digest;
 use crate::convert::report::warn;
-use crate::convert::settings::{KEY, REPLICATION, quantity};
+use crate::convert::settings::{REPLICATION, quantity};
 use crate::convert::value::{is_set, scalar};
 
 /// Returns the option `imageVolumes` of a service in `pod`.
 pub fn option(cx: &mut Context<'_>, service: &Service<'_>, pod: &Pod<'_>, kind: WorkloadKind) -> Value {
     // Such replicas have no number of their own, so two of them would write to one claim.
-    let is_unnumbered = kind == WorkloadKind::Job || is_set(&pod.owner.spec["deploy"]["update_config"]);
+    let is_unnumbered = kind == WorkloadKind::Job || is_set(pod.owner.spec.deploy().update_config().json());
     if is_unnumbered && pod.replicas > Some(1) {
         let (key, cause) = match kind {
-            WorkloadKind::Job if is_set(&service.spec["scale"]) => ("scale", "as a Job"),
+            WorkloadKind::Job if is_set(service.spec.scale()) => ("scale", "as a Job"),
             WorkloadKind::Job => ("deploy.replicas", "as a Job"),
             _ => ("deploy.update_config", "under update_config"),
         };
@@ -27,11 +27,11 @@ pub fn option(cx: &mut Context<'_>, service: &Service<'_>, pod: &Pod<'_>, kind: 
     }
     let image = process::image(cx, service) + cx.target.image_ids.get(service.name).map_or("", String::as_str);
     let mut option = json!({ "claim": service.label, "version": digest(image.as_bytes(), 8) });
-    let defaults = &cx.project.model[KEY];
-    for key in REPLICATION.into_iter().filter(|key| !scalar(&defaults[key]).is_empty()) {
-        option["replication"][key] = scalar(&defaults[key]).into();
+    let defaults = cx.project.view().settings();
+    for key in REPLICATION.into_iter().filter(|key| !scalar(&defaults.json()[key]).is_empty()) {
+        option["replication"][key] = scalar(&defaults.json()[key]).into();
     }
-    if let Some(size) = quantity(&defaults["size"]) {
+    if let Some(size) = quantity(defaults.size()) {
         option["size"] = size.into();
     }
     option

@@ -7,7 +7,7 @@ use crate::convert::conversion::{Condition, WorkloadKind};
 use crate::convert::report::{error, warn};
 use crate::convert::services::{dependencies, members, replicas};
 use crate::convert::settings::is_global;
-use crate::convert::value::{integer, is_set, push, scalar, text};
+use crate::convert::value::{integer, is_set, push, scalar};
 use crate::diagnostic::Error;
 
 /// The condition under which a container that has exited is started again.
@@ -23,10 +23,10 @@ pub enum Restart {
 
 /// Returns a service's restart policy. As in Compose, `deploy.restart_policy` wins over `restart`.
 pub fn restart(cx: &Context<'_>, service: &Service<'_>) -> Result<Restart, Error> {
-    let (policy, short) = (&service.spec["deploy"]["restart_policy"], scalar(&service.spec["restart"]));
-    let (condition, attempts) = match (policy["condition"].as_str(), short.split_once(':')) {
-        (None, _) if is_set(policy) && short.is_empty() => ("any", None),
-        (Some(condition), _) => (condition, integer(&policy["max_attempts"])),
+    let (policy, short) = (service.spec.deploy().restart_policy(), scalar(service.spec.restart()));
+    let (condition, attempts) = match (policy.condition(), short.split_once(':')) {
+        (None, _) if is_set(policy.json()) && short.is_empty() => ("any", None),
+        (Some(condition), _) => (condition, integer(policy.max_attempts())),
         (None, Some((condition, attempts))) => (condition, attempts.parse().ok()),
         (None, None) => (short.as_str(), None),
     };
@@ -46,13 +46,13 @@ pub fn kind(cx: &Context<'_>, owner: usize) -> WorkloadKind {
     let service = &cx.services[owner];
     let spec = service.spec;
     // Disabled services count, so that the kind does not depend on which services a command names.
-    let all = || cx.services.iter().map(|other| other.spec).chain(cx.project.disabled.values());
-    let is_awaited = |condition: &str| all().any(|other| other["depends_on"][service.name]["condition"] == condition);
-    let serves =
-        ["ports", "expose", "healthcheck"].iter().any(|key| is_set(&spec[key])) || is_awaited("service_healthy");
+    let awaiting = || cx.all_specs().filter_map(|other| other.depends_on().get(service.name));
+    let is_awaited = |condition: &str| awaiting().any(|dependency| dependency.condition() == condition);
+    let has_ports = !spec.ports().is_empty() || !spec.expose().is_empty();
+    let serves = has_ports || is_set(spec.healthcheck().json()) || is_awaited("service_healthy");
     let runs_once = is_awaited("service_completed_successfully")
-        || text(&spec["deploy"]["mode"]).ends_with("-job")
-        || spec["restart"] == "no" && !serves;
+        || spec.deploy().mode().ends_with("-job")
+        || spec.restart() == "no" && !serves;
     if is_global(service) {
         WorkloadKind::DaemonSet
     } else if runs_once && replicas(cx, service) > 0 && members(cx, owner).len() == 1 {
@@ -103,7 +103,7 @@ fn wait_for<'a>(cx: &mut Context<'a>, service: &Service<'a>, kinds: &[WorkloadKi
             entry["kind"] = kind.as_str().into();
             entry["name"] = owner.label.as_str().into();
         }
-        if dependency.spec["required"] == false {
+        if dependency.spec.required() == Some(false) {
             entry["optional"] = true.into();
         }
         push(&mut options["waitFor"], entry);

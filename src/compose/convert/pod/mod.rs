@@ -16,6 +16,7 @@ use super::services::{members, replicas};
 use super::storage::{Storage, Volumes};
 use super::value::{is_set, items, push, scalar, seconds};
 use crate::diagnostic::Error;
+use crate::model::Hook;
 
 /// Docker's time between the stop signal and SIGKILL.
 const DEFAULT_GRACE_SECONDS: f64 = 10.0;
@@ -57,7 +58,7 @@ pub fn build<'a>(
 
 fn empty<'a>(cx: &Context<'a>, owner: usize, kind: WorkloadKind) -> Pod<'a> {
     let (members, owner) = (members(cx, owner), &cx.services[owner]);
-    let grace = |member: &&Service<'_>| seconds(&member.spec["stop_grace_period"]).unwrap_or(DEFAULT_GRACE_SECONDS);
+    let grace = |member: &&Service<'_>| seconds(member.spec.stop_grace_period()).unwrap_or(DEFAULT_GRACE_SECONDS);
     let grace = members.iter().map(grace).fold(0.0, f64::max).ceil() as i32;
     let spec = json!({
         "automountServiceAccountToken": false,
@@ -87,7 +88,7 @@ fn pre_start(
     pod: &mut Pod<'_>,
     all_options: &mut Value,
 ) {
-    for (index, hook) in items(&service.spec["pre_start"]).iter().enumerate() {
+    for (index, hook) in service.spec.pre_start().enumerate() {
         let name = format!("{}-pre-{index}", service.label);
         let mut init = pick(container, &["image", "imagePullPolicy", "volumeMounts", "workingDir"]);
         let mut init_options = pick(options, &["seed", "files"]);
@@ -98,7 +99,7 @@ fn pre_start(
         push(&mut options["imageVolumes"]["shareWith"], name.as_str().into());
         init["name"] = name.as_str().into();
         hook_process(cx, service, hook, &mut init, &mut init_options);
-        if pod.replicas != Some(1) && !is_set(&hook["per_replica"]) {
+        if pod.replicas != Some(1) && !hook.per_replica() {
             warn(cx, service, "pre_start", "pre_start runs in every replica");
         }
         push(&mut pod.spec["initContainers"], init);
@@ -106,23 +107,23 @@ fn pre_start(
     }
 }
 
-fn hook_process(cx: &mut Context<'_>, service: &Service<'_>, hook: &Value, init: &mut Value, options: &mut Value) {
-    for (key, field) in [("image", "image"), ("working_dir", "workingDir")] {
-        if is_set(&hook[key]) {
-            init[field] = hook[key].clone();
+fn hook_process(cx: &mut Context<'_>, service: &Service<'_>, hook: Hook<'_>, init: &mut Value, options: &mut Value) {
+    for (value, field) in [(hook.image(), "image"), (hook.working_dir(), "workingDir")] {
+        if !value.is_empty() {
+            init[field] = value.into();
         }
     }
-    if is_set(&hook["command"]) {
-        init["args"] = process::escape_all(items(&hook["command"]));
+    if is_set(hook.command()) {
+        init["args"] = process::escape_all(items(hook.command()));
     }
     // Only a privileged container may have the service's shared mounts.
-    if is_set(&hook["privileged"]) || is_set(&service.spec["privileged"]) {
+    if hook.privileged() || service.spec.privileged() {
         init["securityContext"]["privileged"] = true.into();
     }
-    let mut variables = service.spec["environment"].as_object().cloned().unwrap_or_default();
-    variables.extend(hook["environment"].as_object().cloned().unwrap_or_default());
+    let mut variables = service.spec.environment().json().as_object().cloned().unwrap_or_default();
+    variables.extend(hook.environment().json().as_object().cloned().unwrap_or_default());
     process::environment(cx, service, &variables.into(), init);
-    security::user(&scalar(if is_set(&hook["user"]) { &hook["user"] } else { &service.spec["user"] }), init, options);
+    security::user(&scalar(if is_set(hook.user()) { hook.user() } else { service.spec.user() }), init, options);
 }
 
 fn pick(from: &Value, keys: &[&str]) -> Value {

@@ -2,11 +2,14 @@
 
 use serde_json::{Value, json};
 
+use skein_object::typed::{Container, List};
+
 use crate::convert::context::{Context, Service};
 use crate::convert::names::image_name;
 use crate::convert::report::{error, note, warn};
-use crate::convert::value::{entries, integer, is_set, items, push, scalar, seconds, text};
+use crate::convert::value::{entries, integer, items, push, scalar, seconds, text};
 use crate::diagnostic::Error;
+use crate::model::{self, Healthcheck, Hook};
 
 /// Docker's interval and timeout of a health check.
 const DEFAULT_HEALTH_SECONDS: f64 = 30.0;
@@ -16,7 +19,7 @@ pub fn container(cx: &mut Context<'_>, service: &Service<'_>, options: &mut Valu
     let spec = service.spec;
     let policy = pull_policy(cx, service);
     let mut container = json!({ "name": service.label, "image": image(cx, service), "imagePullPolicy": policy });
-    let image = text(&container["image"]);
+    let image = Container::of(&container).image();
     if image.contains(|c: char| !c.is_ascii_graphic())
         || image.ends_with([':', '/', '@'])
         || image.starts_with([':', '/'])
@@ -27,16 +30,19 @@ pub fn container(cx: &mut Context<'_>, service: &Service<'_>, options: &mut Valu
     if let Some(name) = exact_hostname(spec).filter(|_| cx.owner(service).name == service.name) {
         options["hostname"] = name.into();
     }
-    environment(cx, service, &spec["environment"], &mut container);
-    for (key, field) in [("working_dir", "workingDir"), ("stdin_open", "stdin"), ("tty", "tty")] {
-        if is_set(&spec[key]) {
-            container[field] = spec[key].clone();
+    environment(cx, service, spec.environment().json(), &mut container);
+    if !spec.working_dir().is_empty() {
+        container["workingDir"] = spec.working_dir().into();
+    }
+    for (is_on, field) in [(spec.stdin_open(), "stdin"), (spec.tty(), "tty")] {
+        if is_on {
+            container[field] = true.into();
         }
     }
     health_check(spec, &mut container, options);
-    for (key, field) in [("post_start", "postStart"), ("pre_stop", "preStop")] {
-        if is_set(&spec[key]) {
-            container["lifecycle"][field]["exec"]["command"] = hook_command(items(&spec[key]));
+    for (hooks, field) in [(spec.post_start(), "postStart"), (spec.pre_stop(), "preStop")] {
+        if !hooks.is_empty() {
+            container["lifecycle"][field]["exec"]["command"] = hook_command(hooks);
         }
     }
     logging(cx, service);
@@ -49,18 +55,16 @@ pub fn image(cx: &Context<'_>, service: &Service<'_>) -> String {
 }
 
 /// Returns a service's `hostname` if its container can have exactly that name.
-pub fn exact_hostname(spec: &Value) -> Option<&str> {
-    spec["hostname"]
-        .as_str()
-        .filter(|name| (1..=64).contains(&name.len()) && name.bytes().all(|c| c.is_ascii_graphic()))
+pub fn exact_hostname(spec: model::Service<'_>) -> Option<&str> {
+    Some(spec.hostname()).filter(|name| (1..=64).contains(&name.len()) && name.bytes().all(|c| c.is_ascii_graphic()))
 }
 
 fn pull_policy(cx: &mut Context<'_>, service: &Service<'_>) -> &'static str {
     // A built image is in no registry, and other nodes have to fetch it from their peers.
-    if !service.spec["build"].is_null() {
+    if service.spec.build().is_some() {
         return "IfNotPresent";
     }
-    match text(&service.spec["pull_policy"]) {
+    match service.spec.pull_policy() {
         "always" => "Always",
         "never" => "Never",
         "" | "missing" | "if_not_present" | "build" => "IfNotPresent",
@@ -74,7 +78,7 @@ fn pull_policy(cx: &mut Context<'_>, service: &Service<'_>) -> &'static str {
 
 /// As in Docker, a container's `command` replaces the image's ENTRYPOINT and drops its CMD.
 fn command(service: &Service<'_>, container: &mut Value, options: &mut Value) {
-    let (entrypoint, command) = (&service.spec["entrypoint"], items(&service.spec["command"]));
+    let (entrypoint, command) = (service.spec.entrypoint(), items(service.spec.command()));
     let is_cleared = entrypoint.as_array().is_some_and(|words| words.is_empty() || words[..] == [""]);
     if is_cleared && command.is_empty() {
         options["noEntrypoint"] = true.into();
@@ -119,21 +123,21 @@ pub fn escape_all(words: &[Value]) -> Value {
 }
 
 /// A health check is a readiness probe. The container options add the parts of Docker's timing that a probe lacks.
-fn health_check(spec: &Value, container: &mut Value, options: &mut Value) {
-    let check = &spec["healthcheck"];
-    let test = items(&check["test"]);
-    if is_set(&check["disable"]) || check["test"][0] == "NONE" {
+fn health_check(spec: model::Service<'_>, container: &mut Value, options: &mut Value) {
+    let check = spec.healthcheck();
+    let test = check.test().json();
+    if check.disable() || test.first().is_some_and(|form| form == "NONE") {
         return;
     }
     health_timing(check, options);
     let mut probe = json!({});
-    for (key, field) in [("interval", "periodSeconds"), ("timeout", "timeoutSeconds")] {
+    for (duration, field) in [(check.interval(), "periodSeconds"), (check.timeout(), "timeoutSeconds")] {
         let default = (test.len() > 1).then_some(DEFAULT_HEALTH_SECONDS);
-        if let Some(seconds) = positive_seconds(&check[key]).or(default) {
+        if let Some(seconds) = positive_seconds(duration).or(default) {
             probe[field] = (seconds.ceil() as i32).into();
         }
     }
-    if let Some(retries) = integer(&check["retries"]).filter(|retries| *retries > 0) {
+    if let Some(retries) = integer(check.retries()).filter(|retries| *retries > 0) {
         probe["failureThreshold"] = retries.min(i32::MAX.into()).into();
     }
     let Some((form, words)) = test.split_first().filter(|(_, words)| !words.is_empty()) else {
@@ -146,21 +150,21 @@ fn health_check(spec: &Value, container: &mut Value, options: &mut Value) {
 }
 
 /// A probe is expanded only against the container's own variables, so a shell's `$(...)` can mostly stay as it is.
-fn escape_probe(spec: &Value, command: Vec<Value>) -> Value {
+fn escape_probe(spec: model::Service<'_>, command: Vec<Value>) -> Value {
     let expands = |word: &str| {
         let mut names = word.split("$(").skip(1).filter_map(|rest| Some(rest.split_once(')')?.0));
-        word.contains("$$") || names.any(|name| !spec["environment"][name].is_null())
+        word.contains("$$") || names.any(|name| spec.environment().get(name).is_some())
     };
     if command.iter().map(text).any(expands) { escape_all(&command) } else { command.into() }
 }
 
-fn health_timing(check: &Value, options: &mut Value) {
-    for (key, field) in
-        [("interval", "intervalMs"), ("start_period", "startPeriodMs"), ("start_interval", "startIntervalMs")]
-    {
-        if let Some(seconds) =
-            positive_seconds(&check[key]).filter(|seconds| key != "interval" || seconds.fract() != 0.0)
-        {
+fn health_timing(check: Healthcheck<'_>, options: &mut Value) {
+    for (seconds, field) in [
+        (positive_seconds(check.interval()).filter(|seconds| seconds.fract() != 0.0), "intervalMs"),
+        (positive_seconds(check.start_period()), "startPeriodMs"),
+        (positive_seconds(check.start_interval()), "startIntervalMs"),
+    ] {
+        if let Some(seconds) = seconds {
             options["healthcheckTiming"][field] = ((seconds * 1000.0).round() as i32).max(1).into();
         }
     }
@@ -171,32 +175,33 @@ fn positive_seconds(duration: &Value) -> Option<f64> {
 }
 
 /// A container has one handler for each event, so several hooks, or one with its own surroundings, need a shell.
-fn hook_command(hooks: &[Value]) -> Value {
-    if let [hook] = hooks
-        && !is_set(&hook["environment"])
-        && !is_set(&hook["working_dir"])
+fn hook_command(hooks: List<'_, Hook<'_>>) -> Value {
+    if let [hook] = hooks.json()
+        && let hook = Hook::of(hook)
+        && hook.environment().is_empty()
+        && hook.working_dir().is_empty()
     {
-        return hook["command"].clone();
+        return hook.command().clone();
     }
     let quote = |word: &str| format!("'{}'", word.replace('\'', r"'\''"));
-    let step = |hook: &Value| {
+    let step = |hook: Hook<'_>| {
         let mut words = Vec::new();
-        if is_set(&hook["working_dir"]) {
-            words.push(format!("cd {} &&", quote(text(&hook["working_dir"]))));
+        if !hook.working_dir().is_empty() {
+            words.push(format!("cd {} &&", quote(hook.working_dir())));
         }
-        for (name, value) in entries(&hook["environment"]).into_iter().filter(|(_, value)| !value.is_null()) {
+        for (name, value) in hook.environment().iter().filter(|(_, value)| !value.is_null()) {
             words.push(format!("export {} &&", quote(&format!("{name}={}", scalar(value)))));
         }
-        words.extend(items(&hook["command"]).iter().map(|word| quote(&scalar(word))));
+        words.extend(items(hook.command()).iter().map(|word| quote(&scalar(word))));
         format!("({})", words.join(" "))
     };
-    json!(["/bin/sh", "-c", hooks.iter().map(step).collect::<Vec<_>>().join(" && ")])
+    json!(["/bin/sh", "-c", hooks.map(step).collect::<Vec<_>>().join(" && ")])
 }
 
 fn logging(cx: &mut Context<'_>, service: &Service<'_>) {
-    let logging = &service.spec["logging"];
-    match text(&logging["driver"]) {
-        "" | "json-file" | "local" if is_set(&logging["options"]) => {
+    let logging = service.spec.logging();
+    match logging.driver() {
+        "" | "json-file" | "local" if !logging.options().is_empty() => {
             let message = "logging.options is ignored: the node rotates the logs of all pods";
             note(cx, service, "logging.options", message);
         }

@@ -4,47 +4,49 @@ use serde_json::{Value, json};
 
 use crate::convert::context::Context;
 use crate::convert::settings::quantity;
-use crate::convert::value::{entries, integer, number};
+use crate::convert::value::{integer, number};
+use crate::model::Service;
 
 /// The default of `cpu_period`, in microseconds.
 const DEFAULT_CPU_PERIOD: f64 = 100_000.0;
 
 /// Sets the container's resources, and the container options for the limits that have no field.
-pub fn apply(spec: &Value, container: &mut Value, options: &mut Value) {
-    let (limits, reserved) = (&spec["deploy"]["resources"]["limits"], &spec["deploy"]["resources"]["reservations"]);
+pub fn apply(spec: Service<'_>, container: &mut Value, options: &mut Value) {
+    let (limits, reserved) = (spec.deploy().resources().limits(), spec.deploy().resources().reservations());
     let quota =
-        positive(&spec["cpu_quota"]).map(|quota| quota / positive(&spec["cpu_period"]).unwrap_or(DEFAULT_CPU_PERIOD));
-    let cpus = positive(&limits["cpus"]).or(positive(&spec["cpus"])).or(quota);
-    set(container, "cpu", cpus, positive(&reserved["cpus"]), millicores);
-    let memory = positive(&limits["memory"]).or(positive(&spec["mem_limit"]));
-    set(container, "memory", memory, positive(&reserved["memory"]), |bytes| quantity(&(bytes as u64).into()).into());
+        positive(spec.cpu_quota()).map(|quota| quota / positive(spec.cpu_period()).unwrap_or(DEFAULT_CPU_PERIOD));
+    let cpus = positive(limits.cpus()).or(positive(spec.cpus())).or(quota);
+    set(container, "cpu", cpus, positive(reserved.cpus()), millicores);
+    let memory = positive(limits.memory()).or(positive(spec.mem_limit()));
+    set(container, "memory", memory, positive(reserved.memory()), |bytes| quantity(&(bytes as u64).into()).into());
     // Of two values for one option, the later one wins.
     for (value, option) in [
-        (&spec["blkio_config"]["weight"], "blkioWeight"),
-        (&spec["cpu_shares"], "cpuShares"),
-        (&spec["mem_reservation"], "memoryReservation"),
-        (&spec["mem_swappiness"], "memorySwappiness"),
-        (&spec["memswap_limit"], "memorySwap"),
-        (&spec["oom_score_adj"], "oomScoreAdj"),
-        (&spec["pids_limit"], "pidsLimit"),
-        (&limits["pids"], "pidsLimit"),
+        (spec.blkio_config().weight(), "blkioWeight"),
+        (spec.cpu_shares(), "cpuShares"),
+        (spec.mem_reservation(), "memoryReservation"),
+        (spec.mem_swappiness(), "memorySwappiness"),
+        (spec.memswap_limit(), "memorySwap"),
+        (spec.oom_score_adj(), "oomScoreAdj"),
+        (spec.pids_limit(), "pidsLimit"),
+        (limits.pids(), "pidsLimit"),
     ] {
         if let Some(value) = integer(value).filter(|value| *value != 0) {
             options[option] = value.into();
         }
     }
-    for (name, limit) in entries(&spec["ulimits"]) {
-        let bound = |key: &str| integer(limit).or(integer(&limit[key])).unwrap_or_default();
-        options["ulimits"][name] = json!({ "soft": bound("soft"), "hard": bound("hard") });
+    for (name, limit) in spec.ulimits().iter() {
+        let bound = |own| integer(limit.json()).or(integer(own)).unwrap_or_default();
+        options["ulimits"][name] = json!({ "soft": bound(limit.soft()), "hard": bound(limit.hard()) });
     }
 }
 
 /// Gives a container Docker's default for each relative weight that another service sets. Against the defaults of a
 /// pod, a service with `cpu_shares: 512` would get more than the others instead of less.
 pub fn keep_ranking(cx: &Context<'_>, options: &mut Value) {
-    for (key, option, default) in [("cpu_shares", "cpuShares", 1024), ("oom_score_adj", "oomScoreAdj", 0)] {
-        let mut all = cx.services.iter().map(|service| service.spec).chain(cx.project.disabled.values());
-        if options.get(option).is_none() && all.any(|spec| positive(&spec[key]).is_some()) {
+    let has_shares = cx.all_specs().any(|spec| positive(spec.cpu_shares()).is_some());
+    let has_score = cx.all_specs().any(|spec| positive(spec.oom_score_adj()).is_some());
+    for (is_used, option, default) in [(has_shares, "cpuShares", 1024), (has_score, "oomScoreAdj", 0)] {
+        if is_used && options.get(option).is_none() {
             options[option] = default.into();
         }
     }

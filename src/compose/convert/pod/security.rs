@@ -5,23 +5,12 @@ use serde_json::{Value, json};
 use crate::convert::context::{Context, Service};
 use crate::convert::report::{error, warn};
 use crate::convert::services::referenced;
-use crate::convert::value::{entries, is_set, items, push, scalar, text};
+use crate::convert::value::{is_set, push, scalar};
 use crate::diagnostic::Error;
+use crate::model;
 
 /// Size limit of a seccomp profile's file. It travels in an annotation, and Docker's own has 14 KiB.
 const MAX_PROFILE_BYTES: usize = 128 << 10;
-
-/// The keys whose values are container options as they are.
-const OPTIONS: [(&str, &str); 8] = [
-    ("cgroup", "cgroup"),
-    ("cpuset", "cpuset"),
-    ("device_cgroup_rules", "deviceCgroupRules"),
-    ("devices", "devices"),
-    ("init", "init"),
-    ("oom_kill_disable", "oomKillDisable"),
-    ("runtime", "runtime"),
-    ("stop_signal", "stopSignal"),
-];
 
 /// Sets the container's security context, and the container options for what that has no field for.
 pub fn apply(
@@ -31,25 +20,36 @@ pub fn apply(
     options: &mut Value,
 ) -> Result<(), Error> {
     let spec = service.spec;
-    user(&scalar(&spec["user"]), container, options);
-    for (key, field) in [("privileged", "privileged"), ("read_only", "readOnlyRootFilesystem")] {
-        if is_set(&spec[key]) {
+    user(&scalar(spec.user()), container, options);
+    for (is_on, field) in [(spec.privileged(), "privileged"), (spec.read_only(), "readOnlyRootFilesystem")] {
+        if is_on {
             container["securityContext"][field] = true.into();
         }
     }
-    for (key, field) in [("cap_add", "add"), ("cap_drop", "drop")] {
-        for capability in items(&spec[key]) {
-            let name = text(capability).to_ascii_uppercase();
+    for (capabilities, field) in [(spec.cap_add(), "add"), (spec.cap_drop(), "drop")] {
+        for capability in capabilities {
+            let name = capability.to_ascii_uppercase();
             push(&mut container["securityContext"]["capabilities"][field], name.trim_start_matches("CAP_").into());
         }
     }
-    for index in 0..items(&spec["security_opt"]).len() {
-        security_option(cx, service, index, container, options)?;
+    for entry in spec.security_opt().enumerate() {
+        security_option(cx, service, entry, container, options)?;
     }
-    for (key, option) in OPTIONS.into_iter().filter(|(key, _)| is_set(&spec[key])) {
-        options[option] = without_extensions(&spec[key]);
+    for (option, value) in [
+        ("cgroup", spec.cgroup().into()),
+        ("cpuset", spec.cpuset().into()),
+        ("deviceCgroupRules", spec.device_cgroup_rules().json().into()),
+        ("devices", without_extensions(spec.devices().json())),
+        ("init", spec.init().into()),
+        ("oomKillDisable", spec.oom_kill_disable().into()),
+        ("runtime", spec.runtime().into()),
+        ("stopSignal", spec.stop_signal().into()),
+    ] {
+        if is_set(&value) {
+            options[option] = value;
+        }
     }
-    for group in items(&spec["group_add"]) {
+    for group in spec.group_add() {
         push(&mut options["groupAdd"], scalar(group).into());
     }
     sysctls(cx, service, options);
@@ -57,12 +57,12 @@ pub fn apply(
     Ok(())
 }
 
-fn without_extensions(value: &Value) -> Value {
-    let mut value = value.clone();
-    for item in value.as_array_mut().into_iter().flatten().filter_map(Value::as_object_mut) {
+fn without_extensions(items: &[Value]) -> Value {
+    let mut items = items.to_vec();
+    for item in items.iter_mut().filter_map(Value::as_object_mut) {
         item.retain(|key, _| !key.starts_with("x-"));
     }
-    value
+    items.into()
 }
 
 /// Sets the user from Docker's `USER[:GROUP]`. The standard fields hold only numbers.
@@ -84,11 +84,10 @@ pub fn user(user: &str, container: &mut Value, options: &mut Value) {
 fn security_option(
     cx: &mut Context<'_>,
     service: &Service<'_>,
-    index: usize,
+    (index, option): (usize, &str),
     container: &mut Value,
     options: &mut Value,
 ) -> Result<(), Error> {
-    let option = text(&service.spec["security_opt"][index]);
     let (key, value) = option.split_once(['=', ':']).unwrap_or((option, "true"));
     let mut set = |field: &str, value: Value| container["securityContext"][field] = value;
     let is_on = ["1", "t", "T", "true", "True", "TRUE"].contains(&value);
@@ -96,7 +95,7 @@ fn security_option(
     let at = format!("security_opt.{index}");
     match (key, value) {
         // Kubernetes refuses this combination of fields.
-        ("no-new-privileges", _) if is_on && is_set(&service.spec["privileged"]) => {
+        ("no-new-privileges", _) if is_on && service.spec.privileged() => {
             push(&mut options["securityOpt"], key.into());
         }
         ("no-new-privileges", _) if is_on => set("allowPrivilegeEscalation", false.into()),
@@ -129,8 +128,8 @@ fn seccomp_profile(cx: &Context<'_>, file: &str) -> Result<Value, String> {
 }
 
 fn sysctls(cx: &mut Context<'_>, service: &Service<'_>, options: &mut Value) {
-    let is_host_network = cx.owner(service).spec["network_mode"] == "host";
-    for (name, value) in entries(&service.spec["sysctls"]) {
+    let is_host_network = cx.owner(service).spec.network_mode() == "host";
+    for (name, value) in service.spec.sysctls().iter() {
         if is_host_network && name.starts_with("net.") {
             warn(cx, service, "sysctls", &format!("the sysctl {name:?} is ignored on the host's network"));
         } else {
@@ -139,18 +138,18 @@ fn sysctls(cx: &mut Context<'_>, service: &Service<'_>, options: &mut Value) {
     }
 }
 
-/// Returns a service's requests for GPUs and similar devices.
-pub fn device_requests(spec: &Value) -> impl Iterator<Item = &Value> {
-    items(&spec["gpus"]).iter().chain(items(&spec["deploy"]["resources"]["reservations"]["devices"]))
-}
-
-fn gpus(spec: &Value, options: &mut Value) {
-    let fields = ["driver", "count", "deviceIds", "capabilities", "options"];
-    for request in device_requests(spec) {
+fn gpus(spec: model::Service<'_>, options: &mut Value) {
+    for request in spec.device_requests() {
         let mut gpu = json!({});
-        for (key, field) in ["driver", "count", "device_ids", "capabilities", "options"].into_iter().zip(fields) {
-            if is_set(&request[key]) {
-                gpu[field] = request[key].clone();
+        for (field, value) in [
+            ("driver", request.driver()),
+            ("count", request.count()),
+            ("deviceIds", request.device_ids()),
+            ("capabilities", request.capabilities()),
+            ("options", request.options()),
+        ] {
+            if is_set(value) {
+                gpu[field] = value.clone();
             }
         }
         push(&mut options["gpus"], gpu);
@@ -159,8 +158,10 @@ fn gpus(spec: &Value, options: &mut Value) {
 
 /// Sets the namespaces that a service shares with the host or with the other containers of its `pod`.
 pub fn namespaces(cx: &mut Context<'_>, service: &Service<'_>, pod: &mut Value, options: &mut Value) {
-    for key in ["pid", "ipc", "uts", "userns_mode"] {
-        let mode = text(&service.spec[key]);
+    let spec = service.spec;
+    for (key, mode) in
+        [("pid", spec.pid()), ("ipc", spec.ipc()), ("uts", spec.uts()), ("userns_mode", spec.userns_mode())]
+    {
         let is_in_pod = referenced(cx, mode).is_some_and(|other| other.owner == service.owner);
         match (key, mode) {
             (_, "" | "private") | ("ipc", "shareable") => {}

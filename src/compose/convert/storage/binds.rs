@@ -6,6 +6,8 @@ use std::path::{Path, PathBuf};
 
 use serde_json::{Value, json};
 
+use skein_object::typed::FromJson;
+
 use super::bundle::{Budget, Bundle, Stored, file_name};
 use super::claims::Claims;
 use super::host::{absolute, holds_data, is_relative, shown};
@@ -16,9 +18,10 @@ use crate::convert::conversion::{Import, Origin};
 use crate::convert::names::{MAX_LABEL_BYTES, dns_label, with_digest};
 use crate::convert::report::{error, note, warn};
 use crate::convert::settings::{KEY, chosen_node, host_node};
-use crate::convert::value::{entries, is_set, text};
+use crate::convert::value::is_set;
 use crate::diagnostic::Error;
 use crate::files::FileKind;
+use crate::model::Settings;
 
 /// The directories that well-known images only read, so that a mount there is configuration even without `:ro`.
 const CONFIG_TARGETS: &str = "/docker-entrypoint-initdb.d /docker-entrypoint.d /etc/alertmanager /etc/caddy \
@@ -71,13 +74,13 @@ fn chosen_roots(cx: &Context<'_>, mounts: &[Mount<'_>]) -> Result<Roots, Error> 
         for root in path.ancestors().filter(|root| may_hold_data && has_claim(cx, root)) {
             roots.entry(root.to_owned()).or_insert_with(|| json!({}));
         }
-        if let Some(settings) = mount.spec.get(KEY).or(mount.service.spec[KEY]["volumes"].get(&mount.target)) {
+        if let Some(settings) = mount.spec.claim_settings(mount.service.spec.settings(), &mount.target) {
             roots.insert(path.to_owned(), replicated(cx, settings));
         }
     }
-    let of_services = cx.services.iter().map(|service| (vec!["services", service.name], service.spec));
-    for (at, spec) in of_services.chain([(Vec::new(), &cx.project.model)]) {
-        for (key, settings) in entries(&spec[KEY]["volumes"]) {
+    let of_services = cx.services.iter().map(|service| (vec!["services", service.name], service.spec.settings()));
+    for (at, outer) in of_services.chain([(Vec::new(), cx.project.view().settings())]) {
+        for (key, settings) in outer.volumes().iter() {
             let root = absolute(cx.project, key);
             let is_own = |mount: &Mount<'_>| at.get(1) == Some(&mount.service.name) && mount.target == key;
             if mounts.iter().any(is_own) {
@@ -94,12 +97,13 @@ fn chosen_roots(cx: &Context<'_>, mounts: &[Mount<'_>]) -> Result<Roots, Error> 
 }
 
 /// A path that `x-skein` names has one replica unless a setting says otherwise.
-fn replicated(cx: &Context<'_>, settings: &Value) -> Value {
-    let mut settings = settings.clone();
-    if settings["copies"].is_null() {
-        settings["copies"] = cx.project.model[KEY].get("copies").cloned().unwrap_or(1.into());
+fn replicated(cx: &Context<'_>, settings: Settings<'_>) -> Value {
+    let mut completed = settings.json().clone();
+    if settings.copies().is_null() {
+        let default = cx.project.view().settings().copies();
+        completed["copies"] = if default.is_null() { 1.into() } else { default.clone() };
     }
-    settings
+    completed
 }
 
 /// Sorts the paths that have to leave the caller's machine into `bundles` and `roots`, where they have null settings.
@@ -160,20 +164,20 @@ fn check_node(cx: &Context<'_>, mount: &Mount<'_>, path: &Path) -> Result<(), Er
 
 /// Warns if a mount of the caller's `path` no longer shows the data that it had, as when `sudo` has changed `~`.
 fn warn_if_moved(cx: &mut Context<'_>, mount: &Mount<'_>, path: &Path) {
-    let entry = &cx.target.host_paths[mount.service.name];
-    let Some(earlier) = entry["mounts"][&mount.target]["path"].as_str().map(Path::new) else { return };
+    let entry = cx.target.remembered(mount.service.name);
+    let Some(earlier) = entry.mounts().get(&mount.target).and_then(|it| it.path()).map(Path::new) else { return };
     let now = match &mount.source {
         Source::Host(now) if now != earlier => format!("{now:?}"),
         Source::Claim { name, .. } if path != earlier || !is_local(cx, mount) => format!("the claim {name}"),
         _ => return,
     };
-    let (target, node) = (&mount.target, text(&entry["node"]));
+    let (target, node) = (&mount.target, entry.node());
     let message = format!("{target:?} is now {now}; its data so far stays in {earlier:?} on node {node}");
     warn(cx, mount.service, &mount.key, &message);
 }
 
 fn check_exists(cx: &Context<'_>, mount: &Mount<'_>, travels: bool) -> Result<(), Error> {
-    let is_required = mount.spec["bind"]["create_host_path"] == false && (travels || is_local(cx, mount));
+    let is_required = mount.spec.bind().create_host_path() == Some(false) && (travels || is_local(cx, mount));
     match host_path(mount).filter(|_| is_required).map(|path| (path, cx.files.metadata(path))) {
         Some((path, Err(why))) if why.kind() == io::ErrorKind::NotFound => Err(error(
             cx,
@@ -249,7 +253,7 @@ fn to_claim(
     let ((name, is_file), shown) = (claim_name(cx, root), shown(cx.project, root));
     let is_new = !cx.target.claims.contains(&name);
     // A mount is remembered as a host path until its copy has succeeded.
-    let is_uncopied = is_new || cx.target.host_paths[mount.service.name]["mounts"][&mount.target].is_object();
+    let is_uncopied = is_new || cx.target.remembered(mount.service.name).mounts().get(&mount.target).is_some();
     if is_uncopied && earlier_path(cx, mount).is_some() {
         let node = host_node(cx, mount.service).unwrap_or_default();
         let message = format!("the data of {shown:?} is on node {node}; run `up` there to copy it into a claim");
@@ -265,7 +269,7 @@ fn to_claim(
         };
         note(cx, mount.service, &mount.key, &format!("{shown:?} is the claim {name}, {start}"));
     }
-    claims.add(cx, &name, Origin::Path(root.to_owned()), &[settings], &Value::Null);
+    claims.add(cx, &name, Origin::Path(root.to_owned()), &[Settings::of(settings)], FromJson::from_json(&Value::Null));
     let inner = path.strip_prefix(root).unwrap_or(path).to_string_lossy().into_owned();
     mount.sub_path = if is_file { file_name(root) } else { inner };
     mount.source = Source::Claim { name: name.clone(), is_seeded: false };
@@ -280,7 +284,7 @@ fn to_files(cx: &mut Context<'_>, mount: &mut Mount<'_>, path: &Path, stored: &S
     }
     // Root owns the files, so a container that is known to run as another user needs them readable.
     let spec = mount.service.spec;
-    let readable = if is_set(&spec["user"]) || is_set(&spec["environment"]["PUID"]) { 0o444 } else { 0 };
+    let readable = if is_set(spec.user()) || spec.environment().get("PUID").is_some_and(is_set) { 0o444 } else { 0 };
     attach(mount, stored, &|own| own | readable);
 }
 

@@ -6,15 +6,17 @@ use std::path::PathBuf;
 use serde_json::{Value, json};
 
 use skein_object::claims::{DEFAULT_SIZE, ENFORCE_SIZE, anonymous_name};
+use skein_object::typed::Entries;
 
 use super::mount::{Source, clean_target};
 use crate::convert::context::{Context, Service};
 use crate::convert::conversion::{Claim, Origin};
 use crate::convert::labels::{add_labels, finish};
 use crate::convert::names::{KEEP, MAX_LABEL_BYTES, dns_label, with_digest};
-use crate::convert::settings::{KEY, REPLICATION, quantity};
+use crate::convert::settings::{REPLICATION, quantity};
 use crate::convert::target::Target;
-use crate::convert::value::{entries, is_set, scalar, text};
+use crate::convert::value::{entries, is_set, scalar};
+use crate::model::{Mount, Settings, Volume};
 
 /// The claims so far, by name.
 #[derive(Default)]
@@ -23,19 +25,27 @@ pub struct Claims(pub BTreeMap<String, Claim>);
 impl Claims {
     /// Adds a claim, unless it has been added. Each setting comes from the first of `settings` that has it, or else
     /// from the project's.
-    pub fn add(&mut self, cx: &mut Context<'_>, name: &str, origin: Origin, settings: &[&Value], labels: &Value) {
+    pub fn add(
+        &mut self,
+        cx: &mut Context<'_>,
+        name: &str,
+        origin: Origin,
+        settings: &[Settings<'_>],
+        labels: Entries<'_, &Value>,
+    ) {
         if self.0.contains_key(name) {
             return;
         }
-        let defaults = &cx.project.model[KEY];
-        let setting = |key: &str| settings.iter().chain([&defaults]).map(|of| &of[key]).find(|value| !value.is_null());
+        let defaults = cx.project.view().settings();
+        let setting =
+            |key: &str| settings.iter().chain([&defaults]).filter_map(|of| of.get(key)).find(|value| !value.is_null());
         let mut object = cx.object("v1", "PersistentVolumeClaim", name, None);
         let metadata = &mut object["metadata"];
         add_labels(metadata, labels);
         finish(metadata);
         let inherited = REPLICATION.into_iter().chain(["trash", "backup"]).filter_map(|key| Some((key, setting(key)?)));
         // At the top level, `rollback` is the default of services.
-        for (key, value) in inherited.chain(settings.iter().find_map(|of| Some(("rollback", of.get("rollback")?)))) {
+        for (key, value) in inherited.chain(settings.iter().find_map(|of| Some(("rollback", of.rollback()?)))) {
             metadata["annotations"][format!("skein.dev/{key}")] = scalar(value).into();
         }
         match &origin {
@@ -59,28 +69,27 @@ impl Claims {
     }
 
     /// Returns the source of the top-level volume `key`. `settings` are those of the mount.
-    pub fn named(&mut self, cx: &mut Context<'_>, key: &str, settings: &Value, is_seeded: bool) -> Source {
-        let volumes = &cx.project.model["volumes"];
+    pub fn named(&mut self, cx: &mut Context<'_>, key: &str, settings: Settings<'_>, is_seeded: bool) -> Source {
+        let (model, name) = (cx.project.view(), cx.project.view().volume(key).name());
         // Entries with the same `name` are one volume.
-        let is_same = |(_, other): &(&String, &Value)| is_set(&other["name"]) && other["name"] == volumes[key]["name"];
-        let key = volumes.as_object().into_iter().flatten().find(is_same).map_or(key, |(key, _)| key);
-        let volume = &volumes[key];
+        let first = model.volumes().iter().find(|(_, other)| !name.is_empty() && other.name() == name);
+        let (key, volume) = first.unwrap_or((key, model.volume(key)));
         if let Some(source) = driver_source(cx, key, volume) {
             return source;
         }
-        let (name, external) = (claim_name(cx.target, key, text(&volume["name"])), is_set(&volume["external"]));
+        let (name, external) = (claim_name(cx.target, key, volume.name()), volume.external());
         if external && !cx.target.claims.contains(&name) {
             let message = format!(
                 "volume {key:?}: an external volume is the claim {name} of this project alone, and starts empty unless \
                  `up --adopt` copies its data"
             );
             cx.warn(&["volumes", key, "external"], message);
-        } else if !cx.target.claims.contains(&name) && !text(&volume["name"]).starts_with(&cx.project.name) {
+        } else if !cx.target.claims.contains(&name) && !volume.name().starts_with(&cx.project.name) {
             let message = format!("volume {key:?} is the claim {name}, which other projects cannot share by its name");
             cx.note(&["volumes", key, "name"], message);
         }
-        let origin = Origin::Volume { key: key.to_owned(), name: text(&volume["name"]).to_owned(), external };
-        self.add(cx, &name, origin, &[&volume[KEY], settings], &volume["labels"]);
+        let origin = Origin::Volume { key: key.to_owned(), name: volume.name().to_owned(), external };
+        self.add(cx, &name, origin, &[volume.settings(), settings], volume.labels());
         Source::Claim { name, is_seeded }
     }
 
@@ -89,13 +98,13 @@ impl Claims {
         &mut self,
         cx: &mut Context<'_>,
         service: &Service<'_>,
-        mount: &Value,
-        settings: &Value,
+        mount: Mount<'_>,
+        settings: Settings<'_>,
     ) -> String {
-        let target = clean_target(text(&mount["target"]));
+        let target = clean_target(mount.target());
         let name = anonymous_name(&service.label, &target);
         let origin = Origin::Anonymous { service: service.name.to_owned(), target };
-        self.add(cx, &name, origin, &[settings], &mount["volume"]["labels"]);
+        self.add(cx, &name, origin, &[settings], mount.volume().labels());
         name
     }
 }
@@ -118,15 +127,15 @@ pub fn object_name(key: &str) -> String {
 }
 
 /// Returns the source that a volume's `driver_opts` describe, and warns about those that describe none.
-fn driver_source(cx: &mut Context<'_>, key: &str, volume: &Value) -> Option<Source> {
-    let (driver, options) = (text(&volume["driver"]), &volume["driver_opts"]);
-    let (device, flags) = (text(&options["device"]), text(&options["o"]));
+fn driver_source(cx: &mut Context<'_>, key: &str, volume: Volume<'_>) -> Option<Source> {
+    let (driver, options) = (volume.driver(), volume.driver_opts());
+    let (device, flags) = (options.device().unwrap_or_default(), options.flags());
     let flag = |name: &str| flags.split(',').find_map(|flag| flag.trim().strip_prefix(name));
     let (host, export) = device.rsplit_once(":/").unwrap_or(("", device.trim_start_matches('/')));
     let server = flag("addr=").unwrap_or(host);
-    let problem = match text(&options["type"]) {
+    let problem = match options.kind() {
         _ if !["", "local"].contains(&driver) => format!("the driver {driver:?} is not available"),
-        _ if entries(options).is_empty() => return None,
+        _ if entries(options.json()).is_empty() => return None,
         _ if flag("bind").or(flag("rbind")).is_some() && !device.is_empty() => {
             return Some(Source::Host(cx.project.dir.join(device).components().collect::<PathBuf>()));
         }
@@ -146,7 +155,7 @@ fn driver_source(cx: &mut Context<'_>, key: &str, volume: &Value) -> Option<Sour
         }
         kind => format!("driver_opts of the type {kind:?} cannot be mounted"),
     };
-    let at = if is_set(options) { "driver_opts" } else { "driver" };
+    let at = if is_set(options.json()) { "driver_opts" } else { "driver" };
     cx.warn(&["volumes", key, at], format!("volume {key:?}: {problem}, so it is an empty claim on a node's disk"));
     None
 }

@@ -7,23 +7,46 @@ use std::path::{Path, PathBuf};
 
 use serde_json::{Value, json};
 
+use skein_object::typed::{Entries, FromJson, PodSpec, Workload};
+
 use super::host::{absolute, holds_data, is_relative, shown};
 use super::mount::clean_target;
 use crate::convert::conversion::Conversion;
 use crate::convert::names::PINNED;
 use crate::convert::target::Target;
-use crate::convert::value::{entries, items, text};
+use crate::convert::value::entries;
+use crate::model::{Mount, Service};
 use crate::project::Project;
 
+skein_object::views! {
+    /// One service's entry in [`Target::host_paths`].
+    pub struct Remembered {
+        "node" => node: &'a str,
+        "mounts" => mounts: Entries<'a, RememberedPath<'a>>,
+    }
+
+    /// A host path relative to the project or to `~`, and as it is on the node.
+    pub struct RememberedPath {
+        "written" => written: &'a str,
+        "path" => path: Option<&'a str>,
+    }
+}
+
 impl Target {
+    /// Returns the entry of `service` in [`Self::host_paths`], which is empty if there is none.
+    pub(super) fn remembered(&self, service: &str) -> Remembered<'_> {
+        Remembered::of(&self.host_paths[service])
+    }
+
     /// Takes in an earlier result of [`Self::remember`]. A new service is pinned to the node that has its paths.
     pub fn recall(&mut self, project: &Project, host_paths: Value) {
-        let known = entries(&host_paths);
-        for (service, spec) in entries(&project.model["services"]) {
+        let known = Entries::<Remembered<'_>>::from_json(&host_paths);
+        for (service, spec) in project.view().services().iter() {
             let paths = declared_paths(project, spec);
-            let has_one = |entry: &&Value| paths.iter().any(|(_, path)| locate(project, entry, path).is_some());
-            if let Some(entry) = host_paths.get(service).or_else(|| known.iter().map(|it| it.1).find(has_one)) {
-                self.pinned.entry(service.to_owned()).or_insert_with(|| text(&entry["node"]).to_owned());
+            let has_one =
+                |entry: &Remembered<'_>| paths.iter().any(|(_, path)| locate(project, *entry, path).is_some());
+            if let Some(entry) = known.get(service).or_else(|| known.iter().map(|it| it.1).find(has_one)) {
+                self.pinned.entry(service.to_owned()).or_insert_with(|| entry.node().to_owned());
             }
         }
         self.host_paths = host_paths;
@@ -34,17 +57,17 @@ impl Target {
         let (mut known, mut placed) = (self.host_paths.as_object().cloned().unwrap_or_default(), Vec::new());
         for (service, converted) in &conversion.services {
             let is_workload =
-                |it: &&Value| it["kind"] == converted.kind.as_str() && it["metadata"]["name"] == converted.workload;
-            let Some(workload) = conversion.objects.iter().find(is_workload) else { continue };
+                |it: &Workload<'_>| it.kind() == converted.kind.as_str() && it.metadata().name() == converted.workload;
+            let Some(workload) = conversion.objects.iter().map(Workload::of).find(is_workload) else { continue };
             let mut mounts = json!({});
-            for (target, path) in declared_paths(project, &project.model["services"][service]) {
+            for (target, path) in declared_paths(project, project.view().service(service)) {
                 let written = portable(project, &path);
-                if let Some(path) = mounted(&workload["spec"]["template"]["spec"], &converted.container, &target) {
+                if let Some(path) = mounted(workload.pod_spec(), &converted.container, &target) {
                     mounts[target] = json!({ "written": written, "path": path });
                 }
                 placed.push(written);
             }
-            match workload["metadata"]["annotations"].get(PINNED) {
+            match workload.metadata().annotation(PINNED) {
                 Some(node) => known.insert(service.clone(), json!({ "node": node, "mounts": mounts })),
                 None => known.remove(service),
             };
@@ -53,7 +76,7 @@ impl Target {
         known.retain(|service, entry| {
             conversion.services.contains_key(service)
                 || project.disabled.contains_key(service)
-                || entries(&entry["mounts"]).iter().any(|(_, it)| !placed.iter().any(|path| it["written"] == *path))
+                || Remembered::of(entry).mounts().iter().any(|(_, it)| !placed.iter().any(|path| it.written() == path))
         });
         known.into()
     }
@@ -62,15 +85,15 @@ impl Target {
     pub(super) fn path_on(&self, node: &str, project: &Project, service: &str, path: &Path) -> Option<PathBuf> {
         let others = entries(&self.host_paths).into_iter().map(|(_, entry)| entry);
         let all = self.host_paths.get(service).into_iter().chain(others);
-        all.filter(|entry| entry["node"] == node).find_map(|entry| locate(project, entry, path))
+        all.map(Remembered::of).filter(|entry| entry.node() == node).find_map(|entry| locate(project, entry, path))
     }
 }
 
 /// Returns the place of `path` on the node of one service's entry, if it is in or above one of the entry's paths.
-fn locate(project: &Project, entry: &Value, path: &Path) -> Option<PathBuf> {
+fn locate(project: &Project, entry: Remembered<'_>, path: &Path) -> Option<PathBuf> {
     let wanted = PathBuf::from(portable(project, path));
-    entries(&entry["mounts"]).into_iter().find_map(|(_, mount)| {
-        let (written, there) = (Path::new(text(&mount["written"])), Path::new(text(&mount["path"])));
+    entry.mounts().iter().find_map(|(_, mount)| {
+        let (written, there) = (Path::new(mount.written()), Path::new(mount.path().unwrap_or_default()));
         match (wanted.strip_prefix(written), written.strip_prefix(&wanted)) {
             _ if there == path => Some(path.to_owned()),
             (Ok(below), _) if !below.starts_with("..") => Some(there.components().chain(below.components()).collect()),
@@ -88,20 +111,20 @@ fn portable(project: &Project, path: &Path) -> String {
 }
 
 /// Lists the paths with data that a service mounts, each after its place in the container.
-fn declared_paths(project: &Project, service: &Value) -> Vec<(String, PathBuf)> {
-    let declared = |mount: &Value| {
-        let source = mount["source"].as_str()?;
-        let device = project.model["volumes"][source]["driver_opts"]["device"].as_str();
-        let mut path = absolute(project, if mount["type"] == "bind" { source } else { device? });
-        path.extend(mount["volume"]["subpath"].as_str());
-        (holds_data(&path) || is_relative(project, &path)).then(|| (clean_target(text(&mount["target"])), path))
+fn declared_paths(project: &Project, service: Service<'_>) -> Vec<(String, PathBuf)> {
+    let declared = |mount: Mount<'_>| {
+        let source = Some(mount.source()).filter(|source| !source.is_empty())?;
+        let device = project.view().volume(source).driver_opts().device();
+        let mut path = absolute(project, if mount.kind() == "bind" { source } else { device? });
+        path.extend(Some(mount.volume().subpath()).filter(|inner| !inner.is_empty()));
+        (holds_data(&path) || is_relative(project, &path)).then(|| (clean_target(mount.target()), path))
     };
-    items(&service["volumes"]).iter().filter_map(declared).collect()
+    service.volumes().filter_map(declared).collect()
 }
 
 /// Returns the host path that a container of `pod` has at `target`.
-fn mounted<'a>(pod: &'a Value, container: &str, target: &str) -> Option<&'a str> {
-    let container = items(&pod["containers"]).iter().find(|candidate| candidate["name"] == container)?;
-    let mount = items(&container["volumeMounts"]).iter().find(|mount| mount["mountPath"] == target)?;
-    items(&pod["volumes"]).iter().find(|volume| volume["name"] == mount["name"])?["hostPath"]["path"].as_str()
+fn mounted<'a>(pod: PodSpec<'a>, container: &str, target: &str) -> Option<&'a str> {
+    let container = pod.containers().find(|candidate| candidate.name() == container)?;
+    let mount = container.volume_mounts().find(|mount| mount.mount_path() == target)?;
+    Some(pod.volumes().find(|volume| volume.name() == mount.name())?.host_path()?.path())
 }

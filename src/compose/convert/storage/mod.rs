@@ -12,6 +12,7 @@ mod volumes;
 
 pub use bundle::key as data_key;
 pub use claims::object_name;
+pub use history::{Remembered, RememberedPath};
 pub use mount::Source;
 pub use plan::Storage;
 pub use volumes::Volumes;

@@ -5,6 +5,7 @@ use std::path::PathBuf;
 use serde_json::Value;
 
 use crate::convert::context::Service;
+use crate::model;
 
 /// One mount of a container.
 #[derive(Clone, Debug)]
@@ -14,7 +15,7 @@ pub struct Mount<'a> {
     /// Its path below the service in the model, with dots.
     pub key: String,
     /// Its entry in the model.
-    pub spec: &'a Value,
+    pub spec: model::Mount<'a>,
     /// The absolute path in the container.
     pub target: String,
     /// Whether the container cannot write to it.
@@ -56,8 +57,8 @@ pub enum Source {
 
 impl<'a> Mount<'a> {
     /// Creates a mount of all of `source`. A relative `target` starts at the root.
-    pub fn new(service: &'a Service<'a>, key: String, spec: &'a Value, target: &str, source: Source) -> Self {
-        let (target, read_only) = (clean_target(target), spec["read_only"] == true);
+    pub fn new(service: &'a Service<'a>, key: String, spec: model::Mount<'a>, target: &str, source: Source) -> Self {
+        let (target, read_only) = (clean_target(target), spec.read_only());
         Self { service, key, spec, target, read_only, sub_path: String::new(), ownership: Value::Null, source }
     }
 }

@@ -5,6 +5,7 @@ use std::collections::BTreeMap;
 use serde_json::{Value, json};
 
 use skein_object::claims::WORLD_WRITABLE;
+use skein_object::typed::{Metadata, Object};
 
 use super::binds;
 use super::claims::Claims;
@@ -15,9 +16,10 @@ use crate::convert::context::{Context, Service};
 use crate::convert::conversion::{Claim, Import, Origin};
 use crate::convert::report::{error, warn};
 use crate::convert::services::{MAX_MOUNTS, referenced, replicas};
-use crate::convert::settings::{KEY, is_global};
-use crate::convert::value::{integer, is_set, items, text};
+use crate::convert::settings::is_global;
+use crate::convert::value::integer;
 use crate::diagnostic::Error;
+use crate::model::{self, Settings};
 
 /// The most mounts in a project.
 const MAX_PROJECT_MOUNTS: usize = 5_000;
@@ -37,8 +39,8 @@ impl<'a> Storage<'a> {
         let (mut all, mut claims, mut secrets) = (Vec::new(), Claims::default(), Secrets::default());
         for service in cx.services {
             all.extend(tmpfs_mounts(service));
-            for index in 0..items(&service.spec["volumes"]).len() {
-                all.extend(declared(cx, service, index, &mut claims)?);
+            for entry in service.spec.volumes().enumerate() {
+                all.extend(declared(cx, service, entry, &mut claims)?);
             }
             all.extend(secrets.mounts(cx, service)?);
             if all.len() > MAX_PROJECT_MOUNTS {
@@ -70,14 +72,14 @@ impl<'a> Storage<'a> {
         let mut users = BTreeMap::<&str, usize>::new();
         for mount in self.mounts.values().flatten() {
             if let Source::Claim { name, .. } = &mount.source {
-                *users.entry(name).or_default() += 1 + items(&mount.service.spec["pre_start"]).len();
+                *users.entry(name).or_default() += 1 + mount.service.spec.pre_start().len();
             }
         }
         for claim in self.claims.iter().filter(|claim| matches!(claim.origin, Origin::Path(_))) {
             users.remove(claim.name.as_str());
         }
-        for claim in cx.objects.iter_mut().filter(|object| object["kind"] == "PersistentVolumeClaim") {
-            if users.get(text(&claim["metadata"]["name"])) == Some(&1) {
+        for claim in cx.objects.iter_mut().filter(|object| Object::of(object).kind() == "PersistentVolumeClaim") {
+            if users.get(Metadata::of_object(claim).name()) == Some(&1) {
                 claim["metadata"]["annotations"][WORLD_WRITABLE] = "false".into();
             }
         }
@@ -98,7 +100,7 @@ impl<'a> Storage<'a> {
         if visited.insert(service.name, ()).is_some() {
             return Ok(());
         }
-        for entry in items(&service.spec["volumes_from"]).iter().map(text) {
+        for entry in service.spec.volumes_from() {
             let name = entry.trim_end_matches(":ro").trim_end_matches(":rw");
             let Some(other) = cx.service(name).or_else(|| referenced(cx, name)) else {
                 warn(
@@ -134,18 +136,19 @@ impl<'a> Storage<'a> {
 fn is_inherited(cx: &Context<'_>, mount: &Mount<'_>) -> bool {
     match mount.key.split_once('.') {
         Some((section @ ("secrets" | "configs"), _)) => {
-            is_set(&cx.project.model[section][text(&mount.spec["source"])]["file"])
+            cx.project.view().file(section, mount.spec.source()).file().is_some()
         }
         _ => !matches!(mount.source, Source::Tmpfs(_)),
     }
 }
 
 fn tmpfs_mounts<'a>(service: &'a Service<'a>) -> Vec<Mount<'a>> {
-    let mount =
-        |key: &str, target, flags| Mount::new(service, key.to_owned(), &Value::Null, target, Source::Tmpfs(flags));
-    let shm = integer(&service.spec["shm_size"]).filter(|size| *size > 0);
+    let mount = |key: &str, target, flags| {
+        Mount::new(service, key.to_owned(), model::Mount::of(&Value::Null), target, Source::Tmpfs(flags))
+    };
+    let shm = integer(service.spec.shm_size()).filter(|size| *size > 0);
     let mut mounts = Vec::from_iter(shm.map(|size| mount("shm_size", "/dev/shm", format!("size={size}"))));
-    for entry in items(&service.spec["tmpfs"]).iter().map(text) {
+    for entry in service.spec.tmpfs() {
         let (target, flags) = entry.split_once(':').unwrap_or((entry, ""));
         mounts.push(mount("tmpfs", target, flags.to_owned()));
     }
@@ -156,16 +159,15 @@ fn tmpfs_mounts<'a>(service: &'a Service<'a>) -> Vec<Mount<'a>> {
 fn declared<'a>(
     cx: &mut Context<'a>,
     service: &'a Service<'a>,
-    index: usize,
+    (index, spec): (usize, model::Mount<'a>),
     claims: &mut Claims,
 ) -> Result<Option<Mount<'a>>, Error> {
-    let (spec, key) = (&service.spec["volumes"][index], format!("volumes.{index}"));
-    let (source, target, is_seeded) =
-        (text(&spec["source"]), text(&spec["target"]), !is_set(&spec["volume"]["nocopy"]));
-    let settings = spec.get(KEY).unwrap_or(&service.spec[KEY]["volumes"][target]);
+    let key = format!("volumes.{index}");
+    let (source, target, is_seeded) = (spec.source(), spec.target(), !spec.volume().nocopy());
+    let settings = spec.claim_settings(service.spec.settings(), target).unwrap_or(Settings::of(&Value::Null));
     // Each replica has an anonymous volume of its own.
     let is_single = !is_global(cx.owner(service)) && replicas(cx, cx.owner(service)) <= 1;
-    let source = match text(&spec["type"]) {
+    let source = match spec.kind() {
         "bind" if source.is_empty() => {
             return Err(error(cx, service, &key, &format!("the mount at {target:?} has no source")));
         }
@@ -185,7 +187,7 @@ fn declared<'a>(
         }
     };
     let mut mount = Mount::new(service, key, spec, target, source);
-    match (&mut mount.source, text(&spec["volume"]["subpath"])) {
+    match (&mut mount.source, spec.volume().subpath()) {
         (_, "") => {}
         (Source::Host(path), inner) => path.push(inner),
         (_, inner) => inner.clone_into(&mut mount.sub_path),
@@ -193,10 +195,10 @@ fn declared<'a>(
     Ok(Some(mount))
 }
 
-fn tmpfs_flags(spec: &Value) -> String {
-    let size = integer(&spec["tmpfs"]["size"]).map(|size| format!("size={size}"));
-    let mode = integer(&spec["tmpfs"]["mode"]).map(|mode| format!("mode={mode:o}"));
-    let read_only = is_set(&spec["read_only"]).then(|| "ro".to_owned());
+fn tmpfs_flags(spec: model::Mount<'_>) -> String {
+    let size = integer(spec.tmpfs().size()).map(|size| format!("size={size}"));
+    let mode = integer(spec.tmpfs().mode()).map(|mode| format!("mode={mode:o}"));
+    let read_only = spec.read_only().then(|| "ro".to_owned());
     [size, mode, read_only].into_iter().flatten().collect::<Vec<_>>().join(",")
 }
 

@@ -12,8 +12,9 @@ use crate::convert::context::{Context, Service};
 use crate::convert::labels::{add_labels, finish};
 use crate::convert::names::is_subdomain;
 use crate::convert::report::{error, note, warn};
-use crate::convert::value::{integer, is_set, items, scalar, text};
+use crate::convert::value::{integer, is_set, scalar, text};
 use crate::diagnostic::Error;
+use crate::model::File;
 
 /// The objects of the secrets and configs so far, by `SECTION/KEY`.
 #[derive(Default)]
@@ -26,18 +27,20 @@ impl Secrets {
     /// Returns the mounts of a service's secrets and configs.
     pub fn mounts<'a>(&mut self, cx: &mut Context<'a>, service: &'a Service<'a>) -> Result<Vec<Mount<'a>>, Error> {
         let mut mounts = Vec::new();
-        for (section, directory) in [("secrets", "/run/secrets"), ("configs", "")] {
-            for (index, spec) in items(&service.spec[section]).iter().enumerate() {
-                let (key, at) = (text(&spec["source"]), format!("{section}.{index}"));
+        for (section, listed, directory) in
+            [("secrets", service.spec.secrets(), "/run/secrets"), ("configs", service.spec.configs(), "")]
+        {
+            for (index, spec) in listed.enumerate() {
+                let (key, at) = (spec.source(), format!("{section}.{index}"));
                 let id = format!("{section}/{key}");
                 if !self.stored.contains_key(&id) {
                     self.stored.insert(id.clone(), store(cx, section, key, &mut self.budget)?);
                 }
-                let target = spec["target"].as_str().filter(|target| !target.is_empty()).unwrap_or(key);
+                let target = Some(spec.target()).filter(|target| !target.is_empty()).unwrap_or(key);
                 let target = if target.starts_with('/') { target.to_owned() } else { format!("{directory}/{target}") };
                 let mut mount = Mount::new(service, at, spec, &target, Source::Tmpfs(String::new()));
-                let mode =
-                    permissions(cx, &mut mount, &self.stored[&id], is_set(&cx.project.model[section][key]["file"]))?;
+                let is_file = cx.project.view().file(section, key).file().is_some();
+                let mode = permissions(cx, &mut mount, &self.stored[&id], is_file)?;
                 attach(&mut mount, &self.stored[&id], &|own| mode.unwrap_or(own & 0o555 | 0o444));
                 mounts.push(mount);
             }
@@ -64,34 +67,34 @@ fn permissions(
     stored: &Stored,
     is_file: bool,
 ) -> Result<Option<u32>, Error> {
-    let (service, spec) = (mount.service, mount.spec);
+    let (service, spec, source) = (mount.service, mount.spec, Value::from(mount.spec.source()));
     // Compose mounts a file as it is, so a `mode` locks nobody out of one that all can read.
     if is_file && stored.items.iter().all(|(.., own)| own & 0o004 != 0) {
-        if ["uid", "gid", "mode"].iter().any(|key| is_set(&spec[key])) {
+        if [spec.uid(), spec.gid(), spec.mode()].into_iter().any(is_set) {
             note(
                 cx,
                 service,
                 &mount.key,
-                &format!("as in Compose, uid, gid and mode do not apply to the file of {}", spec["source"]),
+                &format!("as in Compose, uid, gid and mode do not apply to the file of {source}"),
             );
         }
         return Ok(None);
     }
-    let written = spec["mode"].as_u64().map(|mode| mode as u32);
-    let mode = written.or_else(|| u32::from_str_radix(text(&spec["mode"]), 8).ok()).map(|mode| mode & 0o777);
-    let id = |key: &str| match integer(&spec[key]).filter(|id| (0..=i32::MAX.into()).contains(id)) {
-        None if is_set(&spec[key]) && !is_file => {
-            Err(error(cx, service, &mount.key, &format!("the {key} {} is not a numeric ID", spec[key])))
+    let written = spec.mode().as_u64().map(|mode| mode as u32);
+    let mode = written.or_else(|| u32::from_str_radix(text(spec.mode()), 8).ok()).map(|mode| mode & 0o777);
+    let id = |key: &str, value: &Value| match integer(value).filter(|id| (0..=i32::MAX.into()).contains(id)) {
+        None if is_set(value) && !is_file => {
+            Err(error(cx, service, &mount.key, &format!("the {key} {value} is not a numeric ID")))
         }
         id => Ok(id.unwrap_or_default()),
     };
-    let (uid, gid) = (id("uid")?, id("gid")?);
+    let (uid, gid) = (id("uid", spec.uid())?, id("gid", spec.gid())?);
     let has_owner = uid != 0 || gid != 0;
-    let has_user = !["", "0", "0:0", "root"].contains(&scalar(&service.spec["user"]).as_str());
+    let has_user = !["", "0", "0:0", "root"].contains(&scalar(service.spec.user()).as_str());
     if has_owner && !stored.is_directory {
         mount.ownership = json!({ "uid": uid, "gid": gid, "mode": mode.unwrap_or(0o444) });
     } else if has_owner || is_file && has_user && mode.is_some_and(|mode| mode & 0o004 == 0) {
-        let message = format!("{} belongs to root and is readable by all users of the container", spec["source"]);
+        let message = format!("{source} belongs to root and is readable by all users of the container");
         warn(cx, service, &mount.key, &message);
     } else {
         return Ok(mode);
@@ -100,10 +103,10 @@ fn permissions(
 }
 
 fn store(cx: &mut Context<'_>, section: &str, key: &str, budget: &mut Budget) -> Result<Stored, Error> {
-    let spec = &cx.project.model[section][key];
+    let spec = cx.project.view().file(section, key);
     let subject = format!("{} {key:?}", section.trim_end_matches('s'));
-    if is_set(&spec["external"]) {
-        let written = spec["name"].as_str().unwrap_or(key);
+    if spec.external() {
+        let written = spec.name().unwrap_or(key);
         let name = if is_subdomain(written) { written.to_owned() } else { object_name(written) };
         return Ok(left_to_user(cx, [section, key], name, written, &format!("{subject} is external")));
     }
@@ -117,7 +120,7 @@ fn store(cx: &mut Context<'_>, section: &str, key: &str, budget: &mut Budget) ->
     };
     budget.take(&bundle).map_err(|why| cx.error(&[section, key], format!("{subject}: {why}")))?;
     let (mut object, stored) = bundle.store(cx, &object_name(key), section == "secrets");
-    add_labels(&mut object["metadata"], &spec["labels"]);
+    add_labels(&mut object["metadata"], spec.labels());
     finish(&mut object["metadata"]);
     cx.objects.push(object);
     Ok(stored)
@@ -132,18 +135,18 @@ fn left_to_user(cx: &mut Context<'_>, at: [&str; 2], name: String, file: &str, r
     Stored { name, is_secret, items: vec![(item.clone(), item, 0o444)], is_directory: false, digest: String::new() }
 }
 
-fn read(cx: &Context<'_>, key: &str, spec: &Value) -> io::Result<Bundle> {
+fn read(cx: &Context<'_>, key: &str, spec: File<'_>) -> io::Result<Bundle> {
     let too_large = || {
         let limit = MAX_BUNDLE_BYTES >> 10;
         io::Error::other(format!("it is larger than {limit} KiB or has too many files; mount it as a volume"))
     };
-    if let Some(file) = spec["file"].as_str() {
+    if let Some(file) = spec.file() {
         return Bundle::read(cx.files, &cx.project.dir.join(file)).map_err(|why| match why.kind() {
             io::ErrorKind::FileTooLarge => too_large(),
             kind => io::Error::new(kind, format!("failed to read {file:?}: {why}")),
         });
     }
-    let content = match (spec["content"].as_str(), spec["environment"].as_str()) {
+    let content = match (spec.content(), spec.environment()) {
         (None, Some(variable)) => {
             let unset = || io::Error::new(io::ErrorKind::NotFound, format!("the variable {variable:?} is not set"));
             cx.project.environment.get(variable).ok_or_else(unset)?

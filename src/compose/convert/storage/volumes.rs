@@ -10,7 +10,7 @@ use crate::convert::context::{Context, Pod, Service};
 use crate::convert::names::{FILES_DIGEST, MAX_LABEL_BYTES, Names, digest};
 use crate::convert::report::warn;
 use crate::convert::settings::quantity;
-use crate::convert::value::{integer, is_set, push, text};
+use crate::convert::value::{integer, push};
 
 /// The volumes of one pod.
 #[derive(Default)]
@@ -69,11 +69,11 @@ impl Volumes {
                 &*mount.target,
                 &*own,
                 source.clone(),
-                source.get("emptyDir").is_some() && !is_set(&mount.spec["volume"]["nocopy"]),
+                source.get("emptyDir").is_some() && !mount.spec.volume().nocopy(),
             ),
             Source::Tmpfs(flags) => {
                 if mount.key == "shm_size" {
-                    options["shmSize"] = integer(&mount.service.spec["shm_size"]).into();
+                    options["shmSize"] = integer(mount.service.spec.shm_size()).into();
                 } else {
                     options["tmpfs"][&mount.target] = flags.as_str().into();
                 }
@@ -118,9 +118,9 @@ fn memory_volume(flags: &str) -> Option<Value> {
 }
 
 fn propagation(cx: &mut Context<'_>, service: &Service<'_>, mount: &Mount<'_>, entry: &mut Value) {
-    let bind = &mount.spec["bind"];
-    match text(&bind["propagation"]) {
-        "shared" | "rshared" if is_set(&service.spec["privileged"]) => {
+    let bind = mount.spec.bind();
+    match bind.propagation() {
+        "shared" | "rshared" if service.spec.privileged() => {
             entry["mountPropagation"] = "Bidirectional".into();
         }
         "shared" | "rshared" => {
@@ -131,7 +131,7 @@ fn propagation(cx: &mut Context<'_>, service: &Service<'_>, mount: &Mount<'_>, e
         "slave" | "rslave" => entry["mountPropagation"] = "HostToContainer".into(),
         _ => {}
     }
-    match text(&bind["recursive"]) {
+    match bind.recursive() {
         "" | "enabled" | "writable" => {}
         "readonly" if mount.read_only && entry.get("mountPropagation").is_none() => {
             entry["recursiveReadOnly"] = "Enabled".into();

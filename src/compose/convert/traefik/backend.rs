@@ -59,10 +59,9 @@ impl Backends {
 fn port(cx: &mut Context<'_>, service: &Service<'_>, section: Option<&Section<'_>>) -> u16 {
     let parse = |text: &str| text.trim_end_matches("/tcp").parse().ok().filter(|port| *port != 0);
     let given = section.and_then(|section| section.get("loadbalancer.server.port"));
-    let items = |key: &str| service.spec[key].as_array().into_iter().flatten();
-    let exposed = items("expose").filter_map(|port| parse(port.to_string().trim_matches('"')));
-    let published = items("ports").filter(|port| port["protocol"] != "udp");
-    let declared = exposed.chain(published.filter_map(|port| parse(&port["target"].to_string()))).min();
+    let exposed = service.spec.expose().filter_map(|port| parse(port.to_string().trim_matches('"')));
+    let published = service.spec.ports().filter(|port| port.protocol() != "udp");
+    let declared = exposed.chain(published.filter_map(|port| parse(&port.target().to_string()))).min();
     given.map_or(declared, parse).unwrap_or_else(|| {
         let message = format!(
             "service {:?}: its route goes to port 80, since it has no valid label \

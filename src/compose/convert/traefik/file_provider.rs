@@ -38,7 +38,7 @@ pub fn read(proxy: &Proxy<'_>) -> Result<Vec<DynamicFile>, String> {
     let (mut files, mut bytes) = (Vec::new(), 0);
     for path in paths {
         let (place, template) = proxy.mounts.require(&path)?;
-        let settings = proxy::parse(&place, &expand(&place, &template, &proxy.spec["environment"])?, &path)?;
+        let settings = proxy::parse(&place, &expand(&place, &template, proxy.spec.environment().json())?, &path)?;
         bytes += settings.iter().map(|it| it.key.len() + it.value.as_ref().map_or(0, String::len)).sum::<usize>();
         check_size(bytes)?;
         files.push(DynamicFile { as_service: as_service(&settings), settings });

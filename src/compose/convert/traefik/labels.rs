@@ -2,10 +2,9 @@
 
 use std::collections::BTreeMap;
 
-use serde_json::Value;
-
 use crate::convert::context::Context;
 use crate::load::flat::ITEM_END;
+use crate::model::Service;
 
 /// One router, backend or middleware.
 #[derive(Clone, Debug, Default)]
@@ -59,10 +58,9 @@ impl<'a> Section<'a> {
 }
 
 /// Reads the labels of the service `name`. Those under `deploy` count too, as they do in Swarm mode.
-pub fn read<'a>(name: &'a str, spec: &'a Value) -> Labels<'a> {
+pub fn read<'a>(name: &'a str, spec: Service<'a>) -> Labels<'a> {
     let mut labels = Labels::default();
-    for (key, value) in [&spec["labels"], &spec["deploy"]["labels"]].into_iter().filter_map(Value::as_object).flatten()
-    {
+    for (key, value) in spec.labels().iter().chain(spec.deploy().labels().iter()) {
         let value = value.as_str().unwrap_or_default();
         let lower = key.to_ascii_lowercase();
         let sections = match lower.splitn(5, '.').collect::<Vec<_>>()[..] {

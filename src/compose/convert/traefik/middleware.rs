@@ -17,12 +17,21 @@ use super::options;
 use super::proxy::Proxy;
 use crate::convert::context::Context;
 use crate::convert::names::{MAX_LABEL_BYTES, dns_label, with_digest};
-use crate::convert::value::{entries, items};
+use crate::model::Service;
 
 /// The middleware that stands for the redirection of an entry point.
 pub const HTTPS_REDIRECT: &str = "https@internal";
 /// Maximum nesting of chains.
 const MAX_CHAIN_DEPTH: usize = 16;
+
+skein_object::views! {
+    /// The options of a middleware that the conversion itself reads.
+    struct Options {
+        "scheme" => scheme: &'a str,
+        "port" => port: Option<&'a str>,
+        "address" => address: &'a str,
+    }
+}
 
 /// The middlewares of a project. As in Traefik, a router may use those of any service.
 pub struct Middlewares<'a> {
@@ -48,7 +57,7 @@ impl<'a> Middlewares<'a> {
         all.define(HTTPS_REDIRECT, Section { options, ..Section::default() });
         exposed.flat_map(|labels| labels.middlewares.clone()).for_each(|(name, section)| all.define(name, section));
         for proxy in proxies {
-            for spec in proxy.files.iter().map(|file| &file.as_service).chain([proxy.spec]) {
+            for spec in proxy.files.iter().map(|file| Service::of(&file.as_service)).chain([proxy.spec]) {
                 labels::read(proxy.name, spec).middlewares.into_iter().for_each(|(name, it)| all.define(name, it));
             }
         }
@@ -67,7 +76,8 @@ impl<'a> Middlewares<'a> {
     pub fn is_https_redirect(&self, reference: &str) -> bool {
         let spec = self.sections.get(local_name(reference)).and_then(|it| options::spec(it.as_ref().ok()?).ok());
         spec.is_some_and(|(kind, body)| {
-            kind == "redirectScheme" && body["scheme"] == "https" && (body["port"].is_null() || body["port"] == "443")
+            let options = Options::of(&body);
+            kind == "redirectScheme" && options.scheme() == "https" && matches!(options.port(), None | Some("443"))
         })
     }
 
@@ -223,13 +233,13 @@ fn resolve_address(
     section: &Section<'_>,
     body: &mut Value,
 ) {
-    let Some((scheme, rest)) = body["address"].as_str().and_then(|address| address.split_once("://")) else { return };
+    let Some((scheme, rest)) = Options::of(body).address().split_once("://") else { return };
     let (authority, path) = rest.split_at(rest.find(['/', '?']).unwrap_or(rest.len()));
     let (host, port) = authority.split_once(':').unwrap_or((authority, if scheme == "https" { "443" } else { "80" }));
     let Ok(port @ 1..) = port.parse() else { return };
-    let has_name = |spec: &Value| {
-        let aliases = entries(&spec["networks"]).into_iter().flat_map(|(_, network)| items(&network["aliases"]));
-        aliases.chain([&spec["container_name"], &spec["hostname"]]).any(|name| name == host)
+    let has_name = |spec: Service<'_>| {
+        let hostname = Some(spec.hostname()).filter(|name| !name.is_empty());
+        spec.aliases().chain(spec.container_name()).chain(hostname).any(|name| name == host)
     };
     let service = cx.service(host).or_else(|| cx.services.iter().find(|service| has_name(service.spec)));
     let own = service.map(|service| format!("{}.{}", backends.add(cx, service, port, json!({})), cx.namespace));

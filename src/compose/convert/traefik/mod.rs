@@ -23,7 +23,6 @@ pub use proxy::{find_proxies, without_proxies};
 use serde_json::Value;
 
 use super::context::{Context, Service};
-use super::value::entries;
 
 use backend::Backends;
 use labels::{Labels, Section};
@@ -78,9 +77,9 @@ fn warn_outdated(cx: &mut Context<'_>, proxy: &Proxy<'_>, projects: &[&str]) {
 
 /// A network that others can join suggests a Traefik in another project, whose entry points may have guards.
 fn warn_unknown_proxy(cx: &mut Context<'_>) {
-    let networks = entries(&cx.project.model["networks"]);
-    let is_own = |key: &str, name: &Value| name.is_null() || *name == format!("{}_{key}", cx.project.name);
-    let Some((key, _)) = networks.iter().find(|(key, network)| !is_own(key, &network["name"])) else { return };
+    let networks = cx.project.view().networks();
+    let is_own = |key: &str, name: Option<&str>| name.is_none_or(|name| name == format!("{}_{key}", cx.project.name));
+    let Some((key, _)) = networks.iter().find(|(key, network)| !is_own(key, network.name())) else { return };
     let reason = match cx.target.others {
         Some(_) => "no project on it has a Traefik; if one should, run `up` there and then here again",
         None => "you may not list the other projects on it",

@@ -3,11 +3,9 @@
 use std::io::ErrorKind;
 use std::path::{Path, PathBuf};
 
-use serde_json::Value;
-
-use crate::convert::value::{items, text};
 use crate::diagnostic::Position;
 use crate::files::{FileKind, Files};
+use crate::model::Service;
 use crate::project::Project;
 
 const MAX_FILE_BYTES: usize = 1 << 20;
@@ -30,20 +28,26 @@ enum Source<'a> {
 }
 
 impl<'a> Mounts<'a> {
-    pub fn new(project: &'a Project, files: &'a dyn Files, spec: &'a Value) -> Self {
+    pub fn new(project: &'a Project, files: &'a dyn Files, spec: Service<'a>) -> Self {
         let mut sources = Vec::new();
-        for (kind, root) in [("volumes", "/"), ("configs", "/"), ("secrets", "/run/secrets")] {
-            for mount in items(&spec[kind]) {
-                let name = text(&mount["source"]);
-                let definition = &project.model[kind][name];
-                let path = definition["file"].as_str().or((mount["type"] == "bind").then_some(name));
-                let variable = project.environment.get(text(&definition["environment"])).map(String::as_str);
-                let source = match (path, definition["content"].as_str().or(variable)) {
+        for (kind, mounts, root) in [
+            ("volumes", spec.volumes(), "/"),
+            ("configs", spec.configs(), "/"),
+            ("secrets", spec.secrets(), "/run/secrets"),
+        ] {
+            for mount in mounts {
+                let name = mount.source();
+                let definition = project.view().file(kind, name);
+                let path = definition.file().or((mount.kind() == "bind").then_some(name));
+                let variable =
+                    project.environment.get(definition.environment().unwrap_or_default()).map(String::as_str);
+                let source = match (path, definition.content().or(variable)) {
                     (Some(path), _) => Source::Path(Path::new(path)),
                     (_, Some(content)) => Source::Text(content),
                     _ => Source::Unreadable,
                 };
-                sources.push((Path::new(root).join(mount["target"].as_str().unwrap_or(name)), source));
+                let target = if mount.target().is_empty() { name } else { mount.target() };
+                sources.push((Path::new(root).join(target), source));
             }
         }
         Self { project, files, sources }

@@ -7,10 +7,11 @@ use serde_json::Value;
 use super::file_provider::{self, DynamicFile};
 use super::labels::is_true;
 use super::mounts::Mounts;
-use crate::convert::value::{entries, integer, items, text};
+use crate::convert::value::{integer, items, text};
 use crate::diagnostic::{Position, Warning};
 use crate::files::Files;
 use crate::load::flat::{self, Setting};
+use crate::model::{Mount, Service};
 use crate::project::Project;
 
 /// The places where Traefik looks for its static configuration, without the extension.
@@ -19,7 +20,7 @@ const DEFAULT_PATHS: [&str; 3] = ["/etc/traefik/traefik", "/root/.config/traefik
 /// A service that runs Traefik with the Docker provider.
 pub struct Proxy<'a> {
     pub(super) name: &'a str,
-    pub(super) spec: &'a Value,
+    pub(super) spec: Service<'a>,
     pub(super) mounts: Mounts<'a>,
     /// The static configuration, with its keys in lower case.
     pub(super) options: Vec<Setting>,
@@ -31,9 +32,7 @@ pub struct Proxy<'a> {
 
 /// Returns the proxies of `project`. Disabled ones count, so that `up SERVICE` keeps their guards.
 pub fn find_proxies<'a>(project: &'a Project, files: &'a dyn Files) -> Vec<Proxy<'a>> {
-    let disabled = project.disabled.iter().map(|(name, spec)| (name.as_str(), spec));
-    let all = entries(&project.model["services"]).into_iter().chain(disabled);
-    all.filter_map(|(name, spec)| Proxy::read(project, files, name, spec)).collect()
+    project.all_services().filter_map(|(name, spec)| Proxy::read(project, files, name, spec)).collect()
 }
 
 /// Returns the project with `proxies` disabled, or `None` if there are none. They would take the gateway's ports, and
@@ -57,15 +56,15 @@ pub fn without_proxies(project: &Project, proxies: &[Proxy<'_>]) -> Option<(Proj
 }
 
 impl<'a> Proxy<'a> {
-    fn read(project: &'a Project, files: &'a dyn Files, name: &'a str, spec: &'a Value) -> Option<Self> {
+    fn read(project: &'a Project, files: &'a dyn Files, name: &'a str, spec: Service<'a>) -> Option<Self> {
         if !runs_traefik(spec) {
             return None;
         }
         let mounts = Mounts::new(project, files, spec);
         let mut proxy = Self { name, spec, mounts, options: Vec::new(), files: Vec::new(), fault: None };
         if let Err(why) = proxy.read_options(project) {
-            let has_socket = items(&spec["volumes"]).iter().any(|it| text(&it["source"]).ends_with("/docker.sock"));
-            let services = project.model["services"].to_string();
+            let has_socket = spec.volumes().any(|it| it.source().ends_with("/docker.sock"));
+            let services = project.view().services().json().to_string();
             let may_read_labels = has_socket || services.contains("\"traefik.") || services.contains("/docker.sock");
             return may_read_labels.then_some(Self { fault: Some(why), ..proxy });
         }
@@ -119,8 +118,8 @@ impl<'a> Proxy<'a> {
 
     fn flags(&self, project: &Project) -> Vec<Setting> {
         let mut flags = Vec::new();
-        for part in ["entrypoint", "command"] {
-            let arguments = words(&self.spec[part]);
+        for (part, command) in [("entrypoint", self.spec.entrypoint()), ("command", self.spec.command())] {
+            let arguments = words(command);
             for (at, (index, argument)) in arguments.iter().enumerate() {
                 let Some(flag) = argument.strip_prefix("--") else { continue };
                 let next = arguments.get(at + 1).map(|it| it.1).filter(|next| !next.starts_with('-'));
@@ -141,19 +140,17 @@ impl<'a> Proxy<'a> {
                 at,
             })
         };
-        entries(&self.spec["environment"]).into_iter().filter_map(setting).collect()
+        self.spec.environment().iter().filter_map(setting).collect()
     }
 }
 
 /// Recognises Traefik by its image, or in a custom one by its flags or by its ports and configuration file.
-fn runs_traefik(spec: &Value) -> bool {
-    let image = text(&spec["image"]).rsplit('/').next().and_then(|name| name.split([':', '@']).next());
+fn runs_traefik(spec: Service<'_>) -> bool {
+    let image = spec.image().unwrap_or_default().rsplit('/').next().and_then(|name| name.split([':', '@']).next());
     let is_flag = |(_, word): &(usize, &str)| word.to_ascii_lowercase().starts_with("--providers.docker");
-    let is_file = |mount: &Value| ["/etc/traefik", "/traefik."].iter().any(|it| text(&mount["target"]).starts_with(it));
-    let has_port = items(&spec["ports"]).iter().any(|port| matches!(integer(&port["published"]), Some(80 | 443)));
-    image == Some("traefik")
-        || words(&spec["command"]).iter().any(is_flag)
-        || has_port && items(&spec["volumes"]).iter().any(is_file)
+    let is_file = |mount: Mount<'_>| ["/etc/traefik", "/traefik."].iter().any(|it| mount.target().starts_with(it));
+    let has_port = spec.ports().any(|port| matches!(integer(port.published()), Some(80 | 443)));
+    image == Some("traefik") || words(spec.command()).iter().any(is_flag) || has_port && spec.volumes().any(is_file)
 }
 
 /// Returns the arguments of a command, each with its index. A shell's script is split into words.

@@ -11,9 +11,10 @@ use super::labels::{self, Labels, Section, is_true, list};
 use super::middleware::local_name;
 use super::proxy::Proxy;
 use crate::convert::context::Context;
-use crate::convert::value::{integer, items, text};
+use crate::convert::value::integer;
 use crate::diagnostic::Warning;
 use crate::load::flat::Setting;
+use crate::model::{Port, Service};
 
 /// The entry points that are assumed if no Traefik defines any.
 const USUAL_ENTRY_POINTS: [(&str, u16); 5] =
@@ -67,7 +68,7 @@ impl Settings {
 
     /// Reads the settings of `proxy`, and warns of those that are not applied.
     pub fn read(cx: &mut Context<'_>, proxy: &Proxy<'_>) -> Self {
-        let is_on_host = proxy.spec["network_mode"] == "host";
+        let is_on_host = proxy.spec.network_mode() == "host";
         let mut settings = Self { is_on_host, restriction: proxy.fault.clone(), ..Self::default() };
         report(cx, &proxy.options, &mut |key, value| settings.set_static(key, value));
         settings.assign_ports(cx, proxy);
@@ -75,7 +76,7 @@ impl Settings {
         sources[0].warn_unknown(cx, proxy.name);
         for file in &proxy.files {
             report(cx, &file.settings, &mut |key, _| settings.set_dynamic(key));
-            sources.push(labels::read(proxy.name, &file.as_service));
+            sources.push(labels::read(proxy.name, Service::of(&file.as_service)));
         }
         for (name, router) in sources.iter().flat_map(|source| &source.routers) {
             if !settings.take_router(name, router, &sources) {
@@ -209,12 +210,11 @@ impl Settings {
             self.entry_points = Self::usual().entry_points;
         }
         let is_public = |ip: &str| matches!(ip, "" | "0.0.0.0" | "::");
-        let ports =
-            items(&proxy.spec["ports"]).iter().filter(|it| it["protocol"] != "udp" && is_public(text(&it["host_ip"])));
+        let ports = proxy.spec.ports().filter(|it| it.protocol() != "udp" && is_public(it.host_ip()));
         for entry in &mut self.entry_points {
             let own = entry.port;
-            let mappings = ports.clone().filter(|it| integer(&it["target"]) == own.map(i64::from));
-            let is_on = |mapping: &serde_json::Value, port: u16| integer(&mapping["published"]) == Some(port.into());
+            let mappings = ports.clone().filter(|it| integer(it.target()) == own.map(i64::from));
+            let is_on = |mapping: Port<'_>, port: u16| integer(mapping.published()) == Some(port.into());
             let published = [443, 80].into_iter().find(|port| mappings.clone().any(|it| is_on(it, *port)));
             // With `8080:80`, the entry point moves to port 80, unless another one is published there.
             let is_free = |port: &u16| mappings.clone().next().is_some() && !ports.clone().any(|it| is_on(it, *port));

@@ -4,6 +4,8 @@ use std::collections::BTreeMap;
 
 use serde_json::Value;
 
+use skein_object::typed::Object;
+
 use crate::convert::context::Context;
 use crate::convert::target::Secrecy;
 
@@ -15,7 +17,7 @@ const PLACE_SUFFIXES: [&str; 3] = ["_FILE", "_PATH", "_DIR"];
 
 /// Adds a note for each credential that is in one of `workloads`, or in another object that is no Secret.
 pub fn note_credentials(cx: &mut Context<'_>, workloads: &[Value]) {
-    let public = cx.objects.iter().chain(workloads).filter(|object| object["kind"] != "Secret");
+    let public = cx.objects.iter().chain(workloads).filter(|object| Object::of(object).kind() != "Secret");
     let public: String = public.map(|object| object.to_string().to_lowercase()).collect();
     let (project, mut searched) = (cx.project, BTreeMap::new());
     for (path, variables) in &project.substituted {

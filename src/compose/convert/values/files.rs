@@ -4,11 +4,12 @@ use base64::Engine;
 use base64::engine::general_purpose::STANDARD;
 use serde_json::{Value, json};
 
+use skein_object::typed::{Object, PodSpec, PodVolume, VolumeMount};
+
 use super::{Data, UNNAMED};
 use crate::convert::context::{Context, Pod};
 use crate::convert::names::{MAX_LABEL_BYTES, with_digest};
 use crate::convert::storage::object_name;
-use crate::convert::value::{entries, is_set, items, text};
 use crate::load::json::each;
 use crate::project::Project;
 
@@ -28,13 +29,14 @@ pub fn extract(cx: &Context<'_>, pod: &mut Value) -> Data {
         item["key"] = key.as_str().into();
         data.insert(key, STANDARD.encode(file.content));
         // Under one name, `configMap` and `secret` would clash if another field manager owns one of them.
-        let name = with_digest(text(&volume["name"]), text(&volume["name"]), MAX_LABEL_BYTES);
-        renamed.push((volume["name"].take(), name.clone()));
+        let old = PodVolume::of(volume).name();
+        let name = with_digest(old, old, MAX_LABEL_BYTES);
+        renamed.push((old.to_owned(), name.clone()));
         *volume = json!({ "name": name, "secret": { "secretName": UNNAMED, "items": [item] } });
     });
     for path in ["containers.*.volumeMounts.*", "initContainers.*.volumeMounts.*"] {
         each(pod, path, &mut |mount| {
-            if let Some((_, name)) = renamed.iter().find(|(old, _)| mount["name"] == *old) {
+            if let Some((_, name)) = renamed.iter().find(|(old, _)| VolumeMount::of(mount).name() == old) {
                 mount["name"] = name.as_str().into();
             }
         });
@@ -45,20 +47,24 @@ pub fn extract(cx: &Context<'_>, pod: &mut Value) -> Data {
 /// Removes the planned objects of such files, unless one of `pods` still mounts them.
 pub fn remove_unmounted(cx: &mut Context<'_>, pods: &[Pod<'_>]) {
     for file in list(cx.project) {
-        if pods.iter().flat_map(|pod| items(&pod.spec["volumes"])).all(|volume| file.source_in(volume).is_none()) {
-            cx.objects.retain(|object| object["kind"] != file.kind || object["metadata"]["name"] != file.name);
+        let mut volumes = pods.iter().flat_map(|pod| PodSpec::of(&pod.spec).volumes().json());
+        if volumes.all(|volume| file.source_in(volume).is_none()) {
+            let is_planned = |object: Object<'_>| object.kind() == file.kind && object.metadata().name() == file.name;
+            cx.objects.retain(|object| !is_planned(Object::of(object)));
         }
     }
 }
 
 fn list(project: &Project) -> Vec<File<'_>> {
     let mut files = Vec::new();
-    for (section, kind) in [("secrets", "Secret"), ("configs", "ConfigMap")] {
-        for (key, spec) in entries(&project.model[section]) {
-            let content = match spec["content"].as_str() {
-                _ if is_set(&spec["external"]) || is_set(&spec["file"]) => None,
+    for (section, listed, kind) in
+        [("secrets", project.view().secrets(), "Secret"), ("configs", project.view().configs(), "ConfigMap")]
+    {
+        for (key, spec) in listed.iter() {
+            let content = match spec.content() {
+                _ if spec.external() || spec.file().is_some() => None,
                 Some(content) => project.uses_variables(&[section, key, "content"]).then_some(content),
-                None => project.environment.get(text(&spec["environment"])).map(String::as_str),
+                None => project.environment.get(spec.environment().unwrap_or_default()).map(String::as_str),
             };
             files.extend(content.map(|content| File { kind, name: object_name(key), content }));
         }

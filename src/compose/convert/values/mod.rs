@@ -13,6 +13,7 @@ use base64::engine::general_purpose::STANDARD;
 use serde_json::{Value, json};
 
 use skein_object::container_options::HIDDEN_VARIABLE_PREFIX;
+use skein_object::typed::{Container, EnvVar, PodSpec};
 
 use super::context::{Context, Pod, Service};
 use super::names::{FILES_DIGEST, MAX_LABEL_BYTES, SALT, VALUES, digest, with_digest};
@@ -48,7 +49,7 @@ pub fn extract(cx: &mut Context<'_>, pod: &mut Pod<'_>) {
             extractor.checks_and_hooks(&mut pod.spec["containers"][index]);
         }
     }
-    let mounts_secret = items(&pod.spec["volumes"]).iter().any(|volume| volume["secret"].is_object());
+    let mounts_secret = PodSpec::of(&pod.spec).volumes().any(|volume| volume.secret().is_some());
     let salt = target.salt(label);
     let files_digest = pod.annotations.get_mut(FILES_DIGEST).filter(|_| mounts_secret && !salt.is_empty());
     if data.is_empty() && files_digest.is_none() {
@@ -99,29 +100,30 @@ struct Extractor<'a> {
 impl Extractor<'_> {
     fn process(&mut self, container: &mut Value) {
         let spec = self.service.spec;
-        self.variables(container, &["environment"], &spec["environment"]);
+        self.variables(container, &["environment"], spec.environment().json());
         // Without an entrypoint of its own, the command may be in the entrypoint's field.
-        let is_program = container["args"].is_null() && !items(&spec["command"]).is_empty();
-        let program = if is_program { "command" } else { "entrypoint" };
-        self.words(container, "/command", &[program], &spec[program]);
-        self.words(container, "/args", &["command"], &spec["command"]);
+        let is_program = Container::of(container).args().is_empty() && !items(spec.command()).is_empty();
+        let (key, program) = if is_program { ("command", spec.command()) } else { ("entrypoint", spec.entrypoint()) };
+        self.words(container, "/command", &[key], items(program));
+        self.words(container, "/args", &["command"], items(spec.command()));
     }
 
     fn pre_start(&mut self, init: &mut Value) {
         let Service { spec, label, .. } = self.service;
-        let mut hooks = items(&spec["pre_start"]).iter().zip((0_usize..).map(|index| index.to_string()));
-        let Some((hook, index)) = hooks.find(|(_, index)| init["name"] == format!("{label}-pre-{index}")) else {
+        let mut hooks = spec.pre_start().zip((0_usize..).map(|index| index.to_string()));
+        let Some((hook, index)) = hooks.find(|(_, index)| Container::of(init).name() == format!("{label}-pre-{index}"))
+        else {
             return;
         };
-        let mut inherited = spec["environment"].as_object().cloned().unwrap_or_default();
-        inherited.retain(|name, _| hook["environment"].get(name).is_none());
+        let mut inherited = spec.environment().json().as_object().cloned().unwrap_or_default();
+        inherited.retain(|name, _| !hook.environment().contains(name));
         self.variables(init, &["environment"], &inherited.into());
-        self.variables(init, &["pre_start", &index, "environment"], &hook["environment"]);
-        self.words(init, "/args", &["pre_start", &index, "command"], &hook["command"]);
+        self.variables(init, &["pre_start", &index, "environment"], hook.environment().json());
+        self.words(init, "/args", &["pre_start", &index, "command"], items(hook.command()));
     }
 
     fn checks_and_hooks(&mut self, container: &mut Value) {
-        let test = &self.service.spec["healthcheck"]["test"];
+        let test = self.service.spec.healthcheck().test().json();
         let mut words = self.private_words(&["healthcheck", "test"], test);
         // The first word is CMD or CMD-SHELL.
         words.drain(..words.len().min(1));
@@ -137,9 +139,9 @@ impl Extractor<'_> {
 
     /// Replaces the private ones among `variables`, which are at `path` in the service.
     fn variables(&mut self, container: &mut Value, path: &[&str], variables: &Value) {
-        let owner = text(&container["name"]).to_owned();
+        let owner = Container::of(container).name().to_owned();
         each(container, "env.*", &mut |entry| {
-            let name = text(&entry["name"]).to_owned();
+            let name = EnvVar::of(entry).name().to_owned();
             // After `kubectl rollout undo`, `value` or `valueFrom` belongs to another field manager, and leaving it out
             // does not remove it. A literal can be emptied, but a reference has to stay one.
             let stays = self.staying.is_some_and(|all| all.contains(&(owner.clone(), name.clone())));
@@ -150,19 +152,19 @@ impl Extractor<'_> {
         });
     }
 
-    fn words(&mut self, container: &mut Value, pointer: &str, path: &[&str], words: &Value) {
+    fn words(&mut self, container: &mut Value, pointer: &str, path: &[&str], words: &[Value]) {
         self.hide(container, pointer, &self.private_words(path, words));
     }
 
     /// Returns the `words` at `path` in the service, with `None` for each that can stay in the pod.
-    fn private_words(&self, path: &[&str], words: &Value) -> Vec<Option<String>> {
-        let words = items(words).iter().enumerate();
+    fn private_words(&self, path: &[&str], words: &[Value]) -> Vec<Option<String>> {
+        let words = words.iter().enumerate();
         words.map(|(index, word)| self.is_private(path, &[&index.to_string()]).then(|| scalar(word))).collect()
     }
 
     /// Refers to hidden variables for `words`, with which the command at `pointer` ends.
     fn hide(&mut self, container: &mut Value, pointer: &str, words: &[Option<String>]) {
-        let (owner, mut added) = (text(&container["name"]).to_owned(), Vec::new());
+        let (owner, mut added) = (Container::of(container).name().to_owned(), Vec::new());
         let Some(Value::Array(command)) = container.pointer_mut(pointer) else { return };
         let field = pointer.trim_end_matches("/exec/command").rsplit('/').next().unwrap_or_default();
         for ((index, place), word) in command.iter_mut().enumerate().rev().zip(words.iter().rev()) {

@@ -56,9 +56,9 @@ fn convert_in(services: &Value, files: &[(&str, &str)], name: &str, others: &[&C
     let whole = Project { model: json!({"services": services}), dir: "/shop".into(), ..Project::default() };
     let proxies = super::find_proxies(&whole, &files);
     let project = super::without_proxies(&whole, &proxies).map_or_else(|| whole.clone(), |(reduced, _)| reduced);
-    let specs = project.model["services"].as_object().into_iter().flatten().enumerate();
+    let specs = project.view().services().iter().enumerate();
     let services: Vec<_> =
-        specs.map(|(owner, (name, spec))| Service { name, spec, label: name.clone(), owner }).collect();
+        specs.map(|(owner, (name, spec))| Service { name, spec, label: name.to_owned(), owner }).collect();
     let others = Some(others.iter().flat_map(|it| it.objects.iter().chain([&it.namespace])).cloned().collect());
     let target = Target { others, is_preview: name == "shop", ..Target::default() };
     let (objects, warnings) = (Vec::new(), Vec::new());

@@ -2,8 +2,6 @@
 
 use tokio::signal::unix::{Signal, SignalKind, signal};
 
-use skein_insight::text::string;
-
 use super::args::Up;
 use super::logs::{self, View};
 use super::namespace::Namespace;
@@ -74,16 +72,18 @@ fn view(selection: &Selection, before: &Snapshot, args: &Up, colour: bool) -> Vi
     let is_attached = |service: &&String| {
         (named.is_empty() || named.contains(service))
             && !args.no_attach.contains(service)
-            && (selection.project.model["services"][service]["attach"] != false || args.attach.contains(service))
+            && (selection.project.view().service(service).attach() != Some(false) || args.attach.contains(service))
     };
     let earlier = before.containers_of(&selection.services);
-    let ids = earlier.iter().flat_map(|container| [container.status, container.last_exit()]);
+    let ids = earlier
+        .iter()
+        .flat_map(|container| [container.status.container_id(), container.exited_id().unwrap_or_default()]);
     View {
         services: selection.services.iter().filter(is_attached).cloned().collect(),
         prefix: !args.prefix.no_log_prefix,
         colour: colour && !args.prefix.no_color,
         timestamps: args.timestamps,
-        skip_past: ids.map(|state| string(&state["containerID"]).to_owned()).collect(),
+        skip_past: ids.map(str::to_owned).collect(),
         ..View::default()
     }
 }
@@ -94,7 +94,7 @@ fn abort_code(snapshot: &Snapshot, services: &[String], args: &Up) -> Option<u8>
     let workloads = snapshot.workloads_of(services).into_iter();
     let current =
         |workload| snapshot.containers(workload).into_iter().filter(move |it| snapshot.is_current(it.pod, workload));
-    let exits = workloads.flat_map(current).filter_map(|it| Some((it.last_exit()["exitCode"].as_i64()?, it.service)));
+    let exits = workloads.flat_map(current).filter_map(|it| Some((it.last_exit_code()?, it.service)));
     let mut exits: Vec<_> = exits.collect();
     exits.retain(|(code, service)| match &args.exit_code_from {
         Some(named) => named == service || *code != 0,

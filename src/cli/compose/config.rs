@@ -9,13 +9,12 @@ use serde_json::json;
 use skein_compose::Project;
 use skein_compose::convert::{self, Conversion, names};
 use skein_compose::load::{self, Format, Options};
-use skein_insight::text::{items, string};
 
 use crate::findings;
 
 use super::args::{Config, Output};
 use super::report;
-use super::source::{self, entries};
+use super::source;
 
 /// Runs `config`.
 pub fn print_model(options: &Options, args: &Config) -> anyhow::Result<()> {
@@ -39,24 +38,21 @@ pub fn print_model(options: &Options, args: &Config) -> anyhow::Result<()> {
 
 /// Returns the lines that a flag such as `--services` asks for.
 fn listing(project: &Project, args: &Config) -> Option<Vec<String>> {
-    let services = entries(&project.model["services"]);
-    let sections = [(args.services, "services"), (args.volumes, "volumes"), (args.networks, "networks")];
-    if let Some((_, section)) = sections.into_iter().find(|section| section.0) {
-        Some(entries(&project.model[section]).map(|(name, _)| name.clone()).collect())
+    let model = project.view();
+    if args.services {
+        Some(source::service_names(project))
+    } else if args.volumes {
+        Some(model.volumes().keys().map(str::to_owned).collect())
+    } else if args.networks {
+        Some(model.networks().keys().map(str::to_owned).collect())
     } else if args.profiles {
-        let profiles = services.chain(&project.disabled).flat_map(|(_, service)| items(&service["profiles"]));
-        let mut profiles: Vec<_> = profiles.map(|profile| string(profile).to_owned()).collect();
+        let profiles = project.all_services().flat_map(|(_, service)| service.profiles());
+        let mut profiles: Vec<_> = profiles.map(str::to_owned).collect();
         profiles.sort();
         profiles.dedup();
         Some(profiles)
     } else if args.images {
-        Some(
-            services
-                .map(|(name, service)| {
-                    names::image_name(&project.name, name, skein_compose::model::Service::of(service))
-                })
-                .collect(),
-        )
+        Some(model.services().iter().map(|(name, service)| names::image_name(&project.name, name, service)).collect())
     } else {
         args.environment.then(|| project.environment.iter().map(|(name, value)| format!("{name}={value}")).collect())
     }

@@ -4,8 +4,9 @@ use futures_util::future::try_join_all;
 use serde_json::Value;
 
 use skein_compose::Project;
-use skein_compose::convert::{Target, names};
-use skein_insight::text::{count, items, string};
+use skein_compose::convert::{Remembered, Target, names};
+use skein_insight::text::count;
+use skein_object::typed::{Metadata, ObjectList, PodVolume};
 
 use super::args::Down;
 use super::namespace::Namespace;
@@ -13,6 +14,7 @@ use super::objects::{self, CLAIM};
 use super::session::Session;
 use super::snapshot::Snapshot;
 use super::target::Survey;
+use super::views::Discovery;
 use super::{lifecycle, plan, pull, record, report, sidecars, source, values};
 
 /// The resources that only reflect other objects.
@@ -73,8 +75,9 @@ pub async fn run(
     report_kept(&deletable, "`down -v`");
     report_kept(&lasting, &format!("`kubectl delete pvc -n {}`", namespace.name));
     let host_paths = record::read(&survey.contents, record::HOST_PATHS);
-    let pins: Vec<_> =
-        source::entries(&host_paths).map(|(service, it)| format!("{service} on {}", string(&it["node"]))).collect();
+    let pins: Vec<_> = source::entries(&host_paths)
+        .map(|(service, it)| format!("{service} on {}", Remembered::of(it).node()))
+        .collect();
     if !pins.is_empty() {
         let (name, pins) = (&namespace.name, pins.join(", "));
         report::progress(&format!("kept namespace {name}, which remembers where the host paths are: {pins}"));
@@ -149,31 +152,34 @@ impl VolumeScope<'_> {
         let Some(project) = self.project else {
             return self.named.is_empty() || self.named.iter().any(|service| self.mounts(service, claim));
         };
-        let mut services = source::entries(&project.model["services"])
-            .filter(|(service, _)| self.named.is_empty() || self.named.contains(service));
+        let mut services = project
+            .view()
+            .services()
+            .iter()
+            .filter(|(service, _)| self.named.is_empty() || self.named.iter().any(|named| named == service));
         let Some(name) = objects::annotation(claim, Target::VOLUME_NAME) else {
             // Unlike in Docker, the next `up` would find an anonymous volume that an earlier `down` has left.
-            let is_left_by = |service: &String| {
+            let is_left_by = |service: &str| {
                 let container = names::dns_label(service, names::MAX_SERVICE_BYTES);
-                let is_own = container == *service || !source::defines(project, &container);
+                let is_own = container == service || !source::defines(project, &container);
                 (objects::annotation(claim, Target::VOLUME_OWNER) == Some(service)
                     || is_own && objects::is_image_volume_of(claim, &container))
-                    && self.snapshot.workloads_of(std::slice::from_ref(service)).is_empty()
+                    && self.snapshot.workloads_of(&[service.to_owned()]).is_empty()
             };
             return services.any(|(service, _)| self.mounts(service, claim) || is_left_by(service));
         };
-        let (volumes, mut mounts) = (&project.model["volumes"], services.flat_map(|(_, spec)| items(&spec["volumes"])));
-        mounts.any(|mount| volumes[string(&mount["source"])]["name"] == name)
-            && !source::entries(volumes).any(|(_, volume)| volume["name"] == name && volume["external"] == true)
+        let (model, mut mounts) = (project.view(), services.flat_map(|(_, spec)| spec.volumes()));
+        mounts.any(|mount| model.volume(mount.source()).name() == name)
+            && !model.volumes().iter().any(|(_, volume)| volume.name() == name && volume.external())
     }
 
     /// Whether the container of a service mounts a claim. The others in its pod do not count.
     fn mounts(&self, service: &str, claim: &Value) -> bool {
         self.snapshot.workloads.iter().any(|workload| {
-            let volume = objects::volume_of(&workload["spec"]["template"], claim).map(|volume| &volume["name"]);
+            let volume = objects::volume_of(objects::template(workload), claim).map(PodVolume::name);
             objects::members(workload).into_iter().filter(|member| member.1 == service).any(|(container, _)| {
-                objects::is_image_volume_of(claim, string(&container["name"]))
-                    || items(&container["volumeMounts"]).iter().any(|mount| Some(&mount["name"]) == volume)
+                objects::is_image_volume_of(claim, container.name())
+                    || container.volume_mounts().any(|mount| Some(mount.name()) == volume)
             })
         })
     }
@@ -191,7 +197,7 @@ pub async fn remove(namespace: &Namespace<'_>, doomed: Vec<&Value>, grace: Optio
     if snapshot.pods.iter().any(is_left) {
         lifecycle::await_removal(namespace, &is_left, grace).await?;
     }
-    for batch in others.chunk_by(|a, b| a["kind"] == b["kind"]) {
+    for batch in others.chunk_by(|a, b| objects::kind(a) == objects::kind(b)) {
         try_join_all(batch.iter().map(|object| namespace.delete(object, None))).await?;
     }
     for object in others {
@@ -206,9 +212,9 @@ async fn remove_namespace(namespace: &Namespace<'_>, object: &Value) -> anyhow::
     if !objects::is_managed(object) || !namespace.allows("delete").await? {
         return Ok(());
     }
-    let mut managers = items(&object["metadata"]["managedFields"]).iter().filter(|it| it["subresource"].is_null());
-    let reason = match managers.find(|entry| !string(&entry["manager"]).starts_with(names::MANAGER)) {
-        Some(entry) => Some(format!("{} has changed it", entry["manager"])),
+    let mut managers = Metadata::of_object(object).managed_fields().filter(|it| it.subresource().is_empty());
+    let reason = match managers.find(|entry| !entry.manager().starts_with(names::MANAGER)) {
+        Some(entry) => Some(format!("{:?} has changed it", entry.manager())),
         None if objects::annotation(object, names::TRAEFIK).is_some() => {
             Some("its Traefik settings guard other projects".into())
         }
@@ -229,17 +235,17 @@ async fn remove_namespace(namespace: &Namespace<'_>, object: &Value) -> anyhow::
 /// Looks through all kinds that the server has, and describes an object that deleting the namespace would destroy.
 async fn foreign_content(namespace: &Namespace<'_>) -> anyhow::Result<Option<String>> {
     let groups = namespace.client.get("/apis").await?;
-    let versions = items(&groups["groups"]).iter().flat_map(|group| items(&group["versions"]));
-    let versions = versions.map(|version| string(&version["groupVersion"])).chain(["v1"]);
+    let versions = Discovery::of(&groups).groups().flat_map(|group| group.versions());
+    let versions = versions.map(|version| version.group_version()).chain(["v1"]);
     let found = try_join_all(versions.map(|version| foreign_content_of(namespace, version))).await?;
     Ok(found.into_iter().flatten().next())
 }
 
 async fn foreign_content_of(namespace: &Namespace<'_>, api_version: &str) -> anyhow::Result<Option<String>> {
     let discovery = namespace.client.get(objects::collection(api_version, "", "").trim_end_matches('/')).await?;
-    for resource in items(&discovery["resources"]) {
-        let (name, can) = (string(&resource["name"]), |verb: &str| items(&resource["verbs"]).contains(&verb.into()));
-        if resource["namespaced"] != true || !can("list") || !can("delete") || DERIVED_RESOURCES.contains(&name) {
+    for resource in Discovery::of(&discovery).resources() {
+        let (name, can) = (resource.name(), |verb: &str| resource.verbs().any(|known| known == verb));
+        if !resource.namespaced() || !can("list") || !can("delete") || DERIVED_RESOURCES.contains(&name) {
             continue;
         }
         let list = namespace.client.get(&objects::collection(api_version, &namespace.name, name)).await?;
@@ -248,7 +254,7 @@ async fn foreign_content_of(namespace: &Namespace<'_>, api_version: &str) -> any
                 && !objects::is_deleting(object)
                 && !BUILT_IN_OBJECTS.contains(&(name, objects::name(object)))
         };
-        if let Some(object) = items(&list["items"]).iter().find(is_foreign) {
+        if let Some(object) = ObjectList::of(&list).items().json().iter().find(is_foreign) {
             return Ok(Some(format!("it holds {name}/{}, which is not the project's", objects::name(object))));
         }
     }

@@ -5,13 +5,13 @@ use std::io::{self, IsTerminal as _, Read as _, Write as _};
 use anyhow::{Context as _, bail};
 use futures_util::{Sink, SinkExt as _, StreamExt as _};
 use nix::sys::termios::{self, SetArg, Termios};
-use serde_json::{Value, json};
+use serde_json::json;
 use tokio::signal::unix::{SignalKind, signal};
 use tokio::sync::mpsc;
 use tokio_tungstenite::tungstenite::{self, Message};
 
 use skein_compose::Project;
-use skein_insight::text::{items, printable, string};
+use skein_insight::text::printable;
 use skein_io::MAX_CHUNK_BYTES;
 use skein_io::channel::{CLOSE, RESIZE, STATUS, STDERR, STDIN, STDOUT};
 
@@ -21,6 +21,7 @@ use super::args::Exec;
 use super::namespace::Namespace;
 use super::objects;
 use super::snapshot::Snapshot;
+use super::views::Outcome;
 
 const PROTOCOL: &str = "v5.channel.k8s.io";
 
@@ -45,7 +46,7 @@ pub async fn run(namespace: &Namespace<'_>, project: Option<&Project>, args: &Ex
     let stdin = !args.detach && args.interactive != Some(false);
     let tty = stdin && !args.no_tty && io::stdin().is_terminal() && io::stdout().is_terminal();
     let mut query = url::form_urlencoded::Serializer::new(String::new());
-    query.append_pair("container", string(&container.spec["name"]));
+    query.append_pair("container", container.spec.name());
     query.extend_pairs(command(args, words).iter().map(|word| ("command", word)));
     let path = format!(
         "{}/exec?stdin={stdin}&stdout=true&stderr={}&tty={tty}&{}",
@@ -85,7 +86,9 @@ async fn relay(socket: WebSocket, stdin: bool, tty: bool) -> anyhow::Result<u8> 
             match frame.split_first() {
                 Some((&STDOUT, bytes)) => io::stdout().write_all(bytes).and_then(|()| io::stdout().flush())?,
                 Some((&STDERR, bytes)) => io::stderr().write_all(bytes)?,
-                Some((&STATUS, status)) if !status.is_empty() => return exit_code(&serde_json::from_slice(status)?),
+                Some((&STATUS, status)) if !status.is_empty() => {
+                    return exit_code(Outcome::of(&serde_json::from_slice(status)?));
+                }
                 _ => {}
             }
         }
@@ -147,12 +150,12 @@ fn window_size() -> Option<Vec<u8>> {
     Some([&[RESIZE], json!({"Width": size.ws_col, "Height": size.ws_row}).to_string().as_bytes()].concat())
 }
 
-fn exit_code(status: &Value) -> anyhow::Result<u8> {
-    let cause = items(&status["details"]["causes"]).iter().find(|cause| cause["reason"] == "ExitCode");
+fn exit_code(status: Outcome<'_>) -> anyhow::Result<u8> {
+    let cause = status.details().causes().find(|cause| cause.reason() == "ExitCode");
     match cause {
-        _ if status["status"] == "Success" => Ok(0),
-        Some(cause) => Ok(string(&cause["message"]).parse().unwrap_or(u8::MAX)),
-        None => bail!("{}", printable(string(&status["message"]))),
+        _ if status.status() == "Success" => Ok(0),
+        Some(cause) => Ok(cause.message().parse().unwrap_or(u8::MAX)),
+        None => bail!("{}", printable(status.message())),
     }
 }
 

@@ -16,13 +16,17 @@ use tokio::time::timeout;
 
 use skein_compose::convert::Conversion;
 use skein_compose::convert::names::MANAGER;
-use skein_insight::text::{items, printable, string};
+use skein_insight::text::printable;
+use skein_object::typed::{Claim, Workload};
 use skein_runtime::docker::local::escape;
 use skein_state::storage::IMPORT;
 use skein_volumes::import::{DONE, READY, pack};
 
 use crate::client::Client;
 use crate::progress::Progress;
+
+use super::objects;
+use super::views::Placement;
 
 /// The field manager of the import's annotations. They must outlast an `up` that knows nothing of the import.
 const IMPORT_MANAGER: &str = "skein-import";
@@ -57,15 +61,16 @@ impl Claims<'_> {
         for neighbour in neighbours(self.conversion, claim) {
             if node.is_none() && neighbour != claim {
                 let found = self.client.send(Method::GET, &self.import_path(neighbour), &Value::Null).await;
-                node = found.ok().filter(|it| it["isBound"] == true).map(|it| string(&it["node"]).to_owned());
+                node = found.iter().map(Placement::of).find(|it| it.is_bound()).map(|it| it.node().to_owned());
             }
         }
-        let class = self.object(claim)?["spec"]["storageClassName"].as_str();
+        let class = Claim::of(self.object(claim)?).spec().storage_class_name();
         let query = [("class", class), ("node", node.as_deref())]
             .map(|(name, value)| value.map(|value| format!("{name}={}", escape(value))).unwrap_or_default());
         let path = format!("{}?{}", self.import_path(claim), query.join("&"));
         let placed = self.client.send(Method::GET, &path, &Value::Null).await;
-        Ok(string(&placed.with_context(|| format!("no data can be copied into claim {claim}"))?["node"]).to_owned())
+        let placed = placed.with_context(|| format!("no data can be copied into claim {claim}"))?;
+        Ok(Placement::of(&placed).node().to_owned())
     }
 
     /// Creates the claim with further annotations, so that it waits for the data that `source` describes.
@@ -97,14 +102,14 @@ impl Claims<'_> {
     }
 
     fn object(&self, claim: &str) -> anyhow::Result<&Value> {
-        let is_it = |object: &&Value| object["kind"] == "PersistentVolumeClaim" && object["metadata"]["name"] == claim;
+        let is_it = |object: &&Value| objects::kind(object) == objects::CLAIM.1 && objects::name(object) == claim;
         self.conversion.objects.iter().find(is_it).with_context(|| format!("the project has no claim {claim}"))
     }
 }
 
 /// Returns whether a claim is bound, or was.
 pub fn has_volume(claim: &Value) -> bool {
-    !string(&claim["spec"]["volumeName"]).is_empty()
+    !Claim::of(claim).spec().volume_name().is_empty()
 }
 
 /// Prints a line on standard error, even if the terminal is gone and a rollback has to go on.
@@ -116,8 +121,7 @@ pub fn say(line: &str) {
 fn neighbours<'a>(conversion: &'a Conversion, claim: &str) -> Vec<&'a str> {
     let mut found = Vec::new();
     for workload in &conversion.objects {
-        let volumes = items(&workload["spec"]["template"]["spec"]["volumes"]).iter();
-        let names = volumes.filter_map(|volume| volume["persistentVolumeClaim"]["claimName"].as_str());
+        let names = Workload::of(workload).pod_spec().claims().map(|source| source.claim_name());
         if names.clone().any(|name| name == claim) {
             found.extend(names);
         }

@@ -7,13 +7,13 @@ use futures_util::future::try_join_all;
 use serde_json::{Value, json};
 
 use skein_compose::Project;
-use skein_insight::text::string;
+use skein_object::typed::{Metadata, Node, Object, Pod, Workload};
 use skein_updates::images::updated_images;
 
 use super::args::{Restart, Start, Stop};
 use super::namespace::{Namespace, list_if_allowed};
 use super::objects::{self, POD, STOPPED};
-use super::snapshot::{Poll, Snapshot, is_finished, true_condition};
+use super::snapshot::{Poll, Snapshot};
 use super::wait::{self, Goal};
 use super::watch::Watch;
 use super::{report, sidecars, source};
@@ -69,8 +69,8 @@ pub async fn run_restart(namespace: &Namespace<'_>, project: Option<&Project>, a
     }
     if args.stop.timeout.is_some() {
         let old = snapshot.pods.iter().filter(|pod| workloads.iter().any(|workload| objects::is_pod_of(pod, workload)));
-        let old: Vec<_> = old.map(|pod| &pod["metadata"]["uid"]).collect();
-        await_removal(namespace, &|pod| old.contains(&&pod["metadata"]["uid"]), args.stop.timeout).await?;
+        let old: Vec<_> = old.map(objects::uid).collect();
+        await_removal(namespace, &|pod| old.contains(&objects::uid(pod)), args.stop.timeout).await?;
     }
     wait::until(namespace, &wait::goals(project, &services, Goal::Started), None).await
 }
@@ -105,10 +105,10 @@ fn start_order<'a>(
 
 /// Stops workloads, dependents first, and waits until their pods are gone.
 pub async fn stop(namespace: &Namespace<'_>, mut workloads: Vec<&Value>, grace: Option<u32>) -> anyhow::Result<()> {
-    workloads.retain(|workload| !is_finished(workload));
+    workloads.retain(|workload| !Workload::of(workload).is_finished());
     for group in objects::stop_order(workloads) {
         request_stop(namespace, &group).await?;
-        let is_active = |pod: &Value| !matches!(string(&pod["status"]["phase"]), "Succeeded" | "Failed");
+        let is_active = |pod: &Value| !Pod::of(pod).is_finished();
         await_removal(namespace, &|pod| is_active(pod) && is_pod_of_any(pod, &group), grace).await?;
         group.iter().for_each(|workload| report::progress(&format!("{} stopped", objects::title(workload))));
     }
@@ -117,8 +117,10 @@ pub async fn stop(namespace: &Namespace<'_>, mut workloads: Vec<&Value>, grace: 
 
 /// Marks workloads as stopped, which has their controllers delete the pods.
 pub async fn request_stop(namespace: &Namespace<'_>, workloads: &[&Value]) -> anyhow::Result<()> {
-    for workload in workloads.iter().filter(|workload| !objects::is_stopped(workload) && !is_finished(workload)) {
-        let replicas = workload["spec"]["replicas"].as_u64().unwrap_or(1).to_string();
+    for workload in
+        workloads.iter().filter(|workload| !objects::is_stopped(workload) && !Workload::of(workload).is_finished())
+    {
+        let replicas = Workload::of(workload).spec().replicas().unwrap_or(1).to_string();
         let spec = match objects::kind(workload) {
             "Job" => json!({"suspend": true}),
             "DaemonSet" => json!({"template": {"spec": {"nodeSelector": {STOPPED: "true"}}}}),
@@ -142,7 +144,7 @@ pub async fn remove(namespace: &Namespace<'_>, workloads: Vec<&Value>, grace: Op
 
 /// Names the releases that image updates have chosen, which only the workload remembers.
 fn warn_of_updates(workload: &Value) {
-    for (declared, chosen) in updated_images(&workload["spec"]["template"]) {
+    for (declared, chosen) in updated_images(objects::template(workload)) {
         report::warn(&format!(
             "deleting {} forgets its image update, and {declared:?} may be older than its data: set `image` to {chosen:?}",
             objects::title(workload)
@@ -190,7 +192,7 @@ pub async fn replace(namespace: &Namespace<'_>, old: &Value, new: &Value) -> any
 
 /// Returns the manifest of a Job that has been read from the server.
 fn fresh_job(job: &Value) -> Value {
-    let mut fresh = json!({"apiVersion": job["apiVersion"], "kind": "Job", "spec": job["spec"]});
+    let mut fresh = json!({"apiVersion": Object::of(job).api_version(), "kind": "Job", "spec": Object::of(job).spec()});
     for field in ["name", "namespace", "labels", "annotations"] {
         fresh["metadata"][field] = job["metadata"][field].clone();
     }
@@ -208,7 +210,7 @@ fn fresh_job(job: &Value) -> Value {
 /// Waits until a deleted object is gone.
 pub async fn await_deletion(namespace: &Namespace<'_>, object: &Value) -> anyhow::Result<()> {
     let (poll, path) = (Poll::start(), objects::path(object));
-    while namespace.client.find(&path).await?.is_some_and(|it| it["metadata"]["uid"] == object["metadata"]["uid"]) {
+    while namespace.client.find(&path).await?.is_some_and(|it| objects::uid(&it) == objects::uid(object)) {
         let title = objects::title(object);
         ensure!(poll.elapsed() < REMOVAL_TIMEOUT, "{title} is still being deleted after {REMOVAL_TIMEOUT:?}");
         poll.tick().await;
@@ -230,7 +232,8 @@ pub async fn await_removal(
             return Ok(());
         }
         for pod in &pods {
-            let granted = pod["metadata"]["deletionGracePeriodSeconds"].as_u64();
+            let granted =
+                Metadata::of_object(pod).deletion_grace_period_seconds().and_then(|it| u64::try_from(it).ok());
             if grace.is_some_and(|grace| granted > Some(grace.max(1).into())) {
                 namespace.delete(pod, grace).await?;
             }
@@ -246,12 +249,13 @@ pub async fn await_removal(
 /// Whether all of `pods` are on nodes that cannot confirm that they have stopped. If so, it warns of each.
 async fn are_stranded(namespace: &Namespace<'_>, pods: &[Value]) -> anyhow::Result<bool> {
     let mut lost = list_if_allowed(namespace.client, "/api/v1/nodes").await?;
-    lost.retain(|node| true_condition(node, "Ready").is_none());
-    let is_lost =
-        |pod: &Value| objects::is_lost(pod) || lost.iter().any(|node| pod["spec"]["nodeName"] == objects::name(node));
+    lost.retain(|node| !Node::of(node).is_ready());
+    let is_lost = |pod: &Value| {
+        objects::is_lost(pod) || lost.iter().any(|node| objects::node_of(pod) == Some(objects::name(node)))
+    };
     let stranded = pods.iter().all(is_lost);
     for pod in pods.iter().filter(|_| stranded) {
-        let node = string(&pod["spec"]["nodeName"]);
+        let node = objects::node_of(pod).unwrap_or_default();
         report::warn(&format!(
             "{} is on node {node}, which is not ready; it stops when that is back",
             objects::title(pod)

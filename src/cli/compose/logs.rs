@@ -14,13 +14,14 @@ use jiff::Timestamp;
 
 use skein_compose::Project;
 use skein_compose::load::units;
-use skein_insight::text::{printable, string};
+use skein_insight::text::printable;
+use skein_object::typed::Workload;
 
 use crate::client::{self, JSON};
 
 use super::args::Logs;
 use super::namespace::Namespace;
-use super::snapshot::{Container, Snapshot, is_finished};
+use super::snapshot::{Container, Snapshot};
 use super::watch::Watch;
 use super::{objects, report};
 
@@ -121,11 +122,11 @@ pub fn have_ended(snapshot: &Snapshot, services: &[String]) -> bool {
     snapshot.workloads_of(services).into_iter().all(|workload| {
         let mut containers = snapshot.containers(workload);
         containers.retain(|container| services.contains(&container.service));
-        let is_idle = objects::is_stopped(workload) || workload["spec"]["replicas"] == 0;
+        let is_idle = objects::is_idle(workload);
         let is_over = |it: &Container<'_>| it.has_exited() && snapshot.is_current(it.pod, workload);
         match objects::kind(workload) {
             _ if is_idle => !containers.iter().any(Container::is_running),
-            "Job" => is_finished(workload),
+            "Job" => Workload::of(workload).is_finished(),
             _ => !containers.is_empty() && containers.iter().all(is_over),
         }
     })
@@ -177,7 +178,7 @@ impl View {
     fn sources(&self, snapshot: &Snapshot) -> Vec<Source> {
         let width = self.services.iter().map(|service| service.len() + 2).max().unwrap_or_default();
         let source = |container: Container<'_>| {
-            let id = if container.is_running() { container.status } else { container.last_exit() };
+            let id = if container.is_running() { Some(container.status.container_id()) } else { container.exited_id() };
             let position = self.services.iter().position(|service| *service == container.service)?;
             let name = format!("{:width$}  | ", printable(&container.name()));
             let prefix = match COLOURS[position % COLOURS.len()] {
@@ -185,10 +186,10 @@ impl View {
                 colour if self.colour => format!("\x1b[{colour}m{name}\x1b[0m"),
                 _ => name,
             };
-            let (pod, name) = (objects::path(container.pod), string(&container.spec["name"]));
+            let (pod, name) = (objects::path(container.pod), container.spec.name());
             let path = format!("{pod}/log?container={name}&timestamps=true");
             Some(Source {
-                id: id["containerID"].as_str()?.to_owned(),
+                id: id.filter(|id| !id.is_empty())?.to_owned(),
                 path,
                 prefix,
                 is_running: container.is_running(),

@@ -5,6 +5,7 @@ mod args;
 mod attach;
 mod build;
 mod config;
+mod docker;
 mod down;
 mod exec;
 pub(super) mod import;
@@ -29,6 +30,7 @@ mod tests;
 mod up;
 mod updates;
 mod values;
+mod views;
 mod wait;
 mod watch;
 

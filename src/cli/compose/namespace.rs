@@ -6,7 +6,8 @@ use hyper::{Method, StatusCode};
 use serde_json::{Value, json};
 
 use skein_compose::convert::names;
-use skein_insight::text::{quote, string};
+use skein_insight::text::quote;
+use skein_object::typed::Metadata;
 
 use crate::client::{Client, JSON};
 
@@ -92,7 +93,7 @@ impl<'a> Namespace<'a> {
     /// Fails if the server refuses.
     pub async fn list_kind(&self, (api_version, kind, resource): Kind) -> anyhow::Result<(Vec<Value>, String)> {
         let list = self.client.find(&objects::collection(api_version, &self.name, resource)).await?.unwrap_or_default();
-        let version = string(&list["metadata"]["resourceVersion"]).to_owned();
+        let version = Metadata::of_object(&list).resource_version().to_owned();
         let mut listed = take_items(list);
         for object in &mut listed {
             (object["apiVersion"], object["kind"]) = (api_version.into(), kind.into());
@@ -139,7 +140,7 @@ impl<'a> Namespace<'a> {
     pub async fn delete(&self, object: &Value, grace_seconds: Option<u32>) -> anyhow::Result<()> {
         let options = json!({
             "propagationPolicy": "Background",
-            "preconditions": {"uid": object["metadata"]["uid"]},
+            "preconditions": {"uid": Some(objects::uid(object)).filter(|uid| !uid.is_empty())},
             // With 0 the pod would vanish from the API while its containers still run.
             "gracePeriodSeconds": grace_seconds.map(|seconds| seconds.max(1)),
         });

@@ -6,14 +6,15 @@ use serde_json::{Value, json};
 
 use skein_compose::Project;
 use skein_compose::convert::{self, Conversion, Target, names};
-use skein_insight::text::string;
+use skein_object::typed::{Metadata, Service, ServicePort};
 use skein_routing::networks::NETWORK_PREFIX;
 
 use crate::client::APPLY_PATCH;
 
 use super::namespace::Namespace;
-use super::source::{self, entries};
+use super::source;
 use super::target::Survey;
+use super::views::Outcome;
 use super::{objects, report};
 
 /// Runs the checks if the user is a tenant.
@@ -31,9 +32,9 @@ pub async fn check_tenant(
         return Ok(());
     }
     check_shared_networks(project, existing, wanted)?;
-    for service in conversion.objects.iter().filter(|object| object["spec"]["type"] == "LoadBalancer") {
+    for service in conversion.objects.iter().filter(|object| Service::of(object).spec().kind() == "LoadBalancer") {
         if let Some(port) = taken_port(namespace, service).await? {
-            let holder = json!({"spec": {"ports": [{"nodePort": port["port"], "protocol": port["protocol"]}]}});
+            let holder = json!({"spec": {"ports": [{"nodePort": port.port(), "protocol": port.protocol()}]}});
             convert::check_ports(project, &Target::default(), &[holder]).map_err(|error| source::failure(&error))?;
         }
     }
@@ -42,13 +43,13 @@ pub async fn check_tenant(
 
 /// Reports the networks that may be meant for other projects too, and whose label the `existing` Namespace lacks.
 fn check_shared_networks(project: &Project, existing: &Value, wanted: &Value) -> anyhow::Result<()> {
-    let labels = entries(&wanted["metadata"]["labels"]).map(|(label, _)| label);
-    for label in labels.filter(|&label| existing["metadata"]["labels"][label] != "true") {
+    let labels = Metadata::of_object(wanted).labels().keys();
+    for label in labels.filter(|&label| Metadata::of_object(existing).label(label) != Some("true")) {
         let Some(name) = label.strip_prefix(NETWORK_PREFIX) else { continue };
         let remedy =
             format!("an administrator runs `kubectl label namespace {} {label}=true`", objects::name(existing));
-        match entries(&project.model["networks"]).find(|(_, network)| network["name"] == name) {
-            Some((key, network)) if network["external"] == true => {
+        match project.view().networks().iter().find(|(_, network)| network.name() == Some(name)) {
+            Some((key, network)) if network.external() => {
                 let at = project.position(&["networks", key]);
                 bail!("{at}: you cannot join the external network {key:?} until {remedy}");
             }
@@ -60,14 +61,15 @@ fn check_shared_networks(project: &Project, existing: &Value, wanted: &Value) ->
 }
 
 /// Returns the port of `service` that a dry run finds taken. The plan reports any other refusal.
-async fn taken_port<'a>(namespace: &Namespace<'_>, service: &'a Value) -> anyhow::Result<Option<&'a Value>> {
+async fn taken_port<'a>(namespace: &Namespace<'_>, service: &'a Value) -> anyhow::Result<Option<ServicePort<'a>>> {
     let path = format!("{}?fieldManager={}&force=true&dryRun=All", objects::path(service), names::MANAGER);
     let (_, body) = namespace.client.raw(Method::PATCH, &path, APPLY_PATCH, service.to_string().into()).await?;
     let status: Value = serde_json::from_slice(&body).unwrap_or_default();
     // The server may order the ports differently, so the index in the cause's field is of no use.
-    let is_taken = |port: &&Value| {
-        let words = format!("provided port {}/{} is already allocated", port["port"], string(&port["protocol"]));
-        string(&status["message"]).ends_with(&words)
+    let is_taken = |port: &ServicePort<'_>| {
+        let words =
+            format!("provided port {}/{} is already allocated", port.port().unwrap_or_default(), port.protocol());
+        Outcome::of(&status).message().ends_with(&words)
     };
-    Ok(service["spec"]["ports"].as_array().into_iter().flatten().find(is_taken))
+    Ok(Service::of(service).spec().ports().find(is_taken))
 }

@@ -3,7 +3,9 @@
 use serde_json::Value;
 
 use skein_compose::convert::names;
-use skein_insight::text::{items, string};
+use skein_object::typed::{Container, Metadata, Object, Pod, PodVolume, Workload};
+
+use super::views::{Options, WaitFor};
 
 /// A kind: its API version, its name, and its resource.
 pub type Kind = (&'static str, &'static str, &'static str);
@@ -54,18 +56,33 @@ pub fn collection(api_version: &str, namespace: &str, resource: &str) -> String 
 pub fn path(object: &Value) -> String {
     let known = WORKLOADS.iter().chain(&SUPPORTING).find(|known| known.1 == kind(object));
     let resource = known.map_or_else(|| kind(object).to_ascii_lowercase() + "s", |known| known.2.to_owned());
-    let collection = collection(string(&object["apiVersion"]), string(&object["metadata"]["namespace"]), &resource);
+    let collection = collection(Object::of(object).api_version(), Object::of(object).metadata().namespace(), &resource);
     format!("{collection}/{}", name(object))
 }
 
 /// Returns an object's kind.
 pub fn kind(object: &Value) -> &str {
-    string(&object["kind"])
+    Object::of(object).kind()
 }
 
 /// Returns an object's name.
 pub fn name(object: &Value) -> &str {
-    string(&object["metadata"]["name"])
+    Object::of(object).metadata().name()
+}
+
+/// Returns an object's UID.
+pub fn uid(object: &Value) -> &str {
+    Metadata::of_object(object).uid()
+}
+
+/// Returns the pod template of a workload or a ReplicaSet.
+pub fn template(workload: &Value) -> &Value {
+    Workload::of(workload).spec().template().json()
+}
+
+/// Returns the node of a pod.
+pub fn node_of(pod: &Value) -> Option<&str> {
+    Pod::of(pod).spec().node_name()
 }
 
 /// Names an object as kubectl does: `deployment/web`.
@@ -80,7 +97,7 @@ pub fn is_same(a: &Value, b: &Value) -> bool {
 
 /// Returns an annotation.
 pub fn annotation<'a>(object: &'a Value, key: &str) -> Option<&'a str> {
-    object["metadata"]["annotations"][key].as_str()
+    Metadata::of_object(object).annotation(key)
 }
 
 /// Returns an annotation that holds JSON, or null.
@@ -90,12 +107,12 @@ pub fn json_annotation(object: &Value, key: &str) -> Value {
 
 /// Returns the label of the service that an object belongs to.
 pub fn service_label(object: &Value) -> Option<&str> {
-    object["metadata"]["labels"][names::SERVICE].as_str()
+    Object::of(object).metadata().labels().get(names::SERVICE)
 }
 
 /// Whether `up` has created an object. Controllers copy labels to the objects that they own.
 pub fn is_managed(object: &Value) -> bool {
-    object["metadata"]["labels"][names::MANAGED_BY] == names::MANAGER && owner(object).is_none()
+    Metadata::of_object(object).label(names::MANAGED_BY) == Some(names::MANAGER) && owner(object).is_none()
 }
 
 /// Whether an object runs services.
@@ -105,12 +122,12 @@ pub fn is_workload(object: &Value) -> bool {
 
 /// Whether an object is being deleted.
 pub fn is_deleting(object: &Value) -> bool {
-    object["metadata"]["deletionTimestamp"].is_string()
+    Metadata::of_object(object).is_terminating()
 }
 
 /// Whether a pod's node has stopped responding, so that the pod's status is stale.
 pub fn is_lost(pod: &Value) -> bool {
-    pod["status"]["reason"] == "NodeLost"
+    Pod::of(pod).status().reason() == "NodeLost"
 }
 
 /// Whether a workload has been stopped.
@@ -118,23 +135,32 @@ pub fn is_stopped(workload: &Value) -> bool {
     annotation(workload, STOPPED).is_some()
 }
 
+/// Whether a workload has been stopped or scaled to zero.
+pub fn is_idle(workload: &Value) -> bool {
+    is_stopped(workload) || Workload::of(workload).spec().replicas() == Some(0)
+}
+
 /// Returns the UID of an object's owner.
 pub fn owner(object: &Value) -> Option<&str> {
-    object["metadata"]["ownerReferences"][0]["uid"].as_str()
+    Some(Metadata::of_object(object).owner_references().next()?.uid())
 }
 
 /// Whether a pod belongs to a workload, in any revision.
 pub fn is_pod_of(pod: &Value, workload: &Value) -> bool {
     let owner_kind = if kind(workload) == "Deployment" { REPLICA_SET.1 } else { kind(workload) };
-    service_label(pod) == Some(name(workload)) && pod["metadata"]["ownerReferences"][0]["kind"] == owner_kind
+    let owner = Metadata::of_object(pod).owner_references().next();
+    service_label(pod) == Some(name(workload)) && owner.is_some_and(|owner| owner.kind() == owner_kind)
 }
 
 /// Returns the containers of a workload, each with the name of its service.
-pub fn members(workload: &Value) -> Vec<(&Value, String)> {
+pub fn members(workload: &Value) -> Vec<(Container<'_>, String)> {
     let services = json_annotation(workload, names::SERVICES);
-    let service = |container: &Value| Some(services[string(&container["name"])].as_str()?.to_owned());
-    let containers = items(&workload["spec"]["template"]["spec"]["containers"]);
-    containers.iter().filter_map(|container| Some((container, service(container)?))).collect()
+    let service = |container: Container<'_>| Some(services[container.name()].as_str()?.to_owned());
+    Workload::of(workload)
+        .pod_spec()
+        .containers()
+        .filter_map(|container| Some((container, service(container)?)))
+        .collect()
 }
 
 /// Whether a workload runs one of `services`.
@@ -144,9 +170,9 @@ pub fn runs_any(workload: &Value, services: &[String]) -> bool {
 
 /// Whether an object is a part of a workload's services.
 pub fn belongs_to(object: &Value, workload: &Value) -> bool {
-    let containers = items(&workload["spec"]["template"]["spec"]["containers"]);
+    let mut containers = Workload::of(workload).pod_spec().containers();
     service_label(object)
-        .is_some_and(|label| label == name(workload) || containers.iter().any(|container| container["name"] == label))
+        .is_some_and(|label| label == name(workload) || containers.any(|container| container.name() == label))
 }
 
 /// Whether an object holds data that pods mount.
@@ -156,23 +182,24 @@ pub fn is_mountable(object: &Value) -> bool {
 
 /// Whether a workload's pods refer to a ConfigMap, a Secret or a claim of this name.
 pub fn uses(workload: &Value, object: &Value) -> bool {
-    let pod = &workload["spec"]["template"];
+    let pod = template(workload);
     if kind(object) == CLAIM.1 {
         volume_of(pod, object).is_some()
-            || items(&pod["spec"]["containers"]).iter().any(|it| is_image_volume_of(object, string(&it["name"])))
+            || Pod::of(pod).spec().containers().any(|it| is_image_volume_of(object, it.name()))
     } else {
-        mentions(&pod["spec"], name(object))
+        mentions(Pod::of(pod).spec().json(), name(object))
     }
 }
 
 /// Whether a claim holds a volume that only the image of `container` declares. No template mounts such a claim.
 pub fn is_image_volume_of(claim: &Value, container: &str) -> bool {
-    claim["metadata"]["labels"][skein_object::claims::IMAGE_VOLUME] == container
+    Object::of(claim).metadata().labels().get(skein_object::claims::IMAGE_VOLUME) == Some(container)
 }
 
 /// Returns the volume through which a pod or a template has a claim.
-pub fn volume_of<'a>(pod: &'a Value, claim: &Value) -> Option<&'a Value> {
-    items(&pod["spec"]["volumes"]).iter().find(|volume| volume["persistentVolumeClaim"]["claimName"] == name(claim))
+pub fn volume_of<'a>(pod: &'a Value, claim: &Value) -> Option<PodVolume<'a>> {
+    let mut volumes = Pod::of(pod).spec().volumes();
+    volumes.find(|volume| volume.persistent_volume_claim().is_some_and(|it| it.claim_name() == name(claim)))
 }
 
 fn mentions(value: &Value, text: &str) -> bool {
@@ -185,20 +212,21 @@ fn mentions(value: &Value, text: &str) -> bool {
 
 /// Whether one workload's containers wait for another workload.
 pub fn waits_for(workload: &Value, other: &Value) -> bool {
-    dependencies(workload).iter().any(|awaited| awaited["name"] == name(other))
+    dependencies(workload).iter().any(|awaited| WaitFor::of(awaited).name() == Some(name(other)))
 }
 
 /// Returns a container that a workload has to wait for, and that none of `workloads` has.
 pub fn missing_dependency(workload: &Value, workloads: &[Value]) -> Option<String> {
-    let exists = |name: &Value| workloads.iter().flat_map(members).any(|(container, _)| container["name"] == *name);
-    let missing = dependencies(workload).into_iter().find(|it| it["optional"] != true && !exists(&it["container"]))?;
-    missing["container"].as_str().map(str::to_owned)
+    let exists = |name| workloads.iter().flat_map(members).any(|(container, _)| Some(container.name()) == name);
+    let awaited = dependencies(workload);
+    let missing = awaited.iter().map(WaitFor::of).find(|it| !it.optional() && !exists(it.container()))?;
+    missing.container().map(str::to_owned)
 }
 
 fn dependencies(workload: &Value) -> Vec<Value> {
-    let options = json_annotation(&workload["spec"]["template"], skein_object::container_options::ANNOTATION);
+    let options = json_annotation(template(workload), skein_object::container_options::ANNOTATION);
     let containers = options.as_object().into_iter().flat_map(serde_json::Map::values);
-    containers.flat_map(|options| items(&options["waitFor"])).cloned().collect()
+    containers.flat_map(|options| Options::of(options).wait_for().json()).cloned().collect()
 }
 
 /// Groups workloads in the order to stop them: each group waits only for workloads of later groups.

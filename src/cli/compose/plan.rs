@@ -6,7 +6,8 @@ use hyper::{Method, StatusCode};
 use serde_json::Value;
 
 use skein_compose::convert::names;
-use skein_insight::text::{count, printable, string};
+use skein_insight::text::{count, printable};
+use skein_object::typed::{Data, Metadata};
 
 use crate::client::APPLY_PATCH;
 
@@ -154,9 +155,10 @@ fn difference(existing: &Value, result: &Value) -> Action {
     let is_content = |key: &&String| !["metadata", "status"].contains(&key.as_str());
     let keys = [existing, result].into_iter().filter_map(Value::as_object).flat_map(serde_json::Map::keys);
     let same_content = keys.filter(is_content).all(|key| existing[key] == result[key]);
+    let [old, new] = [existing, result].map(Metadata::of_object);
     let same_metadata =
-        ["labels", "annotations"].iter().all(|key| existing["metadata"][key] == result["metadata"][key]);
-    if existing["spec"]["template"] != result["spec"]["template"] {
+        old.labels().json() == new.labels().json() && old.annotations().json() == new.annotations().json();
+    if objects::template(existing) != objects::template(result) {
         Action::Recreate
     } else if same_content && same_metadata {
         Action::Keep
@@ -278,7 +280,7 @@ impl Plan<'_> {
 /// Claims are never among them.
 pub fn obsolete<'a>(contents: &'a [Value], wanted: &[Value], kept: &[&Value]) -> Vec<&'a Value> {
     let is_for_routes = |secret: &Value| {
-        string(&secret["type"]) == "kubernetes.io/tls"
+        Data::of(secret).kind() == "kubernetes.io/tls"
             || contents.iter().any(|it| it["spec"]["basicAuth"]["secret"] == objects::name(secret))
     };
     let is_needed = |object: &Value, workload: &Value| match objects::service_label(object) {

@@ -5,8 +5,10 @@ use std::time::Duration;
 use anyhow::{Context as _, ensure};
 use serde_json::{Value, json};
 
+use skein_base::time::Wall;
 use skein_compose::Project;
-use skein_insight::text::{self, items, printable, string};
+use skein_insight::text::{self, printable, string};
+use skein_object::typed::{self, Probe, Running, Service, Terminated};
 
 use crate::findings;
 
@@ -23,6 +25,21 @@ const TABLE: &str = "{{.Name}}\t{{.Image}}\t{{.Service}}\t{{.Node}}\t{{.Status}}
 const TEXT_FIELDS: [&str; 11] =
     ["CreatedAt", "Health", "ID", "Image", "Name", "Node", "Ports", "Project", "Service", "State", "Status"];
 
+skein_object::views! {
+    /// A row of the output.
+    struct Row {
+        "State" => state: &'a str,
+    }
+
+    /// An entry of a row's `Publishers`.
+    struct Publisher {
+        "URL" => address: &'a str,
+        "PublishedPort" => published: &'a Value,
+        "TargetPort" => target: &'a Value,
+        "Protocol" => protocol: &'a str,
+    }
+}
+
 /// Lists containers.
 pub async fn run(namespace: &Namespace<'_>, project: Option<&Project>, args: &Ps) -> anyhow::Result<()> {
     let (snapshot, published) = tokio::try_join!(Snapshot::read(namespace), namespace.list(&[SERVICE]))?;
@@ -37,23 +54,22 @@ pub async fn run(namespace: &Namespace<'_>, project: Option<&Project>, args: &Ps
     }
     let states: Vec<_> = args.status.iter().chain(&args.filter).collect();
     rows.retain(|row| match states.is_empty() {
-        true => args.all || row["State"] != "exited",
-        false => states.iter().any(|state| row["State"] == **state),
+        true => args.all || Row::of(row).state() != "exited",
+        false => states.iter().any(|state| Row::of(row).state() == **state),
     });
     Ok(findings::print(&render(&rows, args)?)?)
 }
 
-fn blank_row(namespace: &Namespace<'_>, spec: &Value, service: &str) -> Value {
+fn blank_row(namespace: &Namespace<'_>, spec: typed::Container<'_>, service: &str) -> Value {
     let mut row = json!({"ExitCode": 0, "Publishers": []});
     TEXT_FIELDS.into_iter().for_each(|field| row[field] = "".into());
     (row["Project"], row["Service"]) = (namespace.project.as_str().into(), service.into());
-    row["Image"] = spec["image"].clone();
+    row["Image"] = spec.image().into();
     row
 }
 
-fn row_without_pod(namespace: &Namespace<'_>, workload: &Value, spec: &Value, service: &str) -> Value {
-    let is_idle = objects::is_stopped(workload) || workload["spec"]["replicas"] == 0;
-    let (state, status) = if is_idle { ("exited", "Stopped") } else { ("created", "No pod") };
+fn row_without_pod(namespace: &Namespace<'_>, workload: &Value, spec: typed::Container<'_>, service: &str) -> Value {
+    let (state, status) = if objects::is_idle(workload) { ("exited", "Stopped") } else { ("created", "No pod") };
     let mut row = blank_row(namespace, spec, service);
     (row["Name"], row["State"], row["Status"]) = (objects::name(workload).into(), state.into(), status.into());
     row
@@ -62,18 +78,16 @@ fn row_without_pod(namespace: &Namespace<'_>, workload: &Value, spec: &Value, se
 fn row(namespace: &Namespace<'_>, container: &Container<'_>, services: &[Value]) -> Value {
     let (pod, mut row) = (container.pod, blank_row(namespace, container.spec, &container.service));
     let ((state, status), publishers) = (state(container), publishers(container, services));
-    let port = |it: &Value| {
-        format!("{}:{}->{}/{}", string(&it["URL"]), it["PublishedPort"], it["TargetPort"], string(&it["Protocol"]))
-    };
+    let port = |it: Publisher<'_>| format!("{}:{}->{}/{}", it.address(), it.published(), it.target(), it.protocol());
     let fields = [
         ("Name", objects::name(pod)),
-        ("ID", string(&container.status["containerID"]).trim_start_matches("docker://")),
-        ("Node", string(&pod["spec"]["nodeName"])),
+        ("ID", container.status.container_id().trim_start_matches("docker://")),
+        ("Node", objects::node_of(pod).unwrap_or_default()),
         ("CreatedAt", string(&pod["metadata"]["creationTimestamp"])),
         ("State", state),
         ("Status", &status),
         ("Health", health(container)),
-        ("Ports", &publishers.iter().map(port).collect::<Vec<_>>().join(", ")),
+        ("Ports", &publishers.iter().map(Publisher::of).map(port).collect::<Vec<_>>().join(", ")),
     ];
     fields.into_iter().for_each(|(field, value)| row[field] = value.into());
     (row["ExitCode"], row["Publishers"]) = (container.exit_code().unwrap_or_default().into(), publishers.into());
@@ -82,65 +96,70 @@ fn row(namespace: &Namespace<'_>, container: &Container<'_>, services: &[Value])
 
 /// Returns Docker's name for a container's state, and a description.
 fn state(container: &Container<'_>) -> (&'static str, String) {
-    let exit = container.last_exit();
-    let exited = |verb: &str| format!("{verb} ({}) {} ago", exit["exitCode"], age(&exit["finishedAt"]));
+    let (exit, code) = (container.status.last_exit(), container.last_exit_code().unwrap_or_default());
+    let exited =
+        |verb: &str| format!("{verb} ({code}) {} ago", text::duration(elapsed(exit.and_then(Terminated::finished_at))));
     if objects::is_lost(container.pod) {
         ("dead", "Node lost".into())
     } else if objects::is_deleting(container.pod) {
         ("removing", "Stopping".into())
     } else if container.is_running() {
         let health = Some(health(container)).filter(|it| !it.is_empty()).map(|it| format!(" ({it})"));
-        let started = &container.status["state"]["running"]["startedAt"];
-        ("running", format!("Up {}{}", age(started), health.unwrap_or_default()))
+
+        ("running", format!("Up {}{}", text::duration(uptime(container)), health.unwrap_or_default()))
     } else if container.has_exited() {
         ("exited", exited("Exited"))
-    } else if exit.is_object() {
+    } else if exit.is_some() {
         ("restarting", exited("Restarting"))
     } else {
-        let reason = Some(container.waiting_reason()).filter(|reason| !reason.is_empty());
+        let reason = Some(container.status.waiting_reason()).filter(|reason| !reason.is_empty());
         ("created", format!("Created ({})", reason.unwrap_or("Pending")))
     }
 }
 
 fn health(container: &Container<'_>) -> &'static str {
-    let probe = &container.spec["readinessProbe"];
-    let allowed = probe["periodSeconds"].as_u64().unwrap_or(30) * probe["failureThreshold"].as_u64().unwrap_or(3);
-    match container.status["ready"] == true {
+    let probe = container.spec.readiness_probe();
+    let allowed =
+        probe.and_then(Probe::period_seconds).unwrap_or(30) * probe.and_then(Probe::failure_threshold).unwrap_or(3);
+    match container.status.ready() {
         _ if !container.is_running() => "",
-        true if probe.is_null() => "",
+        true if probe.is_none() => "",
         true => "healthy",
-        false if elapsed(&container.status["state"]["running"]["startedAt"]).as_secs() > allowed => "unhealthy",
+        false if uptime(container).as_secs() > allowed.unsigned_abs() => "unhealthy",
         false => "starting",
     }
 }
 
-fn elapsed(time: &Value) -> Duration {
-    let since = |time: jiff::Timestamp| jiff::Timestamp::now().duration_since(time).try_into().ok();
-    string(time).parse().ok().and_then(since).unwrap_or_default()
+fn uptime(container: &Container<'_>) -> Duration {
+    elapsed(container.status.state().running().and_then(Running::started_at))
 }
 
-fn age(time: &Value) -> String {
-    text::duration(elapsed(time))
+fn elapsed(since: Option<Wall>) -> Duration {
+    let micros = since.and_then(|since| (jiff::Timestamp::now().as_microsecond() - since.0).try_into().ok());
+    Duration::from_micros(micros.unwrap_or_default())
 }
 
 /// Returns a container's published ports: those of its service's load balancers, and its host ports.
 fn publishers(container: &Container<'_>, services: &[Value]) -> Vec<Value> {
-    let publisher = |port: &Value, published: &Value, target: &Value| {
-        let (address, protocol) = (port["hostIP"].as_str().unwrap_or("0.0.0.0"), string(&port["protocol"]));
+    let publisher = |address: &str, published: Option<u64>, target: Value, protocol: &str| {
+        let address = if address.is_empty() { "0.0.0.0" } else { address };
         json!({"URL": address, "PublishedPort": published, "TargetPort": target, "Protocol": protocol.to_lowercase()})
     };
-    let is_own = |service: &&Value| objects::service_label(service) == container.spec["name"].as_str();
+    let is_own = |service: &&Value| objects::service_label(service) == Some(container.spec.name());
     let mut found = Vec::new();
-    for spec in services.iter().filter(is_own).map(|service| &service["spec"]) {
-        let field = match string(&spec["type"]) {
-            "LoadBalancer" => "port",
-            "NodePort" => "nodePort",
-            _ => continue,
-        };
-        found.extend(items(&spec["ports"]).iter().map(|port| publisher(port, &port[field], &port["targetPort"])));
+    for spec in services.iter().filter(is_own).map(|service| Service::of(service).spec()) {
+        for port in spec.ports() {
+            let published = match spec.kind() {
+                "LoadBalancer" => port.port(),
+                "NodePort" => port.node_port(),
+                _ => continue,
+            };
+            found.push(publisher("", published, port.target_port().clone(), port.protocol()));
+        }
     }
-    let host_ports = items(&container.spec["ports"]).iter().filter(|port| port["hostPort"].is_u64());
-    found.extend(host_ports.map(|port| publisher(port, &port["hostPort"], &port["containerPort"])));
+    for port in container.spec.ports().filter(|port| port.host_port().is_some()) {
+        found.push(publisher(port.host_ip(), port.host_port(), port.container_port().into(), port.protocol()));
+    }
     found
 }
 

@@ -8,8 +8,9 @@ use serde_json::{Value, json};
 
 use skein_compose::Project;
 use skein_compose::convert::{Conversion, Target, names};
-use skein_insight::text::{count, items, printable, quote, string};
+use skein_insight::text::{count, printable, quote, string};
 use skein_object::container_options;
+use skein_object::typed::{self, ContainerStatus, Node, Pod};
 
 use super::args::Pull;
 use super::build::pushed;
@@ -19,6 +20,7 @@ use super::selection::Selection;
 use super::session::Session;
 use super::snapshot::{Container, Poll};
 use super::target::{Survey, describe};
+use super::views::NodeMachine;
 use super::wait::{self, Verdict};
 use super::{record, report};
 
@@ -34,7 +36,7 @@ pub async fn run(session: &Session, args: &Pull) -> anyhow::Result<()> {
     report::warnings(&selection.project.warnings);
     let Selection { project, services } = &mut selection;
     services.retain(|name| is_pullable(project, name));
-    services.retain(|name| !args.ignore_buildable || project.model["services"][name]["build"].is_null());
+    services.retain(|name| !args.ignore_buildable || project.view().service(name).build().is_none());
     let namespace = Namespace::new(&session.client, &project.name);
     let survey = Survey::read(&namespace).await?;
     let conversion = selection.convert(&survey.target(&selection.project, &session.data_dir))?;
@@ -50,8 +52,8 @@ pub async fn run(session: &Session, args: &Pull) -> anyhow::Result<()> {
 
 /// Whether a service's image may come from a registry.
 pub fn is_pullable(project: &Project, service: &str) -> bool {
-    let spec = &project.model["services"][service];
-    spec["image"].is_string() && !["never", "build"].contains(&string(&spec["pull_policy"]))
+    let spec = project.view().service(service);
+    spec.image().is_some() && !["never", "build"].contains(&spec.pull_policy())
 }
 
 /// Pulls the images of the selected services and records their IDs. A service that can be built may fail to pull.
@@ -77,9 +79,9 @@ pub async fn images(
     // Nodes differ in their architectures and image stores, so one image has several IDs.
     let mut pulled = BTreeMap::<&str, BTreeSet<String>>::new();
     for ((pod, service), outcome) in pods.iter().zip(services).zip(outcomes?) {
-        let is_optional = is_lenient || selection.project.model["services"][service]["build"].is_object();
+        let is_optional = is_lenient || selection.project.view().service(service).build().is_some();
         match outcome {
-            Ok(id) => drop(pulled.entry(string(&pod["spec"]["containers"][0]["image"])).or_default().insert(id)),
+            Ok(id) => drop(pulled.entry(container_of(pod).image()).or_default().insert(id)),
             Err(reason) if is_optional => report::warn(&format!("service {service:?} {reason}")),
             Err(reason) => failures.push((service, reason)),
         }
@@ -106,16 +108,16 @@ fn pullers<'a>(
         let containers = survey.snapshot.containers_of(std::slice::from_ref(service));
         let is_involved = |node: &&Value| {
             let (name, tagged) = (objects::name(node), format!("{}:latest", converted.image));
-            let mut stored = items(&node["status"]["images"]).iter().flat_map(|image| items(&image["names"]));
+            let mut stored = NodeMachine::of(Node::of(node).status().json()).images().flat_map(|image| image.names());
             converted.node.as_deref() == Some(name)
-                || containers.iter().any(|container| container.pod["spec"]["nodeName"] == name)
-                || stored.any(|stored| *stored == converted.image || *stored == tagged)
+                || containers.iter().any(|container| objects::node_of(container.pod) == Some(name))
+                || stored.any(|stored| stored == converted.image || stored == tagged)
         };
         let nodes = survey.nodes.iter().filter(is_involved).filter(|node| describe(node).schedulable);
         let mut nodes: Vec<_> = nodes.map(|node| Some(objects::name(node))).collect();
         if survey.nodes.is_empty() {
             // The user may not list the nodes.
-            let running = containers.iter().filter(|it| it.is_running()).map(|it| it.pod["spec"]["nodeName"].as_str());
+            let running = containers.iter().filter(|it| it.is_running()).map(|it| objects::node_of(it.pod));
             for node in running.chain([converted.node.as_deref()]).filter(Option::is_some) {
                 nodes.extend((!nodes.contains(&node)).then_some(node));
             }
@@ -178,17 +180,22 @@ async fn outcomes(namespace: &Namespace<'_>, pods: &[Value]) -> anyhow::Result<V
     Ok(outcomes.into_iter().flatten().collect())
 }
 
+fn container_of(puller: &Value) -> typed::Container<'_> {
+    Pod::of(puller).spec().containers().next().unwrap_or(typed::Container::of(&Value::Null))
+}
+
 fn outcome_of(pod: &Value, poll: &Poll) -> Option<Result<String, String>> {
-    let (spec, status) = (&pod["spec"]["containers"][0], &pod["status"]["containerStatuses"][0]);
-    let id = string(&status["imageID"]);
-    if !id.is_empty() || status["state"]["terminated"].is_object() {
-        report::progress(&format!("{} pulled on {}", string(&spec["image"]), string(&pod["spec"]["nodeName"])));
+    let (spec, of_pod) = (container_of(pod), Pod::of(pod).status());
+    let status = of_pod.container_statuses().next().unwrap_or(ContainerStatus::of(&Value::Null));
+    let id = status.image_id();
+    if !id.is_empty() || status.state().terminated().is_some() {
+        report::progress(&format!("{} pulled on {}", spec.image(), objects::node_of(pod).unwrap_or_default()));
         // An image whose ID is not known counts as changed.
-        return Some(Ok(if id.is_empty() { string(&pod["metadata"]["uid"]) } else { id }.to_owned()));
+        return Some(Ok(if id.is_empty() { objects::uid(pod) } else { id }.to_owned()));
     }
     match wait::judge_start(&Container { service: String::new(), index: 1, pod, spec, status })? {
         Verdict::Failing(reason, limit) if poll.elapsed() >= limit => Some(Err(reason)),
-        _ if pod["status"]["phase"] == "Failed" => Some(Err(format!("failed: {}", string(&pod["status"]["message"])))),
+        _ if of_pod.phase() == "Failed" => Some(Err(format!("failed: {}", of_pod.message()))),
         _ => None,
     }
 }
@@ -196,7 +203,7 @@ fn outcome_of(pod: &Value, poll: &Poll) -> Option<Result<String, String>> {
 /// Deletes the pods that pull, also those that an interrupted command has left.
 pub async fn remove_pullers(namespace: &Namespace<'_>) -> anyhow::Result<()> {
     let mut pods = namespace.list(&[POD]).await?;
-    pods.retain(|pod| pod["metadata"]["labels"][PULLER] == "true");
+    pods.retain(|pod| Pod::of(pod).metadata().labels().get(PULLER) == Some("true"));
     try_join_all(pods.iter().map(|pod| namespace.delete(pod, None))).await.map(drop)
 }
 
@@ -204,11 +211,12 @@ pub async fn remove_pullers(namespace: &Namespace<'_>) -> anyhow::Result<()> {
 pub fn mark_outdated(survey: &Survey, target: &mut Target) {
     let pulled = record::read(&survey.contents, record::PULLED);
     for container in survey.snapshot.containers_of(&survey.snapshot.services()) {
-        let (id, running) = (string(&pulled[string(&container.spec["image"])]), string(&container.status["imageID"]));
+        let (id, running) = (string(&pulled[container.spec.image()]), container.status.image_id());
         // Image updates choose the release of such a container, and a restart would not change it.
-        let is_pinned = skein_insight::text::items(&container.pod["spec"]["containers"])
-            .iter()
-            .any(|it| it["name"] == container.spec["name"] && string(&it["image"]).contains('@'));
+        let is_pinned = Pod::of(container.pod)
+            .spec()
+            .containers()
+            .any(|it| it.name() == container.spec.name() && it.image().contains('@'));
         if !is_pinned && !id.is_empty() && !running.is_empty() && !id.split(',').any(|id| id == running) {
             target.image_ids.insert(container.service, id.to_owned());
         }

@@ -5,7 +5,7 @@
 use serde_json::{Value, json};
 
 use skein_compose::convert::names;
-use skein_insight::text::string;
+use skein_object::typed::Data;
 
 use super::namespace::Namespace;
 use super::objects;
@@ -27,7 +27,7 @@ pub fn find(contents: &[Value]) -> Option<&Value> {
 
 /// Returns an entry as a JSON object, which is empty if there is none.
 pub fn read(contents: &[Value], entry: &str) -> Value {
-    let parsed = find(contents).and_then(|record| serde_json::from_str(string(&record["data"][entry])).ok());
+    let parsed = find(contents).and_then(|record| serde_json::from_str(Data::of(record).data().get(entry)?).ok());
     parsed.filter(Value::is_object).unwrap_or_else(|| json!({}))
 }
 

@@ -4,18 +4,19 @@ use anyhow::ensure;
 use serde_json::{Value, json};
 
 use skein_compose::convert::names;
-use skein_insight::text::{items, string};
 use skein_object::container_options::ANNOTATION;
+use skein_object::typed::{Container, PodSpec, PodVolume};
 
 use super::namespace::Namespace;
 use super::snapshot::Snapshot;
+use super::views::{Options, WaitFor};
 use super::{lifecycle, objects, report};
 
 /// Whether `services` include the one whose network the workload's pods have.
 pub fn includes_owner(workload: &Value, services: &[String]) -> bool {
     objects::members(workload)
         .iter()
-        .any(|(container, service)| container["name"] == objects::name(workload) && services.contains(service))
+        .any(|(container, service)| container.name() == objects::name(workload) && services.contains(service))
 }
 
 /// Lists the services of a workload that are not among `services`.
@@ -46,26 +47,28 @@ pub fn check_stop(workload: &Value, services: &[String]) -> anyhow::Result<()> {
 /// Returns a workload without the containers of `services`, their `pre_start` hooks, and the volumes that only they use.
 pub fn without(workload: &Value, services: &[String]) -> Value {
     let mut left = workload.clone();
-    let mut options = objects::json_annotation(&workload["spec"]["template"], ANNOTATION);
+    let mut options = objects::json_annotation(objects::template(workload), ANNOTATION);
     let mut gone = Vec::new();
     for (container, _) in objects::members(workload).into_iter().filter(|member| services.contains(&member.1)) {
-        gone.push(container["name"].clone());
-        gone.extend_from_slice(items(&options[string(&container["name"])]["imageVolumes"]["shareWith"]));
+        gone.push(container.name().to_owned());
+        gone.extend(Options::of(&options[container.name()]).image_volumes().share_with().map(str::to_owned));
     }
     let Some(by_container) = options.as_object_mut().filter(|_| !gone.is_empty()) else { return left };
+    let is_gone = |name: &str| gone.iter().any(|it| it == name);
+    let stays = |awaited: WaitFor<'_>| awaited.kind().is_some() || !awaited.container().is_some_and(is_gone);
     by_container.retain(|name, own| {
-        retain(own, "waitFor", &|awaited| awaited["kind"].is_string() || !gone.contains(&awaited["container"]));
-        !gone.iter().any(|it| it == name)
+        retain(own, "waitFor", &|awaited| stays(WaitFor::of(awaited)));
+        !is_gone(name)
     });
     left["spec"]["template"]["metadata"]["annotations"][ANNOTATION] = options.to_string().into();
-    let (pod, mut mounts) = (&mut left["spec"]["template"]["spec"], Vec::new());
+    let pod = &mut left["spec"]["template"]["spec"];
     for list in ["initContainers", "containers"] {
-        retain(pod, list, &|container| !gone.contains(&container["name"]));
-        mounts.extend(items(&pod[list]).iter().flat_map(|container| items(&container["volumeMounts"])).cloned());
+        retain(pod, list, &|container| !is_gone(Container::of(container).name()));
     }
-    retain(pod, "volumes", &|volume| mounts.iter().any(|mount| mount["name"] == volume["name"]));
-    let members: Value =
-        objects::members(&left).into_iter().map(|(it, service)| (string(&it["name"]), service)).collect();
+    let mounts = PodSpec::of(pod).all_containers().flat_map(Container::volume_mounts);
+    let mounted: Vec<_> = mounts.map(|mount| mount.name().to_owned()).collect();
+    retain(pod, "volumes", &|volume| mounted.iter().any(|name| name == PodVolume::of(volume).name()));
+    let members: Value = objects::members(&left).into_iter().map(|(it, service)| (it.name(), service)).collect();
     left["metadata"]["annotations"][names::SERVICES] = members.to_string().into();
     left
 }
@@ -84,8 +87,8 @@ pub async fn shrink(
     grace: Option<u32>,
 ) -> anyhow::Result<()> {
     let annotations = json!({names::SERVICES: objects::annotation(workload, names::SERVICES)});
-    let patch = json!({"metadata": {"annotations": annotations}, "spec": {"template": workload["spec"]["template"]}});
+    let patch = json!({"metadata": {"annotations": annotations}, "spec": {"template": objects::template(workload)}});
     namespace.patch(workload, &patch).await?;
-    let is_old = |pod: &Value| before.pods.iter().any(|old| old["metadata"]["uid"] == pod["metadata"]["uid"]);
+    let is_old = |pod: &Value| before.pods.iter().any(|old| objects::uid(old) == objects::uid(pod));
     lifecycle::await_removal(namespace, &|pod| objects::is_pod_of(pod, workload) && is_old(pod), grace).await
 }

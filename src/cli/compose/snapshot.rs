@@ -6,11 +6,12 @@ use anyhow::ensure;
 use serde_json::Value;
 
 use skein_compose::Project;
-use skein_insight::text::{condition, items, string};
+use skein_object::typed::{self, ContainerStatus, ControllerRevision, Metadata, Pod, Terminated, Workload};
 
 use super::namespace::Namespace;
 use super::objects::{self, Kind, POD, REPLICA_SET, REVISION, WORKLOADS};
 use super::source;
+use super::views::{Exit, Options};
 
 /// The bounds of the interval between two polls.
 const MIN_POLL_INTERVAL: Duration = Duration::from_millis(50);
@@ -42,9 +43,9 @@ pub struct Container<'a> {
     /// The pod.
     pub pod: &'a Value,
     /// The container's spec in the workload.
-    pub spec: &'a Value,
-    /// The container's status, or null.
-    pub status: &'a Value,
+    pub spec: typed::Container<'a>,
+    /// The container's status, which is empty if it has none.
+    pub status: ContainerStatus<'a>,
 }
 
 impl Snapshot {
@@ -70,7 +71,7 @@ impl Snapshot {
                 _ => {}
             }
         }
-        snapshot.pods.sort_by(|a, b| created(a).cmp(created(b)));
+        snapshot.pods.sort_by_cached_key(|pod| Metadata::of_object(pod).creation_timestamp());
         snapshot
     }
 
@@ -107,8 +108,8 @@ impl Snapshot {
         let mut containers = Vec::new();
         for (spec, service) in objects::members(workload) {
             for (pod, index) in current.iter().chain(&old).zip(1..) {
-                let status = items(&pod["status"]["containerStatuses"]).iter().find(|it| it["name"] == spec["name"]);
-                let status = status.unwrap_or(&Value::Null);
+                let status = Pod::of(pod).status().container_statuses().find(|it| it.name() == spec.name());
+                let status = status.unwrap_or(ContainerStatus::of(&Value::Null));
                 containers.push(Container { service: service.clone(), index, pod, spec, status });
             }
         }
@@ -127,60 +128,48 @@ impl Snapshot {
 
     /// Whether a pod has its workload's present template and is meant to stay.
     pub fn is_current(&self, pod: &Value, workload: &Value) -> bool {
-        let uid = workload["metadata"]["uid"].as_str();
+        let uid = Some(objects::uid(workload));
         if objects::is_deleting(pod) || objects::is_lost(pod) {
             return false;
         }
         if objects::kind(workload) == "Job" {
             return objects::owner(pod) == uid;
         }
-        if !is_observed(workload) || pod["status"]["phase"] == "Failed" {
+        if !is_observed(workload) || Pod::of(pod).status().phase() == "Failed" {
             return false;
         }
         let mut revisions = self.revisions.iter().filter(|revision| objects::owner(revision) == uid);
         if objects::kind(workload) == "DaemonSet" {
-            let latest = revisions.max_by_key(|revision| revision["revision"].as_i64());
-            let hash = |object: &Value| object["metadata"]["labels"][REVISION_HASH].clone();
+            let latest = revisions.max_by_key(|revision| ControllerRevision::of(revision).revision());
+            let hash = |object| Metadata::of_object(object).label(REVISION_HASH);
             return latest.is_some_and(|revision| hash(revision) == hash(pod));
         }
-        revisions.any(|set| set["metadata"]["uid"].as_str() == objects::owner(pod) && has_template_of(set, workload))
+        revisions.any(|set| Some(objects::uid(set)) == objects::owner(pod) && has_template_of(set, workload))
     }
 }
 
 /// Returns the number of a ReplicaSet or a ControllerRevision among its workload's revisions.
 pub fn revision_number(revision: &Value) -> Option<i64> {
-    revision["revision"].as_i64().or_else(|| objects::annotation(revision, DEPLOYMENT_REVISION)?.parse().ok())
+    ControllerRevision::of(revision)
+        .revision()
+        .or_else(|| objects::annotation(revision, DEPLOYMENT_REVISION)?.parse().ok())
 }
 
 /// Whether a ReplicaSet is its Deployment's newest. While `Recreate` stops the old pods, the Deployment still has the
 /// old set's number, but that set is scaled to 0.
 fn has_template_of(set: &Value, deployment: &Value) -> bool {
+    let [old, new] = [set, deployment].map(|it| Workload::of(it).spec().template());
     objects::annotation(set, DEPLOYMENT_REVISION) == objects::annotation(deployment, DEPLOYMENT_REVISION)
-        && set["spec"]["template"]["spec"] == deployment["spec"]["template"]["spec"]
-        && set["spec"]["template"]["metadata"]["annotations"]
-            == deployment["spec"]["template"]["metadata"]["annotations"]
+        && old.spec() == new.spec()
+        && old.metadata().annotations().json() == new.metadata().annotations().json()
 }
 
 /// Whether a workload's controller has seen its latest change.
 pub fn is_observed(workload: &Value) -> bool {
-    workload["status"]["observedGeneration"].as_i64() >= workload["metadata"]["generation"].as_i64()
+    Workload::of(workload).status().observed_generation() >= Workload::of(workload).metadata().generation()
 }
 
-/// Returns a status condition if it is true.
-pub fn true_condition<'a>(object: &'a Value, name: &str) -> Option<&'a Value> {
-    condition(object, name).filter(|condition| condition["status"] == "True")
-}
-
-/// Whether a Job has completed or failed.
-pub fn is_finished(job: &Value) -> bool {
-    true_condition(job, "Complete").or(true_condition(job, "Failed")).is_some()
-}
-
-fn created(object: &Value) -> &str {
-    string(&object["metadata"]["creationTimestamp"])
-}
-
-impl Container<'_> {
+impl<'a> Container<'a> {
     /// Returns the name that logs show, such as `web-1`.
     pub fn name(&self) -> String {
         format!("{}-{}", self.service, self.index)
@@ -188,34 +177,34 @@ impl Container<'_> {
 
     /// Whether the process is known to run.
     pub fn is_running(&self) -> bool {
-        self.status["state"]["running"].is_object() && !objects::is_lost(self.pod)
+        self.status.state().running().is_some() && !objects::is_lost(self.pod)
     }
 
     /// Returns the exit code of a container that is not running or waiting.
     pub fn exit_code(&self) -> Option<i64> {
-        self.status["state"]["terminated"]["exitCode"].as_i64()
+        self.status.state().terminated()?.exit_code()
     }
 
-    /// Returns the state of the latest exit, or null.
-    pub fn last_exit(&self) -> &Value {
-        self.status["state"].get("terminated").unwrap_or(&self.status["lastState"]["terminated"])
+    /// Returns the code of the latest exit.
+    pub fn last_exit_code(&self) -> Option<i64> {
+        self.status.last_exit().and_then(Terminated::exit_code)
     }
 
-    /// Returns the reason that the container waits for, or an empty string.
-    pub fn waiting_reason(&self) -> &str {
-        string(&self.status["state"]["waiting"]["reason"])
+    /// Returns the ID that the container had at its latest exit.
+    pub fn exited_id(&self) -> Option<&'a str> {
+        Exit::of(self.status.last_exit()?.json()).container_id()
     }
 
     /// Whether the container has exited and is not started again in this pod.
     pub fn has_exited(&self) -> bool {
         let options = objects::json_annotation(self.pod, skein_object::container_options::ANNOTATION);
-        let policy = string(&options[string(&self.spec["name"])]["restart"]);
-        let retries = policy.strip_prefix("on-failure:").and_then(|count| count.parse::<i64>().ok());
+        let policy = Options::of(&options[self.spec.name()]).restart();
+        let retries = policy.strip_prefix("on-failure:").and_then(|count| count.parse::<u64>().ok());
         self.exit_code().is_some_and(|code| {
-            matches!(string(&self.pod["status"]["phase"]), "Succeeded" | "Failed")
+            Pod::of(self.pod).is_finished()
                 || policy == "no"
                 || (policy.starts_with("on-failure") && code == 0)
-                || retries.is_some_and(|retries| self.status["restartCount"].as_i64() >= Some(retries))
+                || retries.is_some_and(|retries| self.status.restart_count() >= retries)
         })
     }
 }

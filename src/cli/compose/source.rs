@@ -118,21 +118,22 @@ pub fn entries(object: &Value) -> impl Iterator<Item = (&String, &Value)> {
 
 /// Returns the names of a project's enabled services.
 pub fn service_names(project: &Project) -> Vec<String> {
-    entries(&project.model["services"]).map(|(name, _)| name.clone()).collect()
+    project.view().services().keys().map(str::to_owned).collect()
 }
 
 /// Whether the files define a service, enabled or not.
 pub fn defines(project: &Project, service: &str) -> bool {
-    project.model["services"].get(service).is_some() || project.disabled.contains_key(service)
+    project.view().services().contains(service) || project.disabled.contains_key(service)
 }
 
 /// Adds the services that depend on one of `services` with `restart: true`, transitively.
 pub fn add_restarting_dependents(project: &Project, services: &mut Vec<String>) {
     let mut next = 0;
     while let Some(restarted) = services.get(next).cloned() {
-        for (name, service) in entries(&project.model["services"]) {
-            if service["depends_on"][&restarted]["restart"] == true && !services.contains(name) {
-                services.push(name.clone());
+        for (name, service) in project.view().services().iter() {
+            let follows = service.depends_on().get(&restarted).is_some_and(|dependency| dependency.restart());
+            if follows && !services.iter().any(|known| known == name) {
+                services.push(name.to_owned());
             }
         }
         next += 1;

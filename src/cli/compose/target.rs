@@ -7,7 +7,7 @@ use serde_json::Value;
 
 use skein_compose::Project;
 use skein_compose::convert::{Node, Target};
-use skein_insight::text::{items, string};
+use skein_object::typed;
 
 use crate::client::Client;
 use skein_agent::admin::join_token;
@@ -15,7 +15,8 @@ use skein_agent::admin::join_token;
 use super::namespace::{Namespace, list_everywhere, list_if_allowed};
 use super::objects::{self, CLAIM};
 use super::record;
-use super::snapshot::{Snapshot, true_condition};
+use super::snapshot::Snapshot;
+use super::views::NodeMachine;
 
 /// The kernel's identifier of this boot, which a node on this machine reports too.
 const BOOT_ID: &str = "/proc/sys/kernel/random/boot_id";
@@ -61,7 +62,7 @@ impl Survey {
 
 /// Returns [`Target::others`], if the project needs them and the user may list Namespaces.
 pub async fn others(client: &Client, project: &Project) -> anyhow::Result<Option<Vec<Value>>> {
-    if !project.model["services"].to_string().to_lowercase().contains("traefik") {
+    if !project.view().services().json().to_string().to_lowercase().contains("traefik") {
         return Ok(None);
     }
     let lists =
@@ -71,20 +72,22 @@ pub async fn others(client: &Client, project: &Project) -> anyhow::Result<Option
 
 /// Describes a Node.
 pub fn describe(node: &Value) -> Node {
-    let is_tainted = items(&node["spec"]["taints"]).iter().any(|taint| taint["effect"] != "PreferNoSchedule");
-    let schedulable = true_condition(node, "Ready").is_some() && node["spec"]["unschedulable"] != true && !is_tainted;
+    let view = typed::Node::of(node);
+    let is_tainted = view.spec().taints().any(|taint| taint.effect() != "PreferNoSchedule");
+    let schedulable = view.is_ready() && !view.spec().unschedulable() && !is_tainted;
     Node { name: objects::name(node).to_owned(), addresses: addresses(node), schedulable }
 }
 
 fn addresses(node: &Value) -> Vec<IpAddr> {
-    items(&node["status"]["addresses"]).iter().filter_map(|entry| string(&entry["address"]).parse().ok()).collect()
+    typed::Node::of(node).status().addresses().filter_map(|entry| entry.address().parse().ok()).collect()
 }
 
 /// Returns the node that runs on this machine. Containers and network namespaces share a kernel, so it must also be the
 /// one in `data_dir`, or have an address that this process has.
 fn local_node(nodes: &[Value], data_dir: &Path) -> Option<String> {
     let boot_id = std::fs::read_to_string(BOOT_ID).ok()?;
-    let candidates = || nodes.iter().filter(|node| node["status"]["nodeInfo"]["bootID"] == boot_id.trim());
+    let boot_of = |node| NodeMachine::of(typed::Node::of(node).status().json()).node_info().boot_id();
+    let candidates = || nodes.iter().filter(|node| boot_of(*node) == Some(boot_id.trim()));
     candidates().next()?;
     let identity = join_token::identity(data_dir).ok();
     let by_name = candidates().find(|node| identity.as_ref().is_some_and(|own| own.name == objects::name(node)));

@@ -116,7 +116,7 @@ fn a_pod_of_an_earlier_template_does_not_count() {
 fn an_exit_fails_only_a_wait_for_health() {
     let exited = |code: i32| snapshot(&json!({"restart": "no"}), &json!({"state": {"terminated": {"exitCode": code}}}));
     assert_eq!(verdict(&exited(3), Goal::Started), Verdict::Done("started"));
-    assert_eq!(verdict(&exited(3), Goal::Healthy), Verdict::Failing("exited with code 3".into(), Duration::ZERO));
+    assert_eq!(verdict(&exited(3), Goal::Healthy), Verdict::Exited("exited with code 3".into(), Duration::ZERO));
     assert_eq!(verdict(&exited(0), Goal::Healthy), Verdict::Done("completed"));
 }
 

@@ -7,7 +7,7 @@ use futures_util::future::try_join_all;
 use serde_json::Value;
 
 use skein_compose::convert::{self, Conversion, Target, names};
-use skein_insight::text::string;
+use skein_object::typed::Metadata;
 
 use skein_agent::admin::join_token;
 
@@ -21,6 +21,7 @@ use super::session::Session;
 use super::snapshot::Snapshot;
 use super::target::{self, Survey};
 use super::updates::{self, Update};
+use super::views::Version;
 use super::wait::{self, Awaited, Goal, Verdict};
 use super::{adopt, down, lifecycle, networks, objects, pull, record, report, sidecars, source, values};
 
@@ -112,7 +113,7 @@ impl<'a> Run<'a> {
             project.model["services"][service]["ports"] = Value::Array(Vec::new());
         }
         let mut existing = Vec::new();
-        if source::entries(&project.model["services"]).any(|(_, service)| service["ports"][0].is_object()) {
+        if project.view().services().iter().any(|(_, service)| !service.ports().is_empty()) {
             let kinds = [objects::SERVICE, objects::POD, objects::NAMESPACE];
             existing.extend(list_everywhere(self.namespace.client, &kinds).await?.into_iter().flatten().flatten());
         }
@@ -128,7 +129,7 @@ impl<'a> Run<'a> {
         let Some(workload) = conversion.objects.iter().find(|it| objects::is_workload(it)) else { return Ok(()) };
         if !plan::knows_container_options(&self.namespace, workload).await? {
             let (client, server) = (self.namespace.client, &self.namespace.client.server);
-            let is_skein = string(&client.get("/version").await?["gitVersion"]).contains("skein");
+            let is_skein = Version::of(&client.get("/version").await?).git_version().contains("skein");
             ensure!(!is_skein, "{server} does not support this command: it needs a newer Skein");
             report::warn(&format!("{server} is not Skein: start order, user names and some host names do not apply"));
         }
@@ -138,13 +139,13 @@ impl<'a> Run<'a> {
     /// Pulls, builds and pushes images, and adds their IDs to the target.
     async fn provide_images(&mut self, conversion: &Conversion) -> anyhow::Result<()> {
         let Selection { project, services } = &self.selection;
-        let spec = |service: &String| &project.model["services"][service];
+        let spec = |service: &String| project.view().service(service);
         let is_pulled = |service: &&String| {
             let policy = self.args.pull.as_deref().filter(|&policy| policy != "policy");
-            policy.unwrap_or(string(&spec(service)["pull_policy"])) == "always" && pull::is_pullable(project, service)
+            policy.unwrap_or(spec(service).pull_policy()) == "always" && pull::is_pullable(project, service)
         };
         let pulled: Vec<_> = services.iter().filter(is_pulled).filter(|_| !self.args.adopt).cloned().collect();
-        if !pulled.is_empty() || services.iter().any(|service| spec(service)["build"].is_object()) {
+        if !pulled.is_empty() || services.iter().any(|service| spec(service).build().is_some()) {
             plan::check(&self.namespace, &self.survey, &conversion.objects).await?;
         }
         if !pulled.is_empty() {
@@ -200,7 +201,7 @@ impl<'a> Run<'a> {
         for ((service, _), pushed) in selected.zip(found) {
             let Some(id) = pushed.id() else { continue };
             let runs_it = self.survey.snapshot.containers_of(std::slice::from_ref(service)).first().is_some_and(|it| {
-                id.split(',').any(|id| string(&it.status["imageID"]).ends_with(id)) || pushed.precedes(it.pod)
+                id.split(',').any(|id| it.status.image_id().ends_with(id)) || pushed.precedes(it.pod)
             });
             if !self.args.adopt && (!runs_it || self.target.image_ids.contains_key(service)) {
                 self.target.image_ids.insert(service.clone(), id);
@@ -242,10 +243,10 @@ impl<'a> Run<'a> {
     fn wanted(&self, conversion: &Conversion, kept: &[&Value]) -> Vec<Value> {
         let mut wanted = conversion.objects.clone();
         if let (Some(existing), Some(object)) = (&self.survey.namespace, wanted.first_mut()) {
-            for (key, value) in source::entries(&existing["metadata"]["labels"]) {
-                let is_used = |workload: &&Value| !workload["spec"]["template"]["metadata"]["labels"][key].is_null();
-                if kept.iter().any(is_used) && object["metadata"]["labels"][key].is_null() {
-                    object["metadata"]["labels"][key] = value.clone();
+            for (key, value) in Metadata::of_object(existing).labels().iter() {
+                let is_used = |workload: &&Value| Metadata::of_object(objects::template(workload)).label(key).is_some();
+                if kept.iter().any(is_used) && Metadata::of_object(object).label(key).is_none() {
+                    object["metadata"]["labels"][key] = value.into();
                 }
             }
         }
@@ -335,7 +336,7 @@ fn needs_rerun(snapshot: &Snapshot, step: &Step<'_>) -> bool {
     let has_failed = |service: String| {
         let goal = if is_job { Goal::Completed } else { Goal::Started };
         let verdict = wait::judge(snapshot, workload, &Awaited { service, goal, start_period: Duration::ZERO });
-        matches!(verdict, Verdict::Failing(_, limit) if limit <= wait::SETTLE_TIME)
+        matches!(verdict, Verdict::Failing(_, limit) | Verdict::Exited(_, limit) if limit <= wait::SETTLE_TIME)
     };
     let containers = snapshot.containers(workload);
     // New pods would have to wait for the lost ones.
@@ -345,8 +346,8 @@ fn needs_rerun(snapshot: &Snapshot, step: &Step<'_>) -> bool {
     let mut current = containers.iter().filter(|container| snapshot.is_current(container.pod, workload));
     // One replica that fits on no node is no reason to replace the others.
     let is_serving = current.clone().any(|container| container.is_running());
-    let has_exited =
-        !is_job && current.any(|it| !it.is_running() && it.last_exit().is_object() && (it.has_exited() || !is_serving));
+    let has_exited = !is_job
+        && current.any(|it| !it.is_running() && it.status.last_exit().is_some() && (it.has_exited() || !is_serving));
     has_exited
         || (is_job && objects::is_stopped(workload))
         || (!is_serving && objects::members(workload).into_iter().any(|member| has_failed(member.1)))
@@ -357,7 +358,7 @@ pub async fn build(session: &Session, args: &Build) -> anyhow::Result<()> {
     let Selection { mut project, mut services } =
         Selection::load(&session.options, &args.services, !args.with_dependencies)?;
     report::warnings(&project.warnings);
-    services.retain(|service| project.model["services"][service]["build"].is_object());
+    services.retain(|service| project.view().service(service).build().is_some());
     if services.is_empty() {
         report::warn("no selected service has `build`");
         return Ok(());

@@ -6,7 +6,7 @@ use anyhow::{bail, ensure};
 use serde_json::Value;
 
 use skein_insight::rollback::Progress;
-use skein_insight::text::{printable, string};
+use skein_insight::text::printable;
 use skein_updates::rollback::{Phase, Policy};
 
 use crate::rollback::{BLOCKED_TIMEOUT, POLL_INTERVAL, Subject, describe};
@@ -14,6 +14,7 @@ use crate::rollback::{BLOCKED_TIMEOUT, POLL_INTERVAL, Subject, describe};
 use super::namespace::Namespace;
 use super::plan::{Action, Plan};
 use super::snapshot::Snapshot;
+use super::views::Version;
 use super::wait::{self, Awaited, OUTAGE_TIMEOUT, SETTLE_TIME, Verdict};
 use super::{objects, report};
 
@@ -41,7 +42,7 @@ pub async fn survey<'a>(namespace: &'a Namespace<'_>, plan: &Plan<'_>) -> anyhow
         if !step.existing.is_some_and(|existing| rolls_back(existing) || rolls_back(step.wanted)) {
             continue;
         }
-        if updates.is_empty() && !string(&client.get("/version").await?["gitVersion"]).contains("skein") {
+        if updates.is_empty() && !Version::of(&client.get("/version").await?).git_version().contains("skein") {
             break;
         }
         let subject = Subject { client, object: objects::title(step.wanted), namespace: &namespace.name };
@@ -134,7 +135,11 @@ impl Update<'_> {
         let snapshot = Snapshot::read(namespace).await.ok()?;
         let workload = *snapshot.workloads_of(&self.services).first()?;
         goals.iter().filter(|it| self.services.contains(&it.service)).find_map(|it| {
-            let Verdict::Failing(reason, limit) = wait::judge(&snapshot, workload, it) else { return None };
+            let (Verdict::Failing(reason, limit) | Verdict::Exited(reason, limit)) =
+                wait::judge(&snapshot, workload, it)
+            else {
+                return None;
+            };
             // The details change with each attempt, which would restart the clock.
             let reason = reason.split(": ").next().unwrap_or_default();
             Some((format!("{reason}, and is rolled back at its deadline"), limit.saturating_add(VERDICT_TIMEOUT)))

@@ -7,6 +7,7 @@ use serde_json::Value;
 
 use skein_base::features::Feature;
 use skein_compose::convert::{Secrecy, Target, names};
+use skein_object::typed::Reference;
 use skein_updates::rollback::{Policy, version};
 
 use crate::client::Client;
@@ -45,7 +46,7 @@ pub async fn keep_unchanged(
         current.iter().filter_map(|it| workloads.iter().copied().find(|other| objects::is_same(it, other))).collect();
     for existing in ordered {
         let (name, known) = (objects::name(existing), known_templates(snapshot, existing));
-        let secret = secret_of(&counterpart(&current, existing)["spec"]["template"]);
+        let secret = secret_of(objects::template(counterpart(&current, existing)));
         if secret.is_none() || known.iter().all(|template| secret_of(template) == secret) {
             continue;
         }
@@ -69,13 +70,13 @@ pub async fn keep_unchanged(
 
 /// Returns a workload's template and, if it rolls back, those of its revisions, newest first.
 fn known_templates(snapshot: &Snapshot, workload: &Value) -> Vec<Value> {
-    let mut known = vec![workload["spec"]["template"].clone()];
+    let mut known = vec![objects::template(workload).clone()];
     if matches!(Policy::of(workload), Ok(Some(_))) {
         let mut revisions: Vec<_> = revisions_of(snapshot, workload).collect();
         revisions.sort_by_key(|revision| Reverse(snapshot::revision_number(revision)));
         for revision in revisions {
             let mut template =
-                revision.get("data").unwrap_or(revision)["spec"]["template"].as_object().cloned().unwrap_or_default();
+                objects::template(revision.get("data").unwrap_or(revision)).as_object().cloned().unwrap_or_default();
             template.remove("$patch");
             known.push(template.into());
         }
@@ -101,7 +102,7 @@ fn secret_of(template: &Value) -> Option<&str> {
 }
 
 fn revisions_of<'a>(snapshot: &'a Snapshot, workload: &'a Value) -> impl Iterator<Item = &'a Value> {
-    snapshot.revisions.iter().filter(move |it| objects::owner(it) == workload["metadata"]["uid"].as_str())
+    snapshot.revisions.iter().filter(move |it| objects::owner(it) == Some(objects::uid(workload)))
 }
 
 /// Takes the ConfigMaps and Secrets out of `doomed` that a remaining workload needs, for its pods or to roll back.
@@ -131,7 +132,7 @@ pub async fn prune(namespace: &Namespace<'_>, mut spared: Vec<&Value>) -> anyhow
 fn refers_to(user: &Value, object: &Value) -> bool {
     let names_it = |key: &str, value: &Value| match (key, objects::kind(object)) {
         ("secretName" | names::VALUES, "Secret") => value == objects::name(object),
-        ("secretKeyRef", "Secret") | ("configMap", "ConfigMap") => value["name"] == objects::name(object),
+        ("secretKeyRef", "Secret") | ("configMap", "ConfigMap") => Reference::of(value).name() == objects::name(object),
         ("managedFields", _) => false,
         _ => refers_to(value, object),
     };

@@ -8,15 +8,17 @@ use serde_json::Value;
 
 use skein_compose::Project;
 use skein_compose::load::units;
-use skein_insight::text::{condition, count, printable, quote, string};
+use skein_compose::model::Model;
+use skein_insight::text::{count, printable, quote, string};
 use skein_object::container_options::{DEPENDENCY_FAILED, image_volumes};
+use skein_object::typed::{Condition, Object, Pod, Service, Terminated, Waiting, Workload};
 use skein_updates::rollback::UPDATE_BLOCKED;
 
 use super::namespace::Namespace;
 use super::objects::SERVICE;
-use super::snapshot::{Container, Snapshot, is_observed, true_condition};
+use super::snapshot::{Container, Snapshot, is_observed};
 use super::watch::Watch;
-use super::{objects, report, source};
+use super::{objects, report};
 
 /// The time for which a fault must last if it can also be a race between controllers.
 pub const SETTLE_TIME: Duration = Duration::from_secs(5);
@@ -66,21 +68,23 @@ pub enum Verdict {
     Pending(String),
     /// It has failed if this lasts for the given time.
     Failing(String, Duration),
+    /// As `Failing`, since a container has exited. Its logs may say why.
+    Exited(String, Duration),
 }
 
 /// Returns the goals of `services`: at least `goal`, and more if another of them depends on it.
 pub fn goals(project: Option<&Project>, services: &[String], goal: Goal) -> Vec<Awaited> {
-    let model = project.map_or(&Value::Null, |project| &project.model["services"]);
+    let model = project.map_or(Model::of(&Value::Null), Project::view);
     let awaited = |service: &String| {
-        let dependents = source::entries(model).filter(|(name, _)| services.contains(name));
-        let entries = dependents.map(|(_, spec)| &spec["depends_on"][service]);
-        let required = entries.filter(|entry| entry["required"] != false);
-        let goals = required.map(|entry| match string(&entry["condition"]) {
+        let dependents = model.services().iter().filter(|(name, _)| services.iter().any(|it| it == name));
+        let entries = dependents.filter_map(|(_, spec)| spec.depends_on().get(service));
+        let required = entries.filter(|entry| entry.required() != Some(false));
+        let goals = required.map(|entry| match entry.condition() {
             "service_healthy" => Goal::Healthy,
             "service_completed_successfully" => Goal::Completed,
             _ => Goal::Started,
         });
-        let start_period = units::duration(string(&model[service]["healthcheck"]["start_period"]));
+        let start_period = units::duration(string(model.service(service).healthcheck().start_period()));
         Awaited {
             service: service.clone(),
             goal: goals.fold(goal, Goal::max),
@@ -129,10 +133,12 @@ pub async fn for_ports(namespace: &Namespace<'_>, services: &[String], goal: Goa
     let mut watch = Watch::new(namespace, &[SERVICE]);
     loop {
         let mut open = watch.read().await?;
-        open.retain(|it| it["spec"]["type"] == "LoadBalancer" && it["status"]["loadBalancer"]["ingress"][0].is_null());
+        let is_open =
+            |it: Service<'_>| it.spec().kind() == "LoadBalancer" && it.status().load_balancer().ingress().is_empty();
+        open.retain(|it| is_open(Service::of(it)));
         let Some(service) = open.iter().find(|service| is_selected(service)) else { return Ok(()) };
         if start.elapsed() > 2 * SETTLE_TIME {
-            let reason = condition(service, "skein.dev/LoadBalancer").map(|it| string(&it["message"]));
+            let reason = Object::of(service).condition("skein.dev/LoadBalancer").map(Condition::message);
             let text =
                 format!("{} is not published: {}", objects::title(service), reason.unwrap_or("it has no address"));
             ensure!(goal == Goal::Started, "{}", printable(&text));
@@ -159,7 +165,9 @@ impl History {
         let mut open = Vec::new();
         for awaited @ Awaited { service, .. } in awaited {
             let Some(&workload) = snapshot.workloads_of(std::slice::from_ref(service)).first() else { continue };
-            match judge(snapshot, workload, awaited) {
+            let verdict = judge(snapshot, workload, awaited);
+            let has_logs = matches!(verdict, Verdict::Exited(..));
+            match verdict {
                 Verdict::Done(state @ "running") => {
                     if self.observe(service, state, now, MIN_RUNNING_TIME) < MIN_RUNNING_TIME {
                         open.push(format!("service {service:?} has only just started"));
@@ -170,11 +178,11 @@ impl History {
                     self.observe(service, &reason, now, EXPLAIN_AFTER);
                     open.push(format!("service {service:?} {reason}"));
                 }
-                Verdict::Failing(reason, limit) => {
+                Verdict::Failing(reason, limit) | Verdict::Exited(reason, limit) => {
                     if self.observe(service, &reason, now, limit.saturating_add(EXPLAIN_AFTER).min(CLAIM_TIMEOUT))
                         >= limit
                     {
-                        return Err(failure(namespace, workload, service, &reason));
+                        return Err(failure(namespace, workload, service, &reason, has_logs));
                     }
                     open.push(format!("service {service:?} {reason}"));
                 }
@@ -198,10 +206,10 @@ impl History {
     }
 }
 
-fn failure(namespace: &Namespace<'_>, workload: &Value, service: &str, reason: &str) -> anyhow::Error {
+fn failure(namespace: &Namespace<'_>, workload: &Value, service: &str, reason: &str, has_logs: bool) -> anyhow::Error {
     let logs = format!("agent compose -p {} logs {}", quote(&namespace.project), quote(service));
     let why = format!("agent why {} -n {}", objects::title(workload), namespace.name);
-    let command = if reason.starts_with("exited") { logs } else { why };
+    let command = if has_logs { logs } else { why };
     anyhow!("service {service:?} {}; see `{command}`", printable(reason))
 }
 
@@ -214,20 +222,21 @@ pub fn judge(snapshot: &Snapshot, workload: &Value, awaited: &Awaited) -> Verdic
     if is_job {
         return judge_job(workload, containers.last(), awaited);
     }
-    let wanted = workload["spec"]["replicas"].as_u64().or(workload["status"]["desiredNumberScheduled"].as_u64());
+    let wanted =
+        Workload::of(workload).spec().replicas().or(Workload::of(workload).status().desired_number_scheduled());
     let mut verdicts: Vec<_> = containers.iter().map(|container| judge_container(container, awaited)).collect();
     if let Some(refusal) = true_condition(workload, "ReplicaFailure") {
-        verdicts.push(Verdict::Failing(format!("cannot get a pod: {}", string(&refusal["message"])), SETTLE_TIME));
+        verdicts.push(Verdict::Failing(format!("cannot get a pod: {}", refusal.message()), SETTLE_TIME));
     } else if (containers.len() as u64) < wanted.unwrap_or_default() || !is_observed(workload) {
         verdicts.push(match true_condition(workload, UPDATE_BLOCKED) {
-            Some(it) => Verdict::Failing(format!("is not updated. {}", string(&it["message"])), 2 * SETTLE_TIME),
+            Some(it) => Verdict::Failing(format!("is not updated. {}", it.message()), 2 * SETTLE_TIME),
             None => judge_shortfall(&old),
         });
     }
     let severity = |verdict: &Verdict| match verdict {
         Verdict::Done(_) => (0, Duration::ZERO),
         Verdict::Pending(_) => (1, Duration::ZERO),
-        Verdict::Failing(_, limit) => (2, Duration::MAX - *limit),
+        Verdict::Failing(_, limit) | Verdict::Exited(_, limit) => (2, Duration::MAX - *limit),
     };
     verdicts.into_iter().max_by_key(severity).unwrap_or(Verdict::Done("has no replicas"))
 }
@@ -235,7 +244,8 @@ pub fn judge(snapshot: &Snapshot, workload: &Value, awaited: &Awaited) -> Verdic
 /// Explains why a workload has too few pods, given the containers of its other pods.
 fn judge_shortfall(old: &[Container<'_>]) -> Verdict {
     if let Some(Container { pod, .. }) = old.iter().find(|container| objects::is_lost(container.pod)) {
-        let (node, namespace) = (string(&pod["spec"]["nodeName"]), string(&pod["metadata"]["namespace"]));
+        let (node, namespace) =
+            (Pod::of(pod).spec().node_name().unwrap_or_default(), Pod::of(pod).metadata().namespace());
         let remedy = format!("kubectl delete {} -n {namespace} --force", objects::title(pod));
         let reason = format!("waits for its pod on the lost node {node} to stop; if that is off, run `{remedy}`");
         return Verdict::Failing(reason, 2 * SETTLE_TIME);
@@ -246,17 +256,21 @@ fn judge_shortfall(old: &[Container<'_>]) -> Verdict {
     })
 }
 
+fn true_condition<'a>(workload: &'a Value, kind: &str) -> Option<Condition<'a>> {
+    Workload::of(workload).condition(kind).filter(|condition| condition.is_true())
+}
+
 fn judge_job(job: &Value, latest: Option<&Container<'_>>, awaited: &Awaited) -> Verdict {
     if true_condition(job, "Complete").is_some() {
         return Verdict::Done("completed");
     }
     let verdict = latest.map(|container| judge_container(container, awaited));
     match (verdict, true_condition(job, "Failed")) {
-        (Some(verdict @ Verdict::Failing(..)), Some(_)) => verdict,
+        (Some(verdict @ (Verdict::Failing(..) | Verdict::Exited(..))), Some(_)) => verdict,
         (Some(verdict @ Verdict::Done(_)), _) if awaited.goal == Goal::Started => verdict,
-        (_, Some(failed)) => Verdict::Failing(format!("failed: {}", string(&failed["message"])), Duration::ZERO),
+        (_, Some(failed)) => Verdict::Failing(format!("failed: {}", failed.message()), Duration::ZERO),
         // The Job may try again.
-        (Some(Verdict::Failing(reason, _)), None) if reason.starts_with("exited") => Verdict::Pending(reason),
+        (Some(Verdict::Exited(reason, _)), None) => Verdict::Pending(reason),
         (Some(verdict), None) => verdict,
         (None, None) => Verdict::Failing("cannot get a pod".into(), CLAIM_TIMEOUT),
     }
@@ -266,19 +280,20 @@ fn judge_container(container: &Container<'_>, awaited: &Awaited) -> Verdict {
     if let Some(verdict) = judge_start(container) {
         return verdict;
     }
-    let (exit, is_ready) = (container.last_exit(), container.status["ready"] == true);
+    let (code, is_ready) = (container.last_exit_code(), container.status.ready());
     match awaited.goal {
-        _ if container.has_exited() && exit["exitCode"] == 0 => Verdict::Done("completed"),
+        _ if container.has_exited() && code == Some(0) => Verdict::Done("completed"),
         Goal::Started => Verdict::Done("started"),
         _ if !container.is_running() => {
-            let cause = if exit["reason"] == "OOMKilled" { " (out of memory)" } else { "" };
-            let reason = format!("exited with code {}{cause}", exit["exitCode"]);
+            let is_oom = container.status.last_exit().is_some_and(|exit| exit.reason() == "OOMKilled");
+            let cause = if is_oom { " (out of memory)" } else { "" };
+            let reason = format!("exited with code {}{cause}", code.unwrap_or_default());
             // A service may exit once or twice while the ones that it calls are starting.
-            let is_final = container.has_exited() || container.status["restartCount"].as_i64() >= Some(2);
-            Verdict::Failing(reason, if is_final { Duration::ZERO } else { SETTLE_TIME })
+            let is_final = container.has_exited() || container.status.restart_count() >= 2;
+            Verdict::Exited(reason, if is_final { Duration::ZERO } else { SETTLE_TIME })
         }
         Goal::Completed => Verdict::Pending("has not completed yet".into()),
-        Goal::Healthy if !container.spec["readinessProbe"].is_object() && is_ready => Verdict::Done("running"),
+        Goal::Healthy if container.spec.readiness_probe().is_none() && is_ready => Verdict::Done("running"),
         Goal::Healthy if is_ready => Verdict::Done("healthy"),
         Goal::Healthy => Verdict::Failing("does not pass its health check".into(), health_timeout(container, awaited)),
     }
@@ -286,25 +301,26 @@ fn judge_container(container: &Container<'_>, awaited: &Awaited) -> Verdict {
 
 /// Judges a container that has not been able to start. Returns `None` if it has.
 pub fn judge_start(container: &Container<'_>) -> Option<Verdict> {
-    let scheduled = condition(container.pod, "PodScheduled").filter(|scheduled| scheduled["status"] == "False");
-    if let Some(message) = scheduled.map(|scheduled| string(&scheduled["message"])) {
+    let scheduled = Pod::of(container.pod).condition("PodScheduled").filter(|scheduled| scheduled.is_false());
+    if let Some(message) = scheduled.map(Condition::message) {
         let limit = if message.contains("unbound") { CLAIM_TIMEOUT } else { SETTLE_TIME };
         return Some(Verdict::Failing(format!("fits on no node: {message}"), limit));
     }
-    let (exit, message) = (container.last_exit(), string(&container.status["state"]["waiting"]["message"]));
-    Some(match container.waiting_reason() {
+    let (exit, message) =
+        (container.status.last_exit(), container.status.state().waiting().map_or("", Waiting::message));
+    Some(match container.status.waiting_reason() {
         "ErrImagePull" | "ImagePullBackOff" | "ErrImageNeverPull" | "InvalidImageName" => {
-            Verdict::Failing(format!("cannot get its image {}: {message}", container.spec["image"]), Duration::ZERO)
+            Verdict::Failing(format!("cannot get its image {:?}: {message}", container.spec.image()), Duration::ZERO)
         }
         "CreateContainerConfigError" | "CreateContainerError" | "RunContainerError" | DEPENDENCY_FAILED => {
             Verdict::Failing(format!("cannot start: {message}"), SETTLE_TIME)
         }
         image_volumes::WAITING => Verdict::Failing(format!("cannot start: {message}"), CLAIM_TIMEOUT),
         _ if container.is_running() => return None,
-        _ if exit["reason"] == "StartError" => {
-            Verdict::Failing(format!("cannot start: {}", string(&exit["message"])), Duration::ZERO)
+        _ if exit.is_some_and(|exit| exit.reason() == "StartError") => {
+            Verdict::Failing(format!("cannot start: {}", exit.map_or("", Terminated::message)), Duration::ZERO)
         }
-        _ if exit.is_object() => return None,
+        _ if exit.is_some() => return None,
         _ if message.is_empty() => Verdict::Pending("waits for its image, its volumes or its node".into()),
         _ => Verdict::Pending(format!("is {message}")),
     })
@@ -312,8 +328,8 @@ pub fn judge_start(container: &Container<'_>) -> Option<Verdict> {
 
 /// Returns the time after which Docker would call a container unhealthy.
 fn health_timeout(container: &Container<'_>, awaited: &Awaited) -> Duration {
-    let Some(probe) = container.spec.get("readinessProbe") else { return IMAGE_HEALTH_TIMEOUT };
-    let number = |field: &str| probe[field].as_u64().unwrap_or(1);
-    let seconds = number("periodSeconds").saturating_mul(number("failureThreshold").saturating_add(1));
+    let Some(probe) = container.spec.readiness_probe() else { return IMAGE_HEALTH_TIMEOUT };
+    let number = |field: Option<i64>| field.map_or(1, i64::unsigned_abs);
+    let seconds = number(probe.period_seconds()).saturating_mul(number(probe.failure_threshold()).saturating_add(1));
     awaited.start_period.saturating_add(Duration::from_secs(seconds)).saturating_add(SETTLE_TIME)
 }

@@ -9,9 +9,12 @@ use hyper::Method;
 use serde_json::{Value, json};
 use tokio::time::{Instant, sleep};
 
+use skein_compose::model::Service;
 use skein_insight::text::{items, quote, string};
 use skein_kubelet::action::labels;
 use skein_runtime::docker::local::{LocalDocker, escape};
+
+use super::super::docker::{Image, Inspected, Listed};
 
 /// Compose's label with the project's name.
 pub const PROJECT: &str = "com.docker.compose.project";
@@ -38,20 +41,18 @@ pub async fn list(docker: &LocalDocker, filter: &str, value: &str) -> io::Result
 /// Finds the containers of a project's services, each service's first replica first.
 pub async fn find(docker: &LocalDocker, project: &str) -> io::Result<Vec<Container>> {
     let mut found: Vec<Container> = Vec::new();
-    for listed in list(docker, "label", &format!("{PROJECT}={project}")).await? {
-        let is_service = match listed["Labels"][ONE_OFF].as_str() {
+    for listed in list(docker, "label", &format!("{PROJECT}={project}")).await?.iter().map(Listed::of) {
+        let is_service = match listed.labels().get(ONE_OFF) {
             // A pod's image can have any of Compose's labels.
-            _ if is_of_pod(&listed) => false,
+            _ if is_of_pod(listed) => false,
             Some(one_off) => one_off.eq_ignore_ascii_case("false"),
             // Any container of an image that Compose built inherits the project's label.
             None => {
-                let image = docker.image(string(&listed["ImageID"])).await?.unwrap_or_default();
-                image["Config"]["Labels"][PROJECT] != project
+                let image = docker.image(listed.image_id()).await?.unwrap_or_default();
+                Image::of(&image).config().labels().get(PROJECT) != Some(project)
             }
         };
-        if is_service
-            && let Some(inspected) = docker.get(&format!("/containers/{}/json", string(&listed["Id"]))).await?
-        {
+        if is_service && let Some(inspected) = docker.get(&format!("/containers/{}/json", listed.id())).await? {
             let container = Container(inspected);
             found.insert(found.partition_point(|other| other.rank() <= container.rank()), container);
         }
@@ -61,45 +62,49 @@ pub async fn find(docker: &LocalDocker, project: &str) -> io::Result<Vec<Contain
 
 /// Whether an agent has created a listed container. An image that was committed from a pod passes on the pod's labels,
 /// but not its name.
-fn is_of_pod(listed: &Value) -> bool {
+fn is_of_pod(listed: Listed<'_>) -> bool {
     let has_uid =
-        |name: &str| listed["Labels"][labels::POD_UID].as_str().is_some_and(|uid| name.contains(&format!("_{uid}_")));
+        |name: &str| listed.labels().get(labels::POD_UID).is_some_and(|uid| name.contains(&format!("_{uid}_")));
     let is_agents = |name: &str| name.starts_with("/k8s_") && has_uid(name) || name.starts_with("/skein_seed_");
-    listed["Labels"][labels::NODE].is_string() && items(&listed["Names"]).iter().map(string).any(is_agents)
+    listed.labels().get(labels::NODE).is_some() && listed.names().any(is_agents)
 }
 
 impl Container {
+    pub fn view(&self) -> Inspected<'_> {
+        Inspected::of(&self.0)
+    }
+
     pub fn id(&self) -> &str {
-        string(&self.0["Id"])
+        self.view().id()
     }
 
     pub fn name(&self) -> &str {
-        string(&self.0["Name"]).trim_start_matches('/')
+        self.view().name().trim_start_matches('/')
     }
 
     pub fn service(&self) -> &str {
-        string(&self.0["Config"]["Labels"][SERVICE])
+        self.view().config().labels().get(SERVICE).unwrap_or_default()
     }
 
     /// Returns whether the container is running, paused or about to be restarted.
     pub fn is_running(&self) -> bool {
-        self.0["State"]["Running"] == true
+        self.view().state().running()
     }
 
     /// Lists the volumes, each as its name and its path in the container.
     pub fn volumes(&self) -> impl Iterator<Item = (&str, &str)> {
-        let volumes = items(&self.0["Mounts"]).iter().filter(|mount| mount["Type"] == "volume");
-        volumes.map(|mount| (string(&mount["Name"]), string(&mount["Destination"])))
+        let volumes = self.view().mounts().filter(|mount| mount.kind() == "volume");
+        volumes.map(|mount| (mount.name(), mount.destination()))
     }
 
     fn rank(&self) -> (bool, u32) {
-        (!self.is_running(), string(&self.0["Config"]["Labels"][NUMBER]).parse().unwrap_or_default())
+        (!self.is_running(), self.view().config().labels().get(NUMBER).unwrap_or_default().parse().unwrap_or_default())
     }
 
     /// Returns the restart policy, as `docker update` takes it, if it starts a stopped container at boot.
     pub fn boot_policy(&self) -> Option<String> {
-        let policy = &self.0["HostConfig"]["RestartPolicy"];
-        match (string(&policy["Name"]), policy["MaximumRetryCount"].as_u64().unwrap_or_default()) {
+        let policy = self.view().host_config().restart_policy();
+        match (policy.name(), policy.maximum_retry_count()) {
             (name @ ("always" | "on-failure"), 0) => Some(name.to_owned()),
             ("on-failure", retries) => Some(format!("on-failure:{retries}")),
             _ => None,
@@ -117,7 +122,7 @@ impl Container {
 
     /// Puts the container back into the state in which it was inspected.
     async fn restore(&self, docker: &LocalDocker) -> anyhow::Result<()> {
-        let policy = self.set_boot_policy(docker, &self.0["HostConfig"]["RestartPolicy"]).await;
+        let policy = self.set_boot_policy(docker, self.view().host_config().restart_policy().json()).await;
         let started = if self.is_running() { self.start(docker).await } else { Ok(()) };
         started.and(policy).with_context(|| format!("failed to start the container {} again", self.name()))
     }
@@ -131,7 +136,7 @@ impl Container {
             sleep(POLL_INTERVAL).await;
         }
         let path = format!("/containers/{}/json", self.id());
-        let is_starting = |state: Value| state["State"]["Health"]["Status"] == "starting";
+        let is_starting = |state: Value| Inspected::of(&state).state().health().status() == "starting";
         while since.elapsed() < HEALTH_TIMEOUT && docker.get(&path).await?.is_some_and(is_starting) {
             sleep(POLL_INTERVAL).await;
         }
@@ -175,7 +180,7 @@ pub fn restore_commands(stages: &[Vec<Container>], services: &Value) -> Vec<Stri
     let was_stopped = !all().any(Container::is_running);
     let mut commands = Vec::new();
     for container in all() {
-        let declared = string(&services[container.service()]["restart"]);
+        let declared = string(Service::of(&services[container.service()]).restart());
         let is_lost = was_stopped && (declared == "always" || declared.starts_with("on-failure"));
         if let Some(policy) = container.boot_policy().or(is_lost.then(|| declared.to_owned())) {
             commands.push(format!("docker update --restart {} {}", quote(&policy), quote(container.name())));
@@ -196,7 +201,7 @@ mod tests {
             [("/k8s_db_db-1_shop_u1_0", true), ("/skein_seed_db_u2", true), ("/shop-db-1", false), ("/k8s_db_1", false)]
         {
             let listed = json!({"Names": [name], "Labels": {labels::NODE: "n1", labels::POD_UID: "u1"}});
-            assert_eq!(is_of_pod(&listed), expected, "{name}");
+            assert_eq!(is_of_pod(Listed::of(&listed)), expected, "{name}");
         }
     }
 }

@@ -9,10 +9,12 @@ use anyhow::{anyhow, bail};
 use serde_json::Value;
 
 use skein_compose::Project;
-use skein_insight::text::{items, printable, string};
+use skein_compose::model::{Mount, Service};
+use skein_insight::text::{printable, string};
+use skein_object::typed::{Entries, List};
 use skein_runtime::docker::local::LocalDocker;
 
-use super::super::source::entries;
+use super::super::docker::{Config, Image, MountPoint, PortBinding, Volume};
 use super::containers::Container;
 use super::survey::is_anonymous;
 use super::volumes::{self, is_same_path};
@@ -29,7 +31,7 @@ pub async fn check(
     container: &Container,
     all: &[Container],
 ) -> anyhow::Result<()> {
-    let image = docker.image(string(&container.0["Image"])).await?.unwrap_or_default();
+    let image = docker.image(container.view().image()).await?.unwrap_or_default();
     let Some((key, what)) = difference(project, container, &image, all) else { return Ok(()) };
     let (at, name) = (project.position(&["services", container.service(), key]), container.name());
     Err(anyhow!(printable(&format!(
@@ -39,10 +41,11 @@ pub async fn check(
 
 /// Fails if the files name other data than Docker has, as far as that shows without looking at containers.
 pub async fn check_sources(docker: &LocalDocker, project: &Project, has_containers: bool) -> anyhow::Result<()> {
-    for (key, volume) in entries(&project.model["volumes"]) {
-        let Some(wanted) = volume["driver_opts"]["device"].as_str() else { continue };
-        let Some(found) = volumes::inspect(docker, string(&volume["name"])).await? else { continue };
-        let actual = string(found["Options"].get("device").unwrap_or(&found["Mountpoint"]));
+    for (key, volume) in project.view().volumes().iter() {
+        let Some(wanted) = volume.driver_opts().device() else { continue };
+        let Some(found) = volumes::inspect(docker, volume.name()).await? else { continue };
+        let found = Volume::of(&found);
+        let actual = found.options().get("device").unwrap_or(found.mountpoint());
         if !is_same_source(actual, wanted) {
             bail!(
                 "{}: the volume {key:?} is {actual:?}, not {wanted:?}: {REMEDY}",
@@ -51,36 +54,36 @@ pub async fn check_sources(docker: &LocalDocker, project: &Project, has_containe
         }
     }
     // Docker has created every path that a container ever mounted.
-    for (service, spec) in entries(&project.model["services"]).filter(|_| !has_containers && docker.is_nodes()) {
-        let is_missing = |it: &&Value| matches!(Path::new(string(&it["source"])).try_exists(), Ok(false));
-        if let Some(mount) = items(&spec["volumes"]).iter().filter(|it| it["type"] == "bind").find(is_missing) {
+    for (service, spec) in project.view().services().iter().filter(|_| !has_containers && docker.is_nodes()) {
+        let is_missing = |it: &Mount<'_>| matches!(Path::new(it.source()).try_exists(), Ok(false));
+        if let Some(mount) = spec.volumes().filter(|it| it.kind() == "bind").find(is_missing) {
             let at = project.position(&["services", service, "volumes"]);
-            bail!("{at}: {} does not exist: {REMEDY}, or create it", mount["source"]);
+            bail!("{at}: {} does not exist: {REMEDY}, or create it", Value::from(mount.source()));
         }
     }
     Ok(())
 }
 
 fn difference(project: &Project, container: &Container, image: &Value, all: &[Container]) -> Option<Difference> {
-    let (spec, config) = (&project.model["services"][container.service()], &container.0["Config"]);
-    let is_inherited = |mount: &Value| {
-        let others = all.iter().filter(|it| it.service() != container.service() && spec["volumes_from"][0].is_string());
-        others.flat_map(|other| items(&other.0["Mounts"])).any(|other| other["Source"] == mount["Source"])
+    let (spec, config) = (project.view().service(container.service()), container.view().config());
+    let is_inherited = |mount: MountPoint<'_>| {
+        let others = all.iter().filter(|it| it.service() != container.service() && !spec.volumes_from().is_empty());
+        others.flat_map(|other| other.view().mounts()).any(|other| other.source() == mount.source())
     };
-    let mut mounts = items(&container.0["Mounts"]).iter().filter(|mount| !is_inherited(mount));
+    let mut mounts = container.view().mounts().filter(|mount| !is_inherited(*mount));
     mounts
         .find_map(|mount| of_mount(project, spec, mount))
-        .or_else(|| of_environment(&spec["environment"], items(&config["Env"]), items(&image["Config"]["Env"])))
-        .or_else(|| of_ports(spec, &container.0["HostConfig"]["PortBindings"]))
+        .or_else(|| of_environment(spec.environment(), config, Image::of(image).config()))
+        .or_else(|| of_ports(spec, container.view().host_config().port_bindings()))
         .or_else(|| of_config(spec, config))
 }
 
-fn of_mount(project: &Project, spec: &Value, mount: &Value) -> Option<Difference> {
-    let target = string(&mount["Destination"]);
+fn of_mount(project: &Project, spec: Service<'_>, mount: MountPoint<'_>) -> Option<Difference> {
+    let target = mount.destination();
     let wanted = declared_source(project, spec, target);
-    let actual = match (string(&mount["Type"]), string(&mount["Name"])) {
+    let actual = match (mount.kind(), mount.name()) {
         ("volume", name) if !is_anonymous(name) || wanted.is_some() => name,
-        ("bind", _) if spec["use_api_socket"] != true || !target.ends_with("docker.sock") => string(&mount["Source"]),
+        ("bind", _) if !spec.use_api_socket() || !target.ends_with("docker.sock") => mount.source(),
         _ => return None,
     };
     let wanted = match wanted {
@@ -92,14 +95,21 @@ fn of_mount(project: &Project, spec: &Value, mount: &Value) -> Option<Difference
 }
 
 /// Returns the path or the Docker volume that a service has at `target`.
-fn declared_source<'a>(project: &'a Project, spec: &'a Value, target: &str) -> Option<&'a str> {
-    let sections = [("volumes", "/", "name"), ("secrets", "/run/secrets", "file"), ("configs", "/", "file")];
-    sections.into_iter().find_map(|(section, directory, field)| {
-        let place = |it: &Value| Path::new(directory).join(string(it.get("target").unwrap_or(&it["source"])));
-        let mount = items(&spec[section]).iter().find(|it| is_same_path(&place(it).to_string_lossy(), target))?;
-        let source = mount["source"].as_str()?;
-        if mount["type"] == "bind" { Some(source) } else { project.model[section][source][field].as_str() }
-    })
+fn declared_source<'a>(project: &'a Project, spec: Service<'a>, target: &str) -> Option<&'a str> {
+    let find = |mut mounts: List<'a, Mount<'a>>, directory: &str| {
+        let place =
+            |it: &Mount<'_>| Path::new(directory).join(if it.target().is_empty() { it.source() } else { it.target() });
+        mounts.find(|it| is_same_path(&place(it).to_string_lossy(), target)).filter(|it| !it.source().is_empty())
+    };
+    let model = project.view();
+    let of_volume = |mount: Mount<'a>| match mount.kind() {
+        "bind" => Some(mount.source()),
+        _ => Some(model.volume(mount.source()).name()).filter(|name| !name.is_empty()),
+    };
+    find(spec.volumes(), "/")
+        .and_then(of_volume)
+        .or_else(|| model.secrets().get(find(spec.secrets(), "/run/secrets")?.source())?.file())
+        .or_else(|| model.configs().get(find(spec.configs(), "/")?.source())?.file())
 }
 
 fn is_same_source(actual: &str, wanted: &str) -> bool {
@@ -110,13 +120,16 @@ fn is_same_source(actual: &str, wanted: &str) -> bool {
 }
 
 /// Finds a variable that would change or go. Values are not shown, since they may be passwords.
-fn of_environment(wanted: &Value, actual: &[Value], of_image: &[Value]) -> Option<Difference> {
-    actual.iter().find_map(|entry| {
-        let (name, value) = string(entry).split_once('=')?;
-        let what = match wanted[name].as_str() {
+fn of_environment(wanted: Entries<'_, &Value>, actual: Config<'_>, of_image: Config<'_>) -> Option<Difference> {
+    actual.env().find_map(|entry| {
+        let (name, value) = entry.split_once('=')?;
+        let what = match wanted.get(name).and_then(Value::as_str) {
             Some(wanted) if wanted != value => format!("has another value of {name} than the files"),
             // Docker adds a PATH, and its client the proxies.
-            None if !of_image.contains(entry) && name != "PATH" && !name.to_lowercase().ends_with("_proxy") => {
+            None if of_image.env().all(|it| it != entry)
+                && name != "PATH"
+                && !name.to_lowercase().ends_with("_proxy") =>
+            {
                 format!("has the variable {name}, which the files do not set")
             }
             _ => return None,
@@ -125,27 +138,30 @@ fn of_environment(wanted: &Value, actual: &[Value], of_image: &[Value]) -> Optio
     })
 }
 
-fn of_ports(spec: &Value, bindings: &Value) -> Option<Difference> {
-    items(&spec["ports"]).iter().find_map(|port| {
-        let name = format!("{}/{}", port["target"], string(&port["protocol"]));
-        let place = |address: &Value, number: &Value| {
-            format!("{}:{}", address.as_str().filter(|it| !it.is_empty()).unwrap_or("0.0.0.0"), string(number))
-        };
-        let actual: Vec<_> = items(&bindings[&name]).iter().map(|it| place(&it["HostIp"], &it["HostPort"])).collect();
-        let (first, wanted) = (actual.first()?, place(&port["host_ip"], &port["published"]));
+fn of_ports<'a>(spec: Service<'_>, bindings: Entries<'a, List<'a, PortBinding<'a>>>) -> Option<Difference> {
+    spec.ports().find_map(|port| {
+        let name = format!("{}/{}", port.target(), port.protocol());
+        let place =
+            |address: &str, number: &str| format!("{}:{number}", if address.is_empty() { "0.0.0.0" } else { address });
+        let actual: Vec<_> = bindings.get(&name)?.map(|it| place(it.host_ip(), it.host_port())).collect();
+        let (first, wanted) = (actual.first()?, place(port.host_ip(), string(port.published())));
         (!actual.contains(&wanted)).then(|| ("ports", format!("publishes {name} on {first}, not on {wanted}")))
     })
 }
 
-fn of_config(spec: &Value, config: &Value) -> Option<Difference> {
-    for (key, field) in [("user", "User"), ("command", "Cmd"), ("entrypoint", "Entrypoint")] {
-        let is_set = !string(&spec[key]).is_empty() || !string(&spec[key][0]).is_empty();
-        if is_set && spec[key] != config[field] {
+fn of_config(spec: Service<'_>, config: Config<'_>) -> Option<Difference> {
+    for (key, wanted, actual) in [
+        ("user", spec.user(), config.user()),
+        ("command", spec.command(), config.cmd()),
+        ("entrypoint", spec.entrypoint(), config.entrypoint()),
+    ] {
+        let is_set = !string(wanted).is_empty() || !string(&wanted[0]).is_empty();
+        if is_set && wanted != actual {
             return Some((key, format!("has another {key} than the files")));
         }
     }
-    let differs = |(name, value): &(&String, &Value)| config["Labels"].get(name).is_some_and(|it| it != *value);
-    let (name, _) = entries(&spec["labels"]).find(differs)?;
+    let differs = |(name, value): &(&str, &Value)| config.labels().get(name).is_some_and(|it| *value != it);
+    let (name, _) = spec.labels().iter().find(differs)?;
     Some(("labels", format!("has another value of the label {name} than the files")))
 }
 

@@ -22,8 +22,10 @@ use serde_json::Value;
 use tokio::signal::unix::{Signal, SignalKind, signal};
 
 use skein_compose::Project;
-use skein_compose::convert::Conversion;
-use skein_insight::text::{items, quote, string};
+use skein_compose::convert::{Conversion, Remembered};
+use skein_compose::model::Service;
+use skein_insight::text::quote;
+use skein_object::typed::ObjectList;
 use skein_runtime::docker::local::{LocalDocker, escape};
 
 use crate::client::Client;
@@ -81,15 +83,15 @@ pub async fn inspect(
         }
     }
     let of_stage = |stage: &Vec<&str>| found.iter().filter(|it| stage.contains(&it.service())).cloned().collect();
-    let stages = build::order::stages(&project.model["services"]).iter().map(of_stage).collect();
-    let services = project.model["services"].clone();
+    let stages = build::order::stages(project.view().services()).iter().map(of_stage).collect();
+    let services = project.view().services().json().clone();
     Ok(Adoption { is_wanted, project: project.name.clone(), services, stages, images })
 }
 
 /// Returns the containers of the enabled services, after checking that they can be adopted.
 async fn find_containers(docker: &LocalDocker, project: &Project) -> anyhow::Result<Vec<Container>> {
     let (mut found, name) = (containers::find(docker, &project.name).await?, &project.name);
-    let is_enabled = |container: &Container| project.model["services"][container.service()].is_object();
+    let is_enabled = |container: &Container| project.view().services().contains(container.service());
     for other in found.iter().filter(|it| it.is_running() && !is_enabled(it)) {
         say(&format!("warning: the container {} belongs to no enabled service and keeps running", other.name()));
     }
@@ -102,7 +104,7 @@ async fn find_containers(docker: &LocalDocker, project: &Project) -> anyhow::Res
     if !absent.is_empty() {
         say(&format!("warning: Docker has no container of {}, so only named volumes are copied", absent.join(", ")));
     }
-    if let Some(fleeting) = found.iter().find(|it| it.0["HostConfig"]["AutoRemove"] == true) {
+    if let Some(fleeting) = found.iter().find(|it| it.view().host_config().auto_remove()) {
         bail!("Docker would delete the container {} when it stops, which leaves no way back", fleeting.name());
     }
     Ok(found)
@@ -112,13 +114,16 @@ impl Adoption {
     /// Fails if a service would look for its host paths on another machine, unless the files choose that node.
     pub fn check_nodes(&self, project: &Project, host_paths: &Value, local_node: Option<&str>) -> anyhow::Result<()> {
         for (service, spec) in source::entries(&self.services) {
-            let (entry, at) = (&host_paths[service], project.position(&["services", service, "volumes"]));
-            let node = string(&entry["node"]);
-            for (_, mount) in source::entries(&entry["mounts"]).filter(|_| local_node != Some(node)) {
-                let text =
-                    format!("{at}: service {service:?} gets {} of node {node}, not this machine's", mount["path"]);
+            let (entry, at) =
+                (Remembered::of(&host_paths[service]), project.position(&["services", service, "volumes"]));
+            let node = entry.node();
+            for (_, mount) in entry.mounts().iter().filter(|_| local_node != Some(node)) {
+                let text = format!(
+                    "{at}: service {service:?} gets {} of node {node}, not this machine's",
+                    Value::from(mount.path())
+                );
                 ensure!(
-                    [spec, &project.model].iter().any(|it| it["x-skein"]["node"] == node),
+                    [Service::of(spec).settings(), project.view().settings()].iter().any(|it| it.node() == Some(node)),
                     "{text}: copy it with x-skein.volumes, or name the node that has the data with x-skein.node"
                 );
                 say(&format!("warning: {text}"));
@@ -167,7 +172,7 @@ impl Adoption {
     async fn prepare(&self, claims: &Claims<'_>, docker: &LocalDocker, copies: &mut Vec<Copy>) -> anyhow::Result<bool> {
         let (containers, namespace) = (self.stages.concat(), &claims.conversion.namespace);
         let pods = claims.client.get(&format!("/api/v1/namespaces/{namespace}/pods")).await?;
-        let is_deployed = items(&pods["items"]).iter().any(|pod| pod["metadata"]["deletionTimestamp"].is_null());
+        let is_deployed = ObjectList::of(&pods).items().any(|pod| !pod.metadata().is_terminating());
         if containers.iter().any(Container::is_running) {
             if is_deployed {
                 bail!("project {:?} already runs in the cluster too: run `agent compose down` first", self.project);

@@ -6,11 +6,12 @@ use anyhow::{Context as _, bail};
 use serde_json::{Value, json};
 
 use skein_compose::convert::Origin;
-use skein_insight::text::string;
 use skein_runtime::docker::local::LocalDocker;
 use skein_state::storage::IMPORT;
 
+use super::super::docker::Volume;
 use super::super::import::{self, Claims, has_volume, say};
+use super::super::objects::annotation;
 use super::containers::Container;
 use super::survey::{ADOPTED, ANONYMOUS};
 use super::volumes::{self, Reader};
@@ -33,7 +34,7 @@ pub async fn directories(claims: &Claims<'_>) -> anyhow::Result<Vec<Copy>> {
     let mut copies = Vec::new();
     for (claim, source) in paths(claims) {
         let is_due = match claims.client.find(&claims.path(claim)).await? {
-            Some(stored) => !has_volume(&stored) && stored["metadata"]["annotations"][IMPORT].is_string(),
+            Some(stored) => !has_volume(&stored) && annotation(&stored, IMPORT).is_some(),
             None => claims.conversion.imports.iter().any(|import| import.claim == claim),
         };
         if is_due {
@@ -70,10 +71,10 @@ pub async fn volumes(
             }
             continue;
         };
-        let name = string(&volume["Name"]).to_owned();
+        let name = Volume::of(&volume).name().to_owned();
         volumes::check_writers(docker, &name, containers).await?;
         match claims.client.find(&claims.path(&claim.name)).await?.filter(has_volume) {
-            Some(stored) if stored["metadata"]["annotations"][IMPORT] == describe(&name, containers) => {}
+            Some(stored) if annotation(&stored, IMPORT) == Some(&describe(&name, containers)) => {}
             Some(_) => return Err(occupied(claims, &claim.name, &format!("the volume {name:?}"))),
             None => {
                 copies.push(Copy { claim: claim.name.clone(), source: Source::Volume(volume, mark(&claim.origin)) });
@@ -84,7 +85,10 @@ pub async fn volumes(
     for container in containers {
         for (name, path) in container.volumes().filter(|(name, _)| !found.iter().any(|it| it == name)) {
             // The pods mount a volume's directory or export where it is.
-            if volumes::inspect(docker, name).await?.is_some_and(|volume| volume["Options"]["device"].is_string()) {
+            if volumes::inspect(docker, name)
+                .await?
+                .is_some_and(|volume| Volume::of(&volume).options().contains("device"))
+            {
                 continue;
             }
             say(&format!(
@@ -123,7 +127,7 @@ fn mark(origin: &Origin) -> Value {
 
 /// Describes a volume's contents by the time at which the project last ran, which tells a finished copy from a stale one.
 fn describe(volume: &str, containers: &[Container]) -> String {
-    let times = containers.iter().flat_map(|it| ["StartedAt", "FinishedAt"].map(|key| string(&it.0["State"][key])));
+    let times = containers.iter().map(|it| it.view().state()).flat_map(|it| [it.started_at(), it.finished_at()]);
     format!("{ADOPTED} {volume}{}", times.max().map(|time| format!(" as of {time}")).unwrap_or_default())
 }
 
@@ -138,7 +142,7 @@ pub async fn execute(
         match source {
             Source::Directory(_) => claims.reserve(claim, "directory", json!({})).await?,
             Source::Volume(volume, annotations) => {
-                claims.reserve(claim, &describe(string(&volume["Name"]), containers), annotations.clone()).await?;
+                claims.reserve(claim, &describe(Volume::of(volume).name(), containers), annotations.clone()).await?;
             }
         }
     }
@@ -148,7 +152,7 @@ pub async fn execute(
                 writers::stop(claims, dir).await?;
                 (dir.display().to_string(), import::directory(dir.clone()))
             }
-            Source::Volume(volume, _) => (format!("volume {}", string(&volume["Name"])), reader.open(volume).await?),
+            Source::Volume(volume, _) => (format!("volume {}", Volume::of(volume).name()), reader.open(volume).await?),
         };
         claims.fill(claim, &name, archive).await?;
     }

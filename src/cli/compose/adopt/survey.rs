@@ -7,7 +7,7 @@ use serde_json::{Value, json};
 
 use skein_compose::Project;
 use skein_compose::convert::names::image_name;
-use skein_insight::text::{items, string};
+use skein_compose::model::{Mount, Service};
 use skein_runtime::docker::local::LocalDocker;
 use skein_state::storage::IMPORT;
 
@@ -15,6 +15,7 @@ use crate::client::Client;
 
 use super::super::build::pushed;
 use super::super::import::{has_volume, say};
+use super::super::{docker, objects};
 use super::containers::{self, Container};
 use super::volumes::{self, is_same_path};
 
@@ -38,15 +39,13 @@ pub struct Image {
 /// Refuses an `up` without `--adopt` that would run the project twice, or wait for ever.
 pub async fn check_unadopted(docker: &LocalDocker, project: &Project, claims: &[Value]) -> anyhow::Result<()> {
     let (name, hint) = (&project.name, "`agent compose up --adopt`");
-    let is_adopted = |claim: &Value| string(&claim["metadata"]["annotations"][IMPORT]).starts_with(ADOPTED);
+    let is_adopted = |claim: &Value| objects::annotation(claim, IMPORT).is_some_and(|it| it.starts_with(ADOPTED));
     if claims.iter().any(|claim| is_adopted(claim) && !has_volume(claim)) {
         bail!("the adoption of project {name:?} was interrupted: finish it with {hint}, or give it up with `down -v`");
     }
     let glance = async { tokio::join!(containers::find(docker, name), volumes::of_project(docker, name)) };
     let Ok((Ok(found), Ok(volumes))) = tokio::time::timeout(GLANCE_TIMEOUT, glance).await else { return Ok(()) };
-    if let Some(running) =
-        found.iter().find(|it| it.is_running() && project.model["services"][it.service()].is_object())
-    {
+    if let Some(running) = found.iter().find(|it| it.is_running() && project.view().services().contains(it.service())) {
         bail!(
             "project {name:?} runs on this machine's Docker (container {}): take it over with its data with {hint}, \
              or stop it first",
@@ -61,9 +60,8 @@ pub async fn check_unadopted(docker: &LocalDocker, project: &Project, claims: &[
 
 /// Keeps mounting the anonymous volumes that were adopted, also those that only an image declares.
 pub fn add_adopted_volumes(project: &mut Project, claims: &[Value]) {
-    for claim in claims.iter().filter(|claim| claim["metadata"]["deletionTimestamp"].is_null()) {
-        let place: Value =
-            serde_json::from_str(string(&claim["metadata"]["annotations"][ANONYMOUS])).unwrap_or_default();
+    for claim in claims.iter().filter(|claim| !objects::is_deleting(claim)) {
+        let place = objects::json_annotation(claim, ANONYMOUS);
         if let (Some(service), Some(target)) = (place[0].as_str(), place[1].as_str()) {
             add_volume(project, service, target);
         }
@@ -73,7 +71,7 @@ pub fn add_adopted_volumes(project: &mut Project, claims: &[Value]) {
 /// Adds the containers' volumes that the files do not mention, such as those that an image declares.
 pub fn add_undeclared_volumes(project: &mut Project, containers: &[Container]) {
     for container in containers {
-        let inherits = !items(&project.model["services"][container.service()]["volumes_from"]).is_empty();
+        let inherits = !project.view().service(container.service()).volumes_from().is_empty();
         for (name, target) in container.volumes() {
             let others = containers.iter().filter(|other| other.service() != container.service());
             if !(inherits && others.flat_map(Container::volumes).any(|(other, _)| other == name)) && is_anonymous(name)
@@ -92,11 +90,11 @@ pub fn is_anonymous(volume: &str) -> bool {
 /// Gives a service an anonymous volume, unless it mounts something at that path.
 fn add_volume(project: &mut Project, service: &str, target: &str) {
     let Some(spec) = project.model["services"].get_mut(service).filter(|spec| spec.is_object()) else { return };
-    let mut volumes = items(&spec["volumes"]).to_vec();
-    let tmpfs = items(&spec["tmpfs"]).iter().filter_map(|mount| string(mount).split(':').next());
-    if !volumes.iter().map(|volume| string(&volume["target"])).chain(tmpfs).any(|path| is_same_path(path, target)) {
+    let mut volumes = Service::of(spec).volumes().json().to_vec();
+    let tmpfs = Service::of(spec).tmpfs().filter_map(|mount| mount.split(':').next());
+    if !volumes.iter().map(|volume| Mount::of(volume).target()).chain(tmpfs).any(|path| is_same_path(path, target)) {
         // A fixed order keeps the pod template the same, whichever source the volumes come from.
-        let is_before = |it: &Value| it["x-adopted"] != true || string(&it["target"]) < target;
+        let is_before = |it: &Value| it["x-adopted"] != true || Mount::of(it).target() < target;
         volumes
             .insert(volumes.partition_point(is_before), json!({"type": "volume", "target": target, "x-adopted": true}));
         spec["volumes"] = volumes.into();
@@ -111,10 +109,10 @@ pub async fn image(
     project: &mut Project,
     container: &Container,
 ) -> anyhow::Result<Image> {
-    let (service, id) = (container.service(), string(&container.0["Image"]));
+    let (service, id) = (container.service(), container.view().image());
     let spec = &mut project.model["services"][service];
-    let name = image_name(&project.name, service, skein_compose::model::Service::of(spec));
-    if let Some(current) = docker.image(&name).await?.filter(|image| image["Id"] == id)
+    let name = image_name(&project.name, service, Service::of(spec));
+    if let Some(current) = docker.image(&name).await?.filter(|image| docker::Image::of(image).id() == Some(id))
         && (name.contains('@') || !pushed::find(client, &name).await?.differs_from(&current))
     {
         return Ok(Image { name, untagged: None });
@@ -138,6 +136,8 @@ fn alias(name: &str, id: &str) -> String {
 
 #[cfg(test)]
 mod tests {
+    use skein_insight::text::items;
+
     use super::*;
 
     fn container(service: &str, volumes: &[(String, &str)]) -> Container {

@@ -7,9 +7,9 @@ use hyper::Method;
 use serde_json::{Value, json};
 
 use skein_compose::convert::Origin;
-use skein_insight::text::{items, string};
 use skein_runtime::docker::local::{LocalDocker, escape};
 
+use super::super::docker::{Image, Info, Listed, Volume, VolumeList};
 use super::super::import::{self, Archive};
 use super::containers::{self, Container, PROJECT};
 
@@ -29,7 +29,9 @@ pub async fn find(
             // The volume may have been made under another `name`.
             None => {
                 let labelled = of_project(docker, project).await?;
-                Ok(labelled.into_iter().find(|volume| volume["Labels"]["com.docker.compose.volume"] == *key))
+                Ok(labelled
+                    .into_iter()
+                    .find(|volume| Volume::of(volume).labels().get("com.docker.compose.volume") == Some(key)))
             }
             found => Ok(found),
         },
@@ -50,7 +52,8 @@ pub async fn inspect(docker: &LocalDocker, name: &str) -> std::io::Result<Option
 /// Lists the volumes that Compose made for a project.
 pub async fn of_project(docker: &LocalDocker, project: &str) -> std::io::Result<Vec<Value>> {
     let filters = escape(&json!({"label": [format!("{PROJECT}={project}")]}).to_string());
-    Ok(items(&docker.get(&format!("/volumes?filters={filters}")).await?.unwrap_or_default()["Volumes"]).to_vec())
+    let listed = docker.get(&format!("/volumes?filters={filters}")).await?.unwrap_or_default();
+    Ok(VolumeList::of(&listed).volumes().json().to_vec())
 }
 
 /// Compares two paths in a container, whatever their slashes.
@@ -60,11 +63,11 @@ pub fn is_same_path(one: &str, other: &str) -> bool {
 
 /// Fails if a container that will not be stopped can write to the volume.
 pub async fn check_writers(docker: &LocalDocker, volume: &str, stopped: &[Container]) -> anyhow::Result<()> {
-    for other in containers::list(docker, "volume", volume).await? {
-        let is_running = ["running", "paused", "restarting"].contains(&string(&other["State"]));
-        let writes = items(&other["Mounts"]).iter().any(|mount| mount["Name"] == volume && mount["RW"] != false);
-        if is_running && writes && !stopped.iter().any(|own| other["Id"] == own.id()) {
-            let name = string(&other["Names"][0]).trim_start_matches('/');
+    for other in containers::list(docker, "volume", volume).await?.iter().map(Listed::of) {
+        let is_running = ["running", "paused", "restarting"].contains(&other.state());
+        let writes = other.mounts().any(|mount| mount.name() == volume && mount.is_writable() != Some(false));
+        if is_running && writes && !stopped.iter().any(|own| other.id() == own.id()) {
+            let name = other.names().next().unwrap_or_default().trim_start_matches('/');
             bail!("the container {name:?} writes to the volume {volume:?} and is not adopted with it: stop it first");
         }
     }
@@ -85,15 +88,15 @@ impl<'a> Reader<'a> {
 
     /// Streams an inspected volume. The stream is valid until the next call.
     pub async fn open(&self, volume: &Value) -> anyhow::Result<Archive> {
-        if let Some(dir) = self.directory(volume).await? {
+        if let Some(dir) = self.directory(Volume::of(volume)).await? {
             return Ok(import::directory(dir));
         }
         // The project's own containers would also hand out whatever is mounted below the volume.
         self.close().await;
         let images = self.docker.get("/images/json").await?.unwrap_or_default();
-        let image = images[0]["Id"].as_str().context("Docker needs some image to hand out a volume, and has none")?;
+        let image = Image::of(&images[0]).id().context("Docker needs some image to hand out a volume, and has none")?;
         let mount = json!({
-            "Type": "volume", "Source": volume["Name"], "Target": MOUNT_PATH, "ReadOnly": true,
+            "Type": "volume", "Source": Volume::of(volume).name(), "Target": MOUNT_PATH, "ReadOnly": true,
             "VolumeOptions": {"NoCopy": true},
         });
         let host = json!({"Mounts": [mount], "NetworkMode": "none"});
@@ -108,15 +111,15 @@ impl<'a> Reader<'a> {
     }
 
     /// Returns the volume's directory if this process sees there what a container would.
-    async fn directory(&self, volume: &Value) -> anyhow::Result<Option<PathBuf>> {
-        let dir = PathBuf::from(string(&volume["Mountpoint"]));
-        let is_plain = volume["Driver"] == "local" && volume["Options"].as_object().is_none_or(|all| all.is_empty());
+    async fn directory(&self, volume: Volume<'_>) -> anyhow::Result<Option<PathBuf>> {
+        let dir = PathBuf::from(volume.mountpoint());
+        let is_plain = volume.driver() == "local" && volume.options().is_empty();
         if !(is_plain && self.docker.socket().is_some() && nix::unistd::geteuid().is_root() && dir.is_dir()) {
             return Ok(None);
         }
         let info = self.docker.get("/info").await?.unwrap_or_default();
-        let maps_users = items(&info["SecurityOptions"]).iter().any(|it| it == "name=userns" || it == "name=rootless");
-        let is_here = nix::unistd::gethostname().is_ok_and(|host| host == string(&info["Name"]));
+        let maps_users = Info::of(&info).security_options().any(|it| it == "name=userns" || it == "name=rootless");
+        let is_here = nix::unistd::gethostname().is_ok_and(|host| host == Info::of(&info).name());
         Ok((is_here && !maps_users).then_some(dir))
     }
 }

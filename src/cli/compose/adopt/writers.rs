@@ -7,9 +7,10 @@ use anyhow::{Context as _, bail};
 use hyper::Method;
 use serde_json::Value;
 
-use skein_insight::text::{items, string};
+use skein_object::typed::{ObjectList, Pod};
 
 use super::super::import::{Claims, say};
+use super::super::objects;
 
 /// Timeout for the pods to end.
 const STOP_TIMEOUT: Duration = Duration::from_secs(600);
@@ -20,12 +21,12 @@ const POLL_INTERVAL: Duration = Duration::from_millis(250);
 pub async fn stop(claims: &Claims<'_>, dir: &Path) -> anyhow::Result<()> {
     let (client, namespace) = (claims.client, &claims.conversion.namespace);
     let workloads = format!("/apis/apps/v1/namespaces/{namespace}");
-    let is_user = |workload: &&Value| mounts(&workload["spec"]["template"], dir);
-    if let Some(global) = items(&client.get(&format!("{workloads}/daemonsets")).await?["items"]).iter().find(is_user) {
-        bail!("{} uses {dir:?}, which is to be copied: run `agent compose down` first", global["metadata"]["name"]);
+    let is_user = |workload: &&Value| mounts(objects::template(workload), dir);
+    if let Some(global) = listed(&client.get(&format!("{workloads}/daemonsets")).await?).iter().find(is_user) {
+        bail!("{:?} uses {dir:?}, which is to be copied: run `agent compose down` first", objects::name(global));
     }
-    for deployment in items(&client.get(&format!("{workloads}/deployments")).await?["items"]).iter().filter(is_user) {
-        let name = string(&deployment["metadata"]["name"]);
+    for deployment in listed(&client.get(&format!("{workloads}/deployments")).await?).iter().filter(is_user) {
+        let name = objects::name(deployment);
         say(&format!("stopping {name} to copy {}", dir.display()));
         let (path, patch) = (format!("{workloads}/deployments/{name}"), r#"{"spec":{"replicas":0}}"#);
         let (status, body) = client.raw(Method::PATCH, &path, "application/merge-patch+json", patch.into()).await?;
@@ -34,10 +35,9 @@ pub async fn stop(claims: &Claims<'_>, dir: &Path) -> anyhow::Result<()> {
         }
     }
     let pods = format!("/api/v1/namespaces/{namespace}/pods");
-    let may_write =
-        |pod: &Value| mounts(pod, dir) && !["Succeeded", "Failed"].contains(&string(&pod["status"]["phase"]));
+    let may_write = |pod: &Value| mounts(pod, dir) && !Pod::of(pod).is_finished();
     let ended = async {
-        while items(&client.get(&pods).await?["items"]).iter().any(may_write) {
+        while listed(&client.get(&pods).await?).iter().any(may_write) {
             tokio::time::sleep(POLL_INTERVAL).await;
         }
         anyhow::Ok(())
@@ -45,7 +45,11 @@ pub async fn stop(claims: &Claims<'_>, dir: &Path) -> anyhow::Result<()> {
     tokio::time::timeout(STOP_TIMEOUT, ended).await.with_context(|| format!("a pod still uses {dir:?}"))?
 }
 
+fn listed(list: &Value) -> &[Value] {
+    ObjectList::of(list).items().json()
+}
+
 fn mounts(pod: &Value, dir: &Path) -> bool {
-    let mut paths = items(&pod["spec"]["volumes"]).iter().filter_map(|volume| volume["hostPath"]["path"].as_str());
+    let mut paths = Pod::of(pod).spec().volumes().filter_map(|volume| Some(volume.host_path()?.path()));
     paths.any(|path| Path::new(path).starts_with(dir))
 }

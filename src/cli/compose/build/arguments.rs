@@ -7,62 +7,61 @@ use serde_json::Value;
 
 use skein_compose::Project;
 use skein_compose::convert::names::image_name;
-use skein_insight::text::{items, string};
+use skein_compose::model::{Build, Mount, Service};
 
-/// The keys that stand for a flag. A list or a mapping repeats it, and `true` gives it without a value.
-const FLAGS: [(&str, &str); 15] = [
-    ("args", "--build-arg"),
-    ("cache_from", "--cache-from"),
-    ("cache_to", "--cache-to"),
-    ("entitlements", "--allow"),
-    ("isolation", "--isolation"),
-    ("labels", "--label"),
-    ("network", "--network"),
-    ("no_cache", "--no-cache"),
-    ("no_cache_filter", "--no-cache-filter"),
-    ("provenance", "--provenance"),
-    ("pull", "--pull"),
-    ("sbom", "--sbom"),
-    ("shm_size", "--shm-size"),
-    ("tags", "--tag"),
-    ("target", "--target"),
-];
+/// Lists the values that stand for a flag. A list or a mapping repeats it, and `true` gives it without a value.
+fn flags(build: Build<'_>) -> [(&Value, &'static str); 15] {
+    [
+        (build.args(), "--build-arg"),
+        (build.cache_from(), "--cache-from"),
+        (build.cache_to(), "--cache-to"),
+        (build.entitlements(), "--allow"),
+        (build.isolation(), "--isolation"),
+        (build.labels(), "--label"),
+        (build.network(), "--network"),
+        (build.no_cache(), "--no-cache"),
+        (build.no_cache_filter(), "--no-cache-filter"),
+        (build.provenance(), "--provenance"),
+        (build.pull(), "--pull"),
+        (build.sbom(), "--sbom"),
+        (build.shm_size(), "--shm-size"),
+        (build.tags(), "--tag"),
+        (build.target(), "--target"),
+    ]
+}
 
 /// Returns the arguments that build the image of `service`. An inline Dockerfile is expected on standard input.
-pub fn of(project: &Project, service: &str, spec: &Value) -> anyhow::Result<Vec<String>> {
-    let build = &spec["build"];
-    let mut arguments = vec![
-        "build".to_owned(),
-        format!("--tag={}", image_name(&project.name, service, skein_compose::model::Service::of(spec))),
-    ];
-    for (key, flag) in FLAGS {
-        match &build[key] {
+pub fn of(project: &Project, service: &str, spec: Service<'_>) -> anyhow::Result<Vec<String>> {
+    let build = spec.build().unwrap_or(Build::of(&Value::Null));
+    let mut arguments = vec!["build".to_owned(), format!("--tag={}", image_name(&project.name, service, spec))];
+    for (value, flag) in flags(build) {
+        match value {
             Value::Bool(true) => arguments.push(flag.to_owned()),
             value => arguments.extend(values(value).iter().map(|value| format!("{flag}={value}"))),
         }
     }
-    let context = build["context"].as_str().unwrap_or(".");
+    let context = build.context().unwrap_or(".");
     arguments.extend(dockerfile(build, context).map(|file| format!("--file={file}")));
-    arguments.extend(platforms(project, spec).map(|platforms| format!("--platform={platforms}")));
-    arguments.extend(values(&build["extra_hosts"]).iter().map(|it| format!("--add-host={}", it.replacen('=', ":", 1))));
-    arguments.extend(values(&build["ssh"]).iter().map(|key| format!("--ssh={}", ssh(key))));
-    arguments.extend((build["privileged"] == true).then(|| "--allow=security.insecure".to_owned()));
-    for (name, limit) in entries(&build["ulimits"]) {
-        let limit = if limit.is_object() { format!("{}:{}", limit["soft"], limit["hard"]) } else { limit.to_string() };
+    arguments.extend(platforms(project, spec, build).map(|platforms| format!("--platform={platforms}")));
+    arguments.extend(build.extra_hosts().map(|it| format!("--add-host={}", it.replacen('=', ":", 1))));
+    arguments.extend(build.ssh().map(|key| format!("--ssh={}", ssh(key))));
+    arguments.extend(build.privileged().then(|| "--allow=security.insecure".to_owned()));
+    for (name, limit) in build.ulimits().iter() {
+        let limit = if limit.json().is_object() {
+            format!("{}:{}", limit.soft(), limit.hard())
+        } else {
+            limit.json().to_string()
+        };
         arguments.push(format!("--ulimit={name}={limit}"));
     }
-    for (name, context) in entries(&build["additional_contexts"]) {
-        arguments.push(format!("--build-context={name}={}", additional_context(project, string(context))));
+    for (name, context) in build.additional_contexts().iter() {
+        arguments.push(format!("--build-context={name}={}", additional_context(project, context)));
     }
-    for secret in items(&build["secrets"]) {
+    for secret in build.secrets() {
         arguments.push(format!("--secret={}", self::secret(project, secret)?));
     }
     arguments.extend(["--".to_owned(), context.to_owned()]);
     Ok(arguments)
-}
-
-fn entries(value: &Value) -> impl Iterator<Item = (&String, &Value)> {
-    value.as_object().into_iter().flatten()
 }
 
 /// Lists a scalar, the items of a list, or a mapping as `KEY=VALUE`. A key without a value is left out.
@@ -79,19 +78,19 @@ fn values(value: &Value) -> Vec<String> {
 }
 
 /// Returns the Dockerfile unless it is the default, for which Docker also accepts the name `dockerfile`.
-fn dockerfile(build: &Value, context: &str) -> Option<String> {
-    if build["dockerfile_inline"].is_string() {
+fn dockerfile(build: Build<'_>, context: &str) -> Option<String> {
+    if build.dockerfile_inline().is_some() {
         return Some("-".to_owned());
     }
-    let file = build["dockerfile"].as_str().filter(|file| !["", "Dockerfile"].contains(file))?;
+    let file = build.dockerfile().filter(|file| !["", "Dockerfile"].contains(file))?;
     let is_local = Path::new(context).is_absolute();
     Some(if is_local { Path::new(context).join(file).to_string_lossy().into_owned() } else { file.to_owned() })
 }
 
-fn platforms(project: &Project, spec: &Value) -> Option<String> {
+fn platforms(project: &Project, spec: Service<'_>, build: Build<'_>) -> Option<String> {
     let default = project.environment.get("DOCKER_DEFAULT_PLATFORM").cloned();
-    let listed = values(&spec["build"]["platforms"]).join(",");
-    let chosen = spec["platform"].as_str().map(str::to_owned).or(default);
+    let listed = build.platforms().collect::<Vec<_>>().join(",");
+    let chosen = Some(spec.platform().to_owned()).filter(|it| !it.is_empty()).or(default);
     chosen.filter(|it| !it.is_empty()).or(Some(listed).filter(|it| !it.is_empty()))
 }
 
@@ -102,15 +101,16 @@ fn ssh(key: &str) -> String {
 
 fn additional_context(project: &Project, context: &str) -> String {
     let Some(service) = context.strip_prefix("service:") else { return context.to_owned() };
-    let spec = project.disabled.get(service).unwrap_or(&project.model["services"][service]);
-    format!("docker-image://{}", image_name(&project.name, service, skein_compose::model::Service::of(spec)))
+    let spec = project.service(service);
+    format!("docker-image://{}", image_name(&project.name, service, spec))
 }
 
 /// Returns the value of `--secret`, a line of CSV.
-fn secret(project: &Project, secret: &Value) -> anyhow::Result<String> {
-    let source = secret.as_str().unwrap_or(string(&secret["source"]));
-    let (id, defined) = (secret["target"].as_str().unwrap_or(source), &project.model["secrets"][source]);
-    let from = match (defined["file"].as_str(), defined["environment"].as_str()) {
+fn secret(project: &Project, secret: Mount<'_>) -> anyhow::Result<String> {
+    let source = secret.json().as_str().unwrap_or(secret.source());
+    let id = if secret.target().is_empty() { source } else { secret.target() };
+    let defined = project.view().file("secrets", source);
+    let from = match (defined.file(), defined.environment()) {
         (Some(file), _) => format!("src={file}"),
         (_, Some(variable)) => format!("env={variable}"),
         _ => bail!("the secret {source:?} needs a `file` or an `environment`"),
@@ -119,10 +119,10 @@ fn secret(project: &Project, secret: &Value) -> anyhow::Result<String> {
 }
 
 /// Lists the variables that the build's secrets come from. They may be set only in `.env`.
-pub fn secret_variables<'a>(project: &'a Project, spec: &'a Value) -> impl Iterator<Item = (&'a String, &'a String)> {
-    items(&spec["build"]["secrets"]).iter().filter_map(|secret| {
-        let source = secret.as_str().unwrap_or(string(&secret["source"]));
-        project.environment.get_key_value(project.model["secrets"][source]["environment"].as_str()?)
+pub fn secret_variables<'a>(project: &'a Project, spec: Service<'a>) -> impl Iterator<Item = (&'a String, &'a String)> {
+    spec.build().into_iter().flat_map(Build::secrets).filter_map(|secret| {
+        let source = secret.json().as_str().unwrap_or(secret.source());
+        project.environment.get_key_value(project.view().secrets().get(source)?.environment()?)
     })
 }
 
@@ -136,7 +136,8 @@ mod tests {
         let model =
             json!({"services": {"base": {}}, "secrets": {"key": {"file": "/a,b"}, "outer": {"external": true}}});
         let project = Project { name: "shop".into(), model, ..Project::default() };
-        of(&project, "Web", &json!({"build": build})).map_or_else(|error| error.to_string(), |all| all[1..].join(" "))
+        of(&project, "Web", Service::of(&json!({"build": build})))
+            .map_or_else(|error| error.to_string(), |all| all[1..].join(" "))
     }
 
     #[test]

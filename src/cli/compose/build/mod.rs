@@ -15,12 +15,14 @@ use tokio::io::AsyncWriteExt as _;
 
 use skein_compose::Project;
 use skein_compose::convert::names::image_name;
-use skein_insight::text::{items, printable, quote, string};
+use skein_compose::model::{Build, Service};
+use skein_insight::text::{printable, quote};
 use skein_runtime::docker::local::LocalDocker;
 
 use crate::client::Client;
 use crate::image;
 
+use super::docker::Image;
 use super::import::say;
 
 /// The images to build.
@@ -43,27 +45,24 @@ pub async fn images(
     policy: Policy,
 ) -> anyhow::Result<BTreeMap<String, String>> {
     let builder = Builder { client, docker, project, policy };
-    let (all, mut ids) = (&project.model["services"], BTreeMap::new());
+    let (all, mut ids) = (project.view().services(), BTreeMap::new());
     let mut wanted: Vec<&str> = order::stages(all).concat();
     wanted.retain(|name| services.is_empty() || services.iter().any(|it| it == name));
     // An image that one service builds may be that of another.
-    let (built, plain): (Vec<&str>, Vec<&str>) = wanted.iter().partition(|name| all[**name]["build"].is_object());
+    let (built, plain): (Vec<&str>, Vec<&str>) =
+        wanted.iter().partition(|name| project.service(name).build().is_some());
     let mut done = BTreeSet::new();
     for name in built.into_iter().chain(plain) {
-        let image = image_name(&project.name, name, skein_compose::model::Service::of(&all[name]));
+        let image = image_name(&project.name, name, project.service(name));
         if let Entry::Vacant(unknown) = ids.entry(image.clone()) {
             let place = || format!("{}: service {name:?}", project.position(&["services", name, "build"]));
             unknown.insert(builder.provide(name, &image, &mut done).await.with_context(place)?);
         }
     }
     let mut by_service = BTreeMap::new();
-    for (name, spec) in all.as_object().into_iter().flatten() {
-        by_service.extend(
-            ids.get(&image_name(&project.name, name, skein_compose::model::Service::of(spec)))
-                .cloned()
-                .flatten()
-                .map(|id| (name.clone(), id)),
-        );
+    for (name, spec) in all.iter() {
+        by_service
+            .extend(ids.get(&image_name(&project.name, name, spec)).cloned().flatten().map(|id| (name.to_owned(), id)));
     }
     Ok(by_service)
 }
@@ -89,8 +88,8 @@ impl<'a> Builder<'a> {
         image: &str,
         done: &mut BTreeSet<&'a str>,
     ) -> anyhow::Result<Option<String>> {
-        let spec = self.spec(name);
-        if !spec["build"].is_object() {
+        let spec = self.project.service(name);
+        if spec.build().is_none() {
             return Ok(self.push_if_private(spec, image).await);
         }
         let known = pushed::find(self.client, image).await?.id().filter(|_| !self.is_forced(spec));
@@ -106,7 +105,7 @@ impl<'a> Builder<'a> {
             match (self.docker.image(image).await, self.policy) {
                 (Ok(Some(local)), _) => return self.push_unless_stale(image, &local).await,
                 _ if known.is_some() => return Ok(known),
-                (_, Policy::Never) if spec["image"].is_string() => return Ok(None),
+                (_, Policy::Never) if spec.image().is_some() => return Ok(None),
                 (_, Policy::Never) => bail!("the image {image:?} does not exist, and --no-build forbids building it"),
                 _ => {}
             }
@@ -137,19 +136,19 @@ impl<'a> Builder<'a> {
     }
 
     /// Pushes an image that was built or loaded by hand on a machine that is no node, since no registry has it.
-    async fn push_if_private(&self, spec: &Value, image: &str) -> Option<String> {
-        if self.docker.is_nodes() || self.docker.socket().is_none() || spec["pull_policy"] == "always" {
+    async fn push_if_private(&self, spec: Service<'_>, image: &str) -> Option<String> {
+        if self.docker.is_nodes() || self.docker.socket().is_none() || spec.pull_policy() == "always" {
             return None;
         }
-        let local = self.docker.image(image).await.ok()?.filter(|found| items(&found["RepoDigests"]).is_empty())?;
+        let local = self.docker.image(image).await.ok()?.filter(|found| Image::of(found).repo_digests().is_empty())?;
         self.push_unless_stale(image, &local).await.inspect_err(|error| say(&format!("warning: {error:#}"))).ok()?
     }
 
     /// Makes sure that the caller's Docker has a service's image, after the images that it is built from.
     async fn make(&self, name: &'a str, done: &mut BTreeSet<&'a str>) -> anyhow::Result<()> {
-        let (spec, is_new) = (self.spec(name), done.insert(name));
-        let image = image_name(&self.project.name, name, skein_compose::model::Service::of(spec));
-        if !is_new || !spec["build"].is_object() {
+        let (spec, is_new) = (self.project.service(name), done.insert(name));
+        let image = image_name(&self.project.name, name, spec);
+        if !is_new || spec.build().is_none() {
             return Ok(());
         }
         if !self.is_forced(spec) && (self.has(&image).await || self.pull(spec).await) {
@@ -163,22 +162,24 @@ impl<'a> Builder<'a> {
     }
 
     /// Tries the registry, as Compose does for a service that has both `image` and `build`.
-    async fn pull(&self, spec: &Value) -> bool {
-        let Some(image) = spec["image"].as_str().filter(|_| spec["pull_policy"] != "never") else { return false };
+    async fn pull(&self, spec: Service<'_>) -> bool {
+        let Some(image) = spec.image().filter(|_| spec.pull_policy() != "never") else { return false };
         let mut command = self.docker.command();
-        command.arg("pull").args(spec["platform"].as_str().map(|platform| format!("--platform={platform}")));
+        command
+            .arg("pull")
+            .args(Some(spec.platform()).filter(|it| !it.is_empty()).map(|platform| format!("--platform={platform}")));
         command.args(["--", image]).stdin(Stdio::null()).stdout(io::stderr()).stderr(Stdio::null());
         command.kill_on_drop(true).status().await.is_ok_and(|status| status.success())
     }
 
-    async fn build(&self, name: &str, spec: &Value) -> anyhow::Result<()> {
+    async fn build(&self, name: &str, spec: Service<'_>) -> anyhow::Result<()> {
         let mut command = self.docker.command();
         command.args(arguments::of(self.project, name, spec)?).envs(arguments::secret_variables(self.project, spec));
         command.current_dir(&self.project.dir).stdin(Stdio::piped()).stdout(io::stderr()).kill_on_drop(true);
         let mut child = command.spawn().context("failed to run `docker`, which a build needs")?;
         if let Some(mut input) = child.stdin.take() {
             // If Docker stops reading, its exit status says why.
-            input.write_all(string(&spec["build"]["dockerfile_inline"]).as_bytes()).await.ok();
+            input.write_all(spec.build().and_then(Build::dockerfile_inline).unwrap_or_default().as_bytes()).await.ok();
         }
         match child.wait().await? {
             status if status.success() => Ok(()),
@@ -186,12 +187,8 @@ impl<'a> Builder<'a> {
         }
     }
 
-    fn spec(&self, name: &str) -> &'a Value {
-        self.project.disabled.get(name).unwrap_or(&self.project.model["services"][name])
-    }
-
-    fn is_forced(&self, spec: &Value) -> bool {
-        self.policy == Policy::Always || self.policy == Policy::Missing && spec["pull_policy"] == "build"
+    fn is_forced(&self, spec: Service<'_>) -> bool {
+        self.policy == Policy::Always || self.policy == Policy::Missing && spec.pull_policy() == "build"
     }
 
     async fn has(&self, image: &str) -> bool {

@@ -2,18 +2,18 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use serde_json::Value;
+use skein_compose::model::Service;
+use skein_object::typed::Entries;
 
 /// Groups the services so that each depends only on those of earlier groups, through `depends_on` or a build context.
-pub fn stages(services: &Value) -> Vec<Vec<&str>> {
-    let all = || services.as_object().into_iter().flatten();
+pub fn stages<'a>(services: Entries<'a, Service<'a>>) -> Vec<Vec<&'a str>> {
     let (mut dependents, mut missing) = (BTreeMap::<&str, Vec<&str>>::new(), BTreeMap::new());
-    for (name, spec) in all() {
+    for (name, spec) in services.iter() {
         let mut needed = BTreeSet::new();
-        needed.extend(spec["depends_on"].as_object().into_iter().flatten().map(|(other, _)| other.as_str()));
+        needed.extend(spec.depends_on().keys());
         needed.extend(base_services(spec));
-        needed.retain(|other| services.get(other).is_some());
-        missing.insert(name.as_str(), needed.len());
+        needed.retain(|other| services.contains(other));
+        missing.insert(name, needed.len());
         needed.into_iter().for_each(|other| dependents.entry(other).or_default().push(name));
     }
     let mut stages = Vec::new();
@@ -33,9 +33,9 @@ pub fn stages(services: &Value) -> Vec<Vec<&str>> {
 }
 
 /// Lists the services whose images are build contexts of this one.
-pub fn base_services(spec: &Value) -> impl Iterator<Item = &str> {
-    let contexts = spec["build"]["additional_contexts"].as_object().into_iter().flatten();
-    contexts.filter_map(|(_, context)| context.as_str()?.strip_prefix("service:"))
+pub fn base_services(spec: Service<'_>) -> impl Iterator<Item = &str> {
+    let contexts = spec.build().into_iter().flat_map(|build| build.additional_contexts().iter());
+    contexts.filter_map(|(_, context)| context.strip_prefix("service:"))
 }
 
 #[cfg(test)]
@@ -48,6 +48,9 @@ mod tests {
             "app": {"depends_on": {"db": {}, "off": {}}, "build": {"additional_contexts": {"b": "service:base"}}},
             "base": {"depends_on": {"db": {}}}, "db": {}, "loop": {"depends_on": {"loop": {}}},
         });
-        assert_eq!(super::stages(&services), [["db"], ["base"], ["app"], ["loop"]]);
+        assert_eq!(
+            super::stages(skein_object::typed::FromJson::from_json(&services)),
+            [["db"], ["base"], ["app"], ["loop"]]
+        );
     }
 }

@@ -2,15 +2,38 @@
 
 use serde_json::{Value, json};
 
-use skein_insight::text::{items, string, time};
+use skein_base::time::Wall;
+use skein_object::typed::{List, Metadata};
 use skein_runtime::docker::local::escape;
 
 use crate::client::Client;
 
+use super::super::docker::Image;
 use super::super::namespace::{is_allowed, list_if_allowed};
 
 /// The API's path of the catalog.
 const CATALOG: &str = "/skein.dev/images";
+
+skein_object::views! {
+    /// An entry of the catalog.
+    struct Entry {
+        "image" => image: Manifest<'a>,
+        "platform" => platform: &'a str,
+        "source" => source: Option<&'a str>,
+        "time" => time: Option<Wall>,
+    }
+
+    /// The parts of a pushed image.
+    struct Manifest {
+        "config" => config: Blob<'a>,
+        "layers" => layers: List<'a, Blob<'a>>,
+    }
+
+    /// One part of a pushed image.
+    struct Blob {
+        "digest" => digest: &'a str,
+    }
+}
 
 /// The catalog's entries of one name, one for each architecture.
 pub struct Pushed(Vec<Value>);
@@ -26,35 +49,39 @@ pub async fn may_push(client: &Client) -> anyhow::Result<bool> {
 }
 
 impl Pushed {
+    fn entries(&self) -> impl Iterator<Item = Entry<'_>> {
+        self.0.iter().map(Entry::of)
+    }
+
     /// Returns the images' IDs, joined by commas.
     pub fn id(&self) -> Option<String> {
-        let ids: Vec<_> = self.0.iter().map(|entry| string(&entry["image"]["config"]["digest"])).collect();
+        let ids: Vec<_> = self.entries().map(|entry| entry.image().config().digest()).collect();
         (!ids.is_empty()).then(|| ids.join(","))
     }
 
     /// Whether `pod` was created after the last push, and so runs that image. Its status does not tell, since the
     /// containerd store reports another ID.
     pub fn precedes(&self, pod: &Value) -> bool {
-        self.0.iter().all(|entry| seconds(&entry["time"]) <= seconds(&pod["metadata"]["creationTimestamp"]))
+        self.entries().all(|entry| seconds(entry.time()) <= seconds(Metadata::of_object(pod).creation_timestamp()))
     }
 
     /// Whether another image was pushed since the inspected image `local` was built.
     pub fn supersedes(&self, local: &Value) -> bool {
-        !self.0.iter().any(|entry| entry["source"] == local["Id"])
-            && self.0.iter().any(|entry| seconds(&entry["time"]) >= seconds(&local["Created"]))
+        !self.entries().any(|entry| entry.source() == Image::of(local).id())
+            && self.entries().any(|entry| seconds(entry.time()) >= seconds(Image::of(local).created()))
     }
 
     /// Whether the architecture of `local` has another image. Layers are compared, since Docker's stores differ in
     /// their IDs.
     pub fn differs_from(&self, local: &Value) -> bool {
-        self.0.iter().any(|entry| {
-            let layers = items(&entry["image"]["layers"]).iter().map(|layer| &layer["digest"]);
-            string(&entry["platform"]).split('/').any(|part| local["Architecture"] == part)
-                && layers.ne(items(&local["RootFS"]["Layers"]))
+        self.entries().any(|entry| {
+            let layers = entry.image().layers().map(Blob::digest);
+            entry.platform().split('/').any(|part| Image::of(local).architecture() == part)
+                && layers.ne(Image::of(local).root_fs().layers())
         })
     }
 }
 
-fn seconds(field: &Value) -> Option<i64> {
-    time(field).map(|wall| wall.0 / 1_000_000)
+fn seconds(time: Option<Wall>) -> Option<i64> {
+    time.map(|wall| wall.0 / 1_000_000)
 }

@@ -172,6 +172,9 @@ fn dropped_leaves(shape: Shape, leaves: &Leaves, intent: &Value) -> BTreeSet<Str
 }
 
 #[cfg(test)]
+mod release_tests;
+
+#[cfg(test)]
 mod tests {
     use super::*;
     use serde_json::json;

@@ -7,6 +7,9 @@ pub mod reload;
 pub mod rollback;
 pub mod trash;
 
+mod edit;
+mod views;
+
 pub use annotation::{Invalid, mentions, parse_duration};
 
 pub mod checkpoint;

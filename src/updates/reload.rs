@@ -8,11 +8,13 @@ use std::time::Duration;
 use serde_json::Value;
 use sha2::{Digest as _, Sha256};
 
-use skein_object::kinds::{CONFIG_MAP, DAEMON_SET, DEPLOYMENT, SECRET, STATEFUL_SET};
+use skein_object::kinds::{CONFIG_MAP, SECRET};
+use skein_object::typed::{Data, EnvVar, Pod, Reference, SecretSource, VolumeMount, has_rollouts};
 use skein_object::{Key, Kind, go_regex};
 use skein_state::store::{Entry, Snapshot};
 
 use crate::annotation::{self, Invalid, get, mentions};
+use crate::views::{Verbatim, template_of};
 
 /// The annotation that opts in with `true`. `false` also turns off Reloader's annotations.
 pub const ANNOTATION: &str = "skein.dev/reload";
@@ -36,7 +38,7 @@ const MAX_PATTERN_BYTES: usize = 2048;
 
 /// Tests without parsing whether `entry` may be a workload that opts in.
 pub fn may_opt_in(entry: &Entry) -> bool {
-    is_workload(entry.key.kind) && (mentions(entry, "skein.dev/reload\"") || mentions(entry, "reloader.stakater.com/"))
+    has_rollouts(entry.key.kind) && (mentions(entry, "skein.dev/reload\"") || mentions(entry, "reloader.stakater.com/"))
 }
 
 /// Tests without parsing whether `workload` may follow an object called `name`.
@@ -51,7 +53,7 @@ pub fn is_record(key: &Key) -> bool {
 
 /// Checks [`ANNOTATION`]. Reloader's annotations pass with any value, as they do in Kubernetes.
 pub fn validate(kind: &Kind, object: &Value) -> Result<(), Invalid> {
-    match setting(object, ANNOTATION).filter(|_| is_workload(kind)) {
+    match setting(object, ANNOTATION).filter(|_| has_rollouts(kind)) {
         None | Some("true" | "false") => Ok(()),
         Some(value) => Err(Invalid::new(ANNOTATION, value, r#"must be "true" or "false""#)),
     }
@@ -59,7 +61,7 @@ pub fn validate(kind: &Kind, object: &Value) -> Result<(), Invalid> {
 
 /// Returns the time for which a workload collects changes before it restarts.
 pub fn pause_period(workload: &Value) -> Result<Option<Duration>, Invalid> {
-    let holder = if get(workload, PAUSE_PERIOD).is_some() { workload } else { &workload["spec"]["template"] };
+    let holder = if get(workload, PAUSE_PERIOD).is_some() { workload } else { template_of(workload) };
     annotation::duration(holder, PAUSE_PERIOD)
 }
 
@@ -79,14 +81,15 @@ pub fn is_match(source: &Value) -> bool {
 pub fn fingerprint(view: &Snapshot, namespace: &str, template: &Value) -> String {
     let mut hasher = Sha256::new();
     for kind in SOURCES {
-        for name in used(&template["spec"], kind) {
+        for name in used(template, kind) {
             let Some(entry) = view.get(&Key::new(kind, namespace, name)) else { continue };
             let source = entry.value();
             if *kind == SECRET {
                 hasher.update(entry.uid.to_string());
-                items(&source["metadata"]["managedFields"]).for_each(|it| hasher.update(it["time"].to_string()));
+                Verbatim::of(&source).metadata().managed_fields().for_each(|it| hasher.update(it.time().to_string()));
             } else {
-                hasher.update(format!("{name}{}{}", source["data"], source["binaryData"]));
+                let map = Data::of(&source);
+                hasher.update(format!("{name}{}{}", map.data().json(), map.binary_data().json()));
             }
         }
     }
@@ -115,7 +118,7 @@ impl<'a> Followed<'a> {
             Some(_) => return None,
             None => false,
         };
-        let (template, prefix) = (&workload["spec"]["template"], kind.kind.to_ascii_lowercase());
+        let (template, prefix) = (template_of(workload), kind.kind.to_ascii_lowercase());
         let (list, typed_auto) = (format!("{prefix}.{LIST}"), format!("{prefix}.{AUTO}"));
         let has_own = [&list, &typed_auto, AUTO, SEARCH].iter().any(|name| get(workload, name).is_some());
         let holder = if has_own { workload } else { template };
@@ -125,9 +128,9 @@ impl<'a> Followed<'a> {
         let excluded = split(setting(workload, &format!("{prefix}s.exclude.{LIST}"))).collect();
         let mut followed = Self { list, excluded, ..Self::default() };
         if is_auto {
-            followed.names = used(&template["spec"], kind);
+            followed.names = used(template, kind);
         } else if get(holder, SEARCH) == Some("true") {
-            followed.searched = used(&template["spec"], kind);
+            followed.searched = used(template, kind);
         } else if listed.is_none() {
             return None;
         }
@@ -165,38 +168,30 @@ impl<'a> Followed<'a> {
 }
 
 /// Lists the objects of `kind` that a pod's containers read through variables or mounted volumes.
-fn used<'a>(pod: &'a Value, kind: &Kind) -> BTreeSet<&'a str> {
-    let [key_ref, whole_ref, source, name] = if *kind == SECRET {
-        ["secretKeyRef", "secretRef", "secret", "secretName"]
-    } else {
-        ["configMapKeyRef", "configMapRef", "configMap", "name"]
-    };
+fn used<'a>(template: &'a Value, kind: &Kind) -> BTreeSet<&'a str> {
+    let (pod, is_secret) = (Pod::of(template).spec(), *kind == SECRET);
+    let pick = |secret: Option<Reference<'a>>, map| if is_secret { secret } else { map }.map(Reference::name);
     let (mut names, mut mounted) = (BTreeSet::new(), BTreeSet::new());
-    for container in items(&pod["containers"]).chain(items(&pod["initContainers"])) {
-        names.extend(items(&container["env"]).filter_map(|it| it["valueFrom"][key_ref]["name"].as_str()));
-        names.extend(items(&container["envFrom"]).filter_map(|it| it[whole_ref]["name"].as_str()));
-        mounted.extend(items(&container["volumeMounts"]).filter_map(|it| it["name"].as_str()));
+    for container in pod.all_containers() {
+        let sources = container.env().map(EnvVar::value_from);
+        names.extend(sources.filter_map(|it| pick(it.secret_key_ref(), it.config_map_key_ref())));
+        names.extend(container.env_from().filter_map(|it| pick(it.secret_ref(), it.config_map_ref())));
+        mounted.extend(container.volume_mounts().map(VolumeMount::name));
     }
-    for volume in items(&pod["volumes"]).filter(|it| it["name"].as_str().is_some_and(|it| mounted.contains(it))) {
-        names.extend(volume[source][name].as_str());
-        names.extend(items(&volume["projected"]["sources"]).filter_map(|it| it[source]["name"].as_str()));
+    for volume in pod.volumes().filter(|it| mounted.contains(it.name())) {
+        let (secret, map) = (volume.secret().map(SecretSource::secret_name), volume.config_map().map(Reference::name));
+        names.extend(if is_secret { secret } else { map });
+        names.extend(volume.projected().sources().filter_map(|it| pick(it.secret(), it.config_map())));
     }
+    names.remove("");
     names
-}
-
-fn is_workload(kind: &Kind) -> bool {
-    [&DEPLOYMENT, &STATEFUL_SET, &DAEMON_SET].contains(&kind)
 }
 
 /// Returns an annotation of the workload, or else of its template.
 fn setting<'a>(workload: &'a Value, name: &str) -> Option<&'a str> {
-    get(workload, name).or_else(|| get(&workload["spec"]["template"], name))
+    get(workload, name).or_else(|| get(template_of(workload), name))
 }
 
 fn split(list: Option<&str>) -> impl Iterator<Item = &str> {
     list.unwrap_or_default().split(',').map(str::trim).filter(|item| !item.is_empty())
-}
-
-fn items(list: &Value) -> std::slice::Iter<'_, Value> {
-    list.as_array().map(Vec::as_slice).unwrap_or_default().iter()
 }

@@ -6,10 +6,12 @@ use std::time::Duration;
 use serde::{Deserialize, Serialize};
 use serde_json::{Value, json};
 
+use skein_object::typed::{self, Workload};
 use skein_object::{Kind, kinds};
 use skein_state::storage::class::Class;
-use skein_state::storage::{Claim, IMPORT, PROMOTE, Volume, bytes, items, text};
+use skein_state::storage::{Claim, IMPORT, PROMOTE, Volume, bytes};
 
+use crate::views::{Verbatim, claim_ref};
 use crate::{Invalid, annotation, parse_duration};
 
 /// The annotation of a claim or StorageClass that says how long a deleted volume is kept.
@@ -32,7 +34,7 @@ const SETTINGS: [&str; 6] = [
 /// Checks [`TRASH`] on a claim, a StorageClass or the claim templates of a StatefulSet.
 pub fn validate(kind: &Kind, object: &Value) -> Result<(), Invalid> {
     let own = (*kind == kinds::PERSISTENT_VOLUME_CLAIM || *kind == kinds::STORAGE_CLASS).then_some(object);
-    let mut all = items(&object["spec"]["volumeClaimTemplates"]).chain(own);
+    let mut all = Workload::of(object).spec().volume_claim_templates().map(typed::Claim::json).chain(own);
     all.try_for_each(|object| annotation::duration(object, TRASH).map(drop))
 }
 
@@ -57,21 +59,21 @@ pub struct ClaimRecord {
 impl ClaimRecord {
     /// Returns the record updated from a claim. The retention of a class that is gone stays as it was.
     pub fn updated(&self, claim: &Claim, class: Option<&Class>) -> Self {
-        let (spec, annotations) = (&claim.object["spec"], claim.object["metadata"]["annotations"].as_object());
+        let object = typed::Claim::of(&claim.object);
         let mut record = Self {
             namespace: claim.entry.key.namespace.clone(),
             name: claim.entry.key.name.clone(),
             class: claim.class_name().to_owned(),
             labels: BTreeMap::clone(&claim.entry.labels),
             annotations: BTreeMap::new(),
-            access_modes: spec.get("accessModes").cloned(),
-            size: spec["resources"]["requests"].get("storage").cloned(),
+            access_modes: Verbatim::of(&claim.object).spec().access_modes().cloned(),
+            size: object.requested_size().map(Value::from),
             class_retention: class
                 .map_or(self.class_retention.as_deref(), |class| annotation::get(&class.0, TRASH))
                 .map(str::to_owned),
         };
-        let lasting = annotations.into_iter().flatten().filter(|(name, _)| !has_prefix(name, &TRANSIENT));
-        record.annotations.extend(lasting.map(|(name, value)| (name.clone(), text(value).to_owned())));
+        let lasting = object.metadata().annotations().iter().filter(|(name, _)| !has_prefix(name, &TRANSIENT));
+        record.annotations.extend(lasting.map(|(name, value)| (name.to_owned(), value.to_owned())));
         record
     }
 
@@ -82,13 +84,13 @@ impl ClaimRecord {
 
     /// Returns what a PersistentVolume says about a claim that was never recorded.
     pub fn of_volume(volume: &Volume) -> Self {
-        let spec = &volume.object["spec"];
+        let (spec, claim) = (typed::Volume::of(&volume.object).spec(), claim_ref(&volume.object));
         Self {
-            namespace: text(&spec["claimRef"]["namespace"]).to_owned(),
-            name: text(&spec["claimRef"]["name"]).to_owned(),
-            class: text(&spec["storageClassName"]).to_owned(),
-            access_modes: spec.get("accessModes").cloned(),
-            size: spec["capacity"].get("storage").cloned(),
+            namespace: claim.namespace().to_owned(),
+            name: claim.name().to_owned(),
+            class: spec.storage_class_name().unwrap_or_default().to_owned(),
+            access_modes: Verbatim::of(&volume.object).spec().access_modes().cloned(),
+            size: spec.capacity().get("storage").map(Value::from),
             ..Self::default()
         }
     }

@@ -8,6 +8,7 @@ use std::time::Duration;
 use serde_json::Value;
 
 use skein_base::time::Wall;
+use skein_object::typed::Metadata;
 
 use super::{BadSetting, Outcome, Run, Settings, Status, name_of};
 use crate::annotation;
@@ -49,13 +50,12 @@ pub enum Action {
 impl Schedule {
     /// Reads a schedule from its Secret.
     pub fn of(secret: &Value) -> Result<Self, BadSetting> {
-        let created = secret["metadata"]["creationTimestamp"].as_str().and_then(|text| text.parse().ok());
         Ok(Self {
             name: name_of(secret).unwrap_or_default().to_owned(),
             settings: Settings::of(secret)?,
             status: Status::of(secret),
             request: annotation::get(secret, REQUEST).map(str::to_owned),
-            created: Wall(created.map_or(0, jiff::Timestamp::as_microsecond)),
+            created: Metadata::of_object(secret).creation_timestamp().unwrap_or(Wall(0)),
         })
     }
 

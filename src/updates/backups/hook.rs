@@ -4,7 +4,7 @@ use std::time::Duration;
 
 use serde_json::Value;
 
-use skein_state::storage::{items, text};
+use skein_object::typed::Pod;
 
 use crate::{Invalid, annotation};
 
@@ -42,8 +42,8 @@ impl Hook {
             return Err(Invalid::new(HOOK, value, "must be a shell command or a JSON array of strings"));
         }
         let container = annotation::get(pod, CONTAINER);
-        let mut all = items(&pod["spec"]["containers"]).chain(items(&pod["spec"]["initContainers"]));
-        if let Some(name) = container.filter(|name| !all.any(|it| text(&it["name"]) == *name)) {
+        let mut all = Pod::of(pod).spec().all_containers();
+        if let Some(name) = container.filter(|name| !all.any(|it| it.name() == *name)) {
             return Err(Invalid::new(CONTAINER, name, "must be a container of the pod"));
         }
         let timeout = annotation::duration(pod, TIMEOUT)?.unwrap_or(DEFAULT_TIMEOUT);

@@ -16,9 +16,11 @@ use std::sync::Arc;
 
 use serde_json::Value;
 
+use skein_object::typed::{Claim, Metadata, Workload};
 use skein_object::{Key, Kind, kinds};
 use skein_state::store::{Entry, Snapshot};
 
+use crate::views::Verbatim;
 use crate::{Invalid, annotation};
 
 pub use decide::{Action, REQUEST, Schedule};
@@ -49,7 +51,7 @@ pub fn is_schedule(entry: &Entry) -> bool {
 
 /// Returns the name of the schedule that a Secret holds.
 pub fn name_of(secret: &Value) -> Option<&str> {
-    secret["metadata"]["name"].as_str()?.strip_prefix(PREFIX)
+    Metadata::of_object(secret).name().strip_prefix(PREFIX)
 }
 
 /// Returns whether a claim's data is backed up. The claim overrides its namespace, and only `"false"` leaves data out.
@@ -59,16 +61,16 @@ pub fn is_included(claim: &Value, namespace: &Value) -> bool {
 
 /// Checks the backup annotations of an object and of its templates.
 pub fn validate(kind: &Kind, object: &Value) -> Result<(), Invalid> {
-    let spec = &object["spec"];
+    let spec = Workload::of(object).spec();
     let is_switchable = *kind == kinds::PERSISTENT_VOLUME_CLAIM || *kind == kinds::NAMESPACE;
-    let claims = spec["volumeClaimTemplates"].as_array().into_iter().flatten().chain(is_switchable.then_some(object));
+    let claims = spec.volume_claim_templates().map(Claim::json).chain(is_switchable.then_some(object));
     if let Some(value) = claims.filter_map(|it| annotation::get(it, BACKUP)).find(|it| !["true", "false"].contains(it))
     {
         return Err(Invalid::new(BACKUP, value, r#"must be "true" or "false""#));
     }
-    let pod = if *kind == kinds::POD { object } else { &spec["template"] };
+    let pod = if *kind == kinds::POD { object } else { spec.template().json() };
     match (Hook::of(pod)?, annotation::get(object, HOOK)) {
-        (None, Some(value)) if pod.is_object() && object["metadata"]["ownerReferences"].is_null() => {
+        (None, Some(value)) if pod.is_object() && Verbatim::of(object).metadata().owner_references().is_none() => {
             Err(Invalid::new(HOOK, value, "must be in the pod template's annotations"))
         }
         _ => Ok(()),

@@ -10,6 +10,7 @@ use serde_json::Value;
 
 use skein_base::time::Wall;
 use skein_object::cron::{self, Zone};
+use skein_object::typed::Data;
 
 use crate::parse_duration;
 
@@ -186,7 +187,7 @@ impl fmt::Display for Keep {
 /// Returns a key of a Secret, unless it is empty. Drops a byte order mark and outer white space, as restic does with a
 /// password file.
 pub fn setting(secret: &Value, key: &str) -> Result<Option<String>, BadSetting> {
-    let bytes = STANDARD.decode(secret["data"][key].as_str().unwrap_or_default()).ok();
+    let bytes = STANDARD.decode(Data::of(secret).data().get(key).unwrap_or_default()).ok();
     let text = bytes.and_then(|bytes| String::from_utf8(bytes).ok()).filter(|text| !text.contains('\0'));
     let text = text.ok_or_else(|| BadSetting(format!("the value of {key:?} is not UTF-8 text")))?;
     Ok(Some(text.trim_start_matches('\u{feff}').trim().to_owned()).filter(|text| !text.is_empty()))

@@ -7,6 +7,7 @@ use skein_base::time::Wall;
 
 use super::Location;
 use crate::annotation;
+use crate::edit::annotate;
 
 const STATUS: &str = "skein.dev/backup-status";
 /// The annotation with the repository's id and location, separated by a space.
@@ -73,7 +74,7 @@ impl Status {
 
     /// Writes the status into a Secret.
     pub fn store(&self, secret: &mut Value) {
-        secret["metadata"]["annotations"][STATUS] = serde_json::to_string(self).expect("it is plain data").into();
+        annotate(secret, STATUS, serde_json::to_string(self).expect("it is plain data"));
     }
 
     /// Records the end of the run in progress.
@@ -123,5 +124,5 @@ pub fn known_repository<'a>(secret: &'a Value, location: &Location) -> Option<&'
 
 /// Records the id of the repository at `location`.
 pub fn set_known_repository(secret: &mut Value, location: &Location, id: &str) {
-    secret["metadata"]["annotations"][REPOSITORY] = format!("{id} {location}").into();
+    annotate(secret, REPOSITORY, format!("{id} {location}"));
 }

@@ -7,6 +7,8 @@ use skein_base::time::Wall;
 use skein_state::storage::{self, VolumeBinding};
 use skein_state::store::Change;
 
+use crate::edit::annotate;
+
 use super::RETENTION;
 
 /// The annotation of a volume binding that holds its checkpoints.
@@ -70,6 +72,7 @@ impl Record {
     }
 
     pub fn of_lease(lease: &Value) -> Option<Self> {
+        // A view would read a value that is no string as absent, and so as a volume without checkpoints.
         match &lease["metadata"]["annotations"][ANNOTATION] {
             Value::Null => Some(Self::default()),
             text => serde_json::from_str(text.as_str()?).ok(),
@@ -84,7 +87,7 @@ impl Record {
     pub fn write(&self, binding: &VolumeBinding) -> Option<Change> {
         let entry = binding.entry.as_ref()?;
         let mut lease = entry.value();
-        lease["metadata"]["annotations"][ANNOTATION] = self.encode().into();
+        annotate(&mut lease, ANNOTATION, self.encode());
         Some(storage::update(entry, lease))
     }
 

@@ -2,7 +2,10 @@
 
 use serde_json::Value;
 
+use skein_object::typed::Object;
 use skein_state::storage::VolumeBinding;
+
+use crate::edit::annotate;
 
 use super::primary::{Answer, CheckpointKey, answered};
 use super::record::{ANNOTATION, Phase, Record};
@@ -12,9 +15,11 @@ use super::replicas::with_synced;
 pub fn is_answer(binding: &VolumeBinding, lease: &Value) -> bool {
     let (Some(entry), Some(record)) = (&binding.entry, replay(binding, lease)) else { return false };
     let mut expected = entry.value();
-    expected["metadata"]["annotations"][ANNOTATION] = record.encode().into();
-    expected["spec"] == lease["spec"]
-        && ["labels", "annotations"].iter().all(|part| expected["metadata"][part] == lease["metadata"][part])
+    annotate(&mut expected, ANNOTATION, record.encode());
+    let [expected, written] = [&expected, lease]
+        .map(Object::of)
+        .map(|it| [it.spec(), it.metadata().labels().json(), it.metadata().annotations().json()]);
+    expected == written
 }
 
 /// Infers the report that `lease` makes, and returns the record that follows from it.

@@ -3,7 +3,7 @@
 use serde::{Deserialize, Serialize};
 use serde_json::Value;
 
-use skein_state::storage::{items, text};
+use skein_object::typed::{Container, Metadata, Pod};
 use skein_state::store::Snapshot;
 
 use super::status::{STATUS, Status};
@@ -35,7 +35,7 @@ pub(super) fn find<'a>(pins: &'a [Pin], container: &str, declared: &str) -> Opti
 /// Lists the containers of a pod template that an update has changed, each with its declared and its chosen image.
 pub fn updated_images(template: &Value) -> Vec<(&str, String)> {
     let pins = of(template).unwrap_or_default();
-    let containers = items(&template["spec"]["containers"]).map(|it| (text(&it["name"]), text(&it["image"])));
+    let containers = Pod::of(template).spec().containers().map(|it| (it.name(), it.image()));
     containers.filter_map(|(name, declared)| Some((declared, find(&pins, name, declared)?.image(declared)))).collect()
 }
 
@@ -50,12 +50,13 @@ pub fn pin_pod(view: &Snapshot, namespace: &str, pod: &mut Value) {
     }
     for list in ["/spec/initContainers", "/spec/containers"] {
         for container in pod.pointer_mut(list).and_then(Value::as_array_mut).into_iter().flatten() {
-            let (name, declared) = (text(&container["name"]), text(&container["image"]));
+            let spec = Container::of(container);
+            let (name, declared, is_always_pulled) = (spec.name(), spec.image(), spec.image_pull_policy() == "Always");
             let baseline = || status.history(name, declared)?.baseline.as_ref();
             let Some(release) = find(&pins, name, declared).or_else(baseline) else { continue };
             container["image"] = release.image(declared).into();
             // A digest cannot move, and the registry may have deleted one that has lost its tag.
-            if container["imagePullPolicy"] == "Always" {
+            if is_always_pulled {
                 container["imagePullPolicy"] = "IfNotPresent".into();
             }
         }
@@ -63,9 +64,9 @@ pub fn pin_pod(view: &Snapshot, namespace: &str, pod: &mut Value) {
 }
 
 fn status_of_owner(view: &Snapshot, namespace: &str, pod: &Value) -> Option<Status> {
-    let reference = items(&pod["metadata"]["ownerReferences"]).find(|owner| owner["controller"] == true)?;
-    let mut owner = view.by_uid(text(&reference["uid"]).parse().ok()?)?;
-    if reference["kind"] == "ReplicaSet" {
+    let reference = Metadata::of_object(pod).controller()?;
+    let mut owner = view.by_uid(reference.uid().parse().ok()?)?;
+    if reference.kind() == "ReplicaSet" {
         owner = view.by_uid(owner.controller?)?;
     }
     (owner.key.namespace == namespace && mentions(owner, STATUS)).then(|| Status::of(&owner.value()))

@@ -5,12 +5,13 @@ use std::time::Duration;
 use serde_json::Value;
 
 use skein_object::Kind;
-use skein_state::storage::{items, text};
+use skein_object::typed::{self, Metadata, Workload, has_rollouts};
 use skein_state::store::Entry;
 
+use super::pins;
 use super::version::{Range, Reference};
 use super::window::Window;
-use super::{KINDS, pins};
+use crate::views::template_of;
 use crate::{Invalid, annotation, mentions};
 
 /// The annotation that says what to follow: `digest`, a range of versions, or `off`.
@@ -63,9 +64,9 @@ pub enum Track {
 
 /// Checks the annotations of image updates.
 pub fn validate(kind: &Kind, object: &Value) -> Result<(), Invalid> {
-    if KINDS.contains(&kind) {
+    if has_rollouts(kind) {
         Policy::of(object)?;
-        pins::of(&object["spec"]["template"])?;
+        pins::of(template_of(object))?;
     }
     Ok(())
 }
@@ -101,17 +102,18 @@ impl Policy {
 }
 
 fn containers(object: &Value) -> Result<Vec<Container>, Invalid> {
-    let spec = &object["spec"]["template"]["spec"];
-    let all = || items(&spec["containers"]).chain(items(&spec["initContainers"]));
+    let spec = Workload::of(object).pod_spec();
+    let all = || spec.containers().chain(spec.init_containers());
     for (name, value) in annotations(object) {
-        if name.strip_prefix(PER_CONTAINER).is_some_and(|name| all().all(|container| container["name"] != name)) {
+        if name.strip_prefix(PER_CONTAINER).is_some_and(|name| all().all(|container| container.name() != name)) {
             return Err(Invalid::new(name, value, "must be named after a container of the pod template"));
         }
     }
-    let (shared, main) = (rule(object, UPDATE)?, Reference::parse(text(&spec["containers"][0]["image"])).repository);
+    let first = spec.containers().next().map_or("", typed::Container::image);
+    let (shared, main) = (rule(object, UPDATE)?, Reference::parse(first).repository);
     let mut followed = Vec::new();
     for container in all() {
-        let (name, declared) = (text(&container["name"]), text(&container["image"]));
+        let (name, declared) = (container.name(), container.image());
         let own = format!("{PER_CONTAINER}{name}");
         // The versions of the main image say nothing about those of a sidecar.
         let applies = |track: &Track| matches!(track, Track::Digest) || Reference::parse(declared).repository == main;
@@ -120,7 +122,7 @@ fn containers(object: &Value) -> Result<Vec<Container>, Invalid> {
             None => shared.clone().filter(|(_, track)| applies(track)),
         };
         if let Some((rule, track)) = found {
-            let is_never_pulled = container["imagePullPolicy"] == "Never";
+            let is_never_pulled = container.image_pull_policy() == "Never";
             followed.push(Container { name: name.into(), declared: declared.into(), rule, track, is_never_pulled });
         }
     }
@@ -135,5 +137,5 @@ fn rule(object: &Value, name: &str) -> Result<Option<(String, Track)>, Invalid> 
 }
 
 fn annotations(object: &Value) -> impl Iterator<Item = (&str, &str)> {
-    object["metadata"]["annotations"].as_object().into_iter().flatten().map(|(name, value)| (&name[..], text(value)))
+    Metadata::of_object(object).annotations().iter()
 }

@@ -4,11 +4,11 @@ use serde::Serialize;
 use serde_json::{Value, json};
 
 use skein_base::time::Wall;
-use skein_state::storage::{items, text};
 
 use super::policy::{Container, WINDOW};
 use super::version::Release;
 use super::workload::{APPLY, CHECK, Workload};
+use crate::edit::annotate;
 use crate::{annotation, rollback};
 
 /// The state of one followed container.
@@ -121,9 +121,8 @@ fn state(workload: &Workload, container: &Container, newer: &[(Release, Wall)], 
 
 /// Returns the reason why the pods may not run the template's release yet.
 fn unfinished(workload: &Workload, now: Wall) -> Option<&str> {
-    let mut conditions = items(&workload.object["status"]["conditions"]);
-    match conditions.find(|it| it["type"] == rollback::UPDATE_BLOCKED && it["status"] == "True") {
-        Some(blocked) => Some(text(&blocked["message"])),
+    match workload.view().condition(rollback::UPDATE_BLOCKED).filter(|it| it.is_true()) {
+        Some(blocked) => Some(blocked.message()),
         None => workload.has_turn(now, &|| false).then_some("the rollout is in progress"),
     }
 }
@@ -144,7 +143,7 @@ pub fn check_request(now: Wall) -> Value {
 /// The reason why the request would have no effect.
 pub fn apply_request(object: &Value, digests: &str, now: Wall) -> Result<Value, String> {
     let mut workload = Workload::of(object.clone()).map_err(|it| it.to_string())?;
-    workload.object["metadata"]["annotations"][APPLY] = digests.into();
+    annotate(&mut workload.object, APPLY, digests);
     if workload.is_suspended() {
         return Err("it is paused, scaled to zero or rolled out by hand, so an update could not be watched".into());
     }

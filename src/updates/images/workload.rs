@@ -5,11 +5,14 @@ use std::time::Duration;
 use serde_json::Value;
 
 use skein_base::time::Wall;
+use skein_object::typed;
 
 use super::pins::{self, PINS, Pin};
 use super::policy::{Container, Policy, Track};
 use super::status::{History, STATUS, Status, remember};
 use super::version::{Reference, Release};
+use crate::edit::{annotate, remove_annotations};
+use crate::views::{is_staged, template_of};
 use crate::{Invalid, annotation, rollback};
 
 /// The annotation that asks for a check now. Workloads with the same value share the registry's answers.
@@ -48,7 +51,7 @@ pub struct Switch {
 impl Workload {
     /// Reads a workload.
     pub fn of(object: Value) -> Result<Self, Invalid> {
-        let (policy, pins) = (Policy::of(&object)?, pins::of(&object["spec"]["template"])?);
+        let (policy, pins) = (Policy::of(&object)?, pins::of(template_of(&object))?);
         Ok(Self { policy, pins, status: Status::of(&object), object })
     }
 
@@ -57,7 +60,7 @@ impl Workload {
         if self.policy.containers.is_empty() {
             [STATUS, CHECK, APPLY].into_iter().for_each(|name| self.remove(name));
         } else if self.status != Status::of(&self.object) {
-            self.object["metadata"]["annotations"][STATUS] = serde_json::to_string(&self.status).ok().into();
+            annotate(&mut self.object, STATUS, serde_json::to_string(&self.status).ok());
         }
         self.object
     }
@@ -69,9 +72,7 @@ impl Workload {
 
     /// Removes an annotation, which is how a request is answered.
     pub fn remove(&mut self, name: &str) {
-        if let Some(annotations) = self.object.pointer_mut("/metadata/annotations").and_then(Value::as_object_mut) {
-            annotations.remove(name);
-        }
+        remove_annotations(&mut self.object, &[name]);
     }
 
     /// Returns the release that the pod template itself names for a container.
@@ -124,25 +125,30 @@ impl Workload {
 
     /// Returns whether there are pods, and all of them are available and have the current template.
     pub fn is_rolled_out(&self) -> bool {
-        let (spec, status) = (&self.object["spec"], &self.object["status"]);
-        let (wanted, counts) = match status.get("desiredNumberScheduled") {
-            Some(wanted) => (wanted, ["currentNumberScheduled", "updatedNumberScheduled", "numberAvailable"]),
-            None => (&spec["replicas"], ["replicas", "updatedReplicas", "availableReplicas"]),
+        let (spec, status) = (self.view().spec(), self.view().status());
+        let (wanted, counts) = match status.desired_number_scheduled() {
+            None => (spec.replicas(), [status.replicas(), status.updated_replicas(), status.available_replicas()]),
+            wanted => (
+                wanted,
+                [status.current_number_scheduled(), status.updated_number_scheduled(), status.number_available()],
+            ),
         };
-        self.is_observed() && wanted.as_u64() > Some(0) && counts.iter().all(|count| status[count] == *wanted)
+        self.is_observed() && wanted > Some(0) && counts == [wanted; 3]
     }
 
     /// Returns whether the workload's controller has seen its last change.
     pub fn is_observed(&self) -> bool {
-        self.object["status"]["observedGeneration"].as_u64() >= self.object["metadata"]["generation"].as_u64()
+        self.view().status().observed_generation() >= self.view().metadata().generation()
     }
 
     /// Returns whether a new template would start no pods, so that nothing could be watched.
     pub fn is_suspended(&self) -> bool {
-        let spec = &self.object["spec"];
-        let strategy = &spec["updateStrategy"];
-        let is_manual = strategy["type"] == "OnDelete" || strategy["rollingUpdate"]["partition"].as_u64() > Some(0);
-        is_manual || spec["paused"] == true || spec["replicas"] == 0
+        let spec = self.view().spec();
+        is_staged(&self.object) || spec.paused() || spec.replicas() == Some(0)
+    }
+
+    pub(super) fn view(&self) -> typed::Workload<'_> {
+        typed::Workload::of(&self.object)
     }
 
     /// Returns whether to ask the registries. Checks fall on multiples of the interval, so that workloads share the
@@ -229,15 +235,14 @@ impl Workload {
     pub fn switch(&mut self, switches: &[Switch], now: Wall) {
         for Switch { container, from, to } in switches {
             if self.history_mut(container).tried.contains(&to.digest) {
-                self.object["metadata"]["annotations"][rollback::RETRY] = now.to_string().into();
+                annotate(&mut self.object, rollback::RETRY, now.to_string());
             }
             self.history_mut(container).record_switch(from, to);
             self.pins.retain(|pin| pin.container != container.name);
             let (container, declared) = (container.name.clone(), container.declared.clone());
             self.pins.push(Pin { container, declared, release: to.clone() });
         }
-        self.object["spec"]["template"]["metadata"]["annotations"][PINS] =
-            serde_json::to_string(&self.pins).ok().into();
+        annotate(&mut self.object["spec"]["template"], PINS, serde_json::to_string(&self.pins).ok());
         (self.status.switched, self.status.pull_error) = (Some(now), None);
         self.remove(APPLY);
     }

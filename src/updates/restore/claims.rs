@@ -3,13 +3,17 @@
 use serde_json::{Value, json};
 
 use skein_object::replication::LOCAL;
+use skein_object::typed::{Claim, Metadata, Node, Pod, Volume};
 use skein_object::{Key, kinds};
-use skein_state::storage::{PRIMARY, bytes, items, text};
+use skein_state::storage::{PRIMARY, bytes};
+
+use crate::edit::remove;
+use crate::views::claim_ref;
 
 use super::references::Workload;
 use super::select::Policy;
 use super::{Action, Item, Objects, Request, RestoreError, Step};
-use super::{is_terminating, list, manifest, namespace_key, remove};
+use super::{list, manifest, namespace_key};
 
 /// The data to copy into a claim.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -24,16 +28,16 @@ pub struct Transfer {
 
 /// Returns the PersistentVolume of a claim. A claim's author can name any volume, so the volume has to agree.
 pub fn volume_of<'a>(objects: &'a Objects, claim: &Key) -> Option<&'a Value> {
-    let claim = objects.get(claim).filter(|_| *claim.kind == kinds::PERSISTENT_VOLUME_CLAIM)?;
-    let volume = objects.get(&Key::cluster(&kinds::PERSISTENT_VOLUME, text(&claim["spec"]["volumeName"])))?;
-    (volume["spec"]["claimRef"]["uid"] == claim["metadata"]["uid"]).then_some(volume)
+    let claim = Claim::of(objects.get(claim).filter(|_| *claim.kind == kinds::PERSISTENT_VOLUME_CLAIM)?);
+    let volume = objects.get(&Key::cluster(&kinds::PERSISTENT_VOLUME, claim.spec().volume_name()))?;
+    (claim_ref(volume).uid() == claim.metadata().uid()).then_some(volume)
 }
 
 /// Lists the pods that keep a claim from being deleted.
 pub fn pods_using<'a>(objects: &'a Objects, claim: &'a Key) -> impl Iterator<Item = (&'a Key, &'a Value)> {
     list(objects, &kinds::POD, &claim.namespace).filter(|(_, pod)| {
-        pod["spec"]["nodeName"].is_string()
-            && items(&pod["spec"]["volumes"]).any(|volume| volume["persistentVolumeClaim"]["claimName"] == claim.name)
+        let spec = Pod::of(pod).spec();
+        spec.node_name().is_some() && spec.claims().any(|it| it.claim_name() == claim.name)
     })
 }
 
@@ -64,12 +68,12 @@ impl ClaimPlanner<'_> {
         };
         remove(&mut step.item.manifest, "/spec", &["dataSource", "dataSourceRef"]);
         if self.saved.contains(&item.source) {
-            return Ok(vec![self.with_data(step, volume)?]);
+            return Ok(vec![self.with_data(step, Volume::of(volume))?]);
         }
         let is_excluded = is_excluded(self.backup, &item.source) && item.source != self.request.target;
         let may_lack_data = is_excluded || self.request.allows_missing_data;
         if let Some(live) = live {
-            if is_terminating(live) {
+            if Metadata::of_object(live).is_terminating() {
                 return Err(RestoreError::Refused(format!("{} is being deleted: wait until it is gone", item.key)));
             }
             if !may_lack_data && (is_local(volume) || item.source == self.request.target) {
@@ -88,20 +92,19 @@ impl ClaimPlanner<'_> {
         Ok(vec![step])
     }
 
-    fn with_data(&self, mut step: Step, volume: &Value) -> Result<Step, RestoreError> {
+    fn with_data(&self, mut step: Step, volume: Volume<'_>) -> Result<Step, RestoreError> {
         step.transfer = Some(Transfer {
-            volume: text(&volume["metadata"]["name"]).into(),
-            reclaim_policy: text(&volume["spec"]["persistentVolumeReclaimPolicy"]).into(),
+            volume: volume.metadata().name().into(),
+            reclaim_policy: volume.spec().reclaim_policy().unwrap_or_default().into(),
             node: self.node(&step.item)?.map(str::to_owned),
         });
         step.item.note = "with its data".into();
         if let Some(live) = self.live.get(&step.item.key) {
             step.action = Action::Replace;
             // A claim cannot shrink, and its StatefulSet may ask for the larger size by now.
-            let size = &mut step.item.manifest["spec"]["resources"]["requests"]["storage"];
-            let present = &live["spec"]["resources"]["requests"]["storage"];
-            if bytes(present) > bytes(size) {
-                *size = present.clone();
+            let [saved, present] = [&step.item.manifest, live].map(|it| Value::from(Claim::of(it).requested_size()));
+            if bytes(&present) > bytes(&saved) {
+                step.item.manifest["spec"]["resources"]["requests"]["storage"] = present;
             }
         }
         if let Some(present) = volume_of(self.live, &step.item.key) {
@@ -113,13 +116,12 @@ impl ClaimPlanner<'_> {
 
     /// Returns the step that reserves a claim's former volume for it, if that volume has outlived the claim.
     fn reserve(&self, claim: &Key, saved: &Value) -> Option<Step> {
-        let key = Key::cluster(&kinds::PERSISTENT_VOLUME, text(&saved["metadata"]["name"]));
+        let key = Key::cluster(&kinds::PERSISTENT_VOLUME, Metadata::of_object(saved).name());
         let live = self.live.get(&key);
-        let spec = &live.unwrap_or(saved)["spec"];
-        let holder = &spec["claimRef"];
-        let is_free = holder.is_null() || holder["namespace"] == claim.namespace && holder["name"] == claim.name;
-        let is_retained = spec["persistentVolumeReclaimPolicy"] == "Retain";
-        let exists = live.map_or(!is_local(saved), |live| is_retained && !is_terminating(live));
+        let spec = Volume::of(live.unwrap_or(saved)).spec();
+        let is_free = spec.claim_ref().is_none_or(|it| it.namespace() == claim.namespace && it.name() == claim.name);
+        let is_retained = spec.reclaim_policy() == Some("Retain");
+        let exists = live.map_or(!is_local(saved), |live| is_retained && !Metadata::of_object(live).is_terminating());
         if self.request.is_copy() || !is_free || !exists {
             return None;
         }
@@ -147,13 +149,12 @@ impl ClaimPlanner<'_> {
                 && primary(self.backup, &other.source) == former
         });
         let mut present = std::iter::once(item).chain(neighbours).filter_map(|it| primary(self.live, &it.key));
-        let is_open = |node: &&str| self.ready_node(node).is_some_and(|node| node["spec"]["unschedulable"] != true);
+        let is_open = |node: &&str| self.ready_node(node).is_some_and(|node| !node.spec().unschedulable());
         Ok(present.find(|node| self.ready_node(node).is_some()).or(former.filter(is_open)))
     }
 
-    fn ready_node(&self, name: &str) -> Option<&Value> {
-        let is_ready = |condition: &Value| condition["type"] == "Ready" && condition["status"] == "True";
-        self.live.get(&Key::cluster(&kinds::NODE, name)).filter(|it| items(&it["status"]["conditions"]).any(is_ready))
+    fn ready_node(&self, name: &str) -> Option<Node<'_>> {
+        self.live.get(&Key::cluster(&kinds::NODE, name)).map(Node::of).filter(|node| node.is_ready())
     }
 
     /// Lists the pods that have to stop. Fails if one of them cannot, or would not come back.
@@ -162,12 +163,12 @@ impl ClaimPlanner<'_> {
         for claim in steps.iter().filter(|step| step.transfer.is_some()).map(|step| &step.item.key) {
             for (key, pod) in pods_using(self.live, claim) {
                 let refusal = |why: &str| Err(RestoreError::Refused(format!("{key} uses {claim}, and {why}")));
-                let node = text(&pod["spec"]["nodeName"]);
+                let (metadata, node) = (Metadata::of_object(pod), Pod::of(pod).spec().node_name().unwrap_or_default());
                 if self.ready_node(node).is_none() {
                     return refusal(&format!("its node is not ready: bring it back, or run `agent remove {node}`"));
                 }
-                let has_controller = items(&pod["metadata"]["ownerReferences"]).any(|it| it["controller"] == true);
-                if !has_controller && !is_terminating(pod) && steps.iter().all(|step| step.item.key != *key) {
+                let has_controller = metadata.controller().is_some();
+                if !has_controller && !metadata.is_terminating() && steps.iter().all(|step| step.item.key != *key) {
                     return refusal("nothing would create it again: delete it first");
                 }
                 if !stopped.contains(key) {
@@ -179,10 +180,11 @@ impl ClaimPlanner<'_> {
     }
 }
 
-fn is_local(volume: &Value) -> bool {
-    volume["spec"]["csi"]["driver"] == LOCAL
+/// Returns whether a PersistentVolume is on the disks of the cluster's nodes.
+pub fn is_local(volume: &Value) -> bool {
+    Volume::of(volume).spec().csi().is_some_and(|csi| csi.driver() == LOCAL)
 }
 
 fn primary<'a>(objects: &'a Objects, claim: &Key) -> Option<&'a str> {
-    volume_of(objects, claim)?["metadata"]["labels"][PRIMARY].as_str()
+    Metadata::of_object(volume_of(objects, claim)?).label(PRIMARY)
 }

@@ -3,13 +3,16 @@
 use serde_json::{Value, json};
 
 use skein_object::managed::LAST_APPLIED;
+use skein_object::typed::{Data, Pod, Service};
 use skein_object::{Key, Kind, kinds};
-use skein_state::storage::{items, text};
+
+use crate::edit::{remove, remove_annotations, remove_if};
+use crate::views::{Verbatim, is_written};
 
 use super::plan::HELM_RELEASE;
 use super::references::{self, Workload, each_container, template_pointer};
 use super::select::Policy;
-use super::{Item, Request, RestoreError, Selection, built_in, each, remove, remove_if};
+use super::{Item, Request, RestoreError, Selection, built_in, each};
 
 /// The only label of a renamed workload's pods. With any of the original's, some Service might select them.
 const RESTORED_AS: &str = "skein.dev/restored-as";
@@ -63,7 +66,7 @@ pub fn rewrite(
 
 /// Removes what only one of the two can have. Fails with the reason if the object cannot be copied.
 fn isolate(Item { key, manifest, note, .. }: &mut Item) -> Result<(), &'static str> {
-    remove(manifest, "/metadata/annotations", &[LAST_APPLIED]);
+    remove_annotations(manifest, &[LAST_APPLIED]);
     let is_route = match key.kind.group {
         "gateway.networking.k8s.io" => key.kind.plural != "backendtlspolicies",
         "traefik.io" | "traefik.containo.us" => key.kind.plural.starts_with("ingressroute"),
@@ -72,7 +75,7 @@ fn isolate(Item { key, manifest, note, .. }: &mut Item) -> Result<(), &'static s
     if is_route {
         return Err("a copy would take the original's traffic");
     }
-    if manifest["type"] == HELM_RELEASE {
+    if Data::of(manifest).kind() == HELM_RELEASE {
         return Err("the Helm release names the original's objects");
     }
     if built_in(key) == "Service" && unpublish(manifest) {
@@ -83,7 +86,7 @@ fn isolate(Item { key, manifest, note, .. }: &mut Item) -> Result<(), &'static s
     if shares_resources(template) {
         let why = "a copy would share a host path, a network share or the host's network with the original";
         *manifest.pointer_mut("/spec/replicas").ok_or(why)? = 0.into();
-        remove(manifest, "/metadata/annotations", &["skein.dev/replicas-awake"]);
+        remove_annotations(manifest, &["skein.dev/replicas-awake"]);
         *note = format!("with 0 replicas: {why}");
     }
     Ok(())
@@ -91,13 +94,16 @@ fn isolate(Item { key, manifest, note, .. }: &mut Item) -> Result<(), &'static s
 
 /// Makes a Service an internal one without an address. Returns whether it was published.
 fn unpublish(service: &mut Value) -> bool {
-    remove(service, "/metadata/annotations", &["skein.dev/addresses", "skein.dev/loadBalancerIPs"]);
+    remove_annotations(service, &["skein.dev/addresses", "skein.dev/loadBalancerIPs"]);
+    let saved = Service::of(service).spec();
+    let has_external_ips = Verbatim::of(service).spec().external_ips().is_some();
+    let was_published = matches!(saved.kind(), "NodePort" | "LoadBalancer") || has_external_ips;
+    let is_headless = saved.cluster_ip() == Some("None");
     let spec = &mut service["spec"];
-    let was_published = matches!(text(&spec["type"]), "NodePort" | "LoadBalancer") || spec["externalIPs"].is_array();
     if was_published {
         spec["type"] = "ClusterIP".into();
     }
-    if spec["clusterIP"] != "None" {
+    if !is_headless {
         remove(spec, "", &["clusterIP", "clusterIPs"]);
     }
     remove(spec, "", EXTERNAL_FIELDS);
@@ -107,14 +113,9 @@ fn unpublish(service: &mut Value) -> bool {
 
 /// Returns whether the pods use the host's network, or can write to storage that is not a claim's.
 fn shares_resources(template: &Value) -> bool {
-    let spec = &template["spec"];
-    let is_written = |volume: &Value| {
-        let containers = items(&spec["initContainers"]).chain(items(&spec["containers"]));
-        let mut mounts = containers.flat_map(|container| items(&container["volumeMounts"]));
-        mounts.any(|mount| mount["name"] == volume["name"] && mount["readOnly"] != true)
-    };
-    let is_shared = |it: &&Value| ["hostPath", "nfs", "csi"].iter().any(|source| it[source].is_object());
-    spec["hostNetwork"] == true || items(&spec["volumes"]).filter(is_shared).any(is_written)
+    let spec = Pod::of(template).spec();
+    let mut shared = spec.volumes().filter(|it| it.host_path().is_some() || it.nfs().is_some() || it.csi().is_some());
+    spec.host_network() || shared.any(|volume| is_written(spec, volume))
 }
 
 /// Moves an object to the request's namespace.
@@ -133,9 +134,9 @@ fn relocate(Item { key, manifest, .. }: &mut Item, Request { from, to, .. }: &Re
             set("/metadata/annotations/skein.dev~1compose-project");
             // Without these labels, a Compose project's networks end at its namespace.
             remove_if(manifest, "/metadata/labels", &|name| name.starts_with("network.skein.dev/"));
-            remove(manifest, "/metadata/annotations", &["skein.dev/compose-traefik"]);
+            remove_annotations(manifest, &["skein.dev/compose-traefik"]);
             // The editors of a copy must not get the original's hosts and ports.
-            remove(manifest, "/metadata/annotations", &["skein.dev/grants", "skein.dev/recorded-grants"]);
+            remove_annotations(manifest, &["skein.dev/grants", "skein.dev/recorded-grants"]);
         }
         "ConfigMap" if key.name == "compose.skein.dev" => set("/data/project"),
         "RoleBinding" => each(manifest, "subjects/*/namespace", &mut |namespace| {
@@ -175,7 +176,7 @@ fn rename(Item { key, manifest, .. }: &mut Item, name: &str, names: &[(Key, Stri
     manifest["metadata"]["labels"] = labels.clone();
     let prefixes = ["meta.helm.sh/", "skein.dev/compose-", "skein.dev/image-volume-", "skein.dev/names"];
     remove_if(manifest, "/metadata/annotations", &|name| prefixes.iter().any(|prefix| name.starts_with(prefix)));
-    remove(manifest, "/metadata/annotations", &[crate::rollback::CLAIMS]);
+    remove_annotations(manifest, &[crate::rollback::CLAIMS]);
     let mut follow = |kind: &'static Kind, field: &mut Value| {
         if let Some((_, name)) = names.iter().find(|(old, _)| old.kind == kind && *field == old.name) {
             *field = json!(name);

@@ -3,9 +3,12 @@
 use serde_json::Value;
 
 use skein_object::Key;
-use skein_state::storage::{IMPORT, PROMOTE, items, text};
+use skein_object::typed::{Data, Metadata, Service, ServicePort, Workload};
+use skein_state::storage::{IMPORT, PROMOTE};
 
-use super::{built_in, each, remove, remove_if};
+use crate::edit::{annotate, remove, remove_annotations, remove_if};
+
+use super::{built_in, each};
 
 /// The type of a Secret that holds a token signed by its cluster.
 pub const TOKEN: &str = "kubernetes.io/service-account-token";
@@ -39,22 +42,22 @@ pub fn of(key: &Key, stored: &Value) -> Value {
     let mut object = stored.clone();
     remove(&mut object, "", &["status"]);
     remove_if(&mut object, "/metadata", &|field| !matches!(field, "name" | "namespace" | "labels" | "annotations"));
-    remove(&mut object, "/metadata/annotations", BOOKKEEPING);
+    remove_annotations(&mut object, BOOKKEEPING);
     match built_in(key) {
-        "Job" if stored["spec"]["manualSelector"] != true => {
+        "Job" if !Workload::of(stored).spec().manual_selector() => {
             remove(&mut object, "/spec", &["selector"]);
             remove(&mut object, "/metadata/labels", JOB_LABELS);
             remove(&mut object, "/spec/template/metadata/labels", JOB_LABELS);
         }
         "Pod" => {
             remove(&mut object, "/spec", &["ephemeralContainers", "priority", "preemptionPolicy", "overhead"]);
-            let names_node = |manager: &Value| manager["fieldsV1"]["f:spec"]["f:nodeName"].is_object();
-            if !items(&stored["metadata"]["managedFields"]).any(names_node) {
+            let mut managers = Metadata::of_object(stored).managed_fields();
+            if !managers.any(|it| it.fields_v1().pointer("/f:spec/f:nodeName").is_some_and(Value::is_object)) {
                 remove(&mut object, "/spec", &["nodeName"]);
             }
         }
         "PriorityClass" => remove(&mut object, "", &["globalDefault"]),
-        "Secret" if stored["type"] == TOKEN => remove(&mut object, "", &["data"]),
+        "Secret" if Data::of(stored).kind() == TOKEN => remove(&mut object, "", &["data"]),
         _ => {}
     }
     if let Some(metadata) = object["metadata"].as_object_mut() {
@@ -66,20 +69,20 @@ pub fn of(key: &Key, stored: &Value) -> Value {
 /// Makes a claim ask for a new, empty volume.
 pub fn unbind(claim: &mut Value) {
     remove(claim, "/spec", &["volumeName", "dataSource", "dataSourceRef", "selector"]);
-    remove(claim, "/metadata/annotations", &[IMPORT]);
+    remove_annotations(claim, &[IMPORT]);
 }
 
 /// Returns a manifest as an update of `live`, which keeps what the cluster has assigned.
 pub fn as_update(key: &Key, manifest: &Value, live: &Value) -> Value {
-    let mut object = manifest.clone();
-    keep(&mut object["metadata"], &live["metadata"], &["resourceVersion", "finalizers", "ownerReferences"]);
+    let (mut object, metadata) = (manifest.clone(), Metadata::of_object(live));
+    keep(&mut object["metadata"], metadata.json(), &["resourceVersion", "finalizers", "ownerReferences"]);
     for name in BOOKKEEPING {
-        if let Some(value) = live["metadata"]["annotations"].get(name) {
-            object["metadata"]["annotations"][name] = value.clone();
+        if let Some(value) = metadata.annotation(name) {
+            annotate(&mut object, name, value);
         }
     }
     if built_in(key) == "Service" && has_address(manifest) && has_address(live) {
-        keep(&mut object["spec"], &live["spec"], &["clusterIP", "clusterIPs"]);
+        keep(&mut object["spec"], Service::of(live).spec().json(), &["clusterIP", "clusterIPs"]);
     }
     object
 }
@@ -91,26 +94,32 @@ fn keep(object: &mut Value, live: &Value, names: &[&str]) {
 }
 
 fn has_address(service: &Value) -> bool {
-    service["spec"]["clusterIP"] != "None" && service["spec"]["type"] != "ExternalName"
+    let spec = Service::of(service).spec();
+    spec.cluster_ip() != Some("None") && spec.kind() != "ExternalName"
 }
 
-/// Gives up the cluster IP or node port that the API server has refused with `message`, so that it assigns another.
-/// Returns its description, or `None` if the refusal has another reason.
-pub fn release_addresses(key: &Key, service: &mut Value, message: &str) -> Option<String> {
-    let is_unavailable = message.contains("already allocated") || message.contains("not in the valid range");
-    let spec = service.get_mut("spec").filter(|_| is_unavailable && built_in(key) == "Service")?;
-    if message.contains("spec.clusterIP") {
-        remove(spec, "", &["clusterIPs"]);
-        return Some(format!("cluster IP {}", text(&spec.as_object_mut()?.remove("clusterIP")?)));
+/// Gives up the cluster IP or node port in the `field` that the API server has refused, so that it assigns another. A
+/// saved Service was valid, so the value is taken or out of this cluster's range. Returns its description, or `None` if
+/// the field holds no such address.
+pub fn release_addresses(key: &Key, service: &mut Value, field: &str) -> Option<String> {
+    let spec = (built_in(key) == "Service").then_some(Service::of(service).spec())?;
+    if field == "spec.clusterIPs" {
+        let released = format!("cluster IP {}", spec.cluster_ip().filter(|address| *address != "None")?);
+        remove(service, "/spec", &["clusterIP", "clusterIPs"]);
+        return Some(released);
     }
-    let mut released = None;
-    for (path, field) in [("", "healthCheckNodePort"), ("ports/*", "nodePort")] {
-        each(spec, path, &mut |holder| {
-            if message.contains(&format!(".{field}: Invalid value: {}:", holder[field])) {
-                released = Some(format!("node port {}", holder[field]));
-                remove(holder, "", &[field]);
-            }
-        });
+    if field == "spec.healthCheckNodePort" {
+        let number = spec.health_check_node_port()?;
+        remove(service, "/spec", &["healthCheckNodePort"]);
+        return Some(format!("node port {number}"));
     }
-    released
+    let index = field.strip_prefix("spec.ports[")?.strip_suffix("].nodePort")?.parse().ok()?;
+    let number = spec.ports().nth(index)?.node_port()?;
+    // A TCP and a UDP port may share it.
+    each(service, "spec/ports/*", &mut |port| {
+        if ServicePort::of(port).node_port() == Some(number) {
+            remove(port, "", &["nodePort"]);
+        }
+    });
+    Some(format!("node port {number}"))
 }

@@ -60,21 +60,6 @@ fn namespace_key(name: &str) -> Key {
     Key::cluster(&kinds::NAMESPACE, name)
 }
 
-fn is_terminating(object: &Value) -> bool {
-    object["metadata"]["deletionTimestamp"].is_string()
-}
-
-/// Removes fields from the map at a JSON pointer, if there is one.
-fn remove(object: &mut Value, pointer: &str, names: &[&str]) {
-    remove_if(object, pointer, &|name| names.contains(&name));
-}
-
-fn remove_if(object: &mut Value, pointer: &str, is_unwanted: &dyn Fn(&str) -> bool) {
-    if let Some(fields) = object.pointer_mut(pointer).and_then(Value::as_object_mut) {
-        fields.retain(|name, _| !is_unwanted(name));
-    }
-}
-
 /// Calls `visit` for each value at a path such as `ports/*/name`, in which `*` stands for all items of a list.
 fn each(value: &mut Value, path: &str, visit: &mut dyn FnMut(&mut Value)) {
     match path.split_once('/').unwrap_or((path, "")) {

@@ -2,13 +2,13 @@
 
 use serde_json::Value;
 
+use skein_object::typed::{Data, Metadata};
 use skein_object::{Key, kinds};
-use skein_state::storage::text;
 
 use super::claims::{ClaimPlanner, Transfer};
 use super::references::{Workload, template_pointer};
 use super::select::Policy;
-use super::{Item, Objects, Request, RestoreError, built_in, is_terminating, list, manifest, namespace_key};
+use super::{Item, Objects, Request, RestoreError, built_in, list, manifest, namespace_key};
 
 /// The type of the Secrets in which Helm records the revisions of a release.
 pub const HELM_RELEASE: &str = "helm.sh/release.v1";
@@ -86,7 +86,7 @@ pub fn plan(
     live: &Objects,
 ) -> Result<Plan, RestoreError> {
     let namespace = live.get(&namespace_key(&request.to));
-    if namespace.is_some_and(is_terminating) {
+    if namespace.is_some_and(|it| Metadata::of_object(it).is_terminating()) {
         let why = format!("namespace {} is being deleted: wait until it is gone", request.to);
         return Err(RestoreError::Refused(why));
     }
@@ -120,7 +120,7 @@ pub fn plan(
 fn action(Item { key, manifest, policy, .. }: &Item, live: Option<&Value>) -> Action {
     match live {
         None => Action::Create,
-        Some(live) if is_terminating(live) && key.kind.namespaced => Action::Replace,
+        Some(live) if Metadata::of_object(live).is_terminating() && key.kind.namespaced => Action::Replace,
         // A Job that exists has run, or is running.
         Some(_) if *policy != Policy::Always || *key.kind == kinds::JOB => Action::Keep,
         Some(live) if manifest::of(key, &manifest::as_update(key, manifest, live)) == manifest::of(key, live) => {
@@ -133,19 +133,20 @@ fn action(Item { key, manifest, policy, .. }: &Item, live: Option<&Value>) -> Ac
 /// Returns whether the item is the requested namespace, and `live` is a later one with its name.
 fn is_recreated_target(request: &Request, item: &Item, backup: &Objects, live: &Value) -> bool {
     let saved = backup.get(&item.key).filter(|_| item.key == request.target && !item.key.kind.namespaced);
-    saved.is_some_and(|saved| saved["metadata"]["uid"] != live["metadata"]["uid"])
+    saved.is_some_and(|saved| Metadata::of_object(saved).uid() != Metadata::of_object(live).uid())
 }
 
 /// Adds the saved labels and annotations that a namespace lacks. Otherwise its users would get their roles back without
 /// its Pod Security level.
 fn complete_namespace(item: &Item, live: &Value) -> Step {
     let (mut manifest, mut action) = (manifest::of(&item.key, live), Action::Keep);
-    for field in ["labels", "annotations"] {
-        for (name, value) in item.manifest["metadata"][field].as_object().into_iter().flatten() {
-            if live["metadata"][field].get(name).is_none() {
-                manifest["metadata"][field][name] = value.clone();
-                action = Action::Update;
-            }
+    let both = [&item.manifest, live].map(Metadata::of_object);
+    for (field, [saved, present]) in
+        [("labels", both.map(Metadata::labels)), ("annotations", both.map(Metadata::annotations))]
+    {
+        for (name, value) in saved.iter().filter(|(name, _)| !present.contains(name)) {
+            manifest["metadata"][field][name] = value.into();
+            action = Action::Update;
         }
     }
     Step { item: Item { manifest, ..item.clone() }, action, transfer: None }
@@ -170,7 +171,8 @@ fn has_stale_pods(item: &Item, steps: &[Step], live: &Objects) -> bool {
 /// Deletes the revisions of restored Helm releases that the backup lacks. Helm would take the last for the deployed one.
 fn later_releases(items: &[Item], live: &Objects, namespace: &str) -> Vec<Step> {
     fn release(secret: &Value) -> Option<&str> {
-        (secret["type"] == HELM_RELEASE).then(|| text(&secret["metadata"]["labels"]["name"]))
+        let secret = Data::of(secret);
+        (secret.kind() == HELM_RELEASE).then(|| secret.metadata().label("name").unwrap_or_default())
     }
     let is_later = |(key, secret): &(&Key, &Value)| {
         release(secret).is_some_and(|name| items.iter().any(|item| release(&item.manifest) == Some(name)))

@@ -6,8 +6,10 @@ use serde_json::Value;
 
 use skein_object::claims::IMAGE_VOLUME;
 use skein_object::container_options::{self, image_volumes};
+use skein_object::typed::{self, Metadata, Service, StringMap};
 use skein_object::{Key, Kind, Selector, kinds};
-use skein_state::storage::{items, text};
+
+use crate::views::{ImageVolumes, Verbatim};
 
 use super::{built_in, each};
 
@@ -73,7 +75,8 @@ impl<'a> Workload<'a> {
     pub fn of(key: &'a Key, object: &'a Value) -> Option<Self> {
         let (template, mut named) = (object.pointer(template_pointer(key)?)?, Vec::new());
         visit(&mut template.clone(), &mut |kind, name| {
-            named.push(Key::new(kind, if kind.namespaced { &key.namespace } else { "" }, text(name)));
+            let namespace = if kind.namespaced { key.namespace.as_str() } else { "" };
+            named.push(Key::new(kind, namespace, name.as_str().unwrap_or_default()));
         });
         Some(Self { key, object, template, named })
     }
@@ -90,24 +93,24 @@ impl<'a> Workload<'a> {
     pub fn claim_template<'n>(&self, claim: &'n str) -> Option<(&'n str, u32)> {
         let (head, ordinal) = claim.rsplit_once('-')?;
         let name = head.strip_suffix(&self.key.name)?.strip_suffix('-')?;
-        let mut templates = items(&self.object["spec"]["volumeClaimTemplates"]);
-        templates.any(|template| template["metadata"]["name"] == name).then_some((name, ordinal.parse().ok()?))
+        let mut templates = typed::Workload::of(self.object).spec().volume_claim_templates();
+        templates.any(|template| template.metadata().name() == name).then_some((name, ordinal.parse().ok()?))
     }
 
     /// Returns whether `claim` holds a `VOLUME` of one of the pods' images.
     pub fn has_image_volume(&self, claim: &Value) -> bool {
-        let Some(owner) = claim["metadata"]["labels"].get(IMAGE_VOLUME) else { return false };
-        let options = text(&self.template["metadata"]["annotations"][container_options::ANNOTATION]);
-        let options = container_options::parse(options).unwrap_or_default();
-        options.iter().any(|(_, options)| options.get(image_volumes::OPTION)["claim"] == *owner)
+        let Some(owner) = Metadata::of_object(claim).label(IMAGE_VOLUME) else { return false };
+        let options = Metadata::of_object(self.template).annotation(container_options::ANNOTATION);
+        let options = container_options::parse(options.unwrap_or_default()).unwrap_or_default();
+        options.iter().any(|(_, options)| ImageVolumes::of(options.get(image_volumes::OPTION)).claim() == Some(owner))
     }
 
     /// Returns whether a Service or NetworkPolicy selects the pods.
     pub fn is_selected_by(&self, key: &Key, object: &Value) -> bool {
-        let own = labels(&self.template["metadata"]["labels"]);
+        let own = labels(Metadata::of_object(self.template).labels());
         match built_in(key) {
             "Service" => {
-                let wanted = labels(&object["spec"]["selector"]);
+                let wanted = labels(Service::of(object).spec().selector());
                 !wanted.is_empty() && Selector::of_labels(&wanted).matches(&own)
             }
             "NetworkPolicy" => policy_selector(object).matches(&own),
@@ -118,12 +121,12 @@ impl<'a> Workload<'a> {
 
 /// Returns the selector of the pods that a NetworkPolicy isolates.
 pub fn policy_selector(policy: &Value) -> Selector {
-    let selector = policy["spec"].get("podSelector").and_then(|selector| Selector::of_object(selector).ok());
+    let selector = Verbatim::of(policy).spec().pod_selector().and_then(|selector| Selector::of_object(selector).ok());
     selector.unwrap_or_else(Selector::everything)
 }
 
-fn labels(map: &Value) -> BTreeMap<String, String> {
+fn labels(map: StringMap<'_>) -> BTreeMap<String, String> {
     let mut labels = BTreeMap::new();
-    labels.extend(map.as_object().into_iter().flatten().map(|(name, value)| (name.clone(), text(value).to_owned())));
+    labels.extend(map.iter().map(|(name, value)| (name.to_owned(), value.to_owned())));
     labels
 }

@@ -2,13 +2,15 @@
 
 use serde_json::Value;
 
-use skein_object::replication::LOCAL;
+use skein_object::typed::{Claim, Condition, Data, Metadata, Object, Pod};
 use skein_object::{Key, kinds};
-use skein_state::storage::{items, text};
 
+use crate::views::ServiceAccount;
+
+use super::claims::is_local;
 use super::references::{Workload, policy_selector, template_pointer};
 use super::staging::REPLACED;
-use super::{Objects, Request, RestoreError, built_in, copy, is_terminating, manifest, namespace_key, volume_of};
+use super::{Objects, Request, RestoreError, built_in, copy, manifest, namespace_key, volume_of};
 
 /// The annotation of a Secret with a certificate that Skein renews.
 const ISSUED: &str = "skein.dev/issued";
@@ -30,10 +32,10 @@ pub struct Item {
 impl Item {
     pub(super) fn new(key: &Key, object: &Value, policy: Policy) -> Self {
         // A certificate or token in the cluster is newer than the saved one.
-        let is_renewed = object["type"] == manifest::TOKEN || object["metadata"]["annotations"][ISSUED].is_string();
+        let secret = Data::of(object);
+        let is_renewed = secret.kind() == manifest::TOKEN || secret.metadata().annotation(ISSUED).is_some();
         let policy = if is_renewed { Policy::IfMissing } else { policy };
-        let is_blocked = |it: &Value| it["type"] == crate::rollback::UPDATE_BLOCKED && it["status"] == "True";
-        let was_blocked = items(&object["status"]["conditions"]).any(is_blocked);
+        let was_blocked = Object::of(object).status().conditions().is_true(crate::rollback::UPDATE_BLOCKED);
         let note = if was_blocked { "WARNING: its update was blocked, and the restore runs that update" } else { "" };
         Self { source: key.clone(), key: key.clone(), manifest: manifest::of(key, object), policy, note: note.into() }
     }
@@ -62,8 +64,8 @@ impl Selection {
     /// Lists the claims whose data a complete backup holds, each with the name of its volume.
     pub fn volumes<'a>(&'a self, backup: &'a Objects) -> impl Iterator<Item = (&'a Key, &'a str)> {
         self.items.iter().filter_map(|item| {
-            let volume = volume_of(backup, &item.source).filter(|volume| volume["spec"]["csi"]["driver"] == LOCAL)?;
-            Some((&item.source, text(&volume["metadata"]["name"])))
+            let volume = volume_of(backup, &item.source).filter(|volume| is_local(volume))?;
+            Some((&item.source, Metadata::of_object(volume).name()))
         })
     }
 }
@@ -75,8 +77,8 @@ impl Selection {
 pub fn select(backup: &Objects, request: &Request) -> Result<Selection, RestoreError> {
     let target = &request.target;
     // The backup of a namespace that was being deleted has only some of its objects.
-    let is_whole = backup.get(&namespace_key(&request.from)).is_some_and(|namespace| !is_terminating(namespace));
-    let saved = backup.get(target).filter(|saved| is_whole && !is_terminating(saved));
+    let find = |key: &Key| backup.get(key).filter(|object| !Metadata::of_object(object).is_terminating());
+    let saved = find(&namespace_key(&request.from)).and(find(target));
     let saved = saved.ok_or_else(|| RestoreError::NotFound(target.clone()))?;
     if is_derived(target, saved) {
         return Err(RestoreError::Refused(format!("{target} is created by its controller: restore that instead")));
@@ -123,12 +125,14 @@ fn add_prerequisites(backup: &Objects, request: &Request, selected: &mut Vec<Ite
             let name = format!("{}.{}", key.kind.plural, key.kind.group);
             needed.push(Key::cluster(&kinds::CUSTOM_RESOURCE_DEFINITION, name));
         } else if let Some(template) = template_pointer(key).and_then(|pointer| manifest.pointer(pointer)) {
-            needed.push(Key::cluster(&kinds::PRIORITY_CLASS, text(&template["spec"]["priorityClassName"])));
+            let class = Pod::of(template).spec().priority_class_name();
+            needed.extend(class.map(|name| Key::cluster(&kinds::PRIORITY_CLASS, name)));
         } else if *key.kind == kinds::PERSISTENT_VOLUME_CLAIM {
-            needed.push(Key::cluster(&kinds::STORAGE_CLASS, text(&manifest["spec"]["storageClassName"])));
+            let class = Claim::of(manifest).spec().storage_class_name();
+            needed.extend(class.map(|name| Key::cluster(&kinds::STORAGE_CLASS, name)));
         } else if *key.kind == kinds::SERVICE_ACCOUNT {
-            let secrets = items(&manifest["imagePullSecrets"]);
-            needed.extend(secrets.map(|secret| Key::new(&kinds::SECRET, &key.namespace, text(&secret["name"]))));
+            let secrets = ServiceAccount::of(manifest).image_pull_secrets();
+            needed.extend(secrets.map(|secret| Key::new(&kinds::SECRET, &key.namespace, secret.name())));
         }
     }
     for (key, object) in needed.iter().filter_map(|key| backup.get_key_value(key)) {
@@ -141,16 +145,15 @@ fn add_prerequisites(backup: &Objects, request: &Request, selected: &mut Vec<Ite
 /// Returns whether the cluster creates an object by itself. The dependents of a custom resource do not count: its
 /// operator would create a new password for the old data.
 fn is_derived(key: &Key, object: &Value) -> bool {
-    let metadata = &object["metadata"];
-    let controller = items(&metadata["ownerReferences"]).find(|owner| owner["controller"] == true);
-    let controller = controller.and_then(|it| kinds::by_api_version(text(&it["apiVersion"]), text(&it["kind"])));
-    let has_label = |name: &str| metadata["labels"][name].is_string();
+    let metadata = Metadata::of_object(object);
+    let controller = metadata.controller().and_then(|it| kinds::by_api_version(it.api_version(), it.kind()));
+    let has_label = |name: &str| metadata.label(name).is_some();
     match built_in(key) {
         "Event" | "Lease" | "ControllerRevision" | "CSIStorageCapacity" | "PodCertificateRequest" => true,
         "Service" | "Endpoints" if key.namespace == "default" && key.name == "kubernetes" => true,
         "Pod" => {
             controller.is_some()
-                || metadata["annotations"]["skein.dev/file"].is_string()
+                || metadata.annotation("skein.dev/file").is_some()
                 || has_label("skein.dev/compose-pull")
         }
         "ReplicaSet" | "Job" | "ResourceClaim" => controller.is_some(),
@@ -162,23 +165,22 @@ fn is_derived(key: &Key, object: &Value) -> bool {
                 || has_label(crate::backups::LABEL)
                 || has_label("skein.dev/reload-record")
                 // The CA may be another cluster's.
-                || text(&metadata["annotations"][ISSUED]).contains("the cluster")
+                || metadata.annotation(ISSUED).is_some_and(|terms| terms.contains("the cluster"))
         }
         _ => false,
     }
 }
 
 fn reason_to_leave_out(key: &Key, object: &Value) -> Option<&'static str> {
-    let is_final = |it: &Value| it["status"] == "True" && it["type"] != "Suspended";
+    let (metadata, status) = (Metadata::of_object(object), Object::of(object).status());
+    let is_final = |it: Condition<'_>| it.is_true() && it.kind() != "Suspended";
     match built_in(key) {
-        "Job" if items(&object["status"]["conditions"]).any(is_final) => Some("it had finished, and would run again"),
-        "Pod" if matches!(text(&object["status"]["phase"]), "Succeeded" | "Failed") => {
-            Some("it had finished, and would run again")
-        }
-        _ if object["metadata"]["labels"][REPLACED].is_string() => Some("it kept the data that a restore had replaced"),
+        "Job" if status.conditions().any(is_final) => Some("it had finished, and would run again"),
+        "Pod" if Pod::of(object).is_finished() => Some("it had finished, and would run again"),
+        _ if metadata.label(REPLACED).is_some() => Some("it kept the data that a restore had replaced"),
         // A deleted claim stays in use for as long as its pod runs.
         "PersistentVolumeClaim" => None,
-        _ if is_terminating(object) => Some("it was being deleted"),
+        _ if metadata.is_terminating() => Some("it was being deleted"),
         _ if key.kind.group == "snapshot.storage.k8s.io" => Some("a backup does not hold the data of snapshots"),
         _ => None,
     }

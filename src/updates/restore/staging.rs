@@ -8,8 +8,11 @@ use serde_json::{Value, json};
 
 use skein_base::ids::Uid;
 use skein_object::claims::ENFORCE_SIZE;
+use skein_object::typed::{Claim, Metadata, Volume};
 use skein_object::{Key, kinds};
-use skein_state::storage::{IMPORT, text};
+use skein_state::storage::IMPORT;
+
+use crate::views::{Verbatim, claim_ref};
 
 /// The label of staging claims. It holds the namespace that their data is for.
 pub const RESTORING: &str = "skein.dev/restoring";
@@ -25,7 +28,7 @@ pub fn key(claim: &Key) -> Key {
 
 /// Returns the staging claim for the claim `manifest` at `target`. `source` identifies the data.
 pub fn claim(target: &Key, manifest: &Value, source: &str, node: &str) -> Value {
-    let (key, spec) = (key(target), &manifest["spec"]);
+    let (key, spec) = (key(target), Claim::of(manifest).spec());
     let annotations = json!({
         IMPORT: source, ENFORCE_SIZE: "false", "skein.dev/backup": "false", "skein.dev/copies": "0",
         "volume.kubernetes.io/selected-node": node,
@@ -36,7 +39,7 @@ pub fn claim(target: &Key, manifest: &Value, source: &str, node: &str) -> Value 
         "metadata": {"name": key.name, "namespace": key.namespace, "labels": labels, "annotations": annotations},
         // With its real size, a claim for more than half of a disk could never be replaced, however little it holds.
         "spec": {
-            "accessModes": spec["accessModes"], "storageClassName": spec["storageClassName"],
+            "accessModes": Verbatim::of(manifest).spec().access_modes(), "storageClassName": spec.storage_class_name(),
             "resources": {"requests": {"storage": "1Mi"}},
         },
     })
@@ -53,36 +56,36 @@ pub fn reserve(claim: &Key, reclaim_policy: &str) -> Value {
 
 /// Returns the patch that lets a volume outlive its claim.
 pub fn retain(volume: &Value) -> Value {
-    let policy = volume["metadata"]["annotations"].get(REPLACED);
-    let policy = policy.unwrap_or(&volume["spec"]["persistentVolumeReclaimPolicy"]);
+    let policy = Metadata::of_object(volume).annotation(REPLACED).or(Volume::of(volume).spec().reclaim_policy());
     json!({"metadata": {"annotations": {REPLACED: policy}}, "spec": {"persistentVolumeReclaimPolicy": "Retain"}})
 }
 
 /// Returns the key of the claim that a volume is bound to or reserved for.
 pub fn holder(volume: &Value) -> Key {
-    let reference = &volume["spec"]["claimRef"];
-    Key::new(&kinds::PERSISTENT_VOLUME_CLAIM, text(&reference["namespace"]), text(&reference["name"]))
+    let reference = claim_ref(volume);
+    Key::new(&kinds::PERSISTENT_VOLUME_CLAIM, reference.namespace(), reference.name())
 }
 
 /// Returns the key of the claim that keeps a replaced volume.
 pub fn kept_key(volume: &Value) -> Key {
     let holder = holder(volume);
-    let suffix = text(&volume["spec"]["claimRef"]["uid"]);
+    let suffix = claim_ref(volume).uid();
     Key { name: format!("{:.230}-replaced-{suffix:.8}", holder.name), ..holder }
 }
 
 /// Returns that claim.
 pub fn kept_claim(volume: &Value) -> Value {
-    let (key, spec) = (kept_key(volume), &volume["spec"]);
+    let (key, spec) = (kept_key(volume), Volume::of(volume).spec());
     let annotations = json!({"skein.dev/backup": "false"});
     let labels = json!({REPLACED: "true"});
     json!({
         "apiVersion": "v1", "kind": "PersistentVolumeClaim",
         "metadata": {"name": key.name, "namespace": key.namespace, "labels": labels, "annotations": annotations},
         "spec": {
-            "accessModes": spec["accessModes"], "storageClassName": text(&spec["storageClassName"]),
-            "resources": {"requests": spec["capacity"]}, "volumeMode": spec["volumeMode"],
-            "volumeName": volume["metadata"]["name"],
+            "accessModes": Verbatim::of(volume).spec().access_modes(),
+            "storageClassName": spec.storage_class_name().unwrap_or_default(),
+            "resources": {"requests": spec.capacity().json()}, "volumeMode": spec.volume_mode(),
+            "volumeName": Metadata::of_object(volume).name(),
         },
     })
 }

@@ -202,3 +202,25 @@ fn a_backup_taken_during_the_deletion_does_not_count() {
     at(&mut backup, &kinds::NAMESPACE, "shop")["metadata"]["deletionTimestamp"] = "2026-01-01T00:00:00Z".into();
     assert!(matches!(select(&backup, &request("sts/db", None)), Err(RestoreError::NotFound(_))));
 }
+
+#[test]
+fn only_the_refused_address_is_released() {
+    let key = Key::new(&kinds::SERVICE, "shop", "db");
+    let mut service = json!({"spec": {
+        "clusterIP": "10.0.0.9", "clusterIPs": ["10.0.0.9"], "healthCheckNodePort": 30003,
+        "ports": [{"nodePort": 30001}, {"nodePort": 30002}, {"nodePort": 30002}],
+    }});
+    for (field, released) in [
+        ("spec.clusterIPs[0]", None),
+        ("spec.ports[0].port", None),
+        ("spec.ports[3].nodePort", None),
+        ("spec.clusterIPs", Some("cluster IP 10.0.0.9")),
+        ("spec.healthCheckNodePort", Some("node port 30003")),
+        ("spec.ports[1].nodePort", Some("node port 30002")),
+    ] {
+        assert_eq!(release_addresses(&key, &mut service, field).as_deref(), released, "{field}");
+        // A full range is refused with the same field, and must end the attempts.
+        assert_eq!(release_addresses(&key, &mut service, field), None, "{field}");
+    }
+    assert_eq!(service, json!({"spec": {"ports": [{"nodePort": 30001}, {}, {}]}}));
+}

@@ -7,13 +7,14 @@ use serde_json::Value;
 
 use skein_object::claims::IMAGE_VOLUME;
 use skein_object::container_options::{self, image_volumes};
+use skein_object::typed::{self, ClaimSource, Pod, PodSpec, PodVolume, Workload};
 use skein_object::{Key, Selector, kinds};
-use skein_state::storage::{Claim, VolumeBinding, VolumeKind, items, text};
+use skein_state::storage::{Claim, VolumeBinding, VolumeKind};
 use skein_state::store::{Entry, Snapshot};
 
 use crate::annotation;
+use crate::views::{ImageVolumes, is_written};
 
-use super::history::is_finished;
 use super::{CLAIMS, ROLLBACK, SavedClaim, workload_of};
 
 /// Lists the local claims that pods of `template` can write, and the `shared` ones.
@@ -23,16 +24,17 @@ use super::{CLAIMS, ROLLBACK, SavedClaim, workload_of};
 pub fn of(view: &Snapshot, workload: &Entry, template: &Value, shared: &[String]) -> Result<Vec<SavedClaim>, String> {
     let namespace = workload.key.namespace.as_str();
     let claim = |name: &str| view.get(&Key::new(&kinds::PERSISTENT_VOLUME_CLAIM, namespace, name));
-    let mut names: BTreeSet<&str> = writable(&template["spec"]).chain(shared.iter().map(String::as_str)).collect();
+    let mut names: BTreeSet<&str> =
+        writable(Pod::of(template).spec()).chain(shared.iter().map(String::as_str)).collect();
     // The claims of an image's volumes are in no template, and there may be no pod that names them.
     let options = annotation::get(template, container_options::ANNOTATION);
     for (_, options) in options.and_then(|it| container_options::parse(it).ok()).unwrap_or_default() {
-        let Some(label) = options.get(image_volumes::OPTION)["claim"].as_str() else { continue };
+        let Some(label) = ImageVolumes::of(options.get(image_volumes::OPTION)).claim() else { continue };
         let selector = Selector::of_labels([(IMAGE_VOLUME, label)]);
         let of_image = view.selected(&kinds::PERSISTENT_VOLUME_CLAIM, Some(namespace), &selector);
         names.extend(of_image.into_iter().map(|it| it.key.name.as_str()));
     }
-    for prefix in prefixes(&workload.value()) {
+    for prefix in prefixes(Workload::of(&workload.value())) {
         let all = view.list(&kinds::PERSISTENT_VOLUME_CLAIM, Some(namespace)).map(|it| it.key.name.as_str());
         names.extend(all.filter(|name| name.strip_prefix(&prefix).is_some_and(|rest| rest.parse::<u64>().is_ok())));
     }
@@ -55,9 +57,10 @@ pub fn of(view: &Snapshot, workload: &Entry, template: &Value, shared: &[String]
 /// Counts the consecutive ordinals of a StatefulSet that need no new volume. `None` if the first needs one, or none of
 /// `claims` is from a claim template.
 pub fn covered_replicas(view: &Snapshot, set: &Value, claims: &[SavedClaim]) -> Option<u64> {
-    let (prefixes, start) = (prefixes(set), set["spec"]["ordinals"]["start"].as_u64().unwrap_or(0));
+    let set = Workload::of(set);
+    let (prefixes, start) = (prefixes(set), set.spec().ordinals().start());
     claims.iter().find(|claim| prefixes.iter().any(|prefix| claim.name.starts_with(prefix)))?;
-    let namespace = text(&set["metadata"]["namespace"]);
+    let namespace = set.metadata().namespace();
     // A claim that has opted out or is not local needs no checkpoint.
     let has_volume = |name: String| {
         claims.iter().any(|claim| claim.name == name)
@@ -71,7 +74,7 @@ pub fn covered_replicas(view: &Snapshot, set: &Value, claims: &[SavedClaim]) -> 
 pub fn other_users<'a>(view: &'a Snapshot, workload: &'a Entry, claim: &'a str) -> Vec<&'a Arc<Entry>> {
     let is_own =
         |pod: &Entry| pod.controller.and_then(|it| workload_of(view, it)).is_some_and(|it| it.uid == workload.uid);
-    view.tied(&kinds::POD, Some(&workload.key.namespace), claim).filter(|it| !is_finished(it) && !is_own(it)).collect()
+    view.tied(&kinds::POD, Some(&workload.key.namespace), claim).filter(|it| !it.is_finished() && !is_own(it)).collect()
 }
 
 /// Describes a pod that uses one of `claims` and may not be stopped.
@@ -91,18 +94,13 @@ pub fn conflict(view: &Snapshot, workload: &Entry, claims: &[SavedClaim]) -> Opt
 }
 
 /// Lists the claims of a pod spec that some container mounts for writing.
-fn writable(spec: &Value) -> impl Iterator<Item = &str> {
-    let containers = || items(&spec["containers"]).chain(items(&spec["initContainers"]));
-    let is_written = move |volume: &&Value| {
-        let mut mounts = containers().flat_map(|container| items(&container["volumeMounts"]));
-        volume["persistentVolumeClaim"]["readOnly"] != true
-            && mounts.any(|mount| mount["name"] == volume["name"] && mount["readOnly"] != true)
-    };
-    items(&spec["volumes"]).filter(is_written).filter_map(|it| it["persistentVolumeClaim"]["claimName"].as_str())
+fn writable(spec: PodSpec<'_>) -> impl Iterator<Item = &str> {
+    let written = spec.volumes().filter(move |volume| is_written(spec, *volume));
+    written.filter_map(PodVolume::persistent_volume_claim).filter(|it| !it.read_only()).map(ClaimSource::claim_name)
 }
 
 /// Returns the names of a StatefulSet's claims without their ordinals.
-fn prefixes(set: &Value) -> Vec<String> {
-    let prefix = |claim: &Value| format!("{}-{}-", text(&claim["metadata"]["name"]), text(&set["metadata"]["name"]));
-    items(&set["spec"]["volumeClaimTemplates"]).map(prefix).collect()
+fn prefixes(set: Workload<'_>) -> Vec<String> {
+    let prefix = |claim: typed::Claim<'_>| format!("{}-{}-", claim.metadata().name(), set.metadata().name());
+    set.spec().volume_claim_templates().map(prefix).collect()
 }

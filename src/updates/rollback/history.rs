@@ -7,11 +7,11 @@ use serde_json::Value;
 use skein_base::ids::Uid;
 use skein_object::decode::zeros::normalized_template;
 use skein_object::kinds;
+use skein_object::typed::{ControllerRevision, has_rollouts};
 use skein_state::store::{Entry, Snapshot};
 
 use crate::annotation;
-
-use super::is_workload;
+use crate::edit::remove;
 
 const TEMPLATE_HASH: &str = "pod-template-hash";
 const REVISION_HASH: &str = "controller-revision-hash";
@@ -70,10 +70,10 @@ impl Revision {
     pub fn read(entry: &Arc<Entry>) -> Option<Self> {
         let mut object = entry.value();
         let (number, path) = if *entry.key.kind == kinds::REPLICA_SET {
-            remove(&mut object, "/spec/template/metadata/labels", TEMPLATE_HASH);
+            remove(&mut object, "/spec/template/metadata/labels", &[TEMPLATE_HASH]);
             (annotation::get(&object, REVISION_NUMBER).and_then(|it| it.parse().ok()), "/spec/template")
         } else {
-            (object["revision"].as_i64(), "/data/spec/template")
+            (ControllerRevision::of(&object).revision(), "/data/spec/template")
         };
         let mut template = object.pointer_mut(path)?.take();
         template.as_object_mut()?.remove("$patch");
@@ -84,8 +84,8 @@ impl Revision {
 /// Returns the hash that identifies a pod template, however it spells zero values.
 pub fn version(template: &Value) -> String {
     let mut plain = normalized_template(template.clone());
-    remove(&mut plain, "/metadata/labels", TEMPLATE_HASH);
-    remove(&mut plain, "/metadata", "creationTimestamp");
+    remove(&mut plain, "/metadata/labels", &[TEMPLATE_HASH]);
+    remove(&mut plain, "/metadata", &["creationTimestamp"]);
     prune(&mut plain);
     plain.sort_all_objects();
     Uid::derived(&[plain.to_string().as_bytes()]).to_string().replace('-', "")
@@ -95,24 +95,14 @@ pub fn version(template: &Value) -> String {
 pub fn workload_of(view: &Snapshot, owner: Uid) -> Option<&Arc<Entry>> {
     let owner = view.by_uid(owner)?;
     let workload = if *owner.key.kind == kinds::REPLICA_SET { view.by_uid(owner.controller?)? } else { owner };
-    is_workload(workload.key.kind).then_some(workload)
+    has_rollouts(workload.key.kind).then_some(workload)
 }
 
 /// Lists the pods of `workload` that have not finished. Owner references from other namespaces do not count.
 pub fn pods<'a>(view: &'a Snapshot, workload: &Entry) -> Vec<&'a Arc<Entry>> {
     let owners = view.controlled_by(workload.uid, &kinds::REPLICA_SET).map(|set| set.uid).chain([workload.uid]);
     let pods = owners.flat_map(|owner| view.controlled_by(owner, &kinds::POD));
-    pods.filter(|pod| pod.key.namespace == workload.key.namespace && !is_finished(pod)).collect()
-}
-
-pub(super) fn is_finished(pod: &Entry) -> bool {
-    matches!(pod.phase.as_deref(), Some("Succeeded" | "Failed"))
-}
-
-fn remove(object: &mut Value, path: &str, name: &str) {
-    if let Some(map) = object.pointer_mut(path).and_then(Value::as_object_mut) {
-        map.remove(name);
-    }
+    pods.filter(|pod| pod.key.namespace == workload.key.namespace && !pod.is_finished()).collect()
 }
 
 fn prune(value: &mut Value) {

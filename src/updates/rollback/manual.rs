@@ -3,11 +3,12 @@
 use serde::{Deserialize, Serialize};
 use serde_json::{Value, json};
 
+use skein_object::typed::Workload;
 use skein_state::store::{Entry, Snapshot};
 
 use crate::checkpoint::{self, Outcome, Step};
 
-use super::{Checkpoints, History, Phase, REQUEST, ROLLBACK, Record, claims, version};
+use super::{Checkpoints, History, Phase, REQUEST, ROLLBACK, Record, claims, template_of, version};
 
 /// A manual rollback that awaits the user's confirmation.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
@@ -32,14 +33,14 @@ pub struct Manual {
 /// A message if there is no such version, its data cannot be restored, or the workload is switching versions.
 pub fn manual(view: &Snapshot, workload: &Entry, with_data: bool) -> Result<Manual, String> {
     let (object, history) = (workload.value(), History::of(view, workload));
-    let record = Record::of(view, workload.uid).unwrap_or_default();
+    let (record, spec) = (Record::of(view, workload.uid).unwrap_or_default(), Workload::of(&object).spec());
     match record.phase {
         Phase::Reverting => return Err("a rollback is already in progress".into()),
         Phase::Preparing | Phase::Stopping => return Err("an update is starting; try again once its pods run".into()),
-        _ if object["spec"]["paused"] == true => return Err("it is paused; run `kubectl rollout resume` first".into()),
+        _ if spec.paused() => return Err("it is paused; run `kubectl rollout resume` first".into()),
         Phase::Idle | Phase::Watching => {}
     }
-    let (target, current) = (record.target(), &object["spec"]["template"]);
+    let (target, current) = (record.target(), spec.template().json());
     let revision = match &target {
         Some(target) => history.find(&target.version).filter(|it| with_data || it.version != record.running()),
         None => history.latest(&[&version(current), record.hold.as_ref().map_or("", |hold| &hold.version)]),
@@ -76,7 +77,7 @@ fn check_restore(view: &Snapshot, workload: &Entry, template: &Value, saved: &Ch
             return Err(why);
         }
     }
-    let written = claims::of(view, workload, &workload.value()["spec"]["template"], &[])?;
+    let written = claims::of(view, workload, template_of(&workload.value()), &[])?;
     let needed = claims::of(view, workload, template, &[])?;
     let mut changed = needed.iter().filter(|claim| written.contains(claim));
     if let Some(claim) = changed.find(|claim| saved.claims.iter().all(|it| it.uid != claim.uid)) {

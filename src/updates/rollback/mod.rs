@@ -12,10 +12,12 @@ mod record;
 
 use serde_json::Value;
 
-use skein_object::{Kind, kinds};
-use skein_state::storage::items;
+use skein_object::typed::{Condition, Workload};
 use skein_state::store::{Entry, Snapshot};
 
+pub use skein_object::typed::has_rollouts as is_workload;
+
+pub use crate::views::{is_staged, template_of};
 pub use history::{History, Revision, pods, version, workload_of};
 pub use manual::{Manual, manual};
 pub use ownership::restore_template;
@@ -53,9 +55,9 @@ pub struct State {
 pub fn state(view: &Snapshot, workload: &Entry) -> State {
     let Some(record) = Record::of(view, workload.uid) else { return State::default() };
     let object = workload.value();
-    let blocked = items(&object["status"]["conditions"]).find(|it| it["type"] == UPDATE_BLOCKED);
-    let blocked = blocked.and_then(|it| it["message"].as_str()).map(str::to_owned);
-    let is_due = version(&object["spec"]["template"]) != record.good && object["spec"]["paused"] != true;
+    let blocked = Workload::of(&object).condition(UPDATE_BLOCKED).map(Condition::message);
+    let blocked = blocked.filter(|message| !message.is_empty()).map(str::to_owned);
+    let is_due = version(template_of(&object)) != record.good && !Workload::of(&object).spec().paused();
     let template = |failure: &Failure| Some(History::of(view, workload).find(&failure.version)?.template.clone());
     State {
         phase: record.phase,
@@ -64,11 +66,6 @@ pub fn state(view: &Snapshot, workload: &Entry) -> State {
         failed_template: record.failure.as_ref().and_then(template),
         failure: record.failure,
     }
-}
-
-/// Returns whether objects of `kind` can be rolled back.
-pub fn is_workload(kind: &Kind) -> bool {
-    [&kinds::DEPLOYMENT, &kinds::STATEFUL_SET, &kinds::DAEMON_SET].contains(&kind)
 }
 
 /// Returns whether `pod` is of the version that its workload's data belongs to.

@@ -4,7 +4,9 @@ use serde_json::{Value, json};
 
 use skein_object::Kind;
 use skein_object::managed::{WriteInfo, track_update};
+use skein_object::typed::{ManagedFields, Metadata};
 
+use crate::edit::remove_annotations;
 use crate::images::PINS;
 use crate::reload::RELOADED;
 
@@ -12,26 +14,26 @@ use crate::reload::RELOADED;
 ///
 /// Without an owner, a variable that the failed version had dropped would stay in every later version.
 pub fn restore_template(kind: &'static Kind, workload: &mut Value, template: &Value) {
-    let (failed, good) = (fields(kind, workload["spec"]["template"].take()), fields(kind, template.clone()));
-    workload["spec"]["template"] = template.clone();
+    let failed = std::mem::replace(&mut workload["spec"]["template"], template.clone());
+    let (failed, good) = (fields(kind, failed), fields(kind, template.clone()));
     let managers = workload.pointer_mut("/metadata/managedFields").and_then(Value::as_array_mut).into_iter().flatten();
     let appliers = managers.filter(|it| {
-        it["operation"] == "Apply" && it.pointer("/fieldsV1/f:spec/f:template/f:spec/f:containers").is_some()
+        let manager = ManagedFields::of(it);
+        manager.operation() == "Apply"
+            && manager.fields_v1().pointer("/f:spec/f:template/f:spec/f:containers").is_some()
     });
-    if let Some(latest) = appliers.max_by(|a, b| a["time"].as_str().cmp(&b["time"].as_str())) {
+    if let Some(latest) = appliers.max_by_key(|it| ManagedFields::of(it).time()) {
         add_difference(&mut latest["fieldsV1"], &good, &failed);
     }
 }
 
 /// Returns the `fieldsV1` of a workload that has only `template`, without the annotations that Skein sets.
 fn fields(kind: &'static Kind, mut template: Value) -> Value {
-    if let Some(annotations) = template.pointer_mut("/metadata/annotations").and_then(Value::as_object_mut) {
-        annotations.retain(|name, _| name != PINS && name != RELOADED);
-    }
+    remove_annotations(&mut template, &[PINS, RELOADED]);
     let mut object = json!({"metadata": {}, "spec": {"template": template}});
     let info = WriteInfo { manager: "", subresource: "", now: jiff::Timestamp::UNIX_EPOCH };
     track_update(kind, None, None, &mut object, &info);
-    object["metadata"]["managedFields"][0]["fieldsV1"].clone()
+    Metadata::of_object(&object).managed_fields().next().map_or(Value::Null, |it| it.fields_v1().clone())
 }
 
 /// Adds the paths that are in `good` but not in `failed` to `owned`.

@@ -4,13 +4,12 @@ use std::time::Duration;
 
 use serde_json::Value;
 
+use skein_object::typed::{Workload, has_rollouts};
 use skein_object::{Kind, kinds};
 use skein_state::store::Entry;
 
 use crate::annotation::{duration, get};
 use crate::{Invalid, images, mentions};
-
-use super::is_workload;
 
 /// `true`, `spec` or `false` on a workload. `false` on a claim leaves its data out.
 pub const ROLLBACK: &str = "skein.dev/rollback";
@@ -56,7 +55,7 @@ impl Policy {
 
     fn read(workload: &Value, with_data: bool) -> Result<Self, Invalid> {
         let invalid = |name, reason| Invalid::new(name, get(workload, name).unwrap_or_default(), reason);
-        let progress = workload["spec"]["progressDeadlineSeconds"].as_u64().map(Duration::from_secs);
+        let progress = Workload::of(workload).spec().progress_deadline_seconds().map(Duration::from_secs);
         let deadline = duration(workload, DEADLINE)?;
         if deadline.is_some_and(|deadline| deadline.as_secs() == 0) {
             return Err(invalid(DEADLINE, "must be at least 1s"));
@@ -74,13 +73,13 @@ impl Policy {
 
 /// Tests without parsing whether `entry` may be a workload that opted in.
 pub fn may_opt_in(entry: &Entry) -> bool {
-    is_workload(entry.key.kind)
+    has_rollouts(entry.key.kind)
         && [ROLLBACK, "skein.dev/update", "update.skein.dev/"].iter().any(|name| mentions(entry, name))
 }
 
 /// Checks the rollback annotations of a workload or a claim.
 pub fn validate(kind: &Kind, object: &Value) -> Result<(), Invalid> {
-    if is_workload(kind) {
+    if has_rollouts(kind) {
         return Policy::of(object).and_then(|_| Policy::read(object, true)).map(drop);
     }
     match get(object, ROLLBACK).filter(|_| *kind == kinds::PERSISTENT_VOLUME_CLAIM) {

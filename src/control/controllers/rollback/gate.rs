@@ -5,8 +5,8 @@ use std::time::Duration;
 
 use serde_json::Value;
 
+use skein_object::typed::{ClaimSource, Pod, Workload, has_rollouts};
 use skein_object::{Key, kinds};
-use skein_state::storage::items;
 use skein_state::store::{Change, Entry, Snapshot};
 use skein_updates::rollback::{self, History, Phase, Policy, REPORT_LOG, Record, Revision};
 
@@ -41,15 +41,15 @@ pub fn pinned(view: &Snapshot, key: &Key) -> Option<Pinned> {
         },
     };
     let stored = entry.value();
-    let mut object = stored.clone();
-    if rollback::version(&stored["spec"]["template"]) != record.running() {
+    let (mut object, workload) = (stored.clone(), Workload::of(&stored));
+    if rollback::version(workload.spec().template().json()) != record.running() {
         object["spec"]["template"] = History::of(view, entry).find(record.running())?.template.clone();
         // `kubectl rollout status` and Helm must not take the old pods for a finished rollout.
-        object["metadata"]["generation"] = stored["status"]["observedGeneration"].clone();
+        object["metadata"]["generation"] = workload.status().observed_generation().into();
     }
     // A new ordinal's claim would have no checkpoint.
     let covered = record.checkpoints.as_ref().and_then(|it| it.replicas).filter(|_| record.phase != Phase::Idle);
-    if covered.is_some() && covered < stored["spec"]["replicas"].as_u64() {
+    if covered.is_some() && covered < workload.spec().replicas() {
         object["spec"]["replicas"] = covered.into();
         // The user has not scaled down, so the claims of the other ordinals must stay.
         if let Some(policy) = object.pointer_mut("/spec/persistentVolumeClaimRetentionPolicy/whenScaled") {
@@ -70,14 +70,14 @@ pub fn pinned(view: &Snapshot, key: &Key) -> Option<Pinned> {
 
 /// Returns the workload whose record is at `key`.
 pub fn workload<'a>(view: &'a Snapshot, key: &Key) -> Option<&'a Arc<Entry>> {
-    view.by_uid(Record::workload(key)?).filter(|it| rollback::is_workload(it.key.kind))
+    view.by_uid(Record::workload(key)?).filter(|it| has_rollouts(it.key.kind))
 }
 
 /// Removes from the plan for `key` the pods that may not start, and the deletions of revisions that are still needed.
 pub fn restrict(view: &Snapshot, key: &Key, mut plan: Plan) -> Plan {
     let Some(owner) = view.get(key).filter(|_| !plan.changes.is_empty()) else { return plan };
     let record = rollback::workload_of(view, owner.uid).and_then(|workload| Record::of(view, workload.uid));
-    if let Some(record) = record.as_ref().filter(|_| rollback::is_workload(key.kind) && !owner.terminating) {
+    if let Some(record) = record.as_ref().filter(|_| has_rollouts(key.kind) && !owner.terminating) {
         plan.changes.retain(|change| !deletes_needed_revision(view, record, change));
     }
     if !plan.changes.iter().any(|change| new_pod(change).is_some()) {
@@ -93,12 +93,10 @@ pub fn restrict(view: &Snapshot, key: &Key, mut plan: Plan) -> Plan {
     let may_create = record.is_none_or(|record| may_create(&record, owner));
     let active = Record::active(view, &key.namespace).into_iter().filter_map(|lease| Record::read(lease));
     let stopped: Vec<Record> = active.filter(Record::is_stopped).collect();
-    let is_stopped = |volume: &Value| {
-        stopped.iter().flat_map(Record::claims).any(|it| volume["persistentVolumeClaim"]["claimName"] == it.name)
-    };
-    let is_allowed = |change: &Change| {
-        new_pod(change).is_none_or(|pod| may_create && !items(&pod["spec"]["volumes"]).any(is_stopped))
-    };
+    let is_stopped =
+        |claim: ClaimSource<'_>| stopped.iter().flat_map(Record::claims).any(|it| it.name == claim.claim_name());
+    let is_allowed =
+        |change: &Change| new_pod(change).is_none_or(|pod| may_create && !Pod::of(pod).spec().claims().any(is_stopped));
     if !plan.changes.iter().all(is_allowed) {
         plan.requeue_after(RETRY_INTERVAL);
     }

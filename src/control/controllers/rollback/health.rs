@@ -2,11 +2,10 @@
 
 use std::sync::Arc;
 
-use serde_json::Value;
-
+use skein_base::time::Wall;
 use skein_object::kinds;
+use skein_object::typed::{Condition, ContainerStatus, Pod, Terminated};
 use skein_state::storage::disk::StorageNode;
-use skein_state::storage::{items, text};
 use skein_state::store::Entry;
 use skein_updates::rollback::{self, Health};
 
@@ -57,7 +56,7 @@ impl Update<'_> {
         for pod in rollback::pods(self.view, self.entry) {
             if pod.node.as_deref().is_some_and(is_away) {
                 // A rolling Deployment replaces a lost pod.
-                is_pod_away |= self.object["spec"]["strategy"]["type"] != "RollingUpdate" || !nodes.is_lost(pod);
+                is_pod_away |= self.workload().spec().strategy().kind() != "RollingUpdate" || !nodes.is_lost(pod);
             } else if pod.terminating {
                 // Its exit was asked for.
             } else if self.history.version_of(pod) == Some(&self.record.candidate) {
@@ -72,9 +71,7 @@ impl Update<'_> {
             let away = self.view.list(&kinds::NODE, None).filter(|node| is_away(&node.key.name)).count();
             wanted = wanted.saturating_sub(away as u64).max(1);
         }
-        let strategy = &self.object["spec"]["updateStrategy"];
-        let is_staged = strategy["type"] == "OnDelete" || strategy["rollingUpdate"]["partition"].as_u64() > Some(0);
-        let is_waiting = seen.unready.is_none() && (is_pod_away || is_staged && outdated > 0);
+        let is_waiting = seen.unready.is_none() && (is_pod_away || rollback::is_staged(&self.object) && outdated > 0);
         seen.health = match () {
             () if is_pod_away && !is_daemon || self.bindings().iter().any(|it| is_away(&it.primary)) => Health::Unknown,
             () if wanted == 0 || self.is_paused() => Health::Suspended,
@@ -86,94 +83,82 @@ impl Update<'_> {
     }
 
     fn replicas(&self) -> u64 {
-        let wanted =
-            self.object["spec"]["replicas"].as_u64().or(self.object["status"]["desiredNumberScheduled"].as_u64());
+        let wanted = self.workload().spec().replicas().or(self.workload().status().desired_number_scheduled());
         wanted.unwrap_or(1).min(self.record.checkpoints.as_ref().and_then(|it| it.replicas).unwrap_or(u64::MAX))
     }
 }
 
 impl Observation {
     fn add(&mut self, pod: &Arc<Entry>) {
-        let object = pod.value();
-        let sandbox = condition(&object, "PodReadyToStartContainers");
-        let sandbox_since = seconds(&sandbox["lastTransitionTime"]);
-        for container in containers(&object) {
-            let exit = container["state"].get("terminated").unwrap_or(&container["lastState"]["terminated"]);
-            let at = seconds(&exit["finishedAt"]);
-            if exit.is_null() {
-                continue;
-            }
+        let value = pod.value();
+        let object = Pod::of(&value);
+        let sandbox = object.condition("PodReadyToStartContainers");
+        let sandbox_since = seconds(sandbox.and_then(Condition::last_transition_time));
+        for container in object.status().all_containers() {
+            let Some(exit) = container.last_exit() else { continue };
+            let at = seconds(exit.finished_at());
             // A container that could not start has no start time.
-            let started = Some(seconds(&exit["startedAt"])).filter(|it| *it > 0).unwrap_or(at);
-            if started < sandbox_since || sandbox["status"] == "False" {
+            let started = Some(seconds(exit.started_at())).filter(|it| *it > 0).unwrap_or(at);
+            if started < sandbox_since || sandbox.is_some_and(Condition::is_false) {
                 self.rebooted = self.rebooted.max(sandbox_since);
             } else if is_crash(container, exit) && self.crash.as_ref().is_none_or(|known| known.at < at) {
-                let (name, code) = (quote(&container["name"]), exit["exitCode"].as_i64().unwrap_or(0));
-                let how = if exit["reason"] == "OOMKilled" { "ran out of memory" } else { "crashed" };
+                let (name, code) = (quote(container.name()), exit.exit_code().unwrap_or(0));
+                let how = if exit.reason() == "OOMKilled" { "ran out of memory" } else { "crashed" };
                 let text = format!("container {name} of pod {} {how} with exit code {code}", pod.key.name);
                 self.crash =
-                    Some(Symptom { pod: Arc::clone(pod), text, at, log: quote(&exit["message"]), running: None });
+                    Some(Symptom { pod: Arc::clone(pod), text, at, log: quote(exit.message()), running: None });
             }
         }
-        if is_ready(&object) {
+        if object.is_ready() {
             self.ready += 1;
         } else {
-            self.add_unready(pod, &object);
+            self.add_unready(pod, object);
         }
     }
 
-    fn add_unready(&mut self, pod: &Arc<Entry>, object: &Value) {
-        let container = containers(object).find(|it| it["ready"] != true).unwrap_or(&Value::Null);
-        let (state, at) = (&container["state"], seconds(&condition(object, "Ready")["lastTransitionTime"]));
+    fn add_unready(&mut self, pod: &Arc<Entry>, object: Pod<'_>) {
+        let container = object.status().all_containers().find(|it| !it.ready());
+        let running = container.and_then(|it| it.state().running());
+        let at = seconds(object.condition("Ready").and_then(Condition::last_transition_time));
         let symptom = |what: &str| Symptom {
             pod: Arc::clone(pod),
             text: format!("pod {} {what}", pod.key.name),
             at,
-            log: quote(&container["lastState"]["terminated"]["message"]),
-            running: state.get("running").map(|_| quote(&container["name"])),
+            log: quote(container.and_then(|it| it.last_state().terminated()).map_or("", Terminated::message)),
+            running: running.and(container).map(|it| quote(it.name())),
         };
         // Both times are from the node's clock. A pod that is still starting was unready before its container ran.
-        if state.get("running").is_some_and(|run| seconds(&run["startedAt"]) < at) {
+        if running.is_some_and(|run| seconds(run.started_at()) < at) {
             self.lapse = Some(symptom("turned unready"));
         }
-        let why = state.get("waiting").unwrap_or_else(|| condition(object, "PodScheduled"));
-        let parts = ["is not ready".to_owned(), quote(&why["reason"]), quote(&why["message"])];
+        let (reason, message) = match container.and_then(|it| it.state().waiting()) {
+            Some(waiting) => (waiting.reason(), waiting.message()),
+            None => object.condition("PodScheduled").map_or(("", ""), |it| (it.reason(), it.message())),
+        };
+        let parts = ["is not ready".to_owned(), quote(reason), quote(message)];
         let described = || Some(symptom(parts.join(": ").trim_end_matches([':', ' '])));
         self.unready = described();
-        if containers(object).any(|it| PULL_FAILURES.contains(&text(&it["state"]["waiting"]["reason"]))) {
+        if object.status().all_containers().any(|it| PULL_FAILURES.contains(&it.waiting_reason())) {
             self.failed_pull = described();
         }
     }
 }
 
 /// Returns whether an exit is the container's own doing. An ambiguous one counts once it has become a crash loop.
-fn is_crash(container: &Value, exit: &Value) -> bool {
-    exit["reason"] == "OOMKilled"
-        || exit["exitCode"].as_i64().is_some_and(|code| !AMBIGUOUS_EXITS.contains(&code))
-        || container["state"]["waiting"]["reason"] == "CrashLoopBackOff" && container["restartCount"].as_u64() > Some(0)
-}
-
-/// Returns whether a pod's `Ready` condition is true.
-pub fn is_ready(pod: &Value) -> bool {
-    condition(pod, "Ready")["status"] == "True"
+fn is_crash(container: ContainerStatus<'_>, exit: Terminated<'_>) -> bool {
+    exit.reason() == "OOMKilled"
+        || exit.exit_code().is_some_and(|code| !AMBIGUOUS_EXITS.contains(&code))
+        || container.waiting_reason() == "CrashLoopBackOff" && container.restart_count() > 0
 }
 
 /// Returns the last lines of a text from a pod or its node, without control characters.
-pub fn quote(value: &Value) -> String {
-    let all = text(value).trim_end();
+pub fn quote(text: &str) -> String {
+    let all = text.trim_end();
     let line = all.rmatch_indices('\n').nth(MAX_LOG_LINES - 1).map_or(0, |(at, _)| at + 1);
     let start = line.max(all.floor_char_boundary(all.len().saturating_sub(MAX_QUOTE_BYTES)));
     all[start..].chars().filter(|c| matches!(c, '\n' | '\t') || !c.is_control()).collect()
 }
 
-fn containers(pod: &Value) -> impl Iterator<Item = &Value> {
-    items(&pod["status"]["initContainerStatuses"]).chain(items(&pod["status"]["containerStatuses"]))
-}
-
-fn condition<'a>(pod: &'a Value, name: &str) -> &'a Value {
-    items(&pod["status"]["conditions"]).find(|it| it["type"] == name).unwrap_or(&Value::Null)
-}
-
-fn seconds(time: &Value) -> i64 {
-    text(time).parse().map_or(0, k8s_openapi::jiff::Timestamp::as_second)
+fn seconds(time: Option<Wall>) -> i64 {
+    time.map_or(0, |time| time.0 / 1_000_000)
 }

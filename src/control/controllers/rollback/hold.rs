@@ -5,7 +5,7 @@ use std::time::Duration;
 use sha2::{Digest, Sha256};
 
 use skein_updates::reload;
-use skein_updates::rollback::{Hold, RETRY};
+use skein_updates::rollback::{Hold, RETRY, template_of};
 
 use super::super::{edit, names};
 use super::Update;
@@ -50,7 +50,7 @@ impl Update<'_> {
     }
 
     fn config_hash(&self, version: &str) -> String {
-        let template = self.history.find(version).map_or(&self.object["spec"]["template"], |it| &it.template);
+        let template = self.history.find(version).map_or(template_of(&self.object), |it| &it.template);
         reload::fingerprint(self.view, &self.entry.key.namespace, template)
     }
 }

@@ -26,12 +26,13 @@ use std::time::Duration;
 use serde_json::Value;
 
 use skein_base::time::{Now, Wall};
+use skein_object::typed::{Pod, Workload, has_rollouts};
 use skein_object::{Key, Note, NoteType, kinds};
 use skein_state::storage::{self, VolumeBinding, disk};
 use skein_state::store::{Change, DeleteOptions, Entry, Precondition, Snapshot, WatchEvent};
 use skein_updates::Invalid;
 use skein_updates::checkpoint::{self, Outcome, Step};
-use skein_updates::rollback::{self, History, Phase, Policy, Record, UPDATE_BLOCKED, claims};
+use skein_updates::rollback::{self, History, Phase, Policy, Record, UPDATE_BLOCKED, claims, template_of};
 
 use super::{MAX_DEPENDENTS_PER_PLAN, Plan, note};
 
@@ -55,7 +56,7 @@ pub fn reconcile(view: &Snapshot, key: &Key, now: Now) -> Plan {
         view,
         entry,
         policy: Policy::of(&object),
-        wanted: rollback::version(&object["spec"]["template"]),
+        wanted: rollback::version(template_of(&object)),
         object,
         history: History::of(view, entry),
         record: stored.clone().unwrap_or_default(),
@@ -91,7 +92,7 @@ pub fn affected_keys(event: &WatchEvent, view: &Snapshot) -> Vec<Key> {
     let kind = entry.key.kind;
     let mut keys = Vec::from_iter(concerns(entry).then(|| entry.key.clone()));
     let owner = entry.controller.and_then(|owner| rollback::workload_of(view, owner));
-    let workload = if rollback::is_workload(kind) { Some(entry) } else { owner };
+    let workload = if has_rollouts(kind) { Some(entry) } else { owner };
     let mut leases = Vec::from_iter(workload.and_then(|it| view.get(&Record::key(it.uid))));
     if [&kinds::CONFIG_MAP, &kinds::SECRET].contains(&kind) || *kind == kinds::POD && !entry.ties.is_empty() {
         leases.extend(Record::active(view, &entry.key.namespace));
@@ -107,7 +108,7 @@ pub fn affected_keys(event: &WatchEvent, view: &Snapshot) -> Vec<Key> {
 /// Builds the Event for a step that was rejected.
 pub fn refused(workload: &Entry, change: &Change, why: &str) -> Option<Note> {
     let message = format!("failed to write {}: {why}", change.key());
-    let is_reported = rollback::is_workload(workload.key.kind);
+    let is_reported = has_rollouts(workload.key.kind);
     is_reported.then(|| note(workload, NoteType::Warning, COMPONENT, UPDATE_BLOCKED, message))
 }
 
@@ -170,8 +171,12 @@ impl Update<'_> {
         self.generation() < self.record.generation && self.history.find(&self.wanted).is_some()
     }
 
+    fn workload(&self) -> Workload<'_> {
+        Workload::of(&self.object)
+    }
+
     fn generation(&self) -> i64 {
-        self.object["metadata"]["generation"].as_i64().unwrap_or(0)
+        self.workload().metadata().generation().unwrap_or(0)
     }
 
     fn has_opted_out(&self) -> bool {
@@ -179,7 +184,7 @@ impl Update<'_> {
     }
 
     fn is_paused(&self) -> bool {
-        self.object["spec"]["paused"] == true
+        self.workload().spec().paused()
     }
 
     fn bindings(&self) -> Vec<VolumeBinding> {
@@ -242,7 +247,7 @@ impl Update<'_> {
             let failure = self.record.failure.as_ref().filter(|it| it.version == version && !it.is_manual);
             // A pod that is terminating is unready too, but may be finishing its requests.
             let is_broken = |name: &Option<String>| {
-                name.as_ref() == Some(&pod.key.name) || !pod.terminating && !health::is_ready(&pod.value())
+                name.as_ref() == Some(&pod.key.name) || !pod.terminating && !Pod::of(&pod.value()).is_ready()
             };
             if failure.is_some_and(|it| is_broken(&it.pod)) {
                 self.delete(pod, Some(FAILED_GRACE));
@@ -254,9 +259,9 @@ impl Update<'_> {
 
     /// Deletes a pod, with a grace period of at most `max_grace` seconds.
     fn delete(&mut self, pod: &Entry, max_grace: Option<i64>) {
-        let object = pod.value();
-        let own = object["metadata"]["deletionGracePeriodSeconds"].as_i64();
-        let own = own.or(object["spec"]["terminationGracePeriodSeconds"].as_i64());
+        let value = pod.value();
+        let (metadata, spec) = (Pod::of(&value).metadata(), Pod::of(&value).spec());
+        let own = metadata.deletion_grace_period_seconds().or(spec.termination_grace_period_seconds());
         let grace_seconds = max_grace.filter(|max| own.map_or(!pod.terminating, |own| own > *max));
         let changes = &mut self.plan.changes;
         let is_new = changes.len() < MAX_DEPENDENTS_PER_PLAN && changes.iter().all(|it| *it.key() != pod.key);

@@ -1,18 +1,19 @@
 //! Derives a workload's conditions and Warning Events from its committed record.
 
-use serde_json::{Value, json};
+use serde_json::json;
 
 use skein_object::NoteType;
-use skein_state::storage::{self, items};
+use skein_object::typed::{Condition, has_rollouts};
+use skein_state::storage;
 use skein_state::store::Entry;
 use skein_updates::mentions;
-use skein_updates::rollback::{self, Phase, ROLLBACK_FAILED, ROLLED_BACK, UPDATE_BLOCKED};
+use skein_updates::rollback::{Phase, ROLLBACK_FAILED, ROLLED_BACK, UPDATE_BLOCKED};
 
 use super::Update;
 
 /// Tests without parsing whether `entry` may be a workload with one of this controller's conditions.
 pub fn may_have_condition(entry: &Entry) -> bool {
-    rollback::is_workload(entry.key.kind) && (mentions(entry, ROLLED_BACK) || mentions(entry, UPDATE_BLOCKED))
+    has_rollouts(entry.key.kind) && (mentions(entry, ROLLED_BACK) || mentions(entry, UPDATE_BLOCKED))
 }
 
 impl Update<'_> {
@@ -27,21 +28,22 @@ impl Update<'_> {
             Some(_) => ("False", ROLLBACK_FAILED, it.message()),
         });
         let blocked = self.blocked.take().map(|message| ("True", UPDATE_BLOCKED, message));
-        let mut status = self.object["status"].take();
-        let mut conditions: Vec<Value> = items(&status["conditions"]).cloned().collect();
+        let mut conditions = self.workload().status().conditions().json().to_vec();
         for (name, wanted) in [(ROLLED_BACK, outcome), (UPDATE_BLOCKED, blocked)] {
-            let known = conditions.iter().find(|it| it["type"] == name).and_then(|it| it["message"].as_str());
+            let known = conditions.iter().map(Condition::of).find(|it| it.kind() == name);
+            let known = known.map(Condition::message).filter(|message| !message.is_empty());
             if known == wanted.as_ref().map(|(_, _, message)| message.as_str()) {
                 continue;
             }
-            conditions.retain(|it| it["type"] != name);
+            conditions.retain(|it| Condition::of(it).kind() != name);
             if let Some((value, reason, message)) = wanted {
                 conditions.push(json!({"type": name, "status": value, "reason": reason, "message": message,
                     "lastTransitionTime": self.wall.whole_seconds().to_string()}));
                 self.record_event(NoteType::Warning, reason, message);
             }
         }
-        if !items(&status["conditions"]).eq(&conditions) {
+        if conditions != self.workload().status().conditions().json() {
+            let mut status = self.workload().status().json().clone();
             status["conditions"] = conditions.into();
             self.plan.changes.push(storage::update_status(self.entry, status));
         }

@@ -1,5 +1,6 @@
 //! The return to the good version: stops the pods, restores the checkpoints, and only then rewrites the spec.
 
+use skein_object::typed::Event;
 use skein_state::storage;
 use skein_updates::checkpoint::{self, Outcome, Step};
 use skein_updates::rollback::{self, Failure, LAST_LOG, Phase, REQUEST, ROLLBACK, Record, claims};
@@ -74,7 +75,7 @@ impl Update<'_> {
         let bindings = self.bindings();
         if let (Some(saved), Some(failure)) = (self.record.checkpoints.take(), &mut self.record.failure) {
             let kept = bindings.iter().filter_map(|it| checkpoint::kept(it, &saved.id));
-            failure.kept = kept.take(MAX_KEPT).map(|it| health::quote(&it.into())).collect();
+            failure.kept = kept.take(MAX_KEPT).map(|it| health::quote(&it)).collect();
             failure.kept.extend((bindings.len() > MAX_KEPT).then(|| "others that `agent volume ls` lists".into()));
         }
         (self.record.phase, self.record.watch.at) = (Phase::Idle, self.now);
@@ -85,8 +86,8 @@ impl Update<'_> {
         let Some(failure) = &mut self.record.failure else { return false };
         let events = failure.awaited_log.into_iter().flat_map(|pod| self.view.events_about(pod));
         let mut events = events.filter(|it| it.key.namespace == self.entry.key.namespace).map(|it| it.value());
-        let Some(event) = events.find(|it| it["reason"] == LAST_LOG) else { return false };
-        (failure.log, failure.awaited_log) = (health::quote(&event["message"]), None);
+        let Some(event) = events.find(|it| Event::of(it).reason() == LAST_LOG) else { return false };
+        (failure.log, failure.awaited_log) = (health::quote(Event::of(&event).message()), None);
         true
     }
 
@@ -120,7 +121,7 @@ impl Update<'_> {
 
     /// Writes the good template if the spec has the failed one. Returns whether it did.
     fn restore_spec(&mut self) -> bool {
-        let current = rollback::version(&self.object["spec"]["template"]);
+        let current = rollback::version(rollback::template_of(&self.object));
         let is_failed = current == self.record.candidate && current != self.record.good;
         let Some(good) = self.history.find(&self.record.good).filter(|_| is_failed) else { return false };
         let mut object = self.object.clone();

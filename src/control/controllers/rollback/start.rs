@@ -1,5 +1,6 @@
 //! The steps before a new version runs. Any of them can be abandoned, because the data is still untouched.
 
+use skein_object::typed::Pod;
 use skein_object::{NoteType, kinds};
 use skein_state::storage;
 use skein_state::storage::kept::{self, Share};
@@ -7,7 +8,7 @@ use skein_updates::checkpoint::{self, Step};
 use skein_updates::rollback::{self, Checkpoints, Phase, Policy, ROLLBACK, Record, SavedClaim, Watch, claims};
 
 use super::hold::Until;
-use super::{BLOCKED_POLL_INTERVAL, POLL_INTERVAL, Update, health};
+use super::{BLOCKED_POLL_INTERVAL, POLL_INTERVAL, Update};
 
 /// Seconds after which a copy that failed is tried again.
 const PREPARE_RETRY: i64 = 60;
@@ -22,7 +23,7 @@ impl Update<'_> {
         self.record.good = self.history.latest(&[]).map_or(&self.wanted, |it| &it.version).clone();
         let is_first = self.record.good == self.wanted && self.history.0.len() <= 1;
         // A workload that is scaled to zero cannot show that it works.
-        self.record.is_unproven = is_first && self.object["spec"]["replicas"] != 0;
+        self.record.is_unproven = is_first && self.workload().spec().replicas() != Some(0);
         self.record.serial = self.now;
     }
 
@@ -36,7 +37,7 @@ impl Update<'_> {
         }
         if self.record.is_unproven {
             let pods = rollback::pods(self.view, self.entry);
-            self.record.is_unproven = !pods.iter().any(|pod| health::is_ready(&pod.value()));
+            self.record.is_unproven = !pods.iter().any(|pod| Pod::of(&pod.value()).is_ready());
         }
         self.repeat_lost_revert();
         if self.wanted == self.record.good || self.is_paused() {
@@ -87,7 +88,7 @@ impl Update<'_> {
         if !policy.with_data {
             return Ok(None);
         }
-        let claims = claims::of(self.view, self.entry, &self.object["spec"]["template"], &policy.claims)?;
+        let claims = claims::of(self.view, self.entry, rollback::template_of(&self.object), &policy.claims)?;
         if claims.is_empty() {
             return Ok(None);
         }
@@ -95,7 +96,7 @@ impl Update<'_> {
         if claims.len() > MAX_CLAIMS {
             return Err(format!("it has {} claims, and at most {MAX_CLAIMS} roll back; {remedy}", claims.len()));
         }
-        if self.object["spec"]["updateStrategy"]["rollingUpdate"]["partition"].as_u64() > Some(0) {
+        if self.workload().spec().update_strategy().rolling_update().partition() > Some(0) {
             return Err(format!("all pods must stop for a checkpoint; set the partition to 0, or {remedy}"));
         }
         if let Some(why) = self.exceeded_quota() {
@@ -193,7 +194,7 @@ impl Update<'_> {
         }
         let is_served = |claim: &String| {
             let users = claims::other_users(self.view, self.entry, claim);
-            users.iter().any(|pod| !pod.terminating && health::is_ready(&pod.value()))
+            users.iter().any(|pod| !pod.terminating && Pod::of(&pod.value()).is_ready())
         };
         if self.record.awaited.iter().all(is_served) || self.now - self.record.watch.at > OTHER_USERS_TIMEOUT {
             self.record.awaited.clear();

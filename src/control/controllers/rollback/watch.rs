@@ -66,7 +66,7 @@ impl Update<'_> {
             rollback::version(&template)
         };
         let candidate = self.history.find(&self.record.candidate);
-        candidate.is_some_and(|it| version(&it.template) == version(&self.object["spec"]["template"]))
+        candidate.is_some_and(|it| version(&it.template) == version(rollback::template_of(&self.object)))
     }
 
     fn judge(&mut self, policy: &Policy, seen: Observation) {

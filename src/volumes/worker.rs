@@ -6,6 +6,7 @@ use std::os::unix::fs::PermissionsExt as _;
 use std::sync::Arc;
 use std::time::Duration;
 
+use serde_json::Value;
 use tokio::time::{Instant, timeout};
 
 use skein_base::ids::Revision;
@@ -13,6 +14,7 @@ use skein_kubelet::persistent::NfsShare;
 use skein_object::NoteType::{self, Normal, Warning};
 use skein_object::Quantity;
 use skein_object::claims::WORLD_WRITABLE;
+use skein_object::typed::{Metadata, Object};
 use skein_state::storage::actions::{self, VolumeAction};
 use skein_state::storage::damage::{self, Cause};
 use skein_state::storage::disk::StorageNode;
@@ -27,6 +29,15 @@ use super::replicator::Replicator;
 use super::trash::ClaimRecorder;
 use super::volume_dir::VolumeDir;
 use super::{quota, run_detached};
+
+skein_object::views! {
+    /// The fields of a StorageClass, or of a volume's spec, that an [`NfsShare`] is read from.
+    struct NfsFields in "api.storage.v1.StorageClass" | "api.core.v1.PersistentVolumeSpec" {
+        "parameters" => parameters: &'a Value,
+        "nfs" => nfs: &'a Value,
+        "mountOptions" => mount_options: &'a Value,
+    }
+}
 
 /// Poll interval while waiting for containers to exit. Also the initial backoff.
 const SHORT_POLL_INTERVAL: Duration = Duration::from_millis(250);
@@ -222,7 +233,8 @@ impl VolumeWorker {
         let (class, source) = (claim.class(&view).ok_or_else(missing)?, claim.source(&view, binding.kind));
         drop(view);
         if binding.kind == VolumeKind::Nfs {
-            let (share, name) = (NfsShare::of(&class.0["parameters"], &class.0["mountOptions"]), self.name.clone());
+            let (fields, name) = (NfsFields::of(&class.0), self.name.clone());
+            let share = NfsShare::of(fields.parameters(), fields.mount_options());
             run_detached(move || TempMount::new(&share)?.create(&name)).await?;
         } else if !self.volume_dir.data(0).exists() {
             let (source, new) = (source.map_err(Error::other)?, self.with_dir(VolumeDir::prepare_new).await?);
@@ -231,7 +243,7 @@ impl VolumeWorker {
                     (self.manager.locks.lock(&source.name).await, self.manager.volume_dir(&source.name)?);
                 let dir = source.generation.map_or_else(|| from.replica().data(), |generation| from.data(generation));
                 self.manager.sync_local(dir, new.clone()).await?;
-            } else if claim.object["metadata"]["annotations"][WORLD_WRITABLE] == "false" {
+            } else if Metadata::of_object(&claim.object).annotation(WORLD_WRITABLE) == Some("false") {
                 let root = new.data();
                 self.with_dir(move |_| fs::set_permissions(root, Permissions::from_mode(0o755))).await?;
             }
@@ -386,8 +398,8 @@ impl VolumeWorker {
 
     async fn erase(&self, binding: &VolumeBinding, volume: &Volume) -> io::Result<()> {
         if binding.kind == VolumeKind::Nfs {
-            let (spec, name) = (&volume.object["spec"], self.name.clone());
-            let share = NfsShare::of(&spec["nfs"], &spec["mountOptions"]);
+            let (spec, name) = (NfsFields::of(Object::of(&volume.object).spec()), self.name.clone());
+            let share = NfsShare::of(spec.nfs(), spec.mount_options());
             let parent = share
                 .path
                 .strip_suffix(&name)

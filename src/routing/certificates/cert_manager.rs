@@ -8,6 +8,8 @@ use std::collections::BTreeMap;
 use serde::Deserialize;
 use serde_json::Value;
 
+use skein_object::typed::Metadata;
+
 use crate::reader::Reader;
 use crate::settings::{Setting, is_name};
 
@@ -32,7 +34,7 @@ pub struct CertManagerAnnotations {
 impl CertManagerAnnotations {
     /// Reads them from an object. Returns `None` if it does not ask cert-manager.
     pub fn of(object: &Value) -> Option<Self> {
-        let found = Self::deserialize(&object["metadata"]["annotations"]).ok()?;
+        let found = Self::deserialize(Metadata::of_object(object).annotations().json()).ok()?;
         (found.issuer.is_some() || found.cluster_issuer.is_some() || found.tls_acme.is_some()).then_some(found)
     }
 

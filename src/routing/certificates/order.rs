@@ -9,15 +9,15 @@ use serde_json::{Value, json};
 
 use skein_base::time::Wall;
 use skein_object::Key;
+use skein_object::typed::Metadata;
 use skein_state::store::Entry;
 
 use crate::http::TlsPair;
-use crate::reader::text;
 
 use super::names::{CLUSTER_ISSUER, ISSUED_ANNOTATION, covers, wildcard_of};
 use super::previous::{self, Coverage, previous_pair};
 use super::providers::DnsProvider;
-use super::renewal::{EARLY_RENEWAL_PAUSE, Lifetime, RENEW_AT, RENEW_NOT_BEFORE};
+use super::renewal::{EARLY_RENEWAL_PAUSE, Lifetime, RENEW_AT, RENEW_NOT_BEFORE, annotate};
 
 /// A managed certificate.
 #[derive(Clone, Debug)]
@@ -126,7 +126,7 @@ impl Order {
     /// store as `ca.crt`.
     pub fn fill(&self, secret: &mut Value, pair: &TlsPair, gateway_ca: Option<&str>) {
         secret["type"] = "kubernetes.io/tls".into();
-        secret["metadata"]["annotations"][ISSUED_ANNOTATION] = self.terms().into();
+        annotate(secret, ISSUED_ANNOTATION, self.terms());
         if let Some(annotations) = secret["metadata"]["annotations"].as_object_mut() {
             annotations.retain(|name, _| name != RENEW_AT && name != RENEW_NOT_BEFORE);
         }
@@ -149,10 +149,9 @@ impl Order {
         if let Some(fallback) = fallback {
             previous::store(secret, &fallback);
         }
-        let annotations = &mut secret["metadata"]["annotations"];
-        annotations[ISSUED_ANNOTATION] = self.terms_for(names).into();
+        annotate(secret, ISSUED_ANNOTATION, self.terms_for(names));
         if is_early {
-            annotations[RENEW_NOT_BEFORE] = (now + EARLY_RENEWAL_PAUSE).whole_seconds().to_string().into();
+            annotate(secret, RENEW_NOT_BEFORE, (now + EARLY_RENEWAL_PAUSE).whole_seconds().to_string());
         }
     }
 }
@@ -160,13 +159,14 @@ impl Order {
 /// Returns whether Skein issued a Secret and cert-manager has not taken it over. cert-manager keeps existing
 /// annotations.
 pub fn is_ours(secret: &Value) -> bool {
-    let annotations = &secret["metadata"]["annotations"];
-    annotations[ISSUED_ANNOTATION].is_string() && annotations["cert-manager.io/certificate-name"].is_null()
+    let metadata = Metadata::of_object(secret);
+    metadata.annotation(ISSUED_ANNOTATION).is_some()
+        && metadata.annotation("cert-manager.io/certificate-name").is_none()
 }
 
 /// Returns the issuer of a Secret that Skein filled, and its names, sorted.
 pub(super) fn issued(secret: &Value) -> Option<(&str, Vec<String>)> {
-    let terms = text(&secret["metadata"]["annotations"][ISSUED_ANNOTATION]);
+    let terms = Metadata::of_object(secret).annotation(ISSUED_ANNOTATION)?;
     let (issuer, names) = terms.strip_prefix("by ")?.split_once(" for ")?;
     let mut names: Vec<_> = names.split(' ').map(str::to_owned).collect();
     names.sort();

@@ -3,6 +3,7 @@
 use serde_json::Value;
 
 use skein_base::time::Wall;
+use skein_object::typed::Metadata;
 use skein_object::{Key, Note, kinds};
 use skein_state::store::Entry;
 
@@ -123,7 +124,7 @@ impl Planner<'_> {
             order.deferred = order.hosts.iter().filter_map(deferred).collect();
             order.due = order.next_attempt();
         } else if let Some(secret) = secret
-            && secret["metadata"]["annotations"][ISSUED_ANNOTATION] == order.terms()
+            && Metadata::of_object(secret).annotation(ISSUED_ANNOTATION) == Some(order.terms().as_str())
             && has_current_ca(self.reader, order, secret, &self.issuers.members)
         {
             order.due = renewal(&TlsPair::of(secret)).unwrap_or(order.due);

@@ -13,6 +13,7 @@ use base64::engine::general_purpose::STANDARD;
 use serde_json::Value;
 use url::Url;
 
+use skein_object::typed::Data;
 use skein_object::{Key, kinds};
 use skein_state::store::{Entry, Snapshot};
 
@@ -123,20 +124,21 @@ pub(super) fn find<'a>(all: &'a [Arc<DnsProvider>], host: &str, namespace: &str)
 
 impl DnsProvider {
     fn of(entry: &Arc<Entry>) -> Option<Self> {
-        let secret = Some(entry.value()).filter(|secret| secret["type"] == PROVIDER_TYPE)?;
+        let secret = Some(entry.value()).filter(|secret| Data::of(secret).kind() == PROVIDER_TYPE)?;
         let fields = Fields(&secret);
         let zone = |zone: String| zone.trim_start_matches("*.").trim_end_matches('.').to_ascii_lowercase();
         let mut zones: Vec<_> = fields.list("zones").into_iter().map(zone).collect();
         let has_zones = !zones.is_empty() && zones.iter().all(|zone| is_domain(zone));
         zones.retain(|zone| is_domain(zone));
         let expected = "the key zones must list domains, such as example.com,example.org";
-        let has_namespaces = !secret["data"]["namespaces"].is_null();
+        let stored = Data::of(&secret).data();
+        let has_namespaces = stored.get("namespaces").is_some();
         Some(Self {
             name: entry.key.name.clone(),
             settings: if has_zones { fields.settings() } else { Err(expected.into()) },
             entry: Arc::clone(entry),
             zones,
-            version: blake3::hash(secret["data"].to_string().as_bytes()).to_hex()[..4].to_owned(),
+            version: blake3::hash(stored.json().to_string().as_bytes()).to_hex()[..4].to_owned(),
             namespaces: if has_namespaces { fields.list("namespaces") } else { vec!["*".into()] },
             wildcard_namespaces: fields.list("wildcard-namespaces"),
         })
@@ -228,7 +230,7 @@ impl Fields<'_> {
 
     /// Rejects unknown keys, because a mistyped `namespaces` would open the provider to everybody.
     fn allow(&self, own: &[&str]) -> Result<(), String> {
-        let mut keys = self.0["data"].as_object().into_iter().flat_map(|data| data.keys());
+        let mut keys = Data::of(self.0).data().keys();
         match keys.find(|key| !COMMON_KEYS.iter().chain(own).any(|known| known == key)) {
             Some(key) => Err(format!("the key {key} is unknown; expected {}", [own, &COMMON_KEYS].concat().join(", "))),
             None => Ok(()),

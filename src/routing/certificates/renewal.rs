@@ -8,9 +8,22 @@ use serde_json::Value;
 use x509_parser::extensions::ParsedExtension;
 
 use skein_base::time::Wall;
+use skein_object::typed::Metadata;
 
 use crate::http::TlsPair;
-use crate::reader::text;
+
+skein_object::views! {
+    /// The response to an ARI request (RFC 9773).
+    struct RenewalInfo {
+        "suggestedWindow" => suggested_window: Window<'a>,
+    }
+
+    /// The times between which a certificate should be renewed.
+    struct Window {
+        "start" => start: &'a str,
+        "end" => end: &'a str,
+    }
+}
 
 /// Secret annotation: a certificate's ARI identifier, and the time chosen in its suggested window.
 pub(super) const RENEW_AT: &str = "skein.dev/renew-at";
@@ -56,10 +69,10 @@ impl Lifetime {
 
     /// Returns the renewal time of this certificate in `secret`. No suggestion postpones it until the very end.
     pub fn renewal(&self, secret: &Value) -> Wall {
-        let annotations = &secret["metadata"]["annotations"];
-        let chosen = text(&annotations[RENEW_AT]).split_once(' ').filter(|(id, _)| Some(*id) == self.id.as_deref());
+        let annotation = |name| Metadata::of_object(secret).annotation(name).unwrap_or_default();
+        let chosen = annotation(RENEW_AT).split_once(' ').filter(|(id, _)| Some(*id) == self.id.as_deref());
         let Some(chosen) = chosen.and_then(|(_, at)| parse(at)) else { return self.two_thirds() };
-        let earliest = parse(text(&annotations[RENEW_NOT_BEFORE])).unwrap_or(chosen).min(self.two_thirds());
+        let earliest = parse(annotation(RENEW_NOT_BEFORE)).unwrap_or(chosen).min(self.two_thirds());
         chosen.max(earliest).min(self.at(90))
     }
 }
@@ -80,10 +93,16 @@ pub fn renewal(pair: &TlsPair) -> Option<Wall> {
 /// # Errors
 /// Returns a message if the response has no valid window.
 pub fn record_window(secret: &mut Value, id: &str, info: &Value) -> Result<(), &'static str> {
-    let [start, end] = ["start", "end"].map(|side| parse(text(&info["suggestedWindow"][side])));
+    let window = RenewalInfo::of(info).suggested_window();
+    let (start, end) = (parse(window.start()), parse(window.end()));
     let (start, end) = start.zip(end).filter(|(start, end)| start < end).ok_or("the suggested window is invalid")?;
     let share = u32::from(blake3::hash(id.as_bytes()).as_bytes()[0]);
     let chosen = start + end.since(start) / 256 * share;
-    secret["metadata"]["annotations"][RENEW_AT] = format!("{id} {}", chosen.whole_seconds()).into();
+    annotate(secret, RENEW_AT, format!("{id} {}", chosen.whole_seconds()));
     Ok(())
+}
+
+/// Sets an annotation of a Secret.
+pub(super) fn annotate(secret: &mut Value, name: &str, value: String) {
+    secret["metadata"]["annotations"][name] = value.into();
 }

@@ -9,8 +9,9 @@ use serde_json::{Value, json};
 
 use skein_base::time::Wall;
 use skein_object::kinds;
+use skein_object::typed::Data;
 
-use crate::reader::{Reader, text};
+use crate::reader::Reader;
 
 use super::names::{NAME, SYSTEM, covers};
 use super::order::Order;
@@ -106,7 +107,7 @@ impl TxtRecord {
 impl OrderState {
     /// Parses the state from its ConfigMap.
     pub fn of(map: &Value) -> Self {
-        serde_json::from_str(text(&map["data"]["orders"])).unwrap_or_default()
+        serde_json::from_str(Data::of(map).data().get("orders").unwrap_or_default()).unwrap_or_default()
     }
 
     /// Writes the state to its ConfigMap.

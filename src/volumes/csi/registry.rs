@@ -8,13 +8,15 @@ use std::os::unix::fs::{FileTypeExt as _, MetadataExt as _};
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
+use serde_json::Value;
 use tokio::time::timeout;
 
 use skein_kubelet::persistent::{CsiVolume, driver_secret};
+use skein_object::typed::{CsiSource, Reference, Volume};
 use skein_object::validation::names;
 use skein_object::{NoteType, kinds};
+use skein_state::storage::Claim;
 use skein_state::storage::drivers::{self, Driver};
-use skein_state::storage::{self, Claim};
 
 use super::super::manager::{POLL_INTERVAL, VolumeManager};
 use super::wire::{Capabilities, ExpandRequest, NodeInfo, Number, PluginInfo, RegistrationStatus, call};
@@ -69,8 +71,9 @@ impl Drivers {
     async fn expand(&self, manager: &VolumeManager) {
         let pending = drivers::pending_expansions(&manager.handle.snapshot(), &manager.config.node);
         for (pod, claim, volume) in pending {
-            let csi = &volume.object["spec"]["csi"];
-            let (driver, handle) = (storage::text(&csi["driver"]), storage::text(&csi["volumeHandle"]));
+            let spec = Volume::of(&volume.object).spec();
+            let (driver, handle) = spec.csi().map_or(("", ""), |csi| (csi.driver(), csi.volume_handle()));
+            let secret = spec.csi().and_then(CsiSource::node_expand_secret_ref).map_or(&Value::Null, Reference::json);
             let staging = Some(self.staging(driver, handle))
                 .filter(|path| path.exists())
                 .as_deref()
@@ -79,8 +82,8 @@ impl Drivers {
             let (path, size) = (text(&self.target(pod, driver, handle)), Some(Number { value: volume.size() }));
             let expanded = async {
                 let (socket, _lock) = (self.socket(driver)?, self.locks.lock(handle).await);
-                let access = Some(access(&CsiVolume::of(&volume.object["spec"]), &Capabilities::of(&socket).await?));
-                let secrets = driver_secret(&manager.handle.snapshot(), &csi["nodeExpandSecretRef"], "");
+                let access = Some(access(&CsiVolume::of(spec.json()), &Capabilities::of(&socket).await?));
+                let secrets = driver_secret(&manager.handle.snapshot(), secret, "");
                 let secrets = secrets.map_err(Error::other)?;
                 let expand = ExpandRequest { volume: handle.into(), path, size, staging, access, secrets };
                 call::<_, ()>(&socket, "/csi.v1.Node/NodeExpandVolume", expand).await?;

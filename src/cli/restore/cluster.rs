@@ -2,13 +2,13 @@
 
 use std::time::{Duration, Instant};
 
-use anyhow::{Context as _, ensure};
+use anyhow::{Context as _, bail, ensure};
 use hyper::{Method, StatusCode};
 use percent_encoding::{AsciiSet, NON_ALPHANUMERIC, utf8_percent_encode};
 use serde_json::{Value, json};
 use tokio::runtime::Runtime;
 
-use skein_insight::text::{items, string};
+use skein_object::typed::{List, Metadata, Object, ObjectList};
 use skein_object::{Key, Kind, kinds};
 use skein_updates::restore::{Item, Objects};
 
@@ -27,17 +27,42 @@ pub const POLL_INTERVAL: Duration = Duration::from_millis(200);
 /// The characters that are escaped in a name. That of a Role may have almost any.
 const ESCAPED: &AsciiSet = &NON_ALPHANUMERIC.remove(b'-').remove(b'.');
 
+skein_object::views! {
+    /// The body of a refusal.
+    struct Status in "apimachinery.pkg.apis.meta.v1.Status" {
+        "details" => details: Details<'a>,
+    }
+
+    /// The details of a [`Status`].
+    struct Details in "apimachinery.pkg.apis.meta.v1.StatusDetails" {
+        "causes" => causes: List<'a, Cause<'a>>,
+    }
+
+    /// One cause in [`Details`].
+    struct Cause in "apimachinery.pkg.apis.meta.v1.StatusCause" {
+        "reason" => reason: &'a str,
+        "field" => field: &'a str,
+    }
+}
+
 /// The API server's refusal of a request.
 #[derive(Debug, thiserror::Error)]
 #[error("{message}")]
 struct Refusal {
     status: StatusCode,
     message: String,
+    body: Value,
 }
 
 /// Returns the status with which the server has refused a request; `None` for another error.
 pub fn status_of(error: &anyhow::Error) -> Option<StatusCode> {
     error.downcast_ref::<Refusal>().map(|refusal| refusal.status)
+}
+
+/// Returns the path of a field, if its invalid value is the only cause for which the server has refused a request.
+pub fn invalid_field(error: &anyhow::Error) -> Option<&str> {
+    let mut causes = Status::of(&error.downcast_ref::<Refusal>()?.body).details().causes();
+    causes.next().filter(|cause| causes.is_empty() && cause.reason() == "FieldValueInvalid").map(Cause::field)
 }
 
 /// The cluster's API.
@@ -58,7 +83,10 @@ impl Cluster {
         let request = self.client.raw(method, path, media_type, body.into());
         let response = self.runtime.block_on(async { tokio::time::timeout(REQUEST_TIMEOUT, request).await });
         let (status, body) = response.context("the agent does not answer")??;
-        ensure!(status.is_success(), Refusal { status, message: self.client.refusal(status, &body).to_string() });
+        if !status.is_success() {
+            let message = self.client.refusal(status, &body).to_string();
+            bail!(Refusal { status, message, body: serde_json::from_slice(&body).unwrap_or_default() });
+        }
         Ok(serde_json::from_slice(&body)?)
     }
 
@@ -81,9 +109,9 @@ impl Cluster {
         for kind in kinds {
             let key = |name: &str| Key::new(kind, if kind.namespaced { namespace } else { "" }, name);
             let list = self.send(Method::GET, &collection(&key(""), &Value::Null), &Value::Null)?;
-            for mut object in items(&list["items"]).iter().cloned() {
+            for mut object in ObjectList::of(&list).items().json().iter().cloned() {
                 (object["apiVersion"], object["kind"]) = (kind.api_version().into(), kind.kind.into());
-                objects.insert(key(string(&object["metadata"]["name"])), object);
+                objects.insert(key(Metadata::of_object(&object).name()), object);
             }
         }
         Ok(objects)
@@ -122,7 +150,7 @@ impl Cluster {
     pub fn delete(&self, key: &Key, object: &Value) -> anyhow::Result<()> {
         let has_dependents = ![&kinds::POD, &kinds::PERSISTENT_VOLUME_CLAIM].contains(&key.kind);
         let policy = if has_dependents { "Foreground" } else { "Background" };
-        let options = json!({"propagationPolicy": policy, "preconditions": {"uid": object["metadata"]["uid"]}});
+        let options = json!({"propagationPolicy": policy, "preconditions": {"uid": Metadata::of_object(object).uid()}});
         match self.send(Method::DELETE, &path(key, object), &options) {
             Err(error) if matches!(status_of(&error), Some(StatusCode::NOT_FOUND | StatusCode::CONFLICT)) => Ok(()),
             deleted => deleted.map(drop).with_context(|| format!("failed to delete {key}")),
@@ -131,7 +159,8 @@ impl Cluster {
 
     /// Returns whether an object that has been read no longer exists.
     pub fn is_gone(&self, key: &Key, object: &Value) -> anyhow::Result<bool> {
-        Ok(self.find(&path(key, object))?.is_none_or(|found| found["metadata"]["uid"] != object["metadata"]["uid"]))
+        let uid = Metadata::of_object(object).uid();
+        Ok(self.find(&path(key, object))?.is_none_or(|found| Metadata::of_object(&found).uid() != uid))
     }
 
     /// Sends an archive to the import at `path`.
@@ -152,7 +181,10 @@ pub fn wait(what: &str, is_done: &mut dyn FnMut() -> anyhow::Result<bool>) -> an
 
 /// Returns the path of an object's collection, in the object's version if it names one.
 pub fn collection(key: &Key, object: &Value) -> String {
-    let version = object["apiVersion"].as_str().map_or_else(|| key.kind.api_version(), str::to_owned);
+    let version = match Object::of(object).api_version() {
+        "" => key.kind.api_version(),
+        named => named.to_owned(),
+    };
     let root = if key.kind.group.is_empty() { "api" } else { "apis" };
     let scope = if key.namespace.is_empty() { String::new() } else { format!("/namespaces/{}", key.namespace) };
     format!("/{root}/{version}{scope}/{}", key.kind.plural)

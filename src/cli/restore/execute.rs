@@ -8,16 +8,24 @@ use anyhow::{Context as _, ensure};
 use hyper::{Method, StatusCode};
 use serde_json::{Value, json};
 
-use skein_insight::text::{items, printable};
+use skein_insight::text::printable;
 use skein_object::kinds;
+use skein_object::typed::{Metadata, Object, OwnerReference, Workload};
 use skein_updates::restore::{Action, Item, Objects, Plan, Step, as_update, release_addresses};
 
-use super::cluster::{Cluster, MANAGER, POLL_INTERVAL, collection, path, status_of, wait};
+use super::cluster::{Cluster, MANAGER, POLL_INTERVAL, collection, invalid_field, path, status_of, wait};
 use super::source::Source;
 use super::volumes::{self, Staged};
 
 /// Number of tries for a write that loses a race, or whose new CRD is not served yet.
 const MAX_ATTEMPTS: usize = 50;
+
+skein_object::views! {
+    /// The metadata of a saved object, for the fields that are written back as they were.
+    struct SavedMetadata in "apimachinery.pkg.apis.meta.v1.ObjectMeta" {
+        "managedFields" => managed_fields: Option<&'a Value>,
+    }
+}
 
 /// Stages the data, then switches to the restored objects.
 pub fn run(cluster: &Cluster, plan: &Plan, source: &Source, live: &Objects) -> anyhow::Result<()> {
@@ -86,11 +94,11 @@ fn delete_replaced(cluster: &Cluster, plan: &Plan, live: &Objects) -> anyhow::Re
     let doomed: Vec<_> = steps.filter_map(|step| live.get_key_value(&step.item.key)).collect();
     for (key, object) in &doomed {
         // Otherwise the StatefulSet's controller would adopt its claims again.
-        if object["spec"]["persistentVolumeClaimRetentionPolicy"]["whenDeleted"] == "Delete" {
+        if Workload::of(object).spec().claim_retention().when_deleted() == "Delete" {
             let spec = json!({"persistentVolumeClaimRetentionPolicy": {"whenDeleted": "Retain"}});
             cluster.patch(key, &json!({"spec": spec}))?;
         }
-        orphan_dependents(cluster, &key.namespace, &object["metadata"]["uid"])?;
+        orphan_dependents(cluster, &key.namespace, Metadata::of_object(object).uid())?;
         cluster.delete(key, object)?;
     }
     doomed
@@ -99,12 +107,13 @@ fn delete_replaced(cluster: &Cluster, plan: &Plan, live: &Objects) -> anyhow::Re
 }
 
 /// Keeps the garbage collector from deleting data and configuration with their owner.
-fn orphan_dependents(cluster: &Cluster, namespace: &str, owner: &Value) -> anyhow::Result<()> {
+fn orphan_dependents(cluster: &Cluster, namespace: &str, owner: &str) -> anyhow::Result<()> {
     let kinds = [&kinds::PERSISTENT_VOLUME_CLAIM, &kinds::CONFIG_MAP, &kinds::SECRET, &kinds::SERVICE];
     for (key, object) in cluster.list(&kinds, namespace)? {
-        let owners = items(&object["metadata"]["ownerReferences"]);
+        let owners = Metadata::of_object(&object).owner_references();
         // The claim of an ephemeral volume has to go with its pod.
-        let others: Vec<_> = owners.iter().filter(|it| it["uid"] != *owner || it["kind"] == "Pod").collect();
+        let others = owners.clone().filter(|it| it.uid() != owner || it.kind() == "Pod");
+        let others: Vec<_> = others.map(OwnerReference::json).collect();
         if others.len() < owners.len() {
             cluster.patch(&key, &json!({"metadata": {"ownerReferences": others}}))?;
         }
@@ -124,7 +133,7 @@ fn write(cluster: &Cluster, Item { key, manifest, .. }: &Item) -> anyhow::Result
             return Ok(());
         };
         let is_transient = matches!(status_of(&error), Some(StatusCode::CONFLICT | StatusCode::NOT_FOUND));
-        if let Some(address) = release_addresses(key, &mut manifest, &error.to_string()) {
+        if let Some(address) = invalid_field(&error).and_then(|field| release_addresses(key, &mut manifest, field)) {
             println!("the {address} is not available: {key} gets another");
         } else if is_transient && attempts < MAX_ATTEMPTS {
             attempts += 1;
@@ -140,22 +149,24 @@ fn write(cluster: &Cluster, Item { key, manifest, .. }: &Item) -> anyhow::Result
 fn restore_ownership(cluster: &Cluster, item: &Item, plan: &Plan, backup: &Objects) -> anyhow::Result<()> {
     let find = |item: &Item| cluster.find(&path(&item.key, &item.manifest));
     let Some((saved, live)) = backup.get(&item.source).zip(find(item)?) else { return Ok(()) };
-    if items(&live["metadata"]["managedFields"]).iter().all(|entry| entry["manager"] != MANAGER) {
+    let (saved, live) = (Metadata::of_object(saved), Object::of(&live));
+    if live.metadata().managed_fields().all(|entry| entry.manager() != MANAGER) {
         return Ok(());
     }
     let mut owners = Vec::new();
-    for mut reference in items(&saved["metadata"]["ownerReferences"]).iter().cloned() {
-        let is_owner = |it: &&Item| backup.get(&it.source).is_some_and(|it| it["metadata"]["uid"] == reference["uid"]);
+    for former in saved.owner_references() {
+        let is_owner =
+            |it: &&Item| backup.get(&it.source).is_some_and(|it| Metadata::of_object(it).uid() == former.uid());
         if let Some(owner) = plan.steps.iter().map(|step| &step.item).find(is_owner).map(find).transpose()?.flatten() {
-            reference["uid"] = owner["metadata"]["uid"].clone();
-            reference["name"] = owner["metadata"]["name"].clone();
+            let (mut reference, owner) = (former.json().clone(), Metadata::of_object(&owner));
+            (reference["uid"], reference["name"]) = (owner.uid().into(), owner.name().into());
             owners.push(reference);
         }
     }
-    let patch = |metadata| cluster.patch(&item.key, &json!({"apiVersion": live["apiVersion"], "metadata": metadata}));
-    if !owners.is_empty() && items(&live["metadata"]["ownerReferences"]).is_empty() {
+    let patch = |metadata| cluster.patch(&item.key, &json!({"apiVersion": live.api_version(), "metadata": metadata}));
+    if !owners.is_empty() && live.metadata().owner_references().is_empty() {
         patch(json!({"ownerReferences": owners}))?;
     }
     // A list with one empty entry removes all managers.
-    patch(json!({"managedFields": saved["metadata"].get("managedFields").unwrap_or(&json!([{}]))}))
+    patch(json!({"managedFields": SavedMetadata::of(saved.json()).managed_fields().unwrap_or(&json!([{}]))}))
 }

@@ -4,7 +4,7 @@ use anyhow::{Context as _, ensure};
 use hyper::Method;
 use serde_json::{Value, json};
 
-use skein_insight::text::string;
+use skein_object::typed::{Claim, Metadata, Reference, Volume};
 use skein_object::{Key, kinds};
 use skein_state::storage::IMPORT;
 use skein_updates::restore::{Item, Objects, Plan, Transfer, pods_using, staging, volume_of};
@@ -13,6 +13,13 @@ use crate::progress;
 
 use super::cluster::{Cluster, wait};
 use super::source::Source;
+
+skein_object::views! {
+    /// The server's choice of the place for an import.
+    struct Placement {
+        "node" => node: &'a str,
+    }
+}
 
 /// A claim whose data is complete on a node.
 pub struct Staged<'a> {
@@ -47,12 +54,12 @@ fn stage(cluster: &Cluster, item: &Item, transfer: &Transfer, source: &Source) -
         return Ok(volume);
     }
     let import = format!("/skein.dev/import/{}/{}", key.namespace, key.name);
-    let query = [("class", item.manifest["spec"]["storageClassName"].as_str()), ("node", node)]
+    let query = [("class", Claim::of(&item.manifest).spec().storage_class_name()), ("node", node)]
         .map(|(name, value)| value.map(|value| format!("{name}={value}")).unwrap_or_default());
     let placed = cluster.send(Method::GET, &format!("{import}?{}", query.join("&")), &Value::Null)?;
-    cluster.create(&key, &staging::claim(&item.key, &item.manifest, &origin, string(&placed["node"])))?;
+    cluster.create(&key, &staging::claim(&item.key, &item.manifest, &origin, Placement::of(&placed).node()))?;
     let own = |claim: Option<Value>| {
-        let claim = claim.filter(|claim| claim["metadata"]["annotations"][IMPORT] == origin);
+        let claim = claim.filter(|claim| Metadata::of_object(claim).annotation(IMPORT) == Some(origin.as_str()));
         claim.context("another restore of this claim is running")
     };
     let claim = own(cluster.get(&key)?)?;
@@ -69,16 +76,20 @@ fn stage(cluster: &Cluster, item: &Item, transfer: &Transfer, source: &Source) -
 /// other staging claim at `key`.
 fn resume(cluster: &Cluster, key: &Key, origin: &str) -> anyhow::Result<Option<Key>> {
     let Some(claim) = cluster.get(key)? else { return Ok(None) };
-    let (volume, metadata) = (volume_key(&claim), &claim["metadata"]);
+    let (volume, metadata) = (volume_key(&claim), Metadata::of_object(&claim));
     let found = if volume.name.is_empty() { None } else { cluster.get(&volume)? };
-    if let Some(found) = found.filter(|it| [&Value::Null, &metadata["uid"]].contains(&&it["spec"]["claimRef"]["uid"])) {
-        if metadata["annotations"][IMPORT] == origin && metadata["deletionTimestamp"].is_null() {
+    let is_unused = |volume: &Value| {
+        let holder = Volume::of(volume).spec().claim_ref().map_or("", Reference::uid);
+        holder.is_empty() || holder == metadata.uid()
+    };
+    if let Some(found) = found.filter(is_unused) {
+        if metadata.annotation(IMPORT) == Some(origin) && !metadata.is_terminating() {
             return Ok(Some(volume));
         }
         // Take back its reservation, so that it goes with the staging claim.
         let mut patch = staging::reserve(key, "Delete");
-        patch["spec"]["claimRef"]["uid"] = metadata["uid"].clone();
-        patch["metadata"]["resourceVersion"] = found["metadata"]["resourceVersion"].clone();
+        patch["spec"]["claimRef"]["uid"] = metadata.uid().into();
+        patch["metadata"]["resourceVersion"] = Metadata::of_object(&found).resource_version().into();
         cluster.patch(&volume, &patch)?;
     }
     delete_claims(cluster, &[(key, &claim)]).map(|()| None)
@@ -98,7 +109,7 @@ pub fn swap(cluster: &Cluster, staged: &[Staged<'_>]) -> anyhow::Result<()> {
             cluster.patch(&volume_key(claim), &staging::retain(present))?;
         }
         let mut patch = staging::reserve(&item.key, &transfer.reclaim_policy);
-        patch["spec"]["capacity"] = json!({"storage": item.manifest["spec"]["resources"]["requests"]["storage"]});
+        patch["spec"]["capacity"] = json!({"storage": Claim::of(&item.manifest).requested_size()});
         cluster.patch(volume, &patch)?;
     }
     delete_claims(cluster, &bound)?;
@@ -111,7 +122,7 @@ fn bind(cluster: &Cluster, Staged { item: Item { key, manifest, .. }, volume, ..
     cluster.create(key, &claim)?;
     ensure!(volume_key(&await_bound(cluster, key)?) == *volume, "{key} was created with another volume meanwhile");
     // Its StatefulSet may have been quicker to create it.
-    cluster.patch(key, &json!({"metadata": manifest["metadata"]}))?;
+    cluster.patch(key, &json!({"metadata": Metadata::of_object(manifest).json()}))?;
     let staging = staging::key(key);
     cluster.get(&staging)?.map_or(Ok(()), |claim| cluster.delete(&staging, &claim))
 }
@@ -120,7 +131,7 @@ fn bind(cluster: &Cluster, Staged { item: Item { key, manifest, .. }, volume, ..
 pub fn keep_replaced(cluster: &Cluster, staged: &[Staged<'_>]) -> anyhow::Result<()> {
     for (key, volume) in storage(cluster, staged)?.iter().filter(|(key, _)| *key.kind == kinds::PERSISTENT_VOLUME) {
         let (former, kept) = (staging::holder(volume), staging::kept_key(volume));
-        let policy = volume["metadata"]["annotations"][staging::REPLACED].as_str();
+        let policy = Metadata::of_object(volume).annotation(staging::REPLACED);
         let Some(policy) = policy.filter(|_| staged.iter().any(|staged| staged.item.key == former)) else { continue };
         match cluster.create(&kept, &staging::kept_claim(volume)) {
             Ok(()) => {
@@ -149,7 +160,7 @@ fn delete_claims(cluster: &Cluster, claims: &[(&Key, &Value)]) -> anyhow::Result
             if cluster.is_gone(key, claim)? {
                 return Ok(true);
             }
-            let mut running = pods_using(&pods, key).filter(|(_, pod)| pod["metadata"]["deletionTimestamp"].is_null());
+            let mut running = pods_using(&pods, key).filter(|(_, pod)| !Metadata::of_object(pod).is_terminating());
             running.try_for_each(|(key, pod)| cluster.delete(key, pod)).map(|()| false)
         })?;
     }
@@ -160,11 +171,11 @@ fn await_bound(cluster: &Cluster, key: &Key) -> anyhow::Result<Value> {
     let mut claim = Value::Null;
     wait(&format!("{key} to be bound"), &mut || {
         claim = cluster.get(key)?.with_context(|| format!("{key} was deleted"))?;
-        Ok(claim["status"]["phase"] == "Bound")
+        Ok(Claim::of(&claim).is_bound())
     })?;
     Ok(claim)
 }
 
 fn volume_key(claim: &Value) -> Key {
-    Key::cluster(&kinds::PERSISTENT_VOLUME, string(&claim["spec"]["volumeName"]))
+    Key::cluster(&kinds::PERSISTENT_VOLUME, Claim::of(claim).spec().volume_name())
 }

@@ -12,7 +12,7 @@ use serde::{Deserialize, Serialize};
 use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
 use tokio::time::timeout;
 
-use skein_io::Stream;
+use skein_io::{Framing, Stream};
 
 use crate::ahead::UpdateStep;
 use crate::blobs::CHUNK_BYTES;
@@ -23,8 +23,9 @@ use crate::traits::Held;
 const FRAME_TIMEOUT: Duration = Duration::from_secs(if cfg!(test) { 3 } else { 6 });
 /// Maximum time for a piece from another site, whose uplink many transfers may share. This is about 17 kbit/s.
 const REMOTE_PIECE_TIMEOUT: Duration = Duration::from_secs(60);
-/// Maximum size of a frame's payload.
-const MAX_FRAME_BYTES: usize = 512 << 10;
+/// The part of a frame after its kind.
+const FRAMING: Framing =
+    Framing { max_bytes: 512 << 10, too_large: |_| io::Error::other("it sent an oversized frame") };
 /// Maximum length of a member's error message.
 const MAX_MESSAGE_CHARS: usize = 300;
 
@@ -117,8 +118,7 @@ pub enum Stage {
 }
 
 pub async fn write_frame(stream: &mut Stream, kind: u8, payload: &[u8]) -> io::Result<()> {
-    let length = u32::try_from(payload.len()).map_err(io::Error::other)?;
-    stream.write_all(&[&[kind][..], &length.to_be_bytes(), payload].concat()).await?;
+    stream.write_all(&[&[kind][..], &Framing::prefix(payload.len())?, payload].concat()).await?;
     stream.flush().await
 }
 
@@ -127,15 +127,7 @@ pub async fn read_frame(stream: &mut Stream) -> io::Result<(u8, Vec<u8>)> {
 }
 
 async fn read_frame_within(stream: &mut Stream, limit: Duration) -> io::Result<(u8, Vec<u8>)> {
-    let read = async {
-        let (kind, length) = (stream.read_u8().await?, stream.read_u32().await? as usize);
-        if length > MAX_FRAME_BYTES {
-            return Err(io::Error::other("it sent an oversized frame"));
-        }
-        let mut payload = vec![0; length];
-        stream.read_exact(&mut payload).await?;
-        Ok((kind, payload))
-    };
+    let read = async { io::Result::Ok((stream.read_u8().await?, FRAMING.read(stream).await?)) };
     match timeout(limit, read).await {
         Ok(Err(error)) if error.kind() == io::ErrorKind::UnexpectedEof => Err(io::Error::other("the connection broke")),
         Ok(frame) => frame,

@@ -15,12 +15,14 @@ pub mod stats;
 pub mod tls;
 
 mod call;
+mod framing;
 mod logs;
 mod session;
 mod usage;
 mod wake_flag;
 
 pub use call::{Call, Calls, Duplex, Stream, VolumeOp};
+pub use framing::Framing;
 pub use logs::{LogOptions, LogStream, Logs};
 pub use session::{
     Frame, MAX_CHUNK_BYTES, Session, SessionChannel, SessionEnd, Sessions, Streams, channel, session_pair,

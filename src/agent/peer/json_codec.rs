@@ -4,10 +4,13 @@ use std::io;
 
 use serde::Serialize;
 use serde::de::DeserializeOwned;
-use tokio::io::{AsyncRead, AsyncReadExt, AsyncWrite, AsyncWriteExt};
+use tokio::io::{AsyncRead, AsyncWrite};
+
+use skein_io::Framing;
 
 /// Maximum size of a document. An admission takes about 400 bytes for every member that has ever joined.
 pub const MAX_DOCUMENT_BYTES: usize = 512 * 1024;
+const FRAMING: Framing = Framing { max_bytes: MAX_DOCUMENT_BYTES, too_large: too_long };
 
 /// Sends a document.
 ///
@@ -15,10 +18,7 @@ pub const MAX_DOCUMENT_BYTES: usize = 512 * 1024;
 /// Returns any I/O error, or `InvalidData` if the document exceeds [`MAX_DOCUMENT_BYTES`].
 pub async fn write(stream: &mut (impl AsyncWrite + Unpin), document: &impl Serialize) -> io::Result<()> {
     let bytes = serde_json::to_vec(document).map_err(io::Error::other)?;
-    let length = u32::try_from(bytes.len()).ok().filter(|_| bytes.len() <= MAX_DOCUMENT_BYTES);
-    let length = length.ok_or_else(|| too_long(bytes.len()))?;
-    stream.write_all(&[&length.to_be_bytes(), bytes.as_slice()].concat()).await?;
-    stream.flush().await
+    FRAMING.write(stream, &bytes).await
 }
 
 /// Receives a document.
@@ -26,12 +26,7 @@ pub async fn write(stream: &mut (impl AsyncWrite + Unpin), document: &impl Seria
 /// # Errors
 /// Returns any I/O error, or `InvalidData` if the document is too large or malformed.
 pub async fn read<T: DeserializeOwned>(stream: &mut (impl AsyncRead + Unpin)) -> io::Result<T> {
-    let length = stream.read_u32().await? as usize;
-    if length > MAX_DOCUMENT_BYTES {
-        return Err(too_long(length));
-    }
-    let mut bytes = vec![0; length];
-    stream.read_exact(&mut bytes).await?;
+    let bytes = FRAMING.read(stream).await?;
     serde_json::from_slice(&bytes).map_err(|e| io::Error::new(io::ErrorKind::InvalidData, e.to_string()))
 }
 
@@ -41,6 +36,8 @@ fn too_long(length: usize) -> io::Error {
 
 #[cfg(test)]
 mod tests {
+    use tokio::io::AsyncWriteExt as _;
+
     use super::*;
 
     #[tokio::test]

@@ -12,14 +12,13 @@ use futures_util::{StreamExt as _, stream};
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::time::timeout;
 
-use skein_io::{Call, Containers, LogOptions, LogStream, Logs, Stream};
+use skein_io::{Call, Containers, Framing, LogOptions, LogStream, Logs, Stream};
 
 use super::cluster_containers::ClusterContainers;
 
 const CHUNK: u8 = 0;
 const ERROR: u8 = 1;
-/// Maximum size of a received frame.
-const MAX_FRAME_BYTES: usize = 1 << 20;
+const FRAMING: Framing = Framing { max_bytes: 1 << 20, too_large: invalid_length };
 /// Maximum log data sent in one frame.
 const MAX_CHUNK_BYTES: usize = 64 * 1024;
 /// Timeout for another node to open a log.
@@ -62,21 +61,16 @@ async fn receive(mut stream: Stream) -> io::Result<Result<LogStream, String>> {
 
 /// Reads a frame, or `None` at the end of the stream.
 async fn read(stream: &mut Stream) -> io::Result<Option<Result<Bytes, String>>> {
-    let length = match stream.read_u32().await {
-        Ok(length) => length as usize,
-        Err(error) if error.kind() == io::ErrorKind::UnexpectedEof => return Ok(None),
-        Err(error) => return Err(error),
-    };
-    if length == 0 || length > MAX_FRAME_BYTES {
-        return Err(io::Error::new(io::ErrorKind::InvalidData, format!("invalid log frame length: {length} bytes")));
+    let Some(frame) = FRAMING.next(stream).await? else { return Ok(None) };
+    match frame.first() {
+        Some(&CHUNK) => Ok(Some(Ok(Bytes::from(frame).slice(1..)))),
+        Some(_) => Ok(Some(Err(String::from_utf8_lossy(&frame[1..]).into_owned()))),
+        None => Err(invalid_length(0)),
     }
-    let kind = stream.read_u8().await?;
-    let mut bytes = vec![0; length - 1];
-    stream.read_exact(&mut bytes).await?;
-    match kind {
-        CHUNK => Ok(Some(Ok(bytes.into()))),
-        _ => Ok(Some(Err(String::from_utf8_lossy(&bytes).into_owned()))),
-    }
+}
+
+fn invalid_length(length: usize) -> io::Error {
+    io::Error::new(io::ErrorKind::InvalidData, format!("invalid log frame length: {length} bytes"))
 }
 
 /// Streams a local container's log to another node, until the log ends or the caller disconnects.
@@ -110,9 +104,7 @@ pub async fn serve(local: &dyn Containers, container: &str, options: LogOptions,
 
 async fn write(stream: &mut Stream, kind: u8, bytes: &[u8]) -> io::Result<()> {
     let bytes = &bytes[..bytes.len().min(MAX_CHUNK_BYTES)];
-    let length = u32::try_from(bytes.len() + 1).expect("a chunk is at most MAX_CHUNK_BYTES long");
-    stream.write_all(&[&length.to_be_bytes(), [kind].as_slice(), bytes].concat()).await?;
-    stream.flush().await
+    FRAMING.write(stream, &[&[kind], bytes].concat()).await
 }
 
 #[cfg(test)]

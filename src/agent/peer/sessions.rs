@@ -14,7 +14,9 @@ use tokio::io::{AsyncRead, AsyncWrite};
 use tokio::time::timeout;
 use tokio_util::codec::{FramedRead, FramedWrite, LengthDelimitedCodec};
 
-use skein_io::{Call, Frame, MAX_CHUNK_BYTES, Session, SessionChannel, SessionEnd, Sessions, Stream, session_pair};
+use skein_io::{
+    Call, Frame, Framing, MAX_CHUNK_BYTES, Session, SessionChannel, SessionEnd, Sessions, Stream, session_pair,
+};
 
 use super::cluster_containers::ClusterContainers;
 
@@ -78,7 +80,7 @@ type Reader<T> = FramedRead<tokio::io::ReadHalf<T>, LengthDelimitedCodec>;
 type Writer<T> = FramedWrite<tokio::io::WriteHalf<T>, LengthDelimitedCodec>;
 
 fn halves<T: AsyncRead + AsyncWrite>(stream: T) -> (Reader<T>, Writer<T>) {
-    let codec = || LengthDelimitedCodec::builder().max_frame_length(MAX_FRAME_BYTES).new_codec();
+    let codec = || Framing::new(MAX_FRAME_BYTES).codec();
     let (reader, writer) = tokio::io::split(stream);
     (FramedRead::new(reader, codec()), FramedWrite::new(writer, codec()))
 }

@@ -16,11 +16,11 @@ use rustix::net::{
 };
 use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
-use tokio::io::{AsyncRead, AsyncReadExt, AsyncWrite, AsyncWriteExt, Interest};
+use tokio::io::{AsyncRead, AsyncWrite, AsyncWriteExt, Interest};
 use tokio::net::UnixStream;
 
 use skein_base::ids::NodeId;
-use skein_io::Call;
+use skein_io::{Call, Framing};
 use skein_routing::delta::Delta;
 use skein_routing::writers::Generations;
 
@@ -31,6 +31,8 @@ use crate::proxy::{self, ApplyErrors, NamespaceConfig};
 
 /// Messages of at least this many bytes are parsed on a blocking thread.
 const MAX_INLINE_PARSE_BYTES: usize = 64 * 1024;
+/// Unlimited, because both ends are the agent's own processes and a message grows with the cluster.
+const FRAMING: Framing = Framing::new(usize::MAX);
 
 /// The startup configuration of a data path.
 #[derive(Serialize, Deserialize)]
@@ -126,10 +128,7 @@ pub enum Report {
 /// # Errors
 /// Fails if the other process is gone.
 pub async fn send(stream: &mut (impl AsyncWrite + Unpin), message: &impl Serialize) -> io::Result<()> {
-    let mut bytes = vec![0; 4];
-    serde_json::to_writer(&mut bytes, message)?;
-    let length = u32::try_from(bytes.len() - 4).map_err(io::Error::other)?;
-    bytes[..4].copy_from_slice(&length.to_be_bytes());
+    let bytes = Framing::encode(|frame| Ok(serde_json::to_writer(frame, message)?))?;
     stream.write_all(&bytes).await
 }
 
@@ -138,8 +137,8 @@ pub async fn send(stream: &mut (impl AsyncWrite + Unpin), message: &impl Seriali
 /// # Errors
 /// Fails if the other process is gone or the message is invalid.
 pub async fn receive<T: DeserializeOwned + Send + 'static>(stream: &mut (impl AsyncRead + Unpin)) -> io::Result<T> {
-    let mut bytes = vec![0; stream.read_u32().await? as usize];
-    let is_small = stream.read_exact(&mut bytes).await? < MAX_INLINE_PARSE_BYTES;
+    let bytes = FRAMING.read(stream).await?;
+    let is_small = bytes.len() < MAX_INLINE_PARSE_BYTES;
     let parse = move || Ok(serde_json::from_slice(&bytes)?);
     if is_small { parse() } else { tokio::task::spawn_blocking(parse).await? }
 }

@@ -8,6 +8,8 @@ use std::path::Path;
 use minicbor::bytes::{ByteArray, ByteVec};
 use minicbor::{Decode, Encode};
 
+use skein_io::Framing;
+
 use crate::replication::{Attributes, EntryKind};
 
 /// The unit in which contents are sent, compared and spooled.
@@ -24,6 +26,7 @@ pub const MAX_LIVE_PASSES: usize = 3;
 pub const BUFFER_BYTES: usize = 256 << 10;
 /// Maximum message size: an entry with all its extended attributes.
 const MAX_MESSAGE_BYTES: usize = 256 << 10;
+const FRAMING: Framing = Framing { max_bytes: MAX_MESSAGE_BYTES, too_large: |_| invalid_message() };
 /// Length limit of the peer's error text.
 const MAX_ERROR_CHARS: usize = 1_000;
 
@@ -103,11 +106,8 @@ impl Message {
     }
 
     pub fn frame(&self) -> Vec<u8> {
-        let mut frame = vec![0; 4];
-        minicbor::encode(self, &mut frame).expect("encoding to a Vec cannot fail");
-        let length = u32::try_from(frame.len() - 4).expect("a message holds a block or an entry at most");
-        frame[..4].copy_from_slice(&length.to_be_bytes());
-        frame
+        Framing::encode(|frame| minicbor::encode(self, frame).map_err(|_| invalid_message()))
+            .expect("a message holds a block or an entry at most")
     }
 
     pub fn write(&self, to: &mut dyn Write) -> io::Result<()> {
@@ -116,11 +116,7 @@ impl Message {
 
     /// Reads the next message. `Failed` becomes an error.
     pub fn read(from: &mut dyn Read) -> io::Result<Self> {
-        let mut prefix = [0; 4];
-        from.read_exact(&mut prefix)?;
-        let length = Some(u32::from_be_bytes(prefix) as usize).filter(|length| *length <= MAX_MESSAGE_BYTES);
-        let mut body = vec![0; length.ok_or_else(invalid_message)?];
-        from.read_exact(&mut body)?;
+        let body = FRAMING.read_blocking(from)?;
         match minicbor::decode(&body).map_err(|_| invalid_message())? {
             Self::Failed(why) => {
                 Err(Error::other(String::from_iter(why.chars().filter(|c| !c.is_control()).take(MAX_ERROR_CHARS))))

@@ -10,10 +10,13 @@ use std::io::{self, BufRead, ErrorKind};
 use minicbor::bytes::ByteVec;
 use minicbor::{Decode, Encode};
 
+use skein_io::Framing;
+
 use super::metadata::{Attributes, EntryKind, IndexEntry};
 
 /// Maximum message size: one file segment plus headroom.
 const MAX_MESSAGE_BYTES: usize = 2 << 20;
+const FRAMING: Framing = Framing { max_bytes: MAX_MESSAGE_BYTES, too_large: |_| invalid_message() };
 /// The format version of syncs and journals. The earliest builds did not send it.
 pub const VERSION: u32 = 1;
 
@@ -72,12 +75,8 @@ impl Message {
     pub fn read(from: &mut impl BufRead) -> io::Result<(Self, Vec<u8>)> {
         let mut head = [[0; 4]; 2];
         from.read_exact(head.as_flattened_mut())?;
-        let [length, sum] = head.map(u32::from_be_bytes);
-        let mut frame = head.concat();
-        frame.resize(
-            8 + Some(length as usize).filter(|length| *length <= MAX_MESSAGE_BYTES).ok_or_else(invalid_message)?,
-            0,
-        );
+        let (mut frame, sum) = (head.concat(), u32::from_be_bytes(head[1]));
+        frame.resize(8 + FRAMING.length(head[0])?, 0);
         from.read_exact(&mut frame[8..])?;
         let (size, block) = lz4_flex::block::uncompressed_size(&frame[8..]).map_err(|_| invalid_message())?;
         if size > MAX_MESSAGE_BYTES || crc32fast::hash(&frame[8..]) != sum {
@@ -93,8 +92,8 @@ impl Message {
 }
 
 fn framed(body: &[u8]) -> Vec<u8> {
-    let length = u32::try_from(body.len()).expect("a message holds a segment at most");
-    [&length.to_be_bytes()[..], &crc32fast::hash(body).to_be_bytes(), body].concat()
+    let prefix = Framing::prefix(body.len()).expect("a message holds a segment at most");
+    [&prefix[..], &crc32fast::hash(body).to_be_bytes(), body].concat()
 }
 
 /// Fuzz entry point. Parses `bytes` as frames and, because a fuzzer cannot guess checksums, also as a compressed and an

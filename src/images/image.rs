@@ -7,6 +7,8 @@ use std::str::FromStr;
 use ring::digest::{Context, SHA256};
 use serde::{Deserialize, Serialize};
 
+use skein_base::image::Reference;
+
 use crate::error::Error;
 
 /// Maximum size of an image's configuration.
@@ -163,13 +165,7 @@ impl Image {
 /// Returns the short spelling of a reference, as Docker shows it. A digest replaces the tag, and a reference with
 /// neither gets the tag `latest`.
 pub fn canonical(reference: &str) -> String {
-    let on_hub = ["docker.io/", "index.docker.io/"].iter().find_map(|hub| reference.strip_prefix(hub));
-    let reference = on_hub.unwrap_or(reference);
-    let reference = reference.strip_prefix("library/").filter(|rest| !rest.contains('/')).unwrap_or(reference);
-    let (named, digest) = reference.split_once('@').map_or((reference, None), |(named, digest)| (named, Some(digest)));
-    // A colon after the last slash begins a tag; one before it, a port.
-    let (name, tag) = named.rsplit_once(':').filter(|(_, tag)| !tag.contains('/')).unwrap_or((named, "latest"));
-    digest.map_or_else(|| format!("{name}:{tag}"), |digest| format!("{name}@{digest}"))
+    Reference::parse(reference).canonical()
 }
 
 /// Returns whether Docker takes a reference for an image's ID, or the start of one, and not for a name.

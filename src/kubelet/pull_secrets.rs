@@ -13,10 +13,7 @@ use skein_state::store::{Entry, Snapshot};
 use super::action::RegistryAuth;
 use super::env::secret;
 
-/// The default registry.
-pub const HUB: &str = "docker.io";
-/// The other names of the default registry.
-const HUB_ALIASES: [&str; 2] = ["index.docker.io", "registry-1.docker.io"];
+pub use skein_base::image::{HUB, canonical_registry as canonical, split_registry as split_image};
 
 /// Returns the credentials for an image, longest path match first, and the names of missing Secrets.
 pub(super) fn credentials<'a>(view: &Snapshot, pod: &'a Pod, image: &str) -> (Vec<RegistryAuth>, Vec<&'a str>) {
@@ -83,19 +80,6 @@ fn split_scope(scope: &str) -> (&str, &str) {
     let (registry, path) = scope.split_once('/').unwrap_or((scope, ""));
     let path = ["v1/", "v2/"].iter().find_map(|api| path.strip_prefix(api)).unwrap_or(path);
     (canonical(registry), path)
-}
-
-/// Returns the usual name of a registry.
-pub fn canonical(registry: &str) -> &str {
-    if HUB_ALIASES.contains(&registry) { HUB } else { registry }
-}
-
-/// Splits an image reference into the usual name of its registry and the rest.
-pub fn split_image(image: &str) -> (&str, &str) {
-    let is_host =
-        |first: &str| first == "localhost" || first.contains(['.', ':']) || first.contains(char::is_uppercase);
-    let (registry, rest) = image.split_once('/').filter(|(first, _)| is_host(first)).unwrap_or((HUB, image));
-    (canonical(registry), rest)
 }
 
 /// Returns whether an image matches a scope: same port, same host (`*` is a wildcard within one label), and the scope's

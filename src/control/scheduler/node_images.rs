@@ -4,6 +4,8 @@ use std::collections::BTreeMap;
 
 use k8s_openapi::api::core::v1::Node;
 
+use skein_base::image::familiar;
+
 /// Returns the sizes of a node's images in bytes, by name.
 pub(super) fn of_node(node: &Node) -> BTreeMap<String, i64> {
     let images = node.status.iter().flat_map(|status| status.images.iter().flatten());
@@ -13,5 +15,5 @@ pub(super) fn of_node(node: &Node) -> BTreeMap<String, i64> {
 
 /// Strips the default registry, namespace and tag from an image name.
 pub(super) fn short(name: &str) -> &str {
-    name.trim_start_matches("docker.io/").trim_start_matches("library/").trim_end_matches(":latest")
+    familiar(name).trim_end_matches(":latest")
 }

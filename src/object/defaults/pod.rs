@@ -2,6 +2,8 @@
 
 use serde_json::{Map, Value, json};
 
+use skein_base::image::{MAX_PATH_BYTES, Reference, is_path};
+
 use super::fill::{
     Members, each, ensure_object, fill, fill_number, fill_text, object_mut, quantity, resources, text_of,
 };
@@ -103,18 +105,14 @@ fn container(container: &mut Members) {
 }
 
 /// Returns `Always` for a valid image reference tagged `latest` or with neither tag nor digest, and otherwise `IfNotPresent`.
+///
+/// Merge repair runs this, so "valid" must stay what it is in released builds, which is not [`Reference::is_valid`].
 fn pull_policy(image: &str) -> &'static str {
-    let (name, digest) = image.split_once('@').map_or((image, None), |(name, digest)| (name, Some(digest)));
-    let last = name.rsplit('/').next().unwrap_or(name);
-    let latest = match last.split_once(':') {
-        Some((_, tag)) => tag == "latest",
-        None => digest.is_none() && !name.is_empty(),
-    };
+    let Reference { repository, tag, digest } = Reference::parse(image);
     let is_digest = |digest: &str| digest.split_once(':').is_some_and(|(_, hex)| hex.len() >= 64 && is_hex(hex));
     let is_id = image.len() == 64 && is_hex(image);
-    let is_valid =
-        !is_id && is_repository(name.strip_suffix(":latest").unwrap_or(name)) && digest.is_none_or(is_digest);
-    if latest && is_valid { "Always" } else { "IfNotPresent" }
+    let is_valid = !is_id && is_repository(repository) && digest.is_none_or(is_digest);
+    if tag == Some("latest") && is_valid { "Always" } else { "IfNotPresent" }
 }
 
 fn is_hex(text: &str) -> bool {
@@ -123,21 +121,16 @@ fn is_hex(text: &str) -> bool {
 
 /// Returns whether `name` is a repository: an optional registry, then lower-case path components.
 fn is_repository(name: &str) -> bool {
-    const MAX_PATH_BYTES: usize = 255;
     let is_registry = |host: &str| {
         (host.contains(['.', ':']) || host.contains(|c: char| c.is_ascii_uppercase()))
             && host.starts_with(|c: char| c.is_ascii_alphanumeric() || c == '[')
             && !host.ends_with(['.', '-'])
             && host.chars().all(|c| c.is_ascii_alphanumeric() || ".-:[]".contains(c))
     };
-    let is_plain = |c: char| c.is_ascii_lowercase() || c.is_ascii_digit();
-    let is_separator = |text: &str| [".", "_", "__"].contains(&text) || text.bytes().all(|byte| byte == b'-');
-    let is_component =
-        |part: &str| part.starts_with(is_plain) && part.ends_with(is_plain) && part.split(is_plain).all(is_separator);
     let path = name.split_once('/').filter(|(host, _)| is_registry(host)).map_or(name, |(_, path)| path);
     // A name without a slash is short for `library/NAME`.
     let implied = if name.contains('/') { 0 } else { "library/".len() };
-    path.len() + implied <= MAX_PATH_BYTES && path.split('/').all(is_component)
+    path.len() + implied <= MAX_PATH_BYTES && is_path(path)
 }
 
 fn probe(probe: &mut Members) {

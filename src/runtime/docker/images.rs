@@ -4,6 +4,7 @@ use std::time::{Duration, Instant};
 
 use bollard::models::ImageInspect;
 
+use skein_base::image::Reference;
 use skein_images::{Found, Policy, canonical};
 use skein_kubelet::action::{ImageError, PodEvent, PodRef, RegistryAuth};
 
@@ -311,60 +312,8 @@ fn image_info(image: ImageInspect) -> Result<ImageInfo, Error> {
 /// Validates an image reference and adds the tag `latest` if it has neither tag nor digest. Otherwise Docker would pull
 /// all tags.
 pub fn normalize(image: &str) -> Option<String> {
-    let (named, digest) = match image.split_once('@') {
-        Some((named, digest)) => (named, Some(digest)),
-        None => (image, None),
-    };
-    // A colon after the last slash begins a tag; one before it, a port.
-    let (name, tag) = match named.rsplit_once(':') {
-        Some((name, tag)) if !tag.contains('/') => (name, Some(tag)),
-        _ => (named, None),
-    };
-    let fits = is_name(name) && tag.is_none_or(is_tag) && digest.is_none_or(is_digest);
-    let suffix = if tag.is_none() && digest.is_none() { ":latest" } else { "" };
-    fits.then(|| format!("{image}{suffix}"))
-}
-
-fn is_name(name: &str) -> bool {
-    let path = match name.split_once('/') {
-        Some((first, path)) if is_domain(first) => path,
-        _ => name,
-    };
-    name.len() <= 255 && !name.to_ascii_lowercase().starts_with(PAUSE_REGISTRY) && path.split('/').all(is_component)
-}
-
-/// Returns whether the part before the first slash is a valid registry host: `localhost`, or a name with a dot, a port
-/// or an uppercase letter.
-fn is_domain(part: &str) -> bool {
-    let (host, port) = part.split_once(':').unwrap_or((part, "0"));
-    let label = |l: &str| {
-        !l.is_empty()
-            && l.bytes().all(|b| b.is_ascii_alphanumeric() || b == b'-')
-            && !l.starts_with('-')
-            && !l.ends_with('-')
-    };
-    let is_host = part == "localhost" || part.contains(['.', ':']) || part.bytes().any(|b| b.is_ascii_uppercase());
-    is_host && host.split('.').all(label) && !port.is_empty() && port.bytes().all(|b| b.is_ascii_digit())
-}
-
-/// Lower-case letters and digits, with single `.`, `_`, `__` or any number of `-` between them.
-fn is_component(part: &str) -> bool {
-    let is_word = |b: u8| b.is_ascii_lowercase() || b.is_ascii_digit();
-    let gaps = part.split(|c: char| c.is_ascii_lowercase() || c.is_ascii_digit());
-    let fits = |gap: &str| matches!(gap, "" | "." | "_" | "__") || gap.bytes().all(|b| b == b'-');
-    let ends = (part.bytes().next(), part.bytes().next_back());
-    matches!(ends, (Some(first), Some(last)) if is_word(first) && is_word(last)) && gaps.into_iter().all(fits)
-}
-
-fn is_tag(tag: &str) -> bool {
-    let mut bytes = tag.bytes();
-    let first = bytes.next().is_some_and(|b| b.is_ascii_alphanumeric() || b == b'_');
-    first && tag.len() <= 128 && bytes.all(|b| b.is_ascii_alphanumeric() || matches!(b, b'_' | b'.' | b'-'))
-}
-
-fn is_digest(digest: &str) -> bool {
-    let hex = |text: &str| text.len() >= 32 && text.bytes().all(|b| b.is_ascii_hexdigit());
-    digest.split_once(':').is_some_and(|(algorithm, value)| is_component(algorithm) && hex(value))
+    let reference = Reference::parse(image);
+    (reference.is_valid() && !image.to_ascii_lowercase().starts_with(PAUSE_REGISTRY)).then(|| reference.to_string())
 }
 
 #[cfg(test)]

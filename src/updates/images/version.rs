@@ -1,36 +1,16 @@
-//! Image references, the versions in their tags, and ranges of versions.
+//! Releases of images, the versions in their tags, and ranges of versions.
 
 use std::fmt;
 
 use semver::{Prerelease, Version, VersionReq};
 use serde::{Deserialize, Serialize};
 
+pub use skein_base::image::Reference;
+
 /// The words that make a tag's suffix a prerelease. Any other suffix, such as `alpine`, is a variant.
 const PRERELEASE_WORDS: [&str; 6] = ["alpha", "beta", "rc", "preview", "pre", "dev"];
 /// The prefixes of the rebuild counters that end the tags of LinuxServer.io and Bitnami.
 const REBUILD_PREFIXES: [&str; 2] = ["-ls", "-r"];
-
-/// The parts of an image's name.
-#[derive(Clone, Copy, Debug)]
-pub struct Reference<'a> {
-    /// The registry and the path, as written.
-    pub repository: &'a str,
-    /// The tag, which is `latest` by default. A name with only a digest has none.
-    pub tag: Option<&'a str>,
-    /// The digest.
-    pub digest: Option<&'a str>,
-}
-
-impl<'a> Reference<'a> {
-    /// Splits a name, without validating it.
-    pub fn parse(image: &'a str) -> Self {
-        let (named, digest) = image.split_once('@').map_or((image, None), |(named, digest)| (named, Some(digest)));
-        match named.rsplit_once(':').filter(|(_, tag)| !tag.contains('/')) {
-            Some((repository, tag)) => Self { repository, tag: Some(tag), digest },
-            None => Self { repository: named, tag: digest.is_none().then_some("latest"), digest },
-        }
-    }
-}
 
 /// A tag and the digest that it had, written `TAG@DIGEST`. It cannot name another repository.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]

@@ -8,6 +8,7 @@ use clap::Subcommand;
 use ipnet::IpNet;
 
 use skein_auth::trust;
+use skein_base::duration::DurationSyntax;
 
 use skein_agent::admin::join_token;
 
@@ -75,7 +76,7 @@ fn range(text: &str) -> Result<IpNet, String> {
 
 fn ttl(text: &str) -> Result<Duration, String> {
     let time = parse_duration(text)?;
-    if time.is_zero() || time > MAX_TTL {
+    if time.as_secs() == 0 || time > MAX_TTL {
         return Err(format!("{text:?} is not between 1s and {}", format_duration(MAX_TTL)));
     }
     Ok(time)
@@ -83,17 +84,9 @@ fn ttl(text: &str) -> Result<Duration, String> {
 
 /// Parses a duration such as `90m`, capped at ten years.
 pub fn parse_duration(text: &str) -> Result<Duration, String> {
-    let invalid = || format!("{text:?} is not a duration: write a number followed by s, m, h or d, such as 90m");
-    let unit = text.chars().next_back().ok_or_else(invalid)?;
-    let seconds = match unit {
-        's' => 1,
-        'm' => 60,
-        'h' => 3600,
-        'd' => 24 * 3600,
-        _ => return Err(invalid()),
-    };
-    let number: u64 = text[..text.len() - 1].parse().map_err(|_| invalid())?;
-    Ok(Duration::from_secs(number.saturating_mul(seconds).min(10 * 365 * 24 * 3600)))
+    let invalid =
+        || format!("{text:?} is not a duration: write numbers followed by s, m, h or d, such as 90m or 1h30m");
+    Ok(DurationSyntax::Skein.parse(text).ok_or_else(invalid)?.min(Duration::from_hours(10 * 365 * 24)))
 }
 
 fn format_duration(time: Duration) -> String {
@@ -112,7 +105,10 @@ mod tests {
         for text in ["90s", "45m", "1h", "7d"] {
             assert_eq!(format_duration(ttl(text).unwrap()), text);
         }
-        for bad in ["", "h", "1", "1w", "0s", "31d", "-1h", "1ü", "99999999999999999999d", "18446744073709551615d"] {
+        assert_eq!(["1h30m", "1w"].map(|text| format_duration(ttl(text).unwrap())), ["90m", "7d"]);
+        for bad in
+            ["", "h", "1", "5w", "0s", "500ms", "31d", "-1h", "1ü", "99999999999999999999d", "18446744073709551615d"]
+        {
             assert!(ttl(bad).is_err(), "{bad}");
         }
     }

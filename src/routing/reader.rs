@@ -6,6 +6,7 @@ use std::sync::Arc;
 
 use serde_json::Value;
 
+use skein_base::duration::DurationSyntax;
 use skein_base::ids::Revision;
 use skein_object::{Key, Kind};
 use skein_state::store::{Entry, Snapshot};
@@ -177,7 +178,7 @@ pub(super) fn number<T: TryFrom<u64>>(value: &Value) -> Option<T> {
     value.as_u64()?.try_into().ok()
 }
 
-/// Parses a duration such as `1h30m` or `500ms`. Returns `None` unless it is valid and positive.
+/// Parses a duration such as `1h30m`, `500ms` or `1d`. Returns `None` unless it is valid and positive.
 pub(super) fn duration(text: &str) -> Option<std::time::Duration> {
-    text.parse::<jiff::SignedDuration>().ok().filter(jiff::SignedDuration::is_positive)?.try_into().ok()
+    DurationSyntax::Skein.parse(text).filter(|duration| !duration.is_zero())
 }

@@ -4,7 +4,7 @@ use std::time::Duration;
 
 use serde_json::Value;
 
-use skein_object::custom;
+use skein_base::duration::DurationSyntax;
 use skein_state::store::Entry;
 
 /// The longest accepted duration, ten years. Adding it to a time cannot overflow.
@@ -46,31 +46,9 @@ pub fn mentions(entry: &Entry, text: &str) -> bool {
     entry.mentions(text)
 }
 
-/// Parses a Go duration that may start with whole days: `0`, `90s`, `1.5h`, `3d`, `1d12h`. Refuses signs, spaces, and
-/// more than ten years.
+/// Parses a duration in [`DurationSyntax::Skein`], such as `90s` or `1d12h`, of at most ten years.
 pub fn parse_duration(text: &str) -> Option<Duration> {
-    if text == "0" {
-        return Some(Duration::ZERO);
-    }
-    // The parser of the schema format skips what it does not understand and wraps around, so it gets only checked terms.
-    let is_number = |c: char| c.is_ascii_digit() || c == '.';
-    let (mut total, mut rest) = (None, text);
-    while !rest.is_empty() {
-        let digits = rest.find(|c| !is_number(c))?;
-        let end = rest[digits..].find(is_number).map_or(rest.len(), |unit| digits + unit);
-        let limit = match &rest[digits..end] {
-            "d" if !rest[..digits].contains('.') => 1e4,
-            "h" => 1e6,
-            "m" => 1e8,
-            "s" | "ms" | "us" | "µs" | "ns" => 1e9,
-            _ => return None,
-        };
-        rest[..digits].parse::<f64>().ok().filter(|amount| *amount <= limit)?;
-        let term = Duration::from_nanos(custom::parse_duration(&rest[..end])?.try_into().ok()?);
-        total = Some(term.checked_add(total.unwrap_or_default())?);
-        rest = &rest[end..];
-    }
-    total.filter(|total| *total <= MAX_DURATION)
+    DurationSyntax::Skein.parse(text).filter(|duration| *duration <= MAX_DURATION)
 }
 
 #[cfg(test)]
@@ -78,11 +56,14 @@ mod tests {
     use super::*;
 
     #[test]
-    fn durations_are_go_durations_with_days() {
+    fn durations_are_between_zero_and_ten_years() {
         for (text, seconds) in [("0", 0), ("0s", 0), ("90s", 90), ("1.5h", 5400), ("3d", 259_200), ("1d12h", 129_600)] {
             assert_eq!(parse_duration(text), Some(Duration::from_secs(seconds)), "{text}");
         }
-        for text in ["", "5", "d", "-5m", "+5m", "5 m", "5m ", "1.5d", "1..5h", "3 days", "1h30", "3651d", "213504d"] {
+        for (text, seconds) in [("+5m", 300), ("5 m", 300), ("5m ", 300), ("1.5d", 129_600), ("3 days", 259_200)] {
+            assert_eq!(parse_duration(text), Some(Duration::from_secs(seconds)), "{text}");
+        }
+        for text in ["", "5", "d", "-5m", "1..5h", "1h30", "3651d", "213504d"] {
             assert_eq!(parse_duration(text), None, "{text}");
         }
     }

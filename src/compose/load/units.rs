@@ -2,31 +2,13 @@
 
 use std::time::Duration;
 
+use skein_base::duration::DurationSyntax;
+
 const SECOND: u128 = 1_000_000_000;
 
 /// Parses a duration such as `1m30s`, `1.5h` or `2d`.
 pub fn duration(text: &str) -> Option<Duration> {
-    let is_numeric = |c: char| c.is_ascii_digit() || c == '.';
-    let mut rest = text.strip_prefix('+').unwrap_or(text);
-    let mut nanos = 0;
-    while !rest.is_empty() && text != "0" {
-        let (number, tail) = rest.split_at(rest.find(|c| !is_numeric(c))?);
-        let (unit, tail) = tail.split_at(tail.find(is_numeric).unwrap_or(tail.len()));
-        let unit = match unit {
-            "ns" => 1,
-            "us" | "µs" | "μs" => 1_000,
-            "ms" => 1_000_000,
-            "s" => SECOND,
-            "m" => 60 * SECOND,
-            "h" => 3_600 * SECOND,
-            "d" => 86_400 * SECOND,
-            "w" => 604_800 * SECOND,
-            _ => return None,
-        };
-        nanos = i64::try_from(scaled(number, unit)?).ok()?.checked_add(nanos)?;
-        rest = tail;
-    }
-    (!text.is_empty()).then(|| Duration::from_nanos(nanos.unsigned_abs()))
+    DurationSyntax::Compose.parse(text).filter(|_| !text.starts_with('-'))
 }
 
 /// Writes a duration as Go does: `1m30s`, `1h0m0s`, `1.5ms`.

@@ -3,32 +3,14 @@
 use jiff::tz::{Offset, TimeZone};
 use jiff::{Timestamp, Zoned};
 
-/// Duration units and their lengths in nanoseconds. A name precedes any name that is a prefix of it.
-const UNITS: &[(&str, f64)] =
-    &[("ns", 1.0), ("us", 1e3), ("µs", 1e3), ("μs", 1e3), ("ms", 1e6), ("s", 1e9), ("m", 60e9), ("h", 3_600e9)];
+use skein_base::duration::DurationSyntax;
+
+/// The length from which a duration is refused. Validation depends on it, so it stays as in released builds.
+const NANOS_LIMIT: u64 = 9_200_000_000_000_000_000;
 
 /// Parses a Go duration such as `1h30m` into nanoseconds.
 pub fn parse_duration(text: &str) -> Option<i64> {
-    let (sign, mut rest) = match text.strip_prefix(['-', '+']) {
-        Some(rest) => (if text.starts_with('-') { -1.0 } else { 1.0 }, rest),
-        None => (1.0, text),
-    };
-    if rest == "0" {
-        return Some(0);
-    }
-    if rest.is_empty() {
-        return None;
-    }
-    let mut total = 0.0;
-    while !rest.is_empty() {
-        let digits = rest.find(|c: char| !c.is_ascii_digit() && c != '.')?;
-        let (number, after) = rest.split_at(digits);
-        let (unit, nanos) = UNITS.iter().find(|(unit, _)| after.starts_with(unit))?;
-        total += number.parse::<f64>().ok()? * nanos;
-        rest = &after[unit.len()..];
-    }
-    #[allow(clippy::cast_possible_truncation, reason = "the range is checked first")]
-    (total < 9.2e18).then(|| (sign * total).round() as i64)
+    i64::try_from(DurationSyntax::Go.signed(text)?.as_nanos()).ok().filter(|nanos| nanos.unsigned_abs() < NANOS_LIMIT)
 }
 
 /// Returns the error that Go's `time.ParseDuration` gives for the invalid duration `text`.
@@ -41,7 +23,7 @@ pub fn duration_error(text: &str) -> String {
         if unit.is_empty() {
             return format!("missing unit in duration {text:?}");
         }
-        if !UNITS.iter().any(|(known, _)| *known == unit) {
+        if DurationSyntax::Go.unit(unit).is_none() {
             return format!("unknown unit {unit:?} in duration {text:?}");
         }
         rest = &after[unit.len()..];

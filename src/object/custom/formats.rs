@@ -7,6 +7,8 @@ use base64::Engine as _;
 use regex::Regex;
 use serde_json::Number;
 
+use skein_base::duration::DurationSyntax;
+
 use crate::go_base64::STANDARD;
 use crate::go_regex;
 use crate::validation::names;
@@ -131,8 +133,8 @@ const UNITS: [(&[&str], &str, i64); 8] = [
 /// Parses the format `duration` to nanoseconds: a Go duration such as `-1.5h`, or else any text with amounts such as
 /// `1d` or `22 weeks`, whose sum it is.
 pub fn parse_duration(text: &str) -> Option<i64> {
-    if let Some(nanos) = go_duration(text) {
-        return Some(nanos);
+    if let Some(duration) = DurationSyntax::Go.signed(text) {
+        return duration.as_nanos().try_into().ok();
     }
     let (mut sum, mut rest) = (None, text);
     while let Some(start) = rest.find(|c: char| c.is_ascii_digit()) {
@@ -151,24 +153,6 @@ pub fn parse_duration(text: &str) -> Option<i64> {
 
 fn split_while(text: &str, keep: impl Fn(char) -> bool) -> (&str, &str) {
     text.split_at(text.find(|c| !keep(c)).unwrap_or(text.len()))
-}
-
-#[allow(clippy::cast_possible_truncation, clippy::cast_precision_loss, reason = "a fraction is rounded, as in Go")]
-fn go_duration(text: &str) -> Option<i64> {
-    let mut rest = Some(text.strip_prefix(['+', '-']).unwrap_or(text)).filter(|rest| !rest.is_empty())?;
-    if rest == "0" {
-        return Some(0);
-    }
-    let (mut sum, is_number) = (0_i64, |c: char| c.is_ascii_digit() || c == '.');
-    while !rest.is_empty() {
-        let (amount, after) = split_while(rest, is_number);
-        let (unit, after) = split_while(after, |c| !is_number(c));
-        let (_, _, nanos) = UNITS[..6].iter().find(|(short, ..)| unit != "hr" && short.contains(&unit))?;
-        let whole = amount.parse::<i64>().ok().map(|amount| amount.checked_mul(*nanos));
-        sum = sum.checked_add(whole.unwrap_or(Some((amount.parse::<f64>().ok()? * *nanos as f64) as i64))?)?;
-        rest = after;
-    }
-    Some(if text.starts_with('-') { -sum } else { sum })
 }
 
 /// Parses an IP address. As upstream, the parts of an IPv4 address may have leading zeros.

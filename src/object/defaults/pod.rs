@@ -104,7 +104,8 @@ fn container(container: &mut Members) {
     }
 }
 
-/// Returns `Always` for a valid image reference tagged `latest` or with neither tag nor digest, and otherwise `IfNotPresent`.
+/// Returns `Always` for a valid image reference tagged `latest` or with neither tag nor digest, and otherwise
+/// `IfNotPresent`.
 ///
 /// Merge repair runs this, so "valid" must stay what it is in released builds, which is not [`Reference::is_valid`].
 fn pull_policy(image: &str) -> &'static str {

@@ -64,7 +64,7 @@ impl Writers {
     pub fn of(reader: &Reader, node: &str) -> Self {
         let mut writers = Self::default();
         for pod in reader.pods_on(node) {
-            let has_ended = matches!(pod.phase.as_deref(), Some("Succeeded" | "Failed"));
+            let has_ended = pod.is_finished();
             let address = pod.typed().and_then(|pod: PodAddress| pod.status.pod_ip).filter(|_| !has_ended);
             let Some(address) = address else { continue };
             writers.addresses.insert(address);

@@ -107,7 +107,7 @@ pub async fn why(api: &Api, user: &User, params: &Params) -> Result<Response<Bod
 pub async fn rollback(api: &Api, user: &User, params: &Params) -> Result<Response<Body>, Status> {
     let key = api.resolve(params.text("object").unwrap_or_default(), params.text("namespace").unwrap_or("default"));
     let key = key.map_err(|error| Status::bad_request(error.to_string()))?;
-    if !skein_updates::rollback::is_workload(key.kind) {
+    if !skein_object::typed::has_rollouts(key.kind) {
         return Err(Status::bad_request(format!("{key} is not a Deployment, a StatefulSet or a DaemonSet")));
     }
     let action = params.text("action").unwrap_or_default().to_owned();

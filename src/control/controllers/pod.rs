@@ -18,7 +18,7 @@ pub const ERROR_CREATING: &str = "Error creating: ";
 
 /// Returns whether the pod's phase is Succeeded or Failed.
 pub fn finished(entry: &Entry) -> bool {
-    matches!(entry.phase.as_deref(), Some("Succeeded" | "Failed"))
+    entry.is_finished()
 }
 
 /// Returns whether the pod counts as a replica: neither finished nor terminating.

@@ -134,7 +134,7 @@ impl View {
         if *kind == kinds::NODE {
             self.stale.0.insert(event.key().name.clone());
         } else if *kind == kinds::POD {
-            let waits = event.new.as_ref().filter(|new| new.node.is_none() && !new.terminating && !is_finished(new));
+            let waits = event.new.as_ref().filter(|new| new.node.is_none() && !new.terminating && !new.is_finished());
             if let Some(old) = event.old.as_ref().filter(|old| waits.is_none_or(|new| new.uid != old.uid)) {
                 self.nominated.remove(&old.uid);
             }
@@ -209,7 +209,7 @@ impl View {
     }
 
     fn refresh_pod(&mut self, uid: Uid) {
-        let entry = self.cluster.by_uid_of(&kinds::POD, uid).filter(|entry| !is_finished(entry));
+        let entry = self.cluster.by_uid_of(&kinds::POD, uid).filter(|entry| !entry.is_finished());
         let node = entry.and_then(|entry| entry.node.clone()).filter(|node| self.nodes.contains_key(node));
         let now = entry.zip(node).and_then(|(entry, node)| Some((node, PodInfo::of(entry)?)));
         if self.placements.get(&uid) == now.as_ref() {
@@ -389,7 +389,7 @@ impl View {
 
     fn placed<'a>(&self, entry: &'a Entry) -> Option<(&NodeView, &'a Entry)> {
         let node = self.nodes.get(entry.node.as_ref()?)?;
-        Some((node, entry)).filter(|_| !is_finished(entry) && !self.removed.contains(&entry.uid))
+        Some((node, entry)).filter(|_| !entry.is_finished() && !self.removed.contains(&entry.uid))
     }
 
     /// Returns the node, namespace and terms of each pod whose anti-affinity may match `labels`.
@@ -418,11 +418,6 @@ impl View {
     pub(super) fn namespace_labels(&self, namespace: &str) -> Option<&BTreeMap<String, String>> {
         self.cluster.get(&Key::cluster(&kinds::NAMESPACE, namespace)).map(|entry| &*entry.labels)
     }
-}
-
-/// Returns whether a pod has finished and no longer uses resources.
-fn is_finished(pod: &Entry) -> bool {
-    matches!(pod.phase.as_deref(), Some("Succeeded" | "Failed"))
 }
 
 impl NodeView {

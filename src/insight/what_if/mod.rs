@@ -27,7 +27,6 @@ use quorum::Quorum;
 use report::Reporter;
 use simulation::Simulation;
 
-pub use pod::is_finished;
 pub use prediction::{ObjectAction, ObjectChange, PodAction, PodChange, Prediction, Verdict};
 pub use sandbox::Sandbox;
 pub use scenario::{MAX_NEW_PODS, MAX_OBJECTS, Scenario, ScenarioError};

@@ -6,11 +6,6 @@ use skein_object::typed::{Node, Pod};
 use skein_object::{Key, kinds};
 use skein_state::store::{Entry, Snapshot, UNREACHABLE};
 
-/// Returns whether a pod has terminated.
-pub fn is_finished(pod: &Entry) -> bool {
-    pod.is_finished()
-}
-
 /// Returns whether a pod runs or is going to.
 pub fn is_active(pod: &Entry) -> bool {
     !pod.terminating && !pod.is_finished()

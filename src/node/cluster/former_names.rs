@@ -56,8 +56,7 @@ fn inheritance(view: &Snapshot, name: &str) -> Option<String> {
 fn is_harmless_pod(view: &Snapshot, entry: &Entry) -> bool {
     let owner = entry.controller.and_then(|uid| view.by_uid(uid)).map(|owner| owner.key.kind);
     *entry.key.kind == kinds::POD
-        && (matches!(entry.phase.as_deref(), Some("Succeeded" | "Failed"))
-            || owner.is_some_and(|kind| *kind == kinds::DAEMON_SET || *kind == kinds::NODE))
+        && (entry.is_finished() || owner.is_some_and(|kind| *kind == kinds::DAEMON_SET || *kind == kinds::NODE))
 }
 
 fn refers_to(entry: &Entry, name: &str) -> bool {

@@ -93,7 +93,7 @@ impl Needs {
 }
 
 fn unfinished<'a>(view: &'a Snapshot, worker: &'a str) -> impl Iterator<Item = &'a Entry> {
-    view.on_node(worker).map(|pod| &**pod).filter(|pod| !matches!(pod.phase.as_deref(), Some("Succeeded" | "Failed")))
+    view.on_node(worker).map(|pod| &**pod).filter(|pod| !pod.is_finished())
 }
 
 /// Returns the revision on which a pod's Secrets depend. The volume of a pod's claim can reference Secrets too.

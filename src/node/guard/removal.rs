@@ -222,8 +222,7 @@ fn volumes_on(view: &Snapshot, node: &str) -> Vec<String> {
 fn check_drained(view: &Snapshot, node: &str) -> Result<(), String> {
     let is_ignorable = |pod: &Entry| {
         let owner = pod.controller.and_then(|uid| view.by_uid(uid)).map(|owner| owner.key.kind);
-        matches!(pod.phase.as_deref(), Some("Succeeded" | "Failed"))
-            || owner.is_some_and(|kind| *kind == kinds::DAEMON_SET || *kind == kinds::NODE)
+        pod.is_finished() || owner.is_some_and(|kind| *kind == kinds::DAEMON_SET || *kind == kinds::NODE)
     };
     if let Some(pod) = view.on_node(node).find(|pod| !is_ignorable(pod)) {
         return Err(format!("node {node} still has {}: kubectl drain {node} --ignore-daemonsets", pod.key));

@@ -256,7 +256,7 @@ fn is_pending(pod: &Entry) -> bool {
 }
 
 fn finished(pod: &Entry) -> bool {
-    matches!(pod.phase.as_deref(), Some("Succeeded" | "Failed"))
+    pod.is_finished()
 }
 
 /// Returns whether `event` may make a pod schedulable: a node was added or changed, a pod went away, or a claim was

@@ -157,7 +157,7 @@ impl Builder<'_> {
     fn endpoint(&mut self, entry: &Entry) -> Option<(Rank, Ipv4Addr)> {
         let PartialStatus { pod, host, conditions } = entry.typed::<PartialPod>()?.status;
         let node = self.reader.get(&kinds::NODE, "", entry.node.as_ref()?)?;
-        let has_ended = matches!(entry.phase.as_deref(), Some("Succeeded" | "Failed"));
+        let has_ended = entry.is_finished();
         let rank = match items(&conditions).find(|condition| condition["type"] == "Ready") {
             _ if entry.terminating => Rank::Terminating,
             Some(ready) if ready["status"] == "True" => Rank::Ready,

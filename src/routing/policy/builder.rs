@@ -90,7 +90,7 @@ impl<'a> Peer<'a> {
             host: Option<Ipv4Addr>,
         }
         let Status { pod, host } = entry.typed::<PartialPod>()?.status;
-        let ended = matches!(entry.phase.as_deref(), Some("Succeeded" | "Failed"));
+        let ended = entry.is_finished();
         (!ended && host != Some(pod)).then_some(Self { address: pod, entry: Some(entry) })
     }
 

@@ -30,7 +30,7 @@ pub fn taken_port(view: &Snapshot, key: &Key, new: &Value, old: &Value) -> Optio
     let tool = new["metadata"]["labels"][MANAGED_BY].as_str();
     let counts = |entry: &Entry| {
         let is_own = entry.key.namespace == key.namespace && entry.labels.get(MANAGED_BY).map(String::as_str) == tool;
-        !is_own && !entry.terminating && !matches!(entry.phase.as_deref(), Some("Succeeded" | "Failed"))
+        !is_own && !entry.terminating && !entry.is_finished()
     };
     let services =
         view.list(&kinds::SERVICE, None).filter(|it| mentions(it, "LoadBalancer") || mentions(it, "nodePort"));

@@ -154,7 +154,7 @@ impl Claim {
     pub fn users<'a>(&'a self, view: &'a Snapshot) -> impl Iterator<Item = (&'a Arc<Entry>, &'a str)> {
         let Key { namespace, name, .. } = &self.entry.key;
         let pods = view.tied(&kinds::POD, Some(namespace), name);
-        let pods = pods.filter(|pod| !matches!(pod.phase.as_deref(), Some("Succeeded" | "Failed")));
+        let pods = pods.filter(|pod| !pod.is_finished());
         pods.filter_map(|pod| Some((pod, pod.node.as_deref()?)))
     }
 

@@ -15,8 +15,6 @@ use serde_json::Value;
 use skein_object::typed::{Condition, Workload};
 use skein_state::store::{Entry, Snapshot};
 
-pub use skein_object::typed::has_rollouts as is_workload;
-
 pub use crate::views::{is_staged, template_of};
 pub use history::{History, Revision, pods, version, workload_of};
 pub use manual::{Manual, manual};

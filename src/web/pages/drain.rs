@@ -10,7 +10,6 @@ use tokio::time::{Instant, sleep};
 
 use skein_insight::Scope;
 use skein_insight::text::{self, items, string};
-use skein_insight::what_if::is_finished;
 use skein_object::kinds::{PERSISTENT_VOLUME, PERSISTENT_VOLUME_CLAIM, POD, POD_DISRUPTION_BUDGET};
 use skein_object::{Key, Selector};
 use skein_state::storage::{PRIMARY, replicas};
@@ -50,7 +49,7 @@ fn treatment(entry: &Entry) -> Treatment {
             Treatment::Stays("It is a static pod.")
         }
         _ if entry.terminating => Treatment::Leaving,
-        _ if is_finished(entry) => Treatment::Evict,
+        _ if entry.is_finished() => Treatment::Evict,
         Some(owner) if owner["kind"] == "DaemonSet" => Treatment::Stays("It belongs to a DaemonSet."),
         None => Treatment::NeedsConsent("No controller would create it again."),
         _ if items(&pod["spec"]["volumes"]).iter().any(|volume| volume["emptyDir"].is_object()) => {
@@ -105,7 +104,7 @@ fn outlook(scope: &Scope<'_>, pod: &Entry) -> (Badge, String) {
         (_, _, Some(claim)) => {
             (Badge::new(Tone::Warn, "Stops"), format!("Volume {claim} has no replica, so the pod waits for this node."))
         }
-        _ if is_finished(pod) => (Badge::new(Tone::Idle, "Removed"), "It has finished.".into()),
+        _ if pod.is_finished() => (Badge::new(Tone::Idle, "Removed"), "It has finished.".into()),
         _ => (Badge::new(Tone::Ok, "Moves"), "Its controller replaces it on another node, if one fits.".into()),
     }
 }

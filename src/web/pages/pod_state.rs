@@ -4,7 +4,6 @@ use std::sync::Arc;
 
 use serde::Deserialize;
 
-use skein_insight::what_if::is_finished;
 use skein_state::store::Entry;
 
 use super::parts::{Badge, Tone};
@@ -112,7 +111,7 @@ impl PodState {
             entry: entry.clone(),
             badge: pod.status.badge(entry),
             restarts: pod.status.containers().map(|container| container.restart_count).fold(0, u64::saturating_add),
-            requests: if is_finished(entry) { Amounts::default() } else { pod.spec.requests() },
+            requests: if entry.is_finished() { Amounts::default() } else { pod.spec.requests() },
             created: pod.metadata.creation_timestamp.unwrap_or_default(),
         }
     }

@@ -51,7 +51,7 @@ pub fn next(view: &Snapshot, volume: &Volume, claim: Option<&Claim>) -> Plan {
 fn unmounting_nodes<'a>(view: &'a Snapshot, claim: &'a Claim) -> impl Iterator<Item = &'a str> {
     let key = &claim.entry.key;
     let pods = view.tied(&kinds::POD, Some(&key.namespace), &key.name);
-    let mounted = pods.filter(|pod| matches!(pod.phase.as_deref(), Some("Succeeded" | "Failed"))).filter(|pod| {
+    let mounted = pods.filter(|pod| pod.is_finished()).filter(|pod| {
         let pod = pod.value();
         items(&pod["status"]["conditions"]).any(|c| c["type"] == "PodReadyToStartContainers" && c["status"] == "True")
     });

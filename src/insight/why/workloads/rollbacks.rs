@@ -23,7 +23,7 @@ const MAX_LOG_LINES: usize = 10;
 /// Explains a workload's update. Empty for a workload that has not opted in.
 pub fn explain(scope: &Scope<'_>, entry: &Entry) -> Vec<Finding> {
     let (key, name) = (&entry.key, text::name(&entry.key));
-    if !rollback::is_workload(key.kind) {
+    if !skein_object::typed::has_rollouts(key.kind) {
         return Vec::new();
     }
     let mut findings = Vec::new();

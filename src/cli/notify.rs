@@ -41,7 +41,7 @@ struct Settings {
     #[arg(env = "SKEIN_NOTIFY_URL", hide_env_values = true)]
     url: String,
     /// The shape of the messages [default: guessed from the URL, else json]
-    #[arg(long, value_parser = ["ntfy", "slack", "json"])]
+    #[arg(long, value_parser = ["ntfy", "slack", "discord", "json"])]
     format: Option<String>,
     /// The time that a problem must last before it is announced [default: 2m]
     #[arg(long, value_name = "DURATION")]

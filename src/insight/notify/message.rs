@@ -11,6 +11,8 @@ use super::webhook::Format;
 /// Maximum bytes of a message's text. Discord refuses more than 2,000 characters, and ntfy makes a file of more than
 /// 4,096 bytes.
 const MAX_TEXT_BYTES: usize = 1_800;
+/// Discord's limit, which a long node name could still exceed.
+const MAX_DISCORD_CHARS: usize = 2_000;
 /// Maximum bytes of the lines about one problem.
 const MAX_ENTRY_BYTES: usize = 600;
 /// Maximum bytes of the log lines of one problem.
@@ -64,10 +66,18 @@ impl Message {
                 };
             }
             Format::Slack => json!({"text": format!("{title}\n{}", self.text(node, for_slack)), "mrkdwn": false}),
-            Format::Json => json!({
-                "status": if is_firing { "firing" } else { "resolved" }, "title": title, "text": self.text(node, printable),
-                "sender": node, "firing": self.firing, "resolved": self.resolved,
-            }),
+            Format::Discord => {
+                let content = format!("{title}\n{}", self.text(node, for_discord));
+                let content: String = content.chars().take(MAX_DISCORD_CHARS).collect();
+                json!({"content": content, "allowed_mentions": {"parse": []}})
+            }
+            Format::Json => {
+                let text = self.text(node, printable);
+                json!({
+                    "status": if is_firing { "firing" } else { "resolved" }, "title": title, "text": text,
+                    "message": text, "sender": node, "firing": self.firing, "resolved": self.resolved,
+                })
+            }
         };
         Payload { headers: vec![("Content-Type", "application/json".into())], body: document.to_string() }
     }
@@ -126,6 +136,11 @@ fn for_slack(text: &str) -> String {
     printable(text).replace('&', "&amp;").replace('<', "&lt;").replace('>', "&gt;").replace('@', "@\u{200b}")
 }
 
+/// Breaks the Markdown links that hide their target.
+fn for_discord(text: &str) -> String {
+    printable(text).replace("](", "]\u{200b}(")
+}
+
 #[cfg(test)]
 mod tests {
     use serde_json::Value;
@@ -150,6 +165,14 @@ mod tests {
         let ntfy = message.payload(Format::Ntfy, "n1");
         assert_eq!(ntfy.headers[1], ("Title", "Skein: 1 problem".to_owned()));
         assert_eq!(ntfy.body, "<!channel> @all\\r\\nTitle: x\nTry: ls\n(sent by n1)");
+    }
+
+    #[test]
+    fn gotify_and_discord_find_their_fields() {
+        let body = |format| serde_json::from_str::<Value>(&firing("@all", 1).payload(format, "n1").body).unwrap();
+        assert_eq!(body(Format::Json)["message"], "@all\nTry: ls\n(sent by n1)");
+        let content = "Skein: 1 problem\n@all\nTry: ls\n(sent by n1)";
+        assert_eq!(body(Format::Discord), json!({"content": content, "allowed_mentions": {"parse": []}}));
     }
 
     #[test]

@@ -7,10 +7,22 @@ use base64::engine::general_purpose::STANDARD;
 use serde_json::Value;
 use url::Url;
 
+use crate::text::printable;
+
 /// The time that a problem lasts before it is announced, unless the Secret says otherwise.
 const DEFAULT_DELAY: Duration = Duration::from_secs(120);
 /// The longest delay that can be set.
 const MAX_DELAY: Duration = Duration::from_secs(7 * 86_400);
+/// The limit for the reason that a server gives for a refusal.
+const MAX_REASON_CHARS: usize = 200;
+
+skein_object::views! {
+    /// The body of a refusal by Gotify or Discord.
+    struct Refusal {
+        "errorDescription" => description: Option<&'a str>,
+        "message" => message: Option<&'a str>,
+    }
+}
 
 /// The shape of a webhook's requests.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -19,7 +31,9 @@ pub enum Format {
     Ntfy,
     /// The `text` of Slack's incoming webhooks, which Mattermost, Rocket.Chat and Discord accept too.
     Slack,
-    /// The findings as JSON.
+    /// The `content` of Discord's webhooks.
+    Discord,
+    /// The findings as JSON, with the `title` and `message` that Gotify reads.
     Json,
 }
 
@@ -45,7 +59,7 @@ pub enum BadWebhook {
     #[error("url: expected an http:// or https:// URL")]
     Url,
     /// The format is unknown.
-    #[error("format {0:?}: expected ntfy, slack or json")]
+    #[error("format {0:?}: expected ntfy, slack, discord or json")]
     Format(String),
     /// The delay is malformed or too long.
     #[error("after {0:?}: expected a duration of at most 168h, such as 30s or 5m")]
@@ -79,6 +93,22 @@ impl Webhook {
     pub fn origin(&self) -> String {
         self.url.origin().ascii_serialization()
     }
+
+    /// Returns the reason in the body of a refusal, without what it may repeat of the URL and the token.
+    pub fn reason(&self, body: &[u8]) -> Option<String> {
+        let body: Value = serde_json::from_slice(body).ok()?;
+        let mut reason = Refusal::of(&body).description().or(Refusal::of(&body).message())?.to_owned();
+        let (url, authorization) = (&self.url, self.authorization.as_deref().unwrap_or_default());
+        let parts = [url.username(), url.password().unwrap_or_default(), url.path(), url.query().unwrap_or_default()];
+        let words = parts.into_iter().flat_map(|part| part.split(['/', '&', '='])).chain(authorization.split(' '));
+        // Gotify's path is `/message`, which is also the field that it complains about.
+        let secrets = words.filter(|word| !["", "message", "token"].contains(word));
+        for secret in secrets {
+            let decoded = percent_encoding::percent_decode_str(secret).decode_utf8_lossy();
+            reason = reason.replace(secret, "***").replace(&*decoded, "***");
+        }
+        Some(printable(&reason).chars().take(MAX_REASON_CHARS).collect())
+    }
 }
 
 impl Format {
@@ -87,21 +117,28 @@ impl Format {
         match self {
             Self::Ntfy => "ntfy",
             Self::Slack => "slack",
+            Self::Discord => "discord",
             Self::Json => "json",
         }
     }
 
     fn parse(name: String) -> Result<Self, BadWebhook> {
-        [Self::Ntfy, Self::Slack, Self::Json].into_iter().find(|it| it.name() == name).ok_or(BadWebhook::Format(name))
+        let all = [Self::Ntfy, Self::Slack, Self::Discord, Self::Json];
+        all.into_iter().find(|it| it.name() == name).ok_or(BadWebhook::Format(name))
     }
 
     fn guess(url: &Url) -> Self {
         match url.host_str().unwrap_or_default() {
             host if host.split('.').any(|label| label == "ntfy") => Self::Ntfy,
             host if host == "hooks.slack.com" || url.path().ends_with("/slack") => Self::Slack,
+            host if ["discord.com", "discordapp.com"].iter().any(|it| is_within(host, it)) => Self::Discord,
             _ => Self::Json,
         }
     }
+}
+
+fn is_within(host: &str, domain: &str) -> bool {
+    host.strip_suffix(domain).is_some_and(|rest| rest.is_empty() || rest.ends_with('.'))
 }
 
 fn delay(text: String) -> Result<Duration, BadWebhook> {
@@ -134,6 +171,21 @@ mod tests {
         assert_eq!(webhook.origin(), "https://ntfy.example.com");
         let webhook = read(&[("url", "https://hooks.slack.com/services/a")]).unwrap();
         assert_eq!((webhook.format, webhook.delay, webhook.authorization), (Format::Slack, DEFAULT_DELAY, None));
+    }
+
+    #[test]
+    fn discord_is_recognised_by_its_host() {
+        let format = |url| read(&[("url", url)]).unwrap().format;
+        assert_eq!(format("https://discord.com/api/webhooks/1/a"), Format::Discord);
+        assert_eq!(format("https://discord.com/api/webhooks/1/a/slack"), Format::Slack);
+        assert_eq!(format("https://notdiscord.com/a"), Format::Json);
+    }
+
+    #[test]
+    fn a_reason_is_quoted_without_credentials() {
+        let webhook = read(&[("url", "https://gotify.example/message?token=hunter2")]).unwrap();
+        let reason = webhook.reason(br#"{"errorDescription": "no message for hunter2"}"#);
+        assert_eq!((reason.as_deref(), webhook.reason(b"hunter2")), (Some("no message for ***"), None));
     }
 
     #[test]

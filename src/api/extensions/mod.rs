@@ -3,7 +3,6 @@
 pub mod adapters;
 pub mod aggregator;
 pub mod builtin_objects;
-pub mod bundle_verifier;
 pub mod conversion;
 pub mod conversion_webhook;
 pub mod crds;

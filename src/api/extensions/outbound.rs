@@ -1,53 +1,73 @@
 //! HTTPS client for single requests to webhooks and extension servers.
 
 use std::sync::{Arc, LazyLock};
+use std::time::Duration;
 
-use axum::http::{Request, StatusCode};
+use axum::http::header::{ACCEPT, CONTENT_TYPE, HOST};
+use axum::http::{Request, Response, StatusCode};
 use bytes::Bytes;
-use http_body_util::{BodyExt as _, Full, Limited};
-use hyper_util::rt::TokioIo;
-use rustls::client::WebPkiServerVerifier;
-use rustls::crypto::ring::default_provider;
-use rustls::pki_types::pem::PemObject as _;
-use rustls::pki_types::{CertificateDer, ServerName};
-use rustls::{ClientConfig, RootCertStore};
+use rustls::ClientConfig;
+use rustls::pki_types::ServerName;
 use tokio_rustls::TlsConnector;
-use tokio_util::task::AbortOnDropHandle;
 
+use skein_http::{Client, Error, tls};
 use skein_io::Stream;
 
-use crate::extensions::bundle_verifier::BundleVerifier;
 use crate::serving::body::MAX_BODY;
 
-/// The host's root certificates, loaded on first use.
-static SYSTEM_ROOTS: LazyLock<Arc<RootCertStore>> = LazyLock::new(|| {
-    let mut roots = RootCertStore::empty();
-    roots.add_parsable_certificates(rustls_native_certs::load_native_certs().certs);
-    Arc::new(roots)
-});
+/// The settings that trust the host's root certificates, loaded on first use.
+static HOST_TRUST: LazyLock<ClientConfig> = LazyLock::new(|| tls::trusting(tls::host_certificates()));
 
-/// Performs a TLS handshake, verifying `host` against the PEM certificates in `ca_bundle`, or against the host's roots
-/// if it is empty.
-pub async fn verified(stream: Stream, host: &str, ca_bundle: &[u8]) -> Result<Stream, String> {
-    handshake(stream, host, client_config(ca_bundle)?).await
+/// Posts JSON to a webhook and returns the body of a successful response. The caller limits the time.
+///
+/// `service` is the connection to a webhook in the cluster. `host` is verified as by [`client_config`].
+pub async fn post(
+    service: Option<Stream>,
+    (host, port): (&str, u16),
+    path: &str,
+    ca_bundle: &[u8],
+    body: String,
+) -> Result<Vec<u8>, String> {
+    let (config, authority) = (client_config(ca_bundle)?, format!("{host}:{port}"));
+    let request = Request::post(if service.is_some() { path.to_owned() } else { format!("https://{authority}{path}") })
+        .header(CONTENT_TYPE, "application/json")
+        .header(ACCEPT, "application/json")
+        .header(HOST, &authority)
+        .body(body.into())
+        .map_err(|e| e.to_string())?;
+    if let Some(stream) = service {
+        return successful(send(handshake(stream, host, config).await?, request).await?);
+    }
+    match Client::new(MAX_BODY).with_tls(config).send(request, Duration::MAX).await {
+        Ok(response) => successful(status_and_body(response)),
+        Err(Error::Connect(error)) => Err(format!("dial tcp {authority}: connect: {error}")),
+        Err(error) => Err(describe(&error)),
+    }
+}
+
+/// Words an error as upstream does.
+pub fn describe(error: &Error) -> String {
+    match error {
+        Error::Tls(error) => format!("tls: failed to verify certificate: {error}"),
+        error => error.to_string(),
+    }
 }
 
 /// Performs a TLS handshake with `host`.
 pub async fn handshake(stream: Stream, host: &str, config: ClientConfig) -> Result<Stream, String> {
     let name = ServerName::try_from(host.trim_matches(['[', ']']).to_owned()).map_err(|e| e.to_string())?;
     let tls = TlsConnector::from(Arc::new(config));
-    Ok(Box::new(tls.connect(name, stream).await.map_err(|e| format!("tls: failed to verify certificate: {e}"))?))
+    Ok(Box::new(tls.connect(name, stream).await.map_err(|e| describe(&Error::Tls(e)))?))
 }
 
 /// Sends a request and returns the response's status and body.
-pub async fn send(stream: Stream, request: Request<Full<Bytes>>) -> Result<(StatusCode, Vec<u8>), String> {
-    let (mut sender, connection) =
-        hyper::client::conn::http1::handshake(TokioIo::new(stream)).await.map_err(|e| e.to_string())?;
-    let _connection = AbortOnDropHandle::new(tokio::spawn(connection));
-    let response = sender.send_request(request).await.map_err(|e| e.to_string())?;
-    let status = response.status();
-    let body = Limited::new(response.into_body(), MAX_BODY).collect().await.map_err(|e| e.to_string())?;
-    Ok((status, body.to_bytes().to_vec()))
+pub async fn send(stream: Stream, request: Request<Bytes>) -> Result<(StatusCode, Vec<u8>), String> {
+    skein_http::exchange(Box::new(stream), request, MAX_BODY).await.map(status_and_body).map_err(|e| e.to_string())
+}
+
+/// Drops a response's headers.
+pub fn status_and_body(response: Response<Bytes>) -> (StatusCode, Vec<u8>) {
+    (response.status(), response.into_body().into())
 }
 
 /// Returns the body of a successful response. Any other becomes an error with the start of its body.
@@ -61,21 +81,12 @@ pub fn successful((status, body): (StatusCode, Vec<u8>)) -> Result<Vec<u8>, Stri
 
 /// Builds a TLS client config that trusts `ca_bundle`, or the host's roots if it is empty.
 pub fn client_config(ca_bundle: &[u8]) -> Result<ClientConfig, String> {
-    let builder = ClientConfig::builder_with_provider(Arc::new(default_provider()));
-    let builder = builder.with_safe_default_protocol_versions().map_err(|e| e.to_string())?;
-    let builder = if ca_bundle.is_empty() {
-        builder.with_root_certificates(Arc::clone(&SYSTEM_ROOTS))
-    } else {
-        builder.dangerous().with_custom_certificate_verifier(Arc::new(bundle_verifier(ca_bundle)?))
-    };
-    Ok(builder.with_no_client_auth())
-}
-
-pub(crate) fn bundle_verifier(ca_bundle: &[u8]) -> Result<BundleVerifier, String> {
-    let bundle: Vec<_> = CertificateDer::pem_slice_iter(ca_bundle).map_while(Result::ok).collect();
-    let mut roots = RootCertStore::empty();
-    roots.add_parsable_certificates(bundle.iter().cloned());
-    let chains = WebPkiServerVerifier::builder_with_provider(Arc::new(roots), Arc::new(default_provider())).build();
-    let chains = chains.map_err(|_| "unable to load root certificates: unable to parse bytes as PEM block")?;
-    Ok(BundleVerifier { bundle, chains })
+    if ca_bundle.is_empty() {
+        return Ok(HOST_TRUST.clone());
+    }
+    let trusted = tls::certificates(ca_bundle);
+    if trusted.is_empty() {
+        return Err("unable to load root certificates: unable to parse bytes as PEM block".into());
+    }
+    Ok(tls::trusting(trusted))
 }

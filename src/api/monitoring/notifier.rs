@@ -4,20 +4,20 @@ use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use axum::body::Body;
-use axum::http::{Request, Response, header};
+use axum::http::{Request, Response};
 use serde_json::json;
-use tokio::net::TcpStream;
 use tokio::time::{sleep, timeout};
 use url::Position;
 
 use skein_auth::trust::{ADMINS, User};
 use skein_base::time::Mono;
+use skein_http::{Client, Error};
 use skein_insight::notify::{self, Message, Tracker, Webhook};
 use skein_insight::{Finding, ObjectRef, why};
-use skein_io::Stream;
 use skein_object::{Note, NoteType};
 use skein_state::store::{Change, Entry, Precondition};
 
+use crate::serving::body::MAX_BODY;
 use crate::serving::state::Api;
 use crate::serving::status::Status;
 use crate::{extensions::outbound, serving::respond};
@@ -139,30 +139,31 @@ fn admin() -> User {
     User { groups: vec![ADMINS.into()], ..User::anonymous() }
 }
 
-/// Posts a message. An error names only the URL's origin, and never quotes the response, which may repeat the URL.
+/// Posts a message. An error names only the URL's origin, since the rest is a credential.
 async fn deliver(webhook: &Webhook, message: &Message, node: &str) -> Result<(), String> {
-    let sent = timeout(SEND_TIMEOUT, post(webhook, message, node)).await;
-    let sent = sent.unwrap_or_else(|_| Err(format!("no response within {SEND_TIMEOUT:?}")));
-    sent.map_err(|why| format!("{}: {why}", webhook.origin()))
+    post(webhook, message, node).await.map_err(|why| format!("{}: {why}", webhook.origin()))
 }
 
 async fn post(webhook: &Webhook, message: &Message, node: &str) -> Result<(), String> {
     let (url, payload) = (&webhook.url, message.payload(webhook.format, node));
-    let host = url.host_str().unwrap_or_default().trim_matches(['[', ']']);
-    let stream = TcpStream::connect((host, url.port_or_known_default().unwrap_or_default())).await;
-    let mut stream: Stream = Box::new(stream.map_err(|error| error.to_string())?);
+    let mut http = Client::new(MAX_BODY);
     if url.scheme() == "https" {
-        stream = outbound::verified(stream, host, &webhook.ca).await?;
+        http = http.with_tls(outbound::client_config(&webhook.ca)?);
     }
-    let mut request = Request::post(&url[Position::BeforePath..Position::AfterQuery])
-        .header(header::HOST, &url[Position::BeforeHost..Position::AfterPort])
-        .header(header::USER_AGENT, concat!("skein/", env!("CARGO_PKG_VERSION")));
+    let mut request = Request::post(webhook.origin() + &url[Position::BeforePath..Position::AfterQuery]);
     for (name, value) in
         payload.headers.into_iter().chain(webhook.authorization.clone().map(|it| ("Authorization", it)))
     {
         request = request.header(name, value);
     }
-    let (status, _) =
-        outbound::send(stream, request.body(payload.body.into()).map_err(|error| error.to_string())?).await?;
-    if status.is_success() { Ok(()) } else { Err(format!("the server responded with {status}")) }
+    let request = request.body(payload.body.into()).map_err(|error| error.to_string())?;
+    match http.send(request, SEND_TIMEOUT).await {
+        Ok(response) if response.status().is_success() => Ok(()),
+        Ok(response) => {
+            let reason = webhook.reason(response.body()).map(|reason| format!(": {reason}")).unwrap_or_default();
+            Err(format!("the server responded with {}{reason}", response.status()))
+        }
+        Err(Error::TimedOut(limit)) => Err(format!("no response within {limit:?}")),
+        Err(error) => Err(outbound::describe(&error)),
+    }
 }

@@ -2,12 +2,9 @@
 
 use std::fmt::Display;
 
-use axum::http::header::{ACCEPT, CONTENT_TYPE, HOST};
-use axum::http::{Request, Uri};
+use axum::http::Uri;
 use serde_json::Value;
-use tokio::net::TcpStream;
 
-use skein_io::Stream;
 use skein_object::admission::{Hook, WebhookTarget};
 
 use crate::serving::state::Api;
@@ -58,26 +55,13 @@ fn target(hook: &Hook) -> Result<Target, String> {
 }
 
 async fn post(api: &Api, hook: &Hook, target: &Target, review: &Value) -> Result<Vec<u8>, String> {
-    let stream = outbound::verified(connect(api, hook, target).await?, &target.host, &hook.ca_bundle).await?;
-    let request = Request::post(&target.path)
-        .header(CONTENT_TYPE, "application/json")
-        .header(ACCEPT, "application/json")
-        .header(HOST, format!("{}:{}", target.host, target.port))
-        .body(review.to_string().into());
-    outbound::successful(outbound::send(stream, request.map_err(|e| e.to_string())?).await?)
-}
-
-async fn connect(api: &Api, hook: &Hook, target: &Target) -> Result<Stream, String> {
-    match &hook.target {
+    let service = match &hook.target {
         WebhookTarget::Service { namespace, name, port, .. } => {
-            outbound_service::connect(api, namespace, name, *port).await
+            Some(outbound_service::connect(api, namespace, name, *port).await?)
         }
-        WebhookTarget::Url(_) => {
-            let host = target.host.trim_matches(['[', ']']);
-            let stream = TcpStream::connect((host, target.port)).await;
-            Ok(Box::new(stream.map_err(|e| format!("dial tcp {}:{}: connect: {e}", target.host, target.port))?))
-        }
-    }
+        WebhookTarget::Url(_) => None,
+    };
+    outbound::post(service, (&target.host, target.port), &target.path, &hook.ca_bundle, review.to_string()).await
 }
 
 #[cfg(test)]

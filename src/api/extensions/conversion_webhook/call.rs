@@ -3,12 +3,10 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use axum::http::header::{ACCEPT, CONTENT_TYPE, HOST};
-use axum::http::{Request, Uri};
+use axum::http::Uri;
 use rand::TryRng as _;
 use rand::rngs::SysRng;
 use serde_json::Value;
-use tokio::net::TcpStream;
 
 use skein_base::ids::Uid;
 use skein_handle::Handle;
@@ -54,27 +52,22 @@ impl WebhookClient {
     async fn post(&self, url: &str, review: Review<'_>) -> Result<Vec<u8>, String> {
         let uri = url.parse::<Uri>().map_err(|e| e.to_string())?;
         let (host, port) = (uri.host().ok_or("the URL has no host")?, uri.port_u16().unwrap_or(HTTPS_PORT));
-        let stream = self.connect(&review.webhook.client["service"], host, port).await?;
-        let stream = outbound::verified(stream, host, &review.webhook.ca_bundle).await?;
-        let request = Request::post(uri.path_and_query().map_or("/", |path| path.as_str()))
-            .header(CONTENT_TYPE, "application/json")
-            .header(ACCEPT, "application/json")
-            .header(HOST, format!("{host}:{port}"))
-            .body(review.request().to_string().into());
-        outbound::successful(outbound::send(stream, request.map_err(|e| e.to_string())?).await?)
+        let service = self.connect(&review.webhook.client["service"], port).await?;
+        let path = uri.path_and_query().map_or("/", |path| path.as_str());
+        outbound::post(service, (host, port), path, &review.webhook.ca_bundle, review.request().to_string()).await
     }
 
-    async fn connect(&self, service: &Value, host: &str, port: u16) -> Result<Stream, String> {
+    /// Connects to the webhook's Service, if it has one.
+    async fn connect(&self, service: &Value, port: u16) -> Result<Option<Stream>, String> {
         let (Some(namespace), Some(name)) = (service["namespace"].as_str(), service["name"].as_str()) else {
-            let stream = TcpStream::connect((host.trim_matches(['[', ']']), port)).await;
-            return Ok(Box::new(stream.map_err(|e| format!("dial tcp {host}:{port}: connect: {e}"))?));
+            return Ok(None);
         };
         let backend = {
             let view = self.handle.snapshot();
             view.get(&Key::new(&SERVICE, namespace, name)).ok_or_else(|| format!("service {name:?} not found"))?;
             find(&view, &Key::new(&SERVICE, namespace, format!("{name}:{port}"))).map_err(|status| status.message)?
         };
-        backend.connect(&self.containers).await
+        backend.connect(&self.containers).await.map(Some)
     }
 }
 

@@ -1,19 +1,53 @@
-//! Verifies a server against a `caBundle` as Go does, for which the bundle may hold the server's own certificate.
+//! Verifies a server as Go and OpenSSL do, for which the trusted certificates may include the server's own.
 
 use std::sync::Arc;
 
 use rustls::client::danger::{HandshakeSignatureValid, ServerCertVerified, ServerCertVerifier};
 use rustls::client::{WebPkiServerVerifier, verify_server_name};
+use rustls::crypto::ring::default_provider;
+use rustls::pki_types::pem::PemObject as _;
 use rustls::pki_types::{CertificateDer, ServerName, UnixTime};
 use rustls::server::ParsedCertificate;
-use rustls::{DigitallySignedStruct, Error, SignatureScheme};
+use rustls::{ClientConfig, DigitallySignedStruct, Error, RootCertStore, SignatureScheme};
+
+/// Reads the host's trusted certificates from disk.
+pub fn host_certificates() -> Vec<CertificateDer<'static>> {
+    rustls_native_certs::load_native_certs().certs
+}
+
+/// Returns the usable certificates of a PEM bundle.
+pub fn certificates(pem: &[u8]) -> Vec<CertificateDer<'static>> {
+    let all = CertificateDer::pem_slice_iter(pem.strip_prefix("\u{feff}".as_bytes()).unwrap_or(pem));
+    all.map_while(Result::ok).filter(|it| RootCertStore::empty().add(it.clone()).is_ok()).collect()
+}
+
+/// Returns TLS settings that trust `bundle` and nothing else.
+pub fn trusting(bundle: Vec<CertificateDer<'static>>) -> ClientConfig {
+    let builder = ClientConfig::builder_with_provider(Arc::new(default_provider()));
+    let builder = builder.with_safe_default_protocol_versions().expect("ring has both");
+    let builder = match BundleVerifier::new(bundle) {
+        Some(verifier) => builder.dangerous().with_custom_certificate_verifier(Arc::new(verifier)),
+        None => builder.with_root_certificates(RootCertStore::empty()),
+    };
+    builder.with_no_client_auth()
+}
 
 /// Accepts a certificate of the bundle, and any that `chains` accepts. `openssl req -x509` marks its output as a CA,
 /// which rustls refuses from a server.
 #[derive(Debug)]
-pub struct BundleVerifier {
-    pub bundle: Vec<CertificateDer<'static>>,
-    pub chains: Arc<WebPkiServerVerifier>,
+struct BundleVerifier {
+    bundle: Vec<CertificateDer<'static>>,
+    chains: Arc<WebPkiServerVerifier>,
+}
+
+impl BundleVerifier {
+    /// Returns `None` if no certificate is usable.
+    fn new(bundle: Vec<CertificateDer<'static>>) -> Option<Self> {
+        let mut roots = RootCertStore::empty();
+        roots.add_parsable_certificates(bundle.iter().cloned());
+        let chains = WebPkiServerVerifier::builder_with_provider(Arc::new(roots), Arc::new(default_provider()));
+        Some(Self { bundle, chains: chains.build().ok()? })
+    }
 }
 
 impl ServerCertVerifier for BundleVerifier {
@@ -75,7 +109,7 @@ mod tests {
         let mut params = CertificateParams::new(["hook.svc".to_owned()]).unwrap();
         params.is_ca = IsCa::Ca(BasicConstraints::Unconstrained);
         let [own, other] = [(); 2].map(|()| params.self_signed(&KeyPair::generate().unwrap()).unwrap());
-        let verifier = crate::extensions::outbound::bundle_verifier(own.pem().as_bytes()).unwrap();
+        let verifier = BundleVerifier::new(certificates(own.pem().as_bytes())).unwrap();
         let accepts = |leaf: &CertificateDer<'_>, name: &'static str, seconds| {
             let now = UnixTime::since_unix_epoch(Duration::from_secs(seconds));
             verifier.verify_server_cert(leaf, &[], &name.try_into().unwrap(), &[], now).is_ok()

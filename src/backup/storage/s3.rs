@@ -3,7 +3,7 @@
 use std::io::{self, ErrorKind};
 use std::ops::Range;
 use std::sync::atomic::{AtomicBool, Ordering};
-use std::time::{Duration, Instant};
+use std::time::Duration;
 use std::{fmt, thread};
 
 use base64::prelude::{BASE64_STANDARD, Engine};
@@ -13,6 +13,8 @@ use md5::{Digest, Md5};
 use rusty_s3::actions::ListObjectsV2;
 use rusty_s3::{Bucket, Credentials, S3Action, UrlStyle};
 use url::Url;
+
+use skein_http::Retries;
 
 use super::http::{Client, Response};
 use super::{Driver, KEYS};
@@ -24,8 +26,6 @@ const SIGNATURE_LIFETIME: Duration = Duration::from_secs(3600);
 const RETRY_PERIOD: Duration = Duration::from_secs(30);
 /// The same for other servers, so that a wrong address is reported quickly.
 const SHORT_RETRY_PERIOD: Duration = Duration::from_secs(1);
-const MIN_BACKOFF: Duration = Duration::from_millis(100);
-const MAX_BACKOFF: Duration = Duration::from_secs(5);
 const MAX_MESSAGE_CHARS: usize = 200;
 
 /// A prefix in an S3 bucket. Credentials never come from the environment or a metadata service.
@@ -103,20 +103,15 @@ impl S3 {
     /// Sends a request, with retries. All requests are idempotent.
     fn send(&self, method: &Method, url: &Url, header: Option<(&str, &str)>, body: &[Bytes]) -> io::Result<Response> {
         let period = if self.working.load(Ordering::Relaxed) { RETRY_PERIOD } else { SHORT_RETRY_PERIOD };
-        let (mut first_failure, mut backoff) = (None, MIN_BACKOFF);
+        let mut retries = Retries::new(method, period);
         loop {
             let result = self.client.send(method, url, header, body);
-            let transient = match &result {
-                Ok(response) => is_transient(response),
-                // The kind of a TLS error.
-                Err(error) => error.kind() != ErrorKind::InvalidData,
-            };
-            if !transient || first_failure.get_or_insert_with(Instant::now).elapsed() >= period {
+            let transient = result.as_ref().map_or_else(skein_http::Error::is_transient, is_transient);
+            let Some(pause) = transient.then(|| retries.after_failure()).flatten() else {
                 self.working.store(!transient, Ordering::Relaxed);
-                return result;
-            }
-            thread::sleep(backoff);
-            backoff = MAX_BACKOFF.min(backoff * 2);
+                return result.map_err(io::Error::other);
+            };
+            thread::sleep(pause);
         }
     }
 
@@ -200,7 +195,7 @@ impl Driver for S3 {
 fn is_transient(response: &Response) -> bool {
     match response.status.as_u16() {
         400 => matches!(element(response, "Code").as_str(), "RequestTimeout" | "BadDigest"),
-        status => matches!(status, 408 | 429 | 500 | 502..=504),
+        _ => skein_http::is_transient(response.status),
     }
 }
 

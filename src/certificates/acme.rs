@@ -18,8 +18,8 @@ use skein_routing::certificates::{Failure, NameFailure, Order};
 use skein_routing::http::TlsPair;
 
 use super::client::Client;
-use super::http::Error;
 use super::store::Store;
+use crate::Error;
 
 use challenges::Prover;
 use problems::with_fresh_nonce;

@@ -13,11 +13,12 @@ use hyper::{Request, Response};
 use serde_json::Value;
 
 use skein_base::time::Wall;
+use skein_http::Client;
 use skein_routing::certificates::{self, Order};
 
 use super::client::{REQUEST_TIMEOUT, retry_after};
-use super::http::{Error, Http};
 use super::store::Store;
+use crate::{Error, MAX_RESPONSE_BYTES};
 
 /// Poll interval if the server names none, lacks ARI or does not know the certificate (RFC 9773, section 4.3.3).
 const DEFAULT_INTERVAL: Duration = Duration::from_secs(6 * 3_600);
@@ -55,7 +56,7 @@ impl Schedule {
 
 /// Polls the certificates of `orders` one after the other. A server that fails is not asked about the rest.
 pub(super) async fn poll_all(store: Arc<Store>, orders: Vec<Order>) -> Vec<Polled> {
-    let (http, mut polled) = (Http::new(), Vec::new());
+    let (http, mut polled) = (Client::new(MAX_RESPONSE_BYTES), Vec::new());
     // For each server its ARI endpoint, or else the time until it is asked again.
     let mut endpoints = BTreeMap::<&str, Result<String, Duration>>::new();
     for order in &orders {
@@ -78,15 +79,22 @@ pub(super) async fn poll_all(store: Arc<Store>, orders: Vec<Order>) -> Vec<Polle
     polled
 }
 
-async fn endpoint(http: &Http, server: &str) -> Result<String, Duration> {
+skein_object::views! {
+    /// An ACME server's directory.
+    struct Directory {
+        "renewalInfo" => renewal_info: Option<&'a str>,
+    }
+}
+
+async fn endpoint(http: &Client, server: &str) -> Result<String, Duration> {
     let response = get(http, server).await.ok().filter(|it| it.status().is_success()).ok_or(RETRY_INTERVAL)?;
     let directory: Value = serde_json::from_slice(response.body()).unwrap_or_default();
-    let url = directory["renewalInfo"].as_str().filter(|url| url.starts_with("https://"));
+    let url = Directory::of(&directory).renewal_info().filter(|url| url.starts_with("https://"));
     url.map(|url| url.trim_end_matches('/').to_owned()).ok_or(DEFAULT_INTERVAL)
 }
 
 /// Polls one certificate and stores its renewal time. Returns the time until its next poll.
-async fn poll(store: &Store, http: &Http, order: &Order, base: &str, id: &str) -> Result<Duration, Error> {
+async fn poll(store: &Store, http: &Client, order: &Order, base: &str, id: &str) -> Result<Duration, Error> {
     let (response, now) = (get(http, &format!("{base}/{id}")).await?, store.now());
     if response.status().is_success() {
         let info: Value = serde_json::from_slice(response.body()).unwrap_or_default();
@@ -109,6 +117,6 @@ async fn poll(store: &Store, http: &Http, order: &Order, base: &str, id: &str) -
     Ok(wanted.map_or(default, |at| at.since(now)).clamp(MIN_INTERVAL, MAX_INTERVAL))
 }
 
-async fn get(http: &Http, url: &str) -> Result<Response<Bytes>, Error> {
-    http.send(Request::get(url).body(Bytes::new())?, REQUEST_TIMEOUT).await
+async fn get(http: &Client, url: &str) -> Result<Response<Bytes>, Error> {
+    Ok(http.send(Request::get(url).body(Bytes::new())?, REQUEST_TIMEOUT).await?)
 }

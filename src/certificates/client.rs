@@ -8,21 +8,23 @@ use bytes::Bytes;
 use futures_util::future::{BoxFuture, FutureExt};
 use http_body_util::{BodyExt, Full};
 use hyper::Request;
-use hyper::header::RETRY_AFTER;
+use hyper::header::{HeaderValue, RETRY_AFTER, USER_AGENT};
 use instant_acme::{BodyWrapper, BytesResponse, HttpClient};
 
 use skein_base::time::Wall;
 use skein_routing::certificates::Failure;
 
-use super::http::{Error, Http};
+use crate::{Error, MAX_RESPONSE_BYTES};
 
 pub(super) const REQUEST_TIMEOUT: Duration = Duration::from_secs(40);
+/// RFC 8555, section 6.1, asks for the name of the ACME software.
+const AGENT: &str = concat!("skein/", env!("CARGO_PKG_VERSION"), " instant-acme");
 /// Maximum `Retry-After` that is honored. The value is stored, so one absurd value would otherwise stop all renewals.
 const MAX_RETRY_AFTER: Duration = Duration::from_secs(7 * 86_400);
 
 #[derive(Clone)]
 pub(super) struct Client {
-    http: Http,
+    http: skein_http::Client,
     clock: fn() -> Wall,
     reached: Arc<OnceLock<()>>,
     not_before: Arc<Mutex<Option<Wall>>>,
@@ -30,7 +32,12 @@ pub(super) struct Client {
 
 impl Client {
     pub fn new(clock: fn() -> Wall) -> Self {
-        Self { http: Http::new(), clock, reached: Arc::default(), not_before: Arc::default() }
+        Self {
+            http: skein_http::Client::new(MAX_RESPONSE_BYTES),
+            clock,
+            reached: Arc::default(),
+            not_before: Arc::default(),
+        }
     }
 
     pub fn failure(&self, why: String) -> Failure {
@@ -54,7 +61,8 @@ impl Client {
         if request.uri().scheme_str() != Some("https") {
             return Err("the ACME server gave a URL without https".into());
         }
-        let (head, body) = request.into_parts();
+        let (mut head, body) = request.into_parts();
+        head.headers.insert(USER_AGENT, HeaderValue::from_static(AGENT));
         let request = Request::from_parts(head, body.collect().await?.to_bytes());
         let response = self.http.send(request, REQUEST_TIMEOUT).await?;
         self.reached.get_or_init(|| ());

@@ -5,6 +5,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use skein_auth::trust::Ca;
+use skein_object::typed::Data;
 use skein_object::{Note, NoteType};
 use skein_routing::certificates::{self, Failure, NameFailure, Order};
 use skein_routing::status::warning;
@@ -87,7 +88,7 @@ async fn save(store: &Store, order: &Order, names: &[String], (pair, gateway_ca)
     let (mut attempts, mut is_free) = (1, true);
     loop {
         let fill = |secret: &mut serde_json::Value| {
-            is_free = secret["metadata"].is_null() || certificates::is_ours(secret);
+            is_free = Data::of(secret).metadata().json().is_null() || certificates::is_ours(secret);
             match order.acme {
                 _ if !is_free => {}
                 Some(_) => order.fill_for(names, secret, pair, store.now()),

@@ -10,7 +10,6 @@ mod api_names;
 mod ari;
 mod client;
 mod dns;
-pub mod http;
 mod issuer;
 mod jobs;
 mod pool;
@@ -20,3 +19,8 @@ mod store;
 
 pub use api_names::publish_api_names;
 pub use issuer::CertIssuer;
+
+/// The limit for a response from an ACME server or a DNS provider.
+const MAX_RESPONSE_BYTES: usize = 256 * 1024;
+
+type Error = Box<dyn std::error::Error + Send + Sync>;

@@ -8,6 +8,7 @@ use tokio::sync::Mutex;
 use skein_base::time::Wall;
 use skein_handle::Handle;
 use skein_object::time::KubeTime;
+use skein_object::typed::Lease;
 use skein_object::{Key, Kind, kinds, write};
 use skein_routing::certificates::{NAME, OrderState};
 use skein_state::storage;
@@ -36,12 +37,12 @@ impl Store {
     pub async fn acquire_lease(&self, time: Duration) -> Result<(), String> {
         let (now, mut is_free) = (self.now(), true);
         let take = |lease: &mut Value| {
-            let spec = &mut lease["spec"];
-            let since = serde_json::from_value(spec["renewTime"].clone()).map_or(Wall(0), |time| Wall::of(&time));
-            is_free = spec["holderIdentity"] == self.node
-                || now.since(since).as_secs() >= spec["leaseDurationSeconds"].as_u64().unwrap_or(0);
+            let spec = Lease::of(lease).spec();
+            let age = now.since(spec.renew_time().unwrap_or(Wall(0)));
+            is_free = spec.holder_identity() == Some(&self.node)
+                || age.as_secs().cast_signed() >= spec.lease_duration_seconds().unwrap_or(0);
             if is_free {
-                *spec = json!({"holderIdentity": self.node, "renewTime": now.micro_time(), "leaseDurationSeconds": time.as_secs()});
+                lease["spec"] = json!({"holderIdentity": self.node, "renewTime": now.micro_time(), "leaseDurationSeconds": time.as_secs()});
             }
         };
         self.edit(state_key(&kinds::LEASE), take).await?;

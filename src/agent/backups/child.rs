@@ -22,7 +22,7 @@ use skein_updates::backups::{Outcome, layout};
 /// The hidden subcommand of the child.
 pub const COMMAND: &str = "backup-runner";
 
-/// The variables that the child inherits.
+/// The variables that the child inherits, besides those for proxies.
 const ENVIRONMENT: [&str; 3] = ["PATH", "SSL_CERT_FILE", "SSL_CERT_DIR"];
 /// The child's niceness, from which the kernel also derives its I/O priority.
 const NICENESS: i32 = 10;
@@ -51,7 +51,8 @@ pub(super) async fn run(data: PathBuf, secret: Value, view: Snapshot, limit: Dur
 async fn supervise(data: &Path, secret: &Value, view: Snapshot, outcome: &mut Outcome) -> anyhow::Result<()> {
     let mut command = Command::new("/proc/self/exe");
     command.arg0("skein-backup").arg(COMMAND).arg(data).stdin(Stdio::piped()).stdout(Stdio::piped());
-    command.env_clear().envs(ENVIRONMENT.into_iter().filter_map(|name| Some((name, std::env::var_os(name)?))));
+    let inherited = ENVIRONMENT.into_iter().chain(skein_http::PROXY_VARIABLES);
+    command.env_clear().envs(inherited.filter_map(|name| Some((name, std::env::var_os(name)?))));
     let mut child = command.kill_on_drop(true).spawn().context("failed to start the backup process")?;
     let (stdin, stdout) = child.stdin.take().zip(child.stdout.take()).expect("both are piped");
     let (mut stdin, mut lines) = (BufWriter::new(stdin), BufReader::new(stdout).lines());

@@ -3,7 +3,6 @@
 //! A registry's answer decides which code runs, so a failed handshake alone never leads to plain HTTP.
 
 use std::path::Path;
-use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
@@ -11,11 +10,9 @@ use futures_util::future::BoxFuture;
 use hyper::{Request, Response};
 use ipnet::IpNet;
 use rustls::ClientConfig;
-use rustls::pki_types::CertificateDer;
-use rustls::pki_types::pem::PemObject as _;
 use url::Url;
 
-use skein_certificates::http::Http;
+use skein_http::{Client, Error, tls};
 use skein_images::{Repository, UpdateStep};
 use skein_runtime::docker::{RegistrySettings, Source};
 
@@ -32,7 +29,7 @@ pub struct Transport {
     pub scheme: &'static str,
     /// The namespace that named the registry; `None` if the administrator has configured it.
     pub chosen_by: Option<String>,
-    http: Http,
+    http: Client,
     tenants: Tenants,
 }
 
@@ -54,30 +51,33 @@ impl Transport {
         let mut transport = Self {
             scheme: "https",
             chosen_by: (!source.is_configured).then(|| namespace.into()),
-            http: Http::with(verified, MAX_RESPONSE_BYTES),
+            http: Client::new(MAX_RESPONSE_BYTES).with_tls(verified),
             tenants: updater.tenants.clone(),
         };
         let Err(why) = transport.ping(registry).await else { return Ok(transport) };
         let chosen_by = transport.chosen_by.as_deref();
         let Some(listed) = find_insecure(updater, registry, &url, chosen_by).await else {
-            return Err(match why.contains("InvalidContentType") {
-                true => "it speaks plain HTTP, and is not in the \"insecure-registries\" of a trusted node".into(),
-                false => why,
+            return Err(match why {
+                Error::NotTls => {
+                    "it speaks plain HTTP, and is not in the \"insecure-registries\" of a trusted node".into()
+                }
+                why => why.to_string(),
             });
         };
         transport.chosen_by.take_if(|_| listed == Listed::ByName);
-        transport.http = Http::with(skein_io::tls::insecure_client_config(), MAX_RESPONSE_BYTES);
+        transport.http = transport.http.with_tls(skein_io::tls::insecure_client_config());
         if transport.ping(registry).await.is_err() {
             transport.scheme = "http";
-            transport.ping(registry).await?;
+            transport.ping(registry).await.map_err(|why| why.to_string())?;
         }
         Ok(transport)
     }
 
-    async fn ping(&self, registry: &str) -> Result<(), String> {
+    async fn ping(&self, registry: &str) -> Result<(), Error> {
         let url = Repository::url(self.scheme, registry, "any").and_then(|url| url.join("/v2/").ok());
         let request = url.and_then(|url| Request::get(url.as_str()).body(Bytes::new()).ok());
-        skein_images::Http::send(self, request.ok_or("its name is invalid")?, self.chosen_by.as_deref()).await.map(drop)
+        let request = request.ok_or(Error::Url("its name is invalid"))?;
+        self.tenants.send(&self.http, request, REQUEST_TIMEOUT, self.chosen_by.as_deref()).await.map(drop)
     }
 }
 
@@ -88,23 +88,19 @@ impl skein_images::Http for Transport {
         chosen_by: Option<&'a str>,
     ) -> BoxFuture<'a, Result<Response<Bytes>, String>> {
         Box::pin(async move {
-            let check = |to| self.tenants.check(chosen_by, to);
-            self.http.send_checked(request, REQUEST_TIMEOUT, &check).await.map_err(|error| error.to_string())
+            self.tenants.send(&self.http, request, REQUEST_TIMEOUT, chosen_by).await.map_err(|error| error.to_string())
         })
     }
 }
 
 /// Trusts the host's CAs and the `*.crt` files in `directory`.
-fn tls_config(directory: &Path) -> Arc<ClientConfig> {
-    let mut roots = skein_net::proxy::system_roots();
+fn tls_config(directory: &Path) -> ClientConfig {
+    let mut trusted = tls::host_certificates();
     let files = std::fs::read_dir(directory).into_iter().flatten().flatten().map(|file| file.path());
     for file in files.filter(|file| file.is_file() && file.extension().is_some_and(|extension| extension == "crt")) {
-        let pem = std::fs::read(file).unwrap_or_default();
-        roots.add_parsable_certificates(CertificateDer::pem_slice_iter(&pem).map_while(Result::ok));
+        trusted.extend(tls::certificates(&std::fs::read(file).unwrap_or_default()));
     }
-    let builder = ClientConfig::builder_with_provider(Arc::new(rustls::crypto::ring::default_provider()));
-    let builder = builder.with_safe_default_protocol_versions().expect("ring has both");
-    Arc::new(builder.with_root_certificates(roots).with_no_client_auth())
+    tls::trusting(trusted)
 }
 
 /// Returns how the Docker of a trusted node lists the registry: by name or by a network that has its addresses.

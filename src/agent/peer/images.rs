@@ -18,17 +18,19 @@ use super::tenants::Tenants;
 
 /// Timeout for one request to a registry.
 const REGISTRY_TIMEOUT: Duration = Duration::from_secs(5);
+/// Maximum size of a manifest or a token.
+const MAX_RESPONSE_BYTES: usize = 256 * 1024;
 
 /// The client that reads manifests.
 pub struct RegistryClient {
-    http: skein_certificates::http::Http,
+    http: skein_http::Client,
     tenants: Tenants,
 }
 
 impl RegistryClient {
     /// Creates a client that trusts the host's CAs.
     pub fn new(tenants: Tenants) -> Self {
-        Self { http: skein_certificates::http::Http::new(), tenants }
+        Self { http: skein_http::Client::new(MAX_RESPONSE_BYTES), tenants }
     }
 }
 
@@ -40,8 +42,7 @@ impl Http for RegistryClient {
     ) -> BoxFuture<'a, Result<Response<Bytes>, String>> {
         Box::pin(async move {
             let host = request.uri().host().unwrap_or_default().to_owned();
-            let check = |to| self.tenants.check(chosen_by, to);
-            let response = self.http.send_checked(request, REGISTRY_TIMEOUT, &check).await;
+            let response = self.tenants.send(&self.http, request, REGISTRY_TIMEOUT, chosen_by).await;
             let response = response.map_err(|error| error.to_string());
             response.inspect_err(|error| tracing::info!(host, %error, "failed to ask a registry for a manifest"))
         })

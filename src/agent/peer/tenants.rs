@@ -2,12 +2,16 @@
 
 use std::net::SocketAddr;
 use std::sync::{Arc, Mutex, PoisonError};
+use std::time::Duration;
 
+use bytes::Bytes;
+use hyper::{Request, Response};
 use ipnet::Ipv4Net;
 use tokio::sync::watch;
 
 use skein_base::features::Feature;
 use skein_handle::Handle;
+use skein_http::{AddressRule, Client};
 use skein_net::proxy::AddressRules;
 use skein_object::pod_security::{Level, Rules};
 use skein_object::{Key, kinds};
@@ -57,6 +61,20 @@ impl Tenants {
                  can list the registry under \"mirrors\" in registries.yaml"
             )),
         }
+    }
+
+    /// Sends a request to a registry, at an address that passes [`Self::check`].
+    pub async fn send(
+        &self,
+        http: &Client,
+        request: Request<Bytes>,
+        limit: Duration,
+        chosen_by: Option<&str>,
+    ) -> Result<Response<Bytes>, skein_http::Error> {
+        let rule: AddressRule<'_> = &|to| self.check(chosen_by, to);
+        // Without a rule, a proxy may resolve the name.
+        let is_confined = chosen_by.is_some_and(|namespace| self.is_confined(namespace));
+        http.send_checked(request, limit, is_confined.then_some(rule)).await
     }
 
     fn rules(&self) -> AddressRules {

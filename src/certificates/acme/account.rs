@@ -7,7 +7,7 @@ use instant_acme::{Account, CertificateIdentifier, HttpClient, Identifier, NewAc
 use skein_object::kinds;
 use skein_routing::http::data;
 
-use crate::http::Error;
+use crate::Error;
 use crate::store::{Store, state_key};
 
 use super::problems::{kind, with_fresh_nonce};

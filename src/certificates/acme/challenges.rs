@@ -7,8 +7,8 @@ use instant_acme::ChallengeType;
 
 use skein_routing::certificates::{DnsProvider, NameFailure, Order};
 
+use crate::Error;
 use crate::dns::{self, RecordState};
-use crate::http::Error;
 use crate::store::Store;
 
 use super::authorizations::{self, Challenge};

@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 
 use instant_acme::{Identifier, Problem};
 
-use crate::http::Error;
+use crate::Error;
 
 /// Calls after which a rejected nonce is an error. The library itself tries three nonces in each.
 pub(super) const MAX_NONCE_ATTEMPTS: u32 = 6;

@@ -15,10 +15,11 @@ mod tests;
 
 use futures_util::future::join_all;
 
+use skein_http::Client;
 use skein_routing::certificates::{self, DnsApi, DnsProvider, DnsSettings, TxtRecord};
 
-use super::http::Http;
 use super::store::Store;
+use crate::MAX_RESPONSE_BYTES;
 
 use api::{ApiError, Edit};
 use authority::{Resolvers, Target};
@@ -138,7 +139,7 @@ pub(super) async fn remove_all(store: &Store, records: &[TxtRecord]) {
 
 /// Edits records one after the other. Once the provider has not answered, the rest fail without being tried.
 async fn edit_all(store: &Store, api: &DnsApi, edit: Edit, records: &[TxtRecord]) -> Vec<Result<(), ApiError>> {
-    let (http, mut results, mut outage) = (Http::new(), Vec::new(), None);
+    let (http, mut results, mut outage) = (Client::new(MAX_RESPONSE_BYTES), Vec::new(), None);
     for record in records {
         let result = match (&outage, api) {
             (Some(why), _) => Err(ApiError::definite(why)),

@@ -6,6 +6,7 @@ use tokio::net::TcpListener;
 use skein_routing::certificates::Endpoint;
 
 use super::*;
+use crate::MAX_RESPONSE_BYTES;
 
 /// Serves `answers` in turn, each a status and a body. The task returns the request lines.
 async fn serve(answers: Vec<(u16, &'static str)>) -> (Endpoint, tokio::task::JoinHandle<Vec<String>>) {
@@ -45,7 +46,7 @@ async fn cloudflare_removes_only_its_own_value_from_any_page() {
         (200, r#"{"result": {"id": "2"}}"#),
     ])
     .await;
-    cloudflare::edit(&Http::new(), &endpoint, Edit::Remove, &record()).await.unwrap();
+    cloudflare::edit(&Client::new(MAX_RESPONSE_BYTES), &endpoint, Edit::Remove, &record()).await.unwrap();
     assert_eq!(lines.await.unwrap()[3], "DELETE /path-key/zones/z1/dns_records/2");
 }
 
@@ -55,7 +56,7 @@ async fn cloudflare_errors_are_quoted_unless_the_record_exists() {
     let chain = r#"{"success": false, "errors": [{"code": 6003, "message": "Invalid request headers",
         "error_chain": [{"code": 6111, "message": "Invalid format"}]}]}"#;
     let (endpoint, _) = serve(vec![(200, ZONES), (400, exists), (400, chain), (200, "<html>")]).await;
-    let (http, record) = (Http::new(), record());
+    let (http, record) = (Client::new(MAX_RESPONSE_BYTES), record());
     let add = || cloudflare::edit(&http, &endpoint, Edit::Add, &record);
     add().await.unwrap();
     assert!(add().await.unwrap_err().why.ends_with("Invalid request headers (code 6003), Invalid format (code 6111)"));
@@ -65,7 +66,7 @@ async fn cloudflare_errors_are_quoted_unless_the_record_exists() {
 #[tokio::test]
 async fn echoed_credentials_are_not_quoted() {
     let (endpoint, _) = serve(vec![(500, "alice:hunter2\n\x1b YWxpY2U6aHVudGVyMg== /path-key/present")]).await;
-    let error = web::webhook(&Http::new(), &endpoint, Edit::Add, &record()).await.unwrap_err();
+    let error = web::webhook(&Client::new(MAX_RESPONSE_BYTES), &endpoint, Edit::Add, &record()).await.unwrap_err();
     assert_eq!(error.why, "the webhook answered 500 Internal Server Error: ***:*** *** /***/present");
     assert!(!error.is_definite);
 }

@@ -10,9 +10,8 @@ use hyper::http::request::Builder;
 use hyper::{Method, Request, Response};
 use serde_json::{Value, json};
 
+use skein_http::Client;
 use skein_routing::certificates::{Endpoint, TxtRecord};
-
-use crate::http::Http;
 
 use super::api::{ApiError, Edit};
 
@@ -22,7 +21,7 @@ const MAX_QUOTED_CHARS: usize = 200;
 
 /// Sets the newer of an account's two values. There is no way to remove one, and no need.
 pub(super) async fn acme_dns(
-    http: &Http,
+    http: &Client,
     endpoint: &Endpoint,
     subdomain: &str,
     edit: Edit,
@@ -37,7 +36,12 @@ pub(super) async fn acme_dns(
     check(endpoint, "acme-dns", &send(http, endpoint, request, Some(body)).await?)
 }
 
-pub(super) async fn webhook(http: &Http, endpoint: &Endpoint, edit: Edit, record: &TxtRecord) -> Result<(), ApiError> {
+pub(super) async fn webhook(
+    http: &Client,
+    endpoint: &Endpoint,
+    edit: Edit,
+    record: &TxtRecord,
+) -> Result<(), ApiError> {
     let mut request = request(endpoint, Method::POST, if edit == Edit::Add { "present" } else { "cleanup" });
     if !endpoint.username.is_empty() || !endpoint.password.is_empty() {
         request = request.header(AUTHORIZATION, format!("Basic {}", basic(endpoint)));
@@ -56,7 +60,7 @@ pub(super) fn request(endpoint: &Endpoint, method: Method, path: &str) -> Builde
 }
 
 pub(super) async fn send(
-    http: &Http,
+    http: &Client,
     endpoint: &Endpoint,
     request: Builder,
     body: Option<Value>,

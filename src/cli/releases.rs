@@ -4,14 +4,23 @@
 use std::io::{self, Read as _};
 use std::os::unix::fs::DirBuilderExt as _;
 use std::path::{Path, PathBuf};
-use std::process::Command;
+use std::time::Duration;
 
 use anyhow::{Context as _, ensure};
+use base64::prelude::{BASE64_STANDARD, Engine as _};
+use hyper::Request;
+use hyper::header::AUTHORIZATION;
 use sha2::{Digest as _, Sha256};
+use url::Url;
 
 use skein_agent::admin::upgrade::signature::{self, ReleaseKeys};
+use skein_http::{Client, Patience};
 
 use super::progress;
+
+const PATIENCE: Patience = Patience { connect: Duration::from_secs(20), stall: Duration::from_secs(60) };
+/// Several times the size of a debug build.
+const MAX_FILE_BYTES: usize = 1 << 30;
 
 /// Returns the version, if the arguments are a single version instead of files.
 pub fn version_in(given: &[PathBuf]) -> Option<&str> {
@@ -69,31 +78,34 @@ impl Download {
         Ok(file)
     }
 
-    /// Downloads a file with curl, which honors the machine's proxy settings and CA certificates.
     fn fetch(&self, name: &str) -> anyhow::Result<PathBuf> {
         let (url, file) = (format!("{}/{name}", self.url), self.dir.join(name));
-        let mut curl = Command::new("curl");
-        curl.args([
-            "-fsSLg",
-            "--proto",
-            "=https",
-            "--connect-timeout",
-            "20",
-            "--speed-time",
-            "60",
-            "--speed-limit",
-            "1",
-            "-o",
-        ]);
-        let done = progress::during(&format!("Downloading {name}"), || curl.arg(&file).arg(&url).output());
-        let done = done.context("failed to run curl: install it, or pass a file")?;
-        ensure!(
-            done.status.success(),
-            "{url}: {}",
-            String::from_utf8_lossy(&done.stderr).lines().next().unwrap_or_default()
-        );
+        // The caller blocks a runtime, on whose thread no other can run.
+        let run = || std::thread::scope(|scope| scope.spawn(|| download(&url, &file)).join());
+        let done = progress::during(&format!("Downloading {name}"), run);
+        done.unwrap_or_else(|panic| std::panic::resume_unwind(panic)).context(url)?;
         Ok(file)
     }
+}
+
+/// Streams a URL into a file. A user and password in the URL are sent to its own origin only.
+fn download(url: &str, file: &Path) -> anyhow::Result<()> {
+    let url = Url::parse(url)?;
+    let (mut request, login) =
+        (Request::get(url.as_str()), format!("{}:{}", url.username(), url.password().unwrap_or_default()));
+    if login != ":" {
+        let login: Vec<u8> = percent_encoding::percent_decode_str(&login).collect();
+        request = request.header(AUTHORIZATION, format!("Basic {}", BASE64_STANDARD.encode(login)));
+    }
+    let (request, mut file) = (request.body(&[][..])?, std::fs::File::create(file)?);
+    let http = Client::new(MAX_FILE_BYTES).following_redirects();
+    let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build()?;
+    let response = runtime.block_on(http.transfer(request, PATIENCE, Some(&mut file)));
+    // A plain drop would wait for a DNS lookup.
+    runtime.shutdown_background();
+    let status = response?.status();
+    ensure!(status.is_success(), "the server answered {status}");
+    Ok(())
 }
 
 impl Drop for Download {

@@ -38,7 +38,6 @@ use upstream::pool::Pool;
 pub(super) use connection::{health, serve};
 pub use stats::{CERTIFICATE_EXPIRY, GatewayStats};
 pub use upstream::resolve::AddressRules;
-pub use upstream::trust::system_roots;
 
 /// Maximum number of event loops, however many cores there are.
 const MAX_EVENT_LOOPS: usize = 8;

@@ -38,7 +38,7 @@ pub struct HandshakeFailed {
 }
 
 /// Loads the host's trusted CAs. `SSL_CERT_FILE` overrides them.
-pub fn system_roots() -> RootCertStore {
+fn system_roots() -> RootCertStore {
     let mut roots = RootCertStore::empty();
     roots.add_parsable_certificates(rustls_native_certs::load_native_certs().certs);
     roots

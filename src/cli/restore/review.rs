@@ -1,11 +1,9 @@
 //! Checks a plan with the API server, prints it, and asks the user.
 
 use hyper::{Method, StatusCode};
-use serde_json::Value;
 
 use skein_insight::text::printable;
-use skein_object::typed::Pod;
-use skein_object::{Key, Kind, classes, kinds};
+use skein_object::Key;
 use skein_updates::restore::{Action, Item, Objects, Plan, Step, as_update, release_addresses};
 
 use crate::prompt;
@@ -45,10 +43,10 @@ pub fn check(cluster: &Cluster, plan: &mut Plan, live: &Objects) -> anyhow::Resu
             // Earlier steps create what is not found, and free the name and the quota of a replaced object.
             let is_resolved = match status_of(&error) {
                 Some(StatusCode::CONFLICT | StatusCode::NOT_FOUND) => true,
-                // Only the wording tells a full quota from a policy, which would refuse the replacement too.
+                // Only the wording tells these from a policy, which would refuse the real write too.
                 Some(StatusCode::FORBIDDEN) => {
-                    *action == Action::Replace && error.to_string().contains("exceeded quota")
-                        || *key.kind == kinds::POD && lacks_prerequisite(cluster, key, manifest)?
+                    let message = error.to_string();
+                    message.ends_with(" found") || *action == Action::Replace && message.contains("exceeded quota")
                 }
                 _ => is_reassigned(&error),
             };
@@ -58,32 +56,6 @@ pub fn check(cluster: &Cluster, plan: &mut Plan, live: &Objects) -> anyhow::Resu
         }
     }
     Ok(())
-}
-
-/// Returns whether a pod was forbidden for lack of its class or service account. The refusal has no cause for that.
-fn lacks_prerequisite(cluster: &Cluster, key: &Key, pod: &Value) -> anyhow::Result<bool> {
-    let spec = Pod::of(pod).spec();
-    let is_missing = |kind: &'static Kind, name: Option<&str>| match name {
-        None | Some("") => Ok(false),
-        Some(name) => {
-            let namespace = if kind.namespaced { key.namespace.as_str() } else { "" };
-            cluster.get(&Key::new(kind, namespace, name)).map(|found| found.is_none())
-        }
-    };
-    // The server accepts the filtered names without an object.
-    let priority = spec.priority_class_name().filter(|name| classes::built_in(name).is_none());
-    let runtime = spec.runtime_class_name().filter(|name| !classes::IMPLICIT_RUNTIMES.contains(name));
-    if is_missing(&kinds::PRIORITY_CLASS, priority)? || is_missing(&kinds::RUNTIME_CLASS, runtime)? {
-        return Ok(true);
-    }
-    if !is_missing(&kinds::SERVICE_ACCOUNT, spec.service_account_name().filter(|name| *name != "default"))? {
-        return Ok(false);
-    }
-    // It looks up the classes before it applies the policies, but the account after them.
-    let mut pod = pod.clone();
-    pod["spec"]["serviceAccountName"] = "default".into();
-    let refusal = cluster.send(Method::POST, &format!("{}?dryRun=All", collection(key, &pod)), &pod).err();
-    Ok(refusal.is_none_or(|error| status_of(&error).is_some_and(|status| status != StatusCode::FORBIDDEN)))
 }
 
 /// Prints one line for each change.

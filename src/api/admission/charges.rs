@@ -61,7 +61,7 @@ impl QuotaRequest {
 /// The quotas of a namespace and their usage, including pending reservations.
 pub struct QuotaUsage {
     quotas: Vec<(Quota, Uid, Resources)>,
-    /// The first reservation for each name. Only one create of a name succeeds, so the others share it.
+    /// The largest reservation for each name. Only one create of a name succeeds, so the others share it.
     named: BTreeMap<Key, Cost>,
 }
 
@@ -93,8 +93,13 @@ impl QuotaUsage {
         for (quota, _, used) in self.quotas.iter_mut().filter(|(quota, ..)| quota.matches_class(cost.class.as_ref())) {
             quota.add(used, more);
         }
-        if let Some(key) = key {
-            self.named.entry(key).or_insert_with(|| cost.clone());
+        let Some(key) = key else { return };
+        let shared = self.named.entry(key).or_insert_with(|| cost.clone());
+        if shared.class == cost.class {
+            for (name, amount) in &cost.usage {
+                let known = shared.usage.entry(name.clone()).or_default();
+                *known = (*known).max(*amount);
+            }
         }
     }
 

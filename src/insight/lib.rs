@@ -1,4 +1,7 @@
 //! Explains what a cluster does, and predicts what it would do. Every answer is a function of a Snapshot.
+//!
+//! `why` and `what_if` run in the API server on a `Scope`: a Snapshot with the rights of the user who asks. `what_if`
+//! runs the real controllers and scheduler on a copy.
 
 pub mod doctor;
 pub mod finding;

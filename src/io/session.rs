@@ -1,4 +1,6 @@
 //! Interactive sessions with containers: exec, attach and port forwarding.
+//!
+//! A session is two bounded channels of frames. One that closes without a final frame is reported as interrupted.
 
 use bytes::Bytes;
 use futures_util::future::BoxFuture;

@@ -6,6 +6,11 @@
 //!
 //! Sleep must not change what a node does, or when. Timed work therefore belongs in the `deadline` of its part, and the
 //! simulator checks that with [`Node::audit_sleep`].
+//!
+//! The audit runs with odd seeds. It runs the sleeping parts anyway, and fails if they have an effect.
+//!
+//! The election, the failure detector, the store's expiry and the kubelet's timers never sleep. A node stays awake
+//! while a member is unreachable, during an upgrade, and while it holds a run-lease.
 
 use std::time::Duration;
 

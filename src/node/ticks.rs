@@ -2,6 +2,8 @@
 //!
 //! A voter near the leader is woken by a heartbeat every [`TICK`] anyway. It runs its tick in the same iteration, which
 //! saves a wakeup and lets its own messages share the frame of its answer. Its timer fires only if a heartbeat is late.
+//!
+//! The heartbeat also replaces most of that voter's probes of the leader.
 
 use std::time::Duration;
 

@@ -1,4 +1,6 @@
 //! Live pages: renders a page again when the cluster changes, and sends it if its HTML differs.
+//!
+//! One event stream for each tab carries the updates.
 
 use std::hash::{DefaultHasher, Hash as _, Hasher as _};
 use std::sync::Arc;

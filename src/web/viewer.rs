@@ -1,4 +1,6 @@
 //! The cluster as pages see it: every read and action is authorized and audited as the user who is logged in.
+//!
+//! Reads are then served from the snapshot. Actions are API requests of the user.
 
 use std::collections::BTreeSet;
 use std::sync::{Arc, Mutex};

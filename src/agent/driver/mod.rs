@@ -1,6 +1,9 @@
 //! The event loop: one task owns the [`Node`], feeds it inputs and executes its effects.
 //!
 //! The loop never waits for the disk, Docker or a socket. [`skein_node::input_order`] decides which input comes next.
+//!
+//! An idle node wakes once for a heartbeat: the loop sleeps until `Node::next_tick`, as the simulator does. Up to 32
+//! TCP and plain HTTP probes of pods run on the mesh's thread at a time, and all others on the worker pool.
 
 mod callers;
 pub mod damage;

@@ -1,4 +1,6 @@
 //! Gathers the metrics of all components when the API is scraped. Nothing runs between scrapes.
+//!
+//! A worker's series, and those of `nodes/NAME/proxy`, travel as a call between agents.
 
 mod background;
 pub mod kubelet_port;

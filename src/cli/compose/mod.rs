@@ -1,4 +1,6 @@
 //! `agent compose`: runs Docker Compose projects on the cluster.
+//!
+//! The command converts the files and applies ordinary objects. No controller knows of projects.
 
 mod adopt;
 mod args;

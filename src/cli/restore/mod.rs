@@ -1,4 +1,6 @@
 //! `agent restore`: a new cluster from a backup, or one namespace, workload or claim into the running cluster.
+//!
+//! A restore into the running cluster fills new volumes before it replaces anything.
 
 mod cluster;
 mod execute;

@@ -45,6 +45,16 @@
 //!   forgotten state.
 //! - **A configuration never precedes its registers**: a node that knows of a voter also knows everything that was
 //!   committed when that voter was added, including its membership record.
+//!
+//! A new leader adopts the whole register state of one voter, not the newest value of each key, because a write that
+//! was superseded must stay superseded.
+//!
+//! # Verification
+//!
+//! One model checker explores the protocol's rules in every order (`tests/protocol`). Another explores the shipped
+//! state machine with lost, duplicated and late messages and torn saves (`tests/check`). With any rule switched off,
+//! they find a violation within a minute. Further tests break links in every combination and run random schedules. The
+//! figures are in `docs/benchmarks.md`.
 
 mod follower;
 mod leader;

@@ -3,6 +3,9 @@
 //! When many nodes are short of CPU time, their timeouts cause indirect probes, suspicions and refutations, which make
 //! the next acks later still. A dead or partitioned member sends no ack at all, so it is not taken for congestion.
 //! Neither is a distant member, whose round trip is long but steady and causes no timeout.
+//!
+//! Above 17 members, a node whose acks are mostly late probes up to five times less often, and allows up to 5 s more
+//! for an ack and for a refutation.
 
 use std::collections::{BTreeMap, VecDeque};
 use std::time::Duration;

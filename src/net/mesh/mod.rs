@@ -19,6 +19,14 @@
 //! connection opens and accepts streams. Each [`member`] has a session task that writes its lanes and reports when it
 //! connects and disconnects.
 //!
+//! Control and bulk frames have separate lanes so that no heartbeat waits behind anti-entropy. Gossip repairs what a
+//! full queue drops.
+//!
+//! Three parts of libp2p are not used. Gossipsub is not needed: every member is connected to every other, so a batch is
+//! sent directly, or to one member of another site. Identify answers unknown peers and repeats itself on idle links, so
+//! the probe stream reports the observed address instead. A custom behaviour opens streams, because `libp2p-stream`
+//! negotiates one at a time, on a random connection.
+//!
 //! Invariants:
 //!
 //! * A member's frames are delivered only between its `Connected` and `Gone` events.

@@ -2,6 +2,9 @@
 //!
 //! Late answers are then probably this node's own fault. Replacing the connections would add handshakes to the load,
 //! and so make more answers late.
+//!
+//! A node whose ticks are 50 ms late on average gives a ping 10 s, and waits 5 s before it repeats a failed handshake
+//! or tries relays.
 
 use std::time::Duration;
 

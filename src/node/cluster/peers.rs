@@ -1,4 +1,6 @@
 //! Peer tracking: the member list, the members' addresses and reachability, and its projection onto Nodes and pods.
+//!
+//! Above 17 members at one site, a changed member table travels with the probes.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::SocketAddrV4;

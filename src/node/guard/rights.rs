@@ -2,6 +2,9 @@
 //! and update the objects of the volumes assigned to it.
 //!
 //! Where the correct change follows from the cluster state, the leader applies that instead of what the worker sent.
+//!
+//! A worker signs only its observations, and forwards other writes to the leader. The validity of a record therefore
+//! never depends on a role change that only some nodes know.
 
 use serde_json::{Value, json};
 

@@ -11,6 +11,9 @@
 //! The bound on earlier leaders' leases holds because a lease expires at most [`RUN_LEASE`] after a moment at which a
 //! majority of the voters confirmed (*vouched*) that they had not voted in a newer term. Any later leader was elected
 //! after that moment.
+//!
+//! A run-lease lasts 15 s, of which the holder uses two thirds. A leader knows 15.75 s after its election that no lease
+//! of a predecessor is left.
 
 use std::collections::BTreeMap;
 use std::time::Duration;

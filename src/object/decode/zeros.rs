@@ -3,6 +3,8 @@
 //! Upstream decodes every object into a Go struct, in which `hostNetwork: false` and no `hostNetwork` are the same
 //! value. Typed clients write that struct back. [`normalize`] gives both spellings the same JSON, so that such a write
 //! changes nothing.
+//!
+//! Only client writes take this form. Stored objects keep their spelling of zero values.
 
 use serde_json::{Map, Value};
 

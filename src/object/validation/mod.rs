@@ -1,5 +1,7 @@
 //! Semantic validation of objects and their updates. Rules and messages are upstream's (`pkg/apis/*/validation`).
 //! Structure and types have already been checked against the schema.
+//!
+//! Rules that earlier releases lacked apply only to clients, never to merges. A merge never evaluates CEL.
 
 mod admission;
 mod aggregation;

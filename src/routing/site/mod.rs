@@ -2,6 +2,9 @@
 //!
 //! Each agent publishes a [`Report`] of its LAN on its Node, and the leader turns the reports into labels ([`plan`]).
 //! Neither writes anything while the whole cluster is on one LAN.
+//!
+//! The leader propagates names between nodes that list each other as neighbours. Losing a neighbour never changes a
+//! label.
 
 mod assign;
 mod record;

@@ -2,6 +2,8 @@
 //!
 //! [`skein_kubelet::device_plugins`] decides which container gets which. Nothing runs here until the plugins' directory
 //! exists or a pod mounts it.
+//!
+//! The runtime has the plugin allocate a container's devices before each start.
 
 mod files;
 mod plugin;

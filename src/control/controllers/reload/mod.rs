@@ -2,6 +2,8 @@
 //!
 //! A restart takes three writes, each safe to repeat: the [`Record`] notes the change, the pod template gets a stamp
 //! that is derived from the record, and the record takes the change as seen.
+//!
+//! The digests of a workload's configuration are in a Secret that it owns. Its template gets only a time.
 
 mod record;
 

@@ -1,4 +1,6 @@
 //! Kubernetes deletion semantics: grace periods, finalizers and propagation. A completed deletion leaves a tombstone.
+//!
+//! Deletion is a `Change` of the store, so clients, controllers and the kubelet follow the same rule.
 
 use std::sync::Arc;
 

@@ -12,6 +12,10 @@
 //! `prepare` signs a plan that the leader has to decide first, and `proposal` is the leader's check of it.
 //! `author` names the originator of a change, and `limits` keeps its records acceptable to the intake.
 //!
+//! For a client's write, an API task reads the object from a snapshot, patches, defaults and validates it, and submits
+//! a `Change` with the version that it saw. The store signs a minimal diff of the document. Once that is on disk, it is
+//! published and the client gets its answer, before the controllers react.
+//!
 //! Invariants:
 //! - A rejected change has no effect.
 //! - A no-op change creates no record and no revision.

@@ -8,6 +8,14 @@
 //! everything else immediately, each with a number from `revision`. Besides documents, a snapshot contains in-memory
 //! state: Events (`ephemeral`), locally computed objects (`projections`), and node reachability (`reach`).
 //!
+//! A revision is assigned when a change is published, not when it is made. Revisions then follow the order of watch
+//! events, even when a status update overtakes a write that waits for the disk. Pod and node status does that: it is
+//! published at once, and written within two seconds.
+//!
+//! The cost of a change depends on what it touches. Objects are indexed by label, owner, node, Event subject and
+//! selector, so no reconcile, placement or projection in the event loop scans a whole kind. `tests/scenarios/visits.rs`
+//! counts the objects that one change visits.
+//!
 //! Invariants:
 //! - Intent, decisions and client status are published only once they are durable.
 //! - Revisions increase and are never reused, even across a crash.

@@ -21,8 +21,10 @@ static OFFSET_MICROS: AtomicI64 = AtomicI64::new(0);
 /// Notified whenever the agent corrects its wall clock.
 static CORRECTED: Notify = Notify::const_new();
 /// `Some` while the wall clock is an estimate: the agent's own, or one that [`is_restored`].
-static GUESS: LazyLock<Mutex<Option<Guess>>> =
-    LazyLock::new(|| Mutex::new(is_restored(Path::new("/")).then(|| Guess { boot_time: boot_time(), until: None })));
+static GUESS: LazyLock<Mutex<Option<Guess>>> = LazyLock::new(|| {
+    let is_estimate = is_restored(Path::new("/"), read(ClockId::CLOCK_BOOTTIME));
+    Mutex::new(is_estimate.then(|| Guess { boot_time: boot_time(), until: None }))
+});
 /// Period after the first report during which members' times are accepted. A member whose clock goes wrong later must
 /// not affect others.
 const SYNC_WINDOW: Duration = Duration::from_secs(3_600);
@@ -74,7 +76,7 @@ fn guess(time: Wall) {
 /// every estimate is too early.
 pub fn on_peer_time(reported: Wall) {
     let (mut guess, before) = (GUESS.lock().unwrap_or_else(PoisonError::into_inner), now());
-    guess.take_if(|guess| guess.has_ended(before.mono, boot_time()));
+    guess.take_if(|guess| guess.has_ended(before.mono, boot_time()) || is_synchronized(Path::new("/")));
     let Some(current) = guess.as_mut().filter(|_| reported > before.wall + STEP_THRESHOLD) else { return };
     current.boot_time = set(reported);
     if reported > now().wall + STEP_THRESHOLD {
@@ -93,12 +95,15 @@ pub fn is_guessed() -> bool {
 
 /// Returns whether the time is only the one that systemd-timesyncd saved before the last shutdown: it has reached no
 /// server since boot (see systemd-timesyncd(8)), and no hardware clock has the time. That of a Raspberry Pi 5 without a
-/// battery reads 1970.
-fn is_restored(root: &Path) -> bool {
+/// battery reads 1970. Long after boot the time counts as set, or every restart would reopen the [`SYNC_WINDOW`].
+fn is_restored(root: &Path, uptime: Duration) -> bool {
     let hardware = std::fs::read_to_string(root.join("sys/class/rtc/rtc0/since_epoch")).unwrap_or_default();
     let has_battery = hardware.trim().parse().is_ok_and(|seconds: i64| seconds >= EPOCH.0 / 1_000_000);
-    let timesyncd = root.join("run/systemd/timesync");
-    !has_battery && timesyncd.is_dir() && !timesyncd.join("synchronized").exists()
+    uptime < SYNC_WINDOW && !has_battery && root.join("run/systemd/timesync").is_dir() && !is_synchronized(root)
+}
+
+fn is_synchronized(root: &Path) -> bool {
+    root.join("run/systemd/timesync/synchronized").exists()
 }
 
 /// Sets the host's clock, since pods need the time too. Returns the new wall time of boot.
@@ -159,17 +164,18 @@ mod tests {
     fn a_time_from_timesyncds_file_is_an_estimate_without_a_battery_or_a_server() {
         let root = tempfile::tempdir().unwrap();
         let [rtc, timesyncd] = ["sys/class/rtc/rtc0", "run/systemd/timesync"].map(|dir| root.path().join(dir));
-        assert!(!is_restored(root.path()), "timesyncd does not run");
+        assert!(!is_restored(root.path(), Duration::ZERO), "timesyncd does not run");
         for dir in [&rtc, &timesyncd] {
             std::fs::create_dir_all(dir).unwrap();
         }
-        assert!(is_restored(root.path()));
+        assert!(is_restored(root.path(), Duration::ZERO));
+        assert!(!is_restored(root.path(), SYNC_WINDOW));
         for (seconds, expected) in [("1800000000\n", false), ("12\n", true)] {
             std::fs::write(rtc.join("since_epoch"), seconds).unwrap();
-            assert_eq!(is_restored(root.path()), expected, "{seconds}");
+            assert_eq!(is_restored(root.path(), Duration::ZERO), expected, "{seconds}");
         }
         std::fs::write(timesyncd.join("synchronized"), "").unwrap();
-        assert!(!is_restored(root.path()));
+        assert!(!is_restored(root.path(), Duration::ZERO));
     }
 
     #[test]

@@ -166,7 +166,8 @@ fn is_silence(error: &Error, waited: Duration) -> bool {
 fn explained(registry: &str, error: Error) -> Error {
     let text = error.to_string();
     let has = |signs: &[&str]| signs.iter().any(|sign| text.to_lowercase().contains(sign));
-    if has(&["toomanyrequests", "too many requests", "rate limit"]) {
+    // The text quotes the image's name, which has no spaces.
+    if has(&["toomanyrequests: ", "too many requests", "rate limit"]) {
         let message = format!(
             "{registry} refused the pull with 429 Too Many Requests, its rate limit; the pull will be retried, and a \
              registry login or a mirror avoids the limit: {text}"

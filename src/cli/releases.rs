@@ -14,7 +14,7 @@ use sha2::{Digest as _, Sha256};
 use url::Url;
 
 use skein_agent::admin::upgrade::signature::{self, ReleaseKeys};
-use skein_http::{Client, Patience};
+use skein_http::{Client, Patience, tls};
 
 use super::progress;
 
@@ -45,7 +45,10 @@ fn sha256_of(file: &Path) -> io::Result<String> {
 /// A version on the release server, with a temporary directory for its downloaded files.
 pub struct Download {
     dir: PathBuf,
+    /// Without its login, since errors quote it.
     url: String,
+    /// `USER:PASSWORD`, which is sent only to the URL's own origin.
+    login: Option<Vec<u8>>,
     version: String,
     keys: ReleaseKeys,
 }
@@ -56,10 +59,12 @@ impl Download {
         let releases = releases.or(option_env!("SKEIN_RELEASES")).filter(|releases| !releases.is_empty());
         let releases = releases.context("this build has no release URL: pass --releases URL, or a file")?;
         ensure!(releases.starts_with("https://"), "--releases {releases:?} must begin with https://");
+        let (releases, login) = split_login(releases).context("--releases is not a valid URL")?;
         let keys = ReleaseKeys::load(keys)?;
         let dir = std::env::temp_dir().join(format!("skein-{:032x}", rand::random::<u128>()));
         std::fs::DirBuilder::new().mode(0o700).create(&dir).with_context(|| dir.display().to_string())?;
-        Ok(Self { dir, url: format!("{}/v{version}", releases.trim_end_matches('/')), version: version.into(), keys })
+        let url = format!("{}/v{version}", releases.as_str().trim_end_matches('/'));
+        Ok(Self { dir, url, login, version: version.into(), keys })
     }
 
     /// Downloads and verifies the binary for an architecture. Its signature is stored next to the returned file.
@@ -81,24 +86,33 @@ impl Download {
     fn fetch(&self, name: &str) -> anyhow::Result<PathBuf> {
         let (url, file) = (format!("{}/{name}", self.url), self.dir.join(name));
         // The caller blocks a runtime, on whose thread no other can run.
-        let run = || std::thread::scope(|scope| scope.spawn(|| download(&url, &file)).join());
+        let run = || std::thread::scope(|scope| scope.spawn(|| download(&url, self.login.as_deref(), &file)).join());
         let done = progress::during(&format!("Downloading {name}"), run);
         done.unwrap_or_else(|panic| std::panic::resume_unwind(panic)).context(url)?;
         Ok(file)
     }
 }
 
-/// Streams a URL into a file. A user and password in the URL are sent to its own origin only.
-fn download(url: &str, file: &Path) -> anyhow::Result<()> {
-    let url = Url::parse(url)?;
-    let (mut request, login) =
-        (Request::get(url.as_str()), format!("{}:{}", url.username(), url.password().unwrap_or_default()));
-    if login != ":" {
-        let login: Vec<u8> = percent_encoding::percent_decode_str(&login).collect();
+fn split_login(url: &str) -> Option<(Url, Option<Vec<u8>>)> {
+    let mut url = Url::parse(url).ok()?;
+    let login = format!("{}:{}", url.username(), url.password().unwrap_or_default());
+    url.set_username("").and(url.set_password(None)).ok()?;
+    Some((url, (login != ":").then(|| percent_encoding::percent_decode_str(&login).collect())))
+}
+
+/// Streams a URL into a file.
+fn download(url: &str, login: Option<&[u8]>, file: &Path) -> anyhow::Result<()> {
+    let mut request = Request::get(url);
+    if let Some(login) = login {
         request = request.header(AUTHORIZATION, format!("Basic {}", BASE64_STANDARD.encode(login)));
     }
     let (request, mut file) = (request.body(&[][..])?, std::fs::File::create(file)?);
-    let http = Client::new(MAX_FILE_BYTES).following_redirects();
+    let mut http = Client::new(MAX_FILE_BYTES).following_redirects();
+    // Earlier releases ran curl, so scripts may name their CA in this way.
+    if let Some(path) = std::env::var_os("CURL_CA_BUNDLE").filter(|path| !path.is_empty()) {
+        let bundle = std::fs::read(&path).with_context(|| format!("failed to read CURL_CA_BUNDLE {path:?}"))?;
+        http = http.with_tls(tls::trusting(tls::certificates(&bundle)));
+    }
     let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build()?;
     let response = runtime.block_on(http.transfer(request, PATIENCE, Some(&mut file)));
     // A plain drop would wait for a DNS lookup.
@@ -111,5 +125,17 @@ fn download(url: &str, file: &Path) -> anyhow::Result<()> {
 impl Drop for Download {
     fn drop(&mut self) {
         std::fs::remove_dir_all(&self.dir).ok();
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn the_login_is_taken_out_of_the_url() {
+        let (url, login) = split_login("https://ann:p%40ss@example.com:8443/releases").unwrap();
+        assert_eq!((url.as_str(), login), ("https://example.com:8443/releases", Some(b"ann:p@ss".to_vec())));
+        assert_eq!(split_login("https://example.com").unwrap().1, None);
     }
 }

@@ -31,7 +31,7 @@ pub enum Command {
     ///
     /// Nodes renew their certificates and kubeconfigs immediately. Other kubeconfigs keep working during the overlap.
     Rotate {
-        /// Time for which certificates from the old CA stay valid: a number followed by s, m, h or d
+        /// Time for which certificates from the old CA stay valid, such as 1h30m or 7d
         #[arg(long, default_value = "30d", value_parser = token::parse_duration, value_name = "TIME")]
         overlap: Duration,
     },

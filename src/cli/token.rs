@@ -24,7 +24,7 @@ pub enum Command {
     ///
     /// Anyone who has the token can join until it is used or expires, so treat it as a password.
     Create {
-        /// Lifetime of the token: a number followed by s, m, h or d
+        /// Lifetime of the token, such as 1h30m or 7d
         #[arg(long, default_value = "1h", value_parser = ttl, value_name = "TIME")]
         ttl: Duration,
         /// The role of the joining machine

@@ -103,9 +103,12 @@ impl Webhook {
         let words = parts.into_iter().flat_map(|part| part.split(['/', '&', '='])).chain(authorization.split(' '));
         // Gotify's path is `/message`, which is also the field that it complains about.
         let secrets = words.filter(|word| !["", "message", "token"].contains(word));
+        let decoded = |secret| percent_encoding::percent_decode_str(secret).decode_utf8_lossy().into_owned();
+        let mut secrets: Vec<String> = secrets.flat_map(|secret| [secret.to_owned(), decoded(secret)]).collect();
+        // A short word inside a long one would break it up, and leave the rest readable.
+        secrets.sort_by_key(|secret| std::cmp::Reverse(secret.len()));
         for secret in secrets {
-            let decoded = percent_encoding::percent_decode_str(secret).decode_utf8_lossy();
-            reason = reason.replace(secret, "***").replace(&*decoded, "***");
+            reason = reason.replace(&secret, "***");
         }
         Some(printable(&reason).chars().take(MAX_REASON_CHARS).collect())
     }
@@ -142,7 +145,7 @@ fn is_within(host: &str, domain: &str) -> bool {
 }
 
 fn delay(text: String) -> Result<Duration, BadWebhook> {
-    let parsed = text.parse::<jiff::SignedDuration>().ok().and_then(|delay| Duration::try_from(delay).ok());
+    let parsed = skein_base::duration::DurationSyntax::Skein.parse(&text);
     parsed.filter(|delay| *delay <= MAX_DELAY).ok_or(BadWebhook::Delay(text))
 }
 
@@ -186,6 +189,8 @@ mod tests {
         let webhook = read(&[("url", "https://gotify.example/message?token=hunter2")]).unwrap();
         let reason = webhook.reason(br#"{"errorDescription": "no message for hunter2"}"#);
         assert_eq!((reason.as_deref(), webhook.reason(b"hunter2")), (Some("no message for ***"), None));
+        let webhook = read(&[("url", "https://a.example/hooks/1/Xy1z")]).unwrap();
+        assert_eq!(webhook.reason(br#"{"message": "no Xy1z"}"#).as_deref(), Some("no ***"));
     }
 
     #[test]

@@ -32,7 +32,11 @@ pub async fn keys(issuer: &str, ca_file: Option<PathBuf>) -> Result<KeySet, Stri
 /// Reads the CAs. This happens for every download, so that a renewed file needs no restart.
 fn client(ca_file: Option<PathBuf>) -> Result<Client, String> {
     let trusted = match ca_file {
-        Some(path) => tls::certificates(&std::fs::read(&path).map_err(|error| format!("{}: {error}", path.display()))?),
+        Some(path) => {
+            let pem = std::fs::read(&path).map_err(|error| format!("{}: {error}", path.display()))?;
+            let found = Some(tls::certificates(&pem)).filter(|found| !found.is_empty());
+            found.ok_or_else(|| format!("{}: holds no PEM certificate", path.display()))?
+        }
         None => tls::host_certificates(),
     };
     Ok(Client::new(MAX_BODY).with_tls(tls::trusting(trusted)))

@@ -9,7 +9,7 @@ from dataclasses import replace
 import settings
 from job import ROOT, Format, Job, Lane
 
-CRATES = ["skein", *sorted(f"skein_{manifest.parent.name}" for manifest in ROOT.glob("src/*/Cargo.toml"))]
+CRATES = sorted(f"skein_{manifest.parent.name}" for manifest in ROOT.glob("src/*/Cargo.toml"))
 # Crates whose unit tests use sockets, files or timers.
 IO_CRATES = {
     f"skein_{name}" for name in "agent api backup certificates cli config disk handle http images io net runtime volumes web".split()

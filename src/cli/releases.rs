@@ -14,11 +14,12 @@ use sha2::{Digest as _, Sha256};
 use url::Url;
 
 use skein_agent::admin::upgrade::signature::{self, ReleaseKeys};
-use skein_http::{Client, Patience, tls};
+use skein_http::{Client, TransferTimeouts, tls};
 
 use super::progress;
 
-const PATIENCE: Patience = Patience { connect: Duration::from_secs(20), stall: Duration::from_secs(60) };
+const TIMEOUTS: TransferTimeouts =
+    TransferTimeouts { connect: Duration::from_secs(20), stall: Duration::from_secs(60) };
 /// Several times the size of a debug build.
 const MAX_FILE_BYTES: usize = 1 << 30;
 
@@ -114,7 +115,7 @@ fn download(url: &str, login: Option<&[u8]>, file: &Path) -> anyhow::Result<()> 
         http = http.with_tls(tls::trusting(tls::certificates(&bundle)));
     }
     let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build()?;
-    let response = runtime.block_on(http.transfer(request, PATIENCE, Some(&mut file)));
+    let response = runtime.block_on(http.transfer(request, TIMEOUTS, Some(&mut file)));
     // A plain drop would wait for a DNS lookup.
     runtime.shutdown_background();
     let status = response?.status();

@@ -29,7 +29,7 @@ pub type Sink<'a> = &'a mut (dyn Write + Send + 'static);
 
 /// The limits of a transfer whose total time is not limited, as links are slow.
 #[derive(Clone, Copy)]
-pub struct Patience {
+pub struct TransferTimeouts {
     /// The time to open a connection, with its handshake.
     pub connect: Duration,
     /// A transfer fails after a whole period of this length in which no byte moved.
@@ -115,17 +115,17 @@ impl Client {
     pub async fn transfer(
         &self,
         request: Request<&[Bytes]>,
-        patience: Patience,
+        timeouts: TransferTimeouts,
         sink: Option<Sink<'_>>,
     ) -> Result<Response<Bytes>, Error> {
         let (head, body) = request.into_parts();
-        let call = Call { connect_timeout: Some(patience.connect), ..Call::default() };
+        let call = Call { connect_timeout: Some(timeouts.connect), ..Call::default() };
         let mut response = Box::pin(self.follow(head, body, sink, &call));
         let result = loop {
-            match timeout(patience.stall, &mut response).await {
+            match timeout(timeouts.stall, &mut response).await {
                 Ok(result) => break result,
                 Err(_) if call.progress.swap(false, Ordering::Relaxed) => {}
-                Err(_) => break Err(Error::Stalled(patience.stall)),
+                Err(_) => break Err(Error::Stalled(timeouts.stall)),
             }
         };
         if let (Err(_), Some(mut idle)) = (&result, self.idle(&call)) {

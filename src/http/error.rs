@@ -30,7 +30,7 @@ pub enum Error {
     /// The time for the whole request is over.
     #[error("no answer within {} s", .0.as_secs())]
     TimedOut(Duration),
-    /// A limit of [`Patience`](crate::Patience) is over.
+    /// A limit of [`TransferTimeouts`](crate::TransferTimeouts) is over.
     #[error("the server did not respond for {} s", .0.as_secs())]
     Stalled(Duration),
     /// The response's body exceeds the client's limit.

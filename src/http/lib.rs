@@ -21,7 +21,7 @@ mod route;
 mod tests;
 pub mod tls;
 
-pub use client::{Client, Patience, Sink};
+pub use client::{Client, Sink, TransferTimeouts};
 pub use connection::{Duplex, exchange};
 pub use error::Error;
 pub use policy::{Retries, is_transient};

@@ -232,7 +232,8 @@ async fn transfers_reuse_a_connection_and_fill_the_sink() {
     let (server, client, mut sink) = (Server::plain(OK).await, client(None).reusing_connections(), Vec::new());
     for _ in 0..2 {
         let request = Request::put(server.url("http")).body(&[][..]).unwrap();
-        let response = client.transfer(request, Patience { connect: LIMIT, stall: LIMIT }, Some(&mut sink)).await;
+        let response =
+            client.transfer(request, TransferTimeouts { connect: LIMIT, stall: LIMIT }, Some(&mut sink)).await;
         assert!(response.unwrap().body().is_empty());
     }
     assert_eq!((&*sink, server.seen.lock().unwrap().len()), (&b"hellohello"[..], 1));
@@ -246,7 +247,7 @@ async fn size_and_time_are_limited() {
     let (url, stall) = (Server::plain("").await.url("http"), Duration::from_millis(50));
     assert!(matches!(client(None).send(request(&url), stall).await, Err(Error::TimedOut(_))));
     let request = Request::get(url).body(&[][..]).unwrap();
-    let stalled = client(None).transfer(request, Patience { connect: LIMIT, stall }, None).await;
+    let stalled = client(None).transfer(request, TransferTimeouts { connect: LIMIT, stall }, None).await;
     assert!(matches!(stalled, Err(Error::Stalled(after)) if after == stall));
 }
 

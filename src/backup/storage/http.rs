@@ -8,9 +8,10 @@ use hyper::{Method, Request, StatusCode};
 use tokio::runtime::{Builder, Runtime};
 use url::Url;
 
-use skein_http::{Error, Patience, tls};
+use skein_http::{Error, TransferTimeouts, tls};
 
-const PATIENCE: Patience = Patience { connect: Duration::from_secs(10), stall: Duration::from_secs(30) };
+const TIMEOUTS: TransferTimeouts =
+    TransferTimeouts { connect: Duration::from_secs(10), stall: Duration::from_secs(30) };
 /// Twice the largest pack that restic writes.
 const MAX_RESPONSE_BYTES: usize = 256 << 20;
 
@@ -52,7 +53,7 @@ impl Client {
         }
         let request = request.body(body).map_err(|_| Error::Url("the URL is invalid"))?;
         let runtime = self.runtime.as_ref().expect("it is taken only in drop");
-        let response = runtime.block_on(self.http.transfer(request, PATIENCE, None))?;
+        let response = runtime.block_on(self.http.transfer(request, TIMEOUTS, None))?;
         Ok(Response { status: response.status(), body: response.into_body() })
     }
 }

@@ -33,7 +33,6 @@ crate::views! {
     /// An object's metadata.
     pub struct Metadata in "apimachinery.pkg.apis.meta.v1.ObjectMeta" {
         "name" => name: &'a str,
-        "generateName" => generate_name: &'a str,
         "namespace" => namespace: &'a str,
         "uid" => uid: &'a str,
         "resourceVersion" => resource_version: &'a str,
@@ -78,7 +77,6 @@ crate::views! {
         "message" => message: &'a str,
         "lastTransitionTime" => last_transition_time: Option<Wall>,
         "lastUpdateTime" => last_update_time: Option<Wall>,
-        "lastProbeTime" => last_probe_time: Option<Wall>,
         "lastHeartbeatTime" => last_heartbeat_time: Option<Wall>,
         "observedGeneration" => observed_generation: Option<i64>,
     }
@@ -127,7 +125,6 @@ crate::views! {
     pub struct LeaseSpec in "api.coordination.v1.LeaseSpec" {
         "holderIdentity" => holder_identity: Option<&'a str>,
         "leaseDurationSeconds" => lease_duration_seconds: Option<i64>,
-        "leaseTransitions" => lease_transitions: Option<i64>,
         "renewTime" => renew_time: Option<Wall>,
     }
 
@@ -139,7 +136,6 @@ crate::views! {
         "reason" => reason: &'a str,
         "message" => message: &'a str,
         "count" => count: Option<u64>,
-        "firstTimestamp" => first_timestamp: Option<Wall>,
         "lastTimestamp" => last_timestamp: Option<Wall>,
         "eventTime" => event_time: Option<Wall>,
         "series" => series: EventSeries<'a>,

@@ -16,7 +16,6 @@ crate::views! {
     pub struct NodeSpec in "api.core.v1.NodeSpec" {
         "unschedulable" => unschedulable: bool,
         "taints" => taints: List<'a, Taint<'a>>,
-        "podCIDR" => pod_cidr: Option<&'a str>,
     }
 
     /// A taint of a node.

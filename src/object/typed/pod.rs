@@ -116,7 +116,7 @@ crate::views! {
         "failureThreshold" => failure_threshold: Option<i64>,
     }
 
-    /// What a [`Probe`] does.
+    /// The command or request of a [`Probe`].
     pub struct ProbeAction in "api.core.v1.ExecAction" | "api.core.v1.HTTPGetAction" {
         "command" => command: List<'a, &'a str>,
         "path" => path: &'a str,

@@ -22,7 +22,6 @@ crate::views! {
         "externalIPs" => external_ips: List<'a, &'a str>,
         "externalName" => external_name: Option<&'a str>,
         "externalTrafficPolicy" => external_traffic_policy: &'a str,
-        "loadBalancerIP" => load_balancer_ip: Option<&'a str>,
         "loadBalancerClass" => load_balancer_class: Option<&'a str>,
         "healthCheckNodePort" => health_check_node_port: Option<u64>,
         "publishNotReadyAddresses" => publish_not_ready_addresses: bool,

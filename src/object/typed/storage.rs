@@ -18,8 +18,6 @@ crate::views! {
         "volumeMode" => volume_mode: Option<&'a str>,
         "volumeName" => volume_name: &'a str,
         "selector" => selector: Option<LabelSelector<'a>>,
-        "dataSource" => data_source: Option<Reference<'a>>,
-        "dataSourceRef" => data_source_ref: Option<Reference<'a>>,
     }
 
     /// The status of a [`Claim`].
@@ -63,7 +61,6 @@ crate::views! {
         "volumeHandle" => volume_handle: &'a str,
         "fsType" => fs_type: &'a str,
         "readOnly" => read_only: bool,
-        "volumeAttributes" => volume_attributes: StringMap<'a>,
         "nodeExpandSecretRef" => node_expand_secret_ref: Option<Reference<'a>>,
     }
 
@@ -82,7 +79,6 @@ crate::views! {
         "parameters" => parameters: StringMap<'a>,
         "mountOptions" => mount_options: List<'a, &'a str>,
         "reclaimPolicy" => reclaim_policy: Option<&'a str>,
-        "volumeBindingMode" => volume_binding_mode: &'a str,
     }
 }
 

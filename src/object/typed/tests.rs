@@ -1,4 +1,4 @@
-//! What a view reads from JSON that is absent, of another type or as expected.
+//! Tests of views on fields that are absent, of another type or as expected.
 
 use serde_json::json;
 

@@ -27,7 +27,6 @@ crate::views! {
         "progressDeadlineSeconds" => progress_deadline_seconds: Option<u64>,
         "strategy" => strategy: Strategy<'a>,
         "updateStrategy" => update_strategy: Strategy<'a>,
-        "serviceName" => service_name: Option<&'a str>,
         "podManagementPolicy" => pod_management_policy: &'a str,
         "ordinals" => ordinals: Ordinals<'a>,
         "volumeClaimTemplates" => volume_claim_templates: List<'a, Claim<'a>>,
@@ -86,10 +85,9 @@ crate::views! {
         "start" => start: u64,
     }
 
-    /// What becomes of a StatefulSet's claims.
+    /// The retention policy for a StatefulSet's claims.
     pub struct ClaimRetention in "api.apps.v1.StatefulSetPersistentVolumeClaimRetentionPolicy" {
         "whenDeleted" => when_deleted: &'a str,
-        "whenScaled" => when_scaled: &'a str,
     }
 
     /// A version of a StatefulSet or DaemonSet. Its data is a patch of the workload.

@@ -217,7 +217,7 @@ impl<'a> LowOn<'a> {
     }
 }
 
-/// What an Event says about a probe.
+/// The result of a probe, as an Event reports it.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum ProbeResult {
     /// The probe ran and failed.

@@ -8,7 +8,7 @@ skein_object::views! {
         "containerID" => container_id: Option<&'a str>,
     }
 
-    /// What a node's status says about its machine.
+    /// The images and the boot in a node's status.
     pub struct NodeMachine in "api.core.v1.NodeStatus" {
         "images" => images: List<'a, StoredImage<'a>>,
         "nodeInfo" => node_info: Boot<'a>,

@@ -39,7 +39,7 @@ model! {
         "pids" => pids: &'a Value,
     }
 
-    /// What is set aside for a container.
+    /// The resources that are reserved for a container.
     pub struct Reservations in "services.*.deploy.resources.reservations" {
         "cpus" => cpus: &'a Value,
         "memory" => memory: &'a Value,

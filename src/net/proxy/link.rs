@@ -31,7 +31,7 @@ impl Links {
 
     /// Returns a link's index, or `None` if it does not exist.
     pub(super) async fn index(&self, name: &str) -> io::Result<Option<u32>> {
-        let found = self.handle.link().get().match_name(name).execute().try_next().await;
+        let found = self.handle.link().get().match_name(name.into()).execute().try_next().await;
         match found.map_err(error) {
             Ok(link) => Ok(link.map(|l| l.header.index)),
             Err(e) if e.raw_os_error() == Some(nix::libc::ENODEV) => Ok(None),
@@ -57,7 +57,7 @@ impl Links {
     /// Creates a veth pair: `name` in this namespace, and `peer` in the namespace that `elsewhere` refers to.
     pub(super) async fn add_pair(&self, name: &str, peer: &str, elsewhere: BorrowedFd<'_>) -> io::Result<()> {
         let peer_message =
-            LinkMessageBuilder::<LinkUnspec>::new().name(peer).setns_by_fd(elsewhere.as_raw_fd()).build();
+            LinkMessageBuilder::<LinkUnspec>::new().name(peer.into()).setns_by_fd(elsewhere.as_raw_fd()).build();
         let pair = LinkVeth::new(name, peer).set_info_data(InfoData::Veth(InfoVeth::Peer(peer_message)));
         self.handle.link().add(pair.build()).execute().await.map_err(error)
     }

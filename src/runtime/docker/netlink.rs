@@ -38,7 +38,7 @@ impl Netlink {
 
     /// Returns an interface's index, if there is one of that name.
     pub async fn index(&self, name: &str) -> Result<Option<u32>, NetworkError> {
-        match self.handle.link().get().match_name(name).execute().try_next().await {
+        match self.handle.link().get().match_name(name.into()).execute().try_next().await {
             Ok(link) => Ok(link.map(|l| l.header.index)),
             Err(error) if is_absent(&error) => Ok(None),
             Err(error) => Err(failed(format!("look for interface {name}"))(error)),
@@ -88,7 +88,7 @@ impl Netlink {
 
     /// Renames an interface that is down and brings it up.
     pub async fn rename_and_set_up(&self, index: u32, name: &str) -> Result<(), NetworkError> {
-        let rename = LinkUnspec::new_with_index(index).name(name).up().build();
+        let rename = LinkUnspec::new_with_index(index).name(name.into()).up().build();
         self.handle.link().change(rename).execute().await.map_err(failed(format!("bring up interface {name}")))
     }
 

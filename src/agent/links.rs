@@ -6,8 +6,8 @@ use std::time::Duration;
 use futures_util::FutureExt;
 
 use skein_insight::doctor::facts::{Link, LinkKind};
-use skein_net::mesh::tunnel::Line;
-use skein_net::mesh::{LinkPath, LinkStatus, Mesh};
+use skein_mesh::{LinkPath, LinkStatus, Mesh};
+use skein_net::tunnel::Line;
 
 use super::traffic::RouteFeed;
 use super::ui::Ui;

@@ -8,7 +8,7 @@ use anyhow::bail;
 use serde::Serialize;
 use serde_json::Value;
 
-use skein_net::mesh::LinkStatus;
+use skein_mesh::LinkStatus;
 
 use skein_agent::admin::admin_socket::{self, AdminCommand};
 use skein_agent::peer::address_book::AddressBook;

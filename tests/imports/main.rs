@@ -43,7 +43,7 @@ const IMPURE_STD: &[&str] = &[
 
 /// Dependencies that take long to build or define a protocol, each with the only crate that ships it.
 const CONFINED: &[(&str, &str)] =
-    &[("automerge", "state"), ("libp2p", "net"), ("bollard", "runtime"), ("axum", "api"), ("rustic_core", "backup")];
+    &[("automerge", "state"), ("libp2p", "mesh"), ("bollard", "runtime"), ("axum", "api"), ("rustic_core", "backup")];
 
 /// The modules of crates that have several layers, each with the sibling modules that it may import.
 const MODULES: &[(&str, &[&str])] = &[
@@ -56,7 +56,7 @@ const MODULES: &[(&str, &[&str])] = &[
     ("auth/authorization", &["trust"]),
     ("control/controllers", &[]),
     ("control/scheduler", &[]),
-    ("net/mesh", &["buffer_pool", "h2_stream"]),
+    ("net/tunnel", &["buffer_pool", "h2_stream"]),
     ("net/dns", &[]),
     ("net/firewall", &[]),
     ("net/proxy", &["firewall", "h2_stream"]),

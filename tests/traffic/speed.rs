@@ -15,7 +15,7 @@ use tokio_util::sync::CancellationToken;
 
 use skein_base::ids::NodeId;
 use skein_base::transport::{Lane, Protocol};
-use skein_net::mesh::{self, Directory, Event, Mesh, Peer};
+use skein_mesh::{self as mesh, Directory, Event, Mesh, Peer};
 use skein_net::proxy::{Config, Exit};
 use skein_routing::routes::Listen;
 

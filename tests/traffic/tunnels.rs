@@ -13,9 +13,9 @@ use tokio_util::sync::CancellationToken;
 
 use skein_base::ids::NodeId;
 use skein_io::{Call, Calls, Stream};
-use skein_net::mesh::Peer;
-use skein_net::mesh::tunnel::TunnelConns;
+use skein_mesh::Peer;
 use skein_net::proxy::{Config, Exit, Tunnel};
+use skein_net::tunnel::TunnelConns;
 use skein_routing::Routes;
 
 use crate::lab::{

@@ -18,8 +18,8 @@ use skein_auth::trust::{Credential, Declined, TrustState};
 use skein_base::time::Wall;
 use skein_handle::Handle;
 use skein_io::{Call, Calls};
+use skein_mesh::Mesh;
 use skein_net::datapath;
-use skein_net::mesh::Mesh;
 use skein_node::Order;
 
 use crate::doctor::setup::Setup;

@@ -15,7 +15,7 @@ use skein_auth::trust::TrustState;
 use skein_base::ids::NodeId;
 use skein_io::safe_fs::ignore_not_found;
 use skein_io::{Call, Stream};
-use skein_net::mesh::{Directory, Mesh, Peer, resolve};
+use skein_mesh::{Directory, Mesh, Peer, resolve};
 use skein_node::Input;
 use skein_node::message::Message;
 

@@ -3,7 +3,7 @@
 use std::net::{SocketAddr, SocketAddrV4};
 
 use skein_base::ids::NodeId;
-use skein_net::mesh::Peer;
+use skein_mesh::Peer;
 
 use crate::host::dialable;
 use crate::peer::address_book::AddressBook;
@@ -73,7 +73,7 @@ impl TokenAddresses {
 
 #[cfg(test)]
 mod tests {
-    use skein_net::mesh::Directory;
+    use skein_mesh::Directory;
 
     use super::*;
 

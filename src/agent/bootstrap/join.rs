@@ -15,7 +15,7 @@ use tokio_util::sync::CancellationToken;
 use skein_auth::trust::{ClusterSettings, Invitation, Role};
 use skein_base::ids::{ClusterId, NodeId};
 use skein_io::{Call, Stream};
-use skein_net::mesh::{self, Directory, Mesh};
+use skein_mesh::{self as mesh, Directory, Mesh};
 
 use crate::host::{address, routes};
 use skein_config::{Config, KeyStorage};

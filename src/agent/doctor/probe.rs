@@ -14,7 +14,7 @@ use tokio::net::TcpStream;
 use tokio::time::timeout;
 
 use skein_insight::doctor::facts::{Hop, Outcome, Target};
-use skein_net::mesh::resolve;
+use skein_mesh::resolve;
 
 use crate::host::clock;
 

@@ -15,7 +15,7 @@ use tokio_util::task::TaskTracker;
 
 use skein_base::ids::NodeId;
 use skein_base::transport::Lane;
-use skein_net::mesh::Event;
+use skein_mesh::Event;
 use skein_node::Input;
 use skein_node::message::{BadFrame, Message, decode_on};
 

@@ -37,7 +37,7 @@ use skein_control::controllers::Unsigned;
 use skein_handle::Inbox;
 use skein_io::alarm::Alarm;
 use skein_kubelet::action::{DnsSpec, Observation};
-use skein_net::mesh::{Directory, Mesh};
+use skein_mesh::{Directory, Mesh};
 use skein_node::message::frames;
 use skein_node::{Effect, Input, Node};
 use skein_runtime::Runtime;

@@ -8,7 +8,7 @@ use tokio::sync::watch;
 
 use skein_api::ClientFilter;
 use skein_insight::doctor::facts::is_private;
-use skein_net::mesh::Directory;
+use skein_mesh::Directory;
 
 use skein_config::ApiClients;
 
@@ -32,7 +32,7 @@ fn is_nearby(client: IpAddr, pods: Ipv4Net, members: &Directory) -> bool {
 #[cfg(test)]
 mod tests {
     use skein_base::ids::NodeId;
-    use skein_net::mesh::Peer;
+    use skein_mesh::Peer;
 
     use super::*;
 

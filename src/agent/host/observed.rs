@@ -5,7 +5,7 @@ use std::time::Duration;
 use tokio::sync::watch;
 use tokio::time::{Instant, sleep};
 
-use skein_net::mesh::Surroundings;
+use skein_mesh::Surroundings;
 use skein_node::DiscoveredAddresses;
 
 /// Shortest pause after a change. It doubles while changes keep coming, because each is a write to every member.

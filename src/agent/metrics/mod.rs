@@ -99,7 +99,7 @@ impl Collector {
         }
         metrics.extend(problems);
         metrics.extend(volumes);
-        skein_net::mesh::counters::collect(&mut metrics);
+        skein_mesh::counters::collect(&mut metrics);
         self.certificates(&mut metrics);
         if self.sources.certificate.is_some() {
             super::backups::collect(&self.sources.handle.snapshot(), &mut metrics);

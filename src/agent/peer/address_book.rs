@@ -11,7 +11,7 @@ use tokio::sync::watch;
 use tokio_util::sync::CancellationToken;
 
 use skein_base::ids::NodeId;
-use skein_net::mesh::{Directory, Peer};
+use skein_mesh::{Directory, Peer};
 use skein_node::{DiscoveredAddresses, PeerAddresses};
 
 use crate::host::dialable;

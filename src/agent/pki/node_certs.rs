@@ -24,7 +24,7 @@ use skein_base::ids::NodeId;
 use skein_base::time::Wall;
 use skein_handle::Handle;
 use skein_io::{Call, Calls, Stream};
-use skein_net::mesh::Directory;
+use skein_mesh::Directory;
 use skein_object::{Key, kinds};
 use skein_state::store::Snapshot;
 
@@ -423,7 +423,7 @@ mod tests {
 
     use skein_auth::trust::Members;
     use skein_auth::trust::fixtures::{cluster, id, key, signed_member};
-    use skein_net::mesh::Peer;
+    use skein_mesh::Peer;
 
     use skein_config::KeyStorage;
     use skein_disk::MemoryFiles;

@@ -14,9 +14,9 @@ use tokio::time::{sleep, timeout};
 
 use skein_base::ids::NodeId;
 use skein_handle::Handle;
+use skein_mesh::Directory;
 use skein_net::datapath::{AgentCommand, DataPathClient, HEARTBEAT_INTERVAL, Report, receive, send};
-use skein_net::mesh::Directory;
-use skein_net::mesh::tunnel::Lines;
+use skein_net::tunnel::Lines;
 use skein_object::kinds;
 use skein_routing::delta::Delta;
 use skein_routing::http::GatewayConfig;

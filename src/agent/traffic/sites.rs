@@ -11,7 +11,7 @@ use tokio::time::{sleep, timeout};
 use skein_base::features::Feature;
 use skein_base::ids::NodeId;
 use skein_handle::Handle;
-use skein_net::mesh::Surroundings;
+use skein_mesh::Surroundings;
 use skein_node::leads;
 use skein_object::{Key, kinds};
 use skein_routing::reader::Reader;

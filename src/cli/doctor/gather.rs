@@ -11,7 +11,7 @@ use tokio::time::timeout;
 
 use skein_auth::trust::{Invitation, Role};
 use skein_insight::doctor::facts::{Agent, Answer, Facts, Link, LinkKind, Observed, Target, TokenFacts, is_private};
-use skein_net::mesh::LinkStatus;
+use skein_mesh::LinkStatus;
 
 use skein_agent::admin::admin_socket::{self, AdminCommand, Unanswered};
 use skein_agent::admin::{join_token, removal};

@@ -11,7 +11,7 @@ use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
 use tokio::net::UnixStream;
 use tokio::time::sleep;
 
-use crate::mesh::tunnel::{Line, TunnelConns};
+use crate::tunnel::{Line, TunnelConns};
 
 /// Interval between checks for a better path.
 const CHECK_INTERVAL: Duration = Duration::from_secs(1);

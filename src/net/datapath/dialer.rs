@@ -12,7 +12,7 @@ use tokio::time::sleep;
 
 use skein_io::{Call, Calls, Stream};
 
-use crate::mesh::tunnel::TunnelConns;
+use crate::tunnel::TunnelConns;
 
 use super::copy;
 use super::detour::Detour;

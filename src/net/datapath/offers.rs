@@ -6,7 +6,7 @@ use std::time::Duration;
 use tokio::time::Instant;
 use tokio_util::sync::CancellationToken;
 
-use crate::mesh::tunnel::Line;
+use crate::tunnel::Line;
 
 /// Maximum interval between dials off the LAN while the agent is away, when traffic has no other way.
 const MAX_URGENT_BACKOFF: Duration = Duration::from_secs(4);
@@ -64,7 +64,7 @@ impl Offers {
 
 #[cfg(test)]
 mod tests {
-    use crate::mesh::LinkPath;
+    use skein_mesh::LinkPath;
 
     use super::*;
 

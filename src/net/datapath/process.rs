@@ -21,8 +21,8 @@ use skein_routing::routes::Listen;
 
 use crate::dns;
 use crate::firewall::Firewall;
-use crate::mesh::tunnel::{Lines, TunnelConns};
 use crate::proxy::{Exit, GatewayStats, Proxy};
+use crate::tunnel::{Lines, TunnelConns};
 
 use super::dialer::NodeDialer;
 use super::handover::{HandoverReply, HostResources};

@@ -13,8 +13,8 @@ use tokio::time::{Instant, timeout_at};
 use skein_base::ids::NodeId;
 use skein_routing::Routes;
 
-use crate::mesh::tunnel::{Lines, TunnelConns};
 use crate::proxy::ApplyErrors;
+use crate::tunnel::{Lines, TunnelConns};
 
 use super::fencer::Fencer;
 use super::wire::{AgentCommand, Report, receive, send};

@@ -25,9 +25,9 @@ use skein_routing::delta::Delta;
 use skein_routing::writers::Generations;
 
 use crate::firewall;
-use crate::mesh::Directory;
-use crate::mesh::tunnel::Lines;
 use crate::proxy::{self, ApplyErrors, NamespaceConfig};
+use crate::tunnel::Lines;
+use skein_mesh::Directory;
 
 /// Messages of at least this many bytes are parsed on a blocking thread.
 const MAX_INLINE_PARSE_BYTES: usize = 64 * 1024;

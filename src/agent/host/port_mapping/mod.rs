@@ -15,7 +15,7 @@ use tokio::sync::watch;
 use tokio::time::{sleep, timeout};
 use tokio_util::sync::CancellationToken;
 
-use skein_net::mesh::Surroundings;
+use skein_mesh::Surroundings;
 use skein_node::DiscoveredAddresses;
 
 use skein_config::PortMapping;

@@ -16,7 +16,10 @@ use tokio::sync::mpsc;
 use super::coalesce::CoalescingUpgrade;
 use super::handshakes::{Evicting, Handshakes};
 use super::secure::Secure;
-use super::{Event, limits, tunnel};
+use super::{Event, limits};
+
+/// The first byte of a TLS handshake record. libp2p's negotiation never starts with it.
+const TUNNEL_FIRST_BYTE: u8 = 0x16;
 
 /// Builds the transport, and the behaviour that opens its circuits. `port` is the listening port, or 0 for any.
 ///
@@ -75,7 +78,7 @@ async fn divert_tunnel(
     events: mpsc::Sender<Event>,
 ) -> io::Result<tcp::tokio::TcpStream> {
     let mut first = [0];
-    if !is_incoming || stream.0.peek(&mut first).await? == 0 || first[0] != tunnel::FIRST_BYTE {
+    if !is_incoming || stream.0.peek(&mut first).await? == 0 || first[0] != TUNNEL_FIRST_BYTE {
         return Ok(stream);
     }
     events.try_send(Event::TunnelConn(stream.0)).ok();

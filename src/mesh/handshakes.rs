@@ -23,7 +23,7 @@ use super::{Directory, Peer, identity, limits, relay};
 const SITE_MASK: Ipv6Addr = Ipv6Addr::new(0xffff, 0xffff, 0xffff, 0, 0, 0, 0, 0);
 
 /// The inbound handshakes of one process.
-pub(super) struct Handshakes {
+pub struct Handshakes {
     member_hosts: ArcSwap<BTreeSet<IpAddr>>,
     of_members: Arc<ConnLimiter>,
     of_others: Arc<ConnLimiter>,
@@ -39,16 +39,12 @@ impl Default for Handshakes {
 
 impl Handshakes {
     /// Sets the members.
-    pub(super) fn set_directory(&self, directory: &Directory) {
+    pub fn set_directory(&self, directory: &Directory) {
         self.member_hosts.store(Arc::new(directory.values().flat_map(sources).map(|at| host(at.ip())).collect()));
     }
 
     /// Gives a handshake its place at once. The future returns `None` if it is evicted.
-    pub(super) fn run<F: Future>(
-        &self,
-        from: IpAddr,
-        handshake: F,
-    ) -> impl Future<Output = Option<F::Output>> + use<F> {
+    pub fn run<F: Future>(&self, from: IpAddr, handshake: F) -> impl Future<Output = Option<F::Output>> + use<F> {
         let permit = match host(from) {
             from if self.member_hosts.load().contains(&from) => self.of_members.admit(from),
             IpAddr::V6(from) => self.of_others.admit((from & SITE_MASK).into()),

@@ -11,7 +11,7 @@ use libp2p::identity::Keypair;
 use libp2p::{PeerId, Transport, noise, tcp, yamux};
 use tokio::time::timeout;
 
-use crate::mesh::{identity, transport};
+use crate::{identity, transport};
 
 use super::fixtures::{TEST_TIMEOUT, key};
 

@@ -7,12 +7,12 @@ use libp2p::core::Endpoint;
 use libp2p::swarm::ConnectionId;
 use tokio_util::sync::CancellationToken;
 
-use crate::mesh::interfaces::Interfaces;
-use crate::mesh::link::{Kind, Link, Origin};
-use crate::mesh::probe::Hello;
-use crate::mesh::punch::Punches;
-use crate::mesh::surroundings::punch_candidates;
-use crate::mesh::{Surroundings, identity};
+use crate::interfaces::Interfaces;
+use crate::link::{Kind, Link, Origin};
+use crate::probe::Hello;
+use crate::punch::Punches;
+use crate::surroundings::punch_candidates;
+use crate::{Surroundings, identity};
 
 use super::fixtures::{directory, id, ordered};
 

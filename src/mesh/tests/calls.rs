@@ -8,7 +8,7 @@ use tokio::time::timeout;
 
 use skein_io::{Call, Calls};
 
-use crate::mesh::Event;
+use crate::Event;
 
 use super::fixtures::{Node, TEST_TIMEOUT, pair};
 
@@ -90,7 +90,7 @@ async fn too_many_calls_are_refused_and_the_connection_lives() {
         }
     };
     assert_eq!(error.kind(), std::io::ErrorKind::QuotaExceeded);
-    assert_eq!(open.len(), crate::mesh::limits::MAX_CALLS);
+    assert_eq!(open.len(), crate::limits::MAX_CALLS);
     open.clear();
     // The peer must first notice that the calls have closed.
     let until = Instant::now() + TEST_TIMEOUT;

@@ -4,7 +4,7 @@ use std::net::{SocketAddrV4, TcpListener};
 
 use skein_io::Call;
 
-use crate::mesh::{Event, limits};
+use crate::{Event, limits};
 
 use super::fixtures::{Node, TEST_TIMEOUT, directory, free, id, pair};
 

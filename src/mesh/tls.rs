@@ -25,7 +25,9 @@ use rustls::{
 };
 use rustls_pki_types::{CertificateDer, PrivateKeyDer, ServerName, UnixTime};
 
-use super::certificate;
+use skein_base::ids::NodeId;
+
+use super::{certificate, identity};
 
 /// The protocol name that libp2p negotiates.
 pub(super) const PROTOCOL: &str = "/tls/1.0.0";
@@ -34,12 +36,24 @@ const ALPN: &[u8] = b"libp2p";
 
 /// The TLS configurations for both sides of a connection.
 #[derive(Clone)]
-pub(super) struct Tls {
-    pub(super) client: Arc<ClientConfig>,
-    pub(super) server: Arc<ServerConfig>,
+pub struct Tls {
+    /// The settings for dialing.
+    pub client: Arc<ClientConfig>,
+    /// The settings for accepting.
+    pub server: Arc<ServerConfig>,
 }
 
 impl Tls {
+    /// Creates the settings for connections outside libp2p. Fails if a certificate cannot be generated for the key.
+    pub fn for_node(key: &ed25519_dalek::SigningKey) -> io::Result<Self> {
+        Self::new(&identity::keypair(key))
+    }
+
+    /// Returns the node whose key has signed a certificate.
+    pub fn node_of(certificate: &CertificateDer<'_>) -> Option<NodeId> {
+        identity::node_of(&peer_of(certificate).ok()?)
+    }
+
     /// Creates configurations that authenticate with `key`.
     ///
     /// # Errors

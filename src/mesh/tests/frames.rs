@@ -7,7 +7,7 @@ use bytes::Bytes;
 
 use skein_base::transport::Lane;
 
-use crate::mesh::{Event, limits};
+use crate::{Event, limits};
 
 use super::fixtures::{Node, directory, free, name, pair};
 

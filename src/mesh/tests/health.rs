@@ -2,8 +2,8 @@
 
 use std::time::Duration;
 
-use crate::mesh::health::{Health, Rtt, Traffic, Verdict};
-use crate::mesh::limits;
+use crate::health::{Health, Rtt, Traffic, Verdict};
+use crate::limits;
 
 use super::fixtures::{Node, directory, free};
 

@@ -5,8 +5,8 @@ use std::time::{Duration, Instant};
 
 use libp2p::swarm::ConnectionId;
 
-use crate::mesh::dial::{Attempt, Dialer, Path};
-use crate::mesh::limits;
+use crate::dial::{Attempt, Dialer, Path};
+use crate::limits;
 
 use super::fixtures::{directory, id};
 
@@ -134,7 +134,7 @@ fn hole_punching_is_retried_with_backoff_and_after_a_new_address() {
 #[test]
 fn refusal_counts_only_where_the_members_own_address_led_to_it() {
     let refusal = libp2p::TransportError::Other(std::io::ErrorKind::ConnectionRefused.into());
-    let error = libp2p::swarm::DialError::Transport(vec![(crate::mesh::identity::multiaddr(address(1)), refusal)]);
+    let error = libp2p::swarm::DialError::Transport(vec![(crate::identity::multiaddr(address(1)), refusal)]);
     for is_own_address in [true, false] {
         let mut it = Fixture::new();
         it.0.connected_at(id(2), is_own_address);

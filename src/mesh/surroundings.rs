@@ -81,8 +81,8 @@ mod tests {
     use nix::time::{ClockId, clock_gettime};
     use tokio_util::sync::CancellationToken;
 
-    use crate::mesh::link::{Kind, Origin};
-    use crate::mesh::probe::Hello;
+    use crate::link::{Kind, Origin};
+    use crate::probe::Hello;
 
     use super::*;
 

@@ -13,7 +13,7 @@ use tokio_util::sync::CancellationToken;
 use skein_base::ids::NodeId;
 use skein_base::transport::Lane;
 
-use crate::mesh::{Config, Directory, Event, Mesh, Peer};
+use crate::{Config, Directory, Event, Mesh, Peer};
 
 /// Timeout for events that a test expects.
 pub const TEST_TIMEOUT: Duration = Duration::from_secs(5);

@@ -66,7 +66,6 @@ mod surroundings;
 mod swarm;
 mod tls;
 mod transport;
-pub mod tunnel;
 mod window;
 
 #[cfg(test)]
@@ -96,9 +95,11 @@ use self::gate::Members;
 use self::link::Link;
 use self::swarm::{DialRequest, SwarmTask};
 
+pub use self::handshakes::Handshakes;
 pub use self::resolve::resolve;
 pub use self::status::{LinkPath, LinkStatus};
 pub use self::surroundings::Surroundings;
+pub use self::tls::Tls;
 
 /// The configuration of a mesh.
 pub struct Config {
@@ -168,7 +169,7 @@ pub enum Event {
         /// The frame's payload.
         frame: Bytes,
     },
-    /// An incoming [`tunnel`] connection on the mesh port. Nothing has been read or authenticated yet.
+    /// An incoming tunnel connection on the mesh port. Nothing has been read or authenticated yet.
     TunnelConn(tokio::net::TcpStream),
     /// A call from a member or, for [`Call::Join`], from an unknown peer.
     Call {

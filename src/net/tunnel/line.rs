@@ -9,7 +9,7 @@ use socket2::{Socket, TcpKeepalive};
 
 use skein_base::ids::NodeId;
 
-use crate::mesh::{LinkPath, limits};
+use skein_mesh::{LinkPath, limits};
 
 /// Maximum size of an HTTP/2 frame, which fits the proxy's largest read. h2 allocates each frame that it receives.
 pub const MAX_FRAME_BYTES: u32 = crate::buffer_pool::BUFFER_BYTES as u32;

@@ -3,7 +3,7 @@
 use std::collections::VecDeque;
 use std::time::Duration;
 
-use crate::mesh::window::Window;
+use crate::window::Window;
 
 /// Sends for a minute. Returns the share of the line's rate that was used, and the longest wait in its queue.
 fn transfer(bytes_per_second: f64, rtt: Duration, min_rtt: Duration) -> (f64, Duration) {

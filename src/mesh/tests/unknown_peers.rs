@@ -12,7 +12,7 @@ use tokio::time::timeout;
 use skein_base::transport::Lane;
 use skein_io::{Call, Stream};
 
-use crate::mesh::{Directory, Event, limits};
+use crate::{Directory, Event, limits};
 
 use super::fixtures::{Node, TEST_TIMEOUT, directory, free, id, name, pair};
 

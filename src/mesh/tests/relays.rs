@@ -10,7 +10,7 @@ use tokio::time::{sleep, timeout};
 
 use skein_io::{Call, Calls, Stream};
 
-use crate::mesh::{Event, LinkPath, LinkStatus, identity, limits, relay, transport};
+use crate::{Event, LinkPath, LinkStatus, identity, limits, relay, transport};
 
 use super::fixtures::{Node, TEST_TIMEOUT, directory, free, id, key};
 

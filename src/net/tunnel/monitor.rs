@@ -14,7 +14,7 @@ use tokio::time::sleep;
 
 use skein_base::ids::NodeId;
 
-use crate::mesh::Directory;
+use skein_mesh::Directory;
 
 use super::line::{self, Line, Lines};
 

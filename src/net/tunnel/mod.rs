@@ -9,6 +9,8 @@
 //! request without a `call` header means that the other end is being replaced, and that its successor needs a reverse
 //! tunnel too.
 
+#![allow(clippy::disallowed_methods, clippy::disallowed_types)]
+
 mod line;
 mod monitor;
 mod paced;
@@ -34,20 +36,15 @@ use tokio_util::task::AbortOnDropHandle;
 
 use skein_base::ids::NodeId;
 use skein_io::{Call, Stream};
+use skein_mesh::{Directory, Handshakes, LinkPath, Tls, limits};
 
 use crate::h2_stream::{BulkSlots, H2Stream};
-
-use super::handshakes::Handshakes;
-use super::tls::{Tls, peer_of};
-use super::{Directory, LinkPath, identity, limits};
 
 use monitor::Monitor;
 use paced::PacedSocket;
 
 pub use line::{Line, Lines, MAX_FRAME_BYTES};
 
-/// The first byte of a TLS handshake record. libp2p's negotiation never starts with it.
-pub(super) const FIRST_BYTE: u8 = 0x16;
 const PROTOCOL: &[u8] = b"skein-trunk/1";
 const REVERSE_PROTOCOL: &[u8] = b"skein-trunk-reverse/1";
 /// The flow control window of one stream, which bounds the memory used by a client that does not read.
@@ -97,7 +94,7 @@ impl TunnelConns {
     /// # Errors
     /// Fails if a certificate cannot be generated for the key.
     pub fn new(key: &ed25519_dalek::SigningKey) -> io::Result<Self> {
-        let Tls { mut client, mut server } = Tls::new(&identity::keypair(key))?;
+        let Tls { mut client, mut server } = Tls::for_node(key)?;
         Arc::make_mut(&mut client).alpn_protocols = vec![PROTOCOL.to_vec()];
         let mut reverse_client = Arc::clone(&client);
         Arc::make_mut(&mut reverse_client).alpn_protocols = vec![REVERSE_PROTOCOL.to_vec()];
@@ -435,7 +432,7 @@ async fn start_client(
 
 /// Returns the authenticated peer.
 fn peer(connection: &rustls::CommonState) -> Option<NodeId> {
-    identity::node_of(&peer_of(connection.peer_certificates()?.first()?).ok()?)
+    Tls::node_of(connection.peer_certificates()?.first()?)
 }
 
 /// Sets the TLS buffer limit so that a whole frame can be written at once.

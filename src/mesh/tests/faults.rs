@@ -9,7 +9,7 @@ use tokio::time::timeout;
 
 use skein_base::transport::Lane;
 
-use crate::mesh::{Event, limits};
+use crate::{Event, limits};
 
 use super::fixtures::{FlakyLink, Node, TEST_TIMEOUT, directory, free, id, name, ordered, pair};
 
@@ -139,9 +139,8 @@ async fn simultaneous_dials_converge_without_disconnect() {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn port_in_use_is_an_error() {
     let one = Node::start(1, free(), directory(&[])).await;
-    let config =
-        crate::mesh::Config { key: super::fixtures::key(2), listen: one.address, discover: false, ipv6: false };
+    let config = crate::Config { key: super::fixtures::key(2), listen: one.address, discover: false, ipv6: false };
     let (events, _keep) = tokio::sync::mpsc::channel(1);
-    let refused = crate::mesh::Mesh::start(config, directory(&[]), events, one.stop.child_token()).await;
+    let refused = crate::Mesh::start(config, directory(&[]), events, one.stop.child_token()).await;
     assert!(refused.err().unwrap().to_string().contains("failed to listen on port"));
 }

@@ -14,8 +14,8 @@ use std::time::Duration;
 use instant_acme::{OrderStatus, RetryPolicy};
 use x509_parser::extensions::GeneralName;
 
-use skein_routing::certificates::{Failure, NameFailure, Order};
-use skein_routing::http::TlsPair;
+use skein_gateway::TlsPair;
+use skein_gateway::certificates::{Failure, NameFailure, Order};
 
 use super::client::Client;
 use super::store::Store;

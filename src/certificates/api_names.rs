@@ -5,11 +5,11 @@ use std::time::Duration;
 
 use tokio::time::{sleep, timeout};
 
+use skein_gateway::certificates::SERVED_API_NAMES;
 use skein_handle::Handle;
 use skein_object::{Key, kinds};
-use skein_routing::certificates::SERVED_API_NAMES;
-use skein_routing::members;
 use skein_state::store::Snapshot;
+use skein_topology::members;
 
 /// Delay after a write, and before retrying a failed one.
 const RETRY_INTERVAL: Duration = Duration::from_secs(1);

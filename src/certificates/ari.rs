@@ -13,8 +13,8 @@ use hyper::{Request, Response};
 use serde_json::Value;
 
 use skein_base::time::Wall;
+use skein_gateway::certificates::{self, Order};
 use skein_http::Client;
-use skein_routing::certificates::{self, Order};
 
 use super::client::{REQUEST_TIMEOUT, retry_after};
 use super::store::Store;

@@ -12,7 +12,7 @@ use hyper::header::{HeaderValue, RETRY_AFTER, USER_AGENT};
 use instant_acme::{BodyWrapper, BytesResponse, HttpClient};
 
 use skein_base::time::Wall;
-use skein_routing::certificates::Failure;
+use skein_gateway::certificates::Failure;
 
 use crate::{Error, MAX_RESPONSE_BYTES};
 

@@ -8,11 +8,11 @@ use tokio::time::{sleep, sleep_until, timeout};
 
 use skein_auth::trust::Ca;
 use skein_base::time::Wall;
+use skein_gateway::certificates::{self, Order, OrderState, TxtRecord};
 use skein_handle::Handle;
 use skein_node::leads;
-use skein_routing::certificates::{self, Order, OrderState, TxtRecord};
-use skein_routing::reader::{ReadSet, Reader};
-use skein_routing::status::warning;
+use skein_state::reader::{ReadSet, Reader};
+use skein_topology::events::warning;
 
 use super::jobs::{self, Attempt, Outcome};
 use super::pool::{Needs, Pool};

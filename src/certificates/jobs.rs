@@ -5,10 +5,10 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use skein_auth::trust::Ca;
+use skein_gateway::certificates::{self, Failure, NameFailure, Order};
 use skein_object::typed::Data;
 use skein_object::{Note, NoteType};
-use skein_routing::certificates::{self, Failure, NameFailure, Order};
-use skein_routing::status::warning;
+use skein_topology::events::warning;
 
 use super::acme;
 use super::ari::Polled;

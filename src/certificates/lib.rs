@@ -1,4 +1,4 @@
-//! Issues the certificates that `routing::certificates` requests, from an ACME server or from the gateway CA.
+//! Issues the certificates that `gateway::certificates` requests, from an ACME server or from the gateway CA.
 //!
 //! Only one node runs orders at a time. It holds a Lease, which requires a majority, so
 //! two sides of a partition cannot both use up a server's rate limits.

@@ -5,7 +5,7 @@ use std::collections::BTreeSet;
 use futures_util::future::BoxFuture;
 use tokio::task::{Id, JoinSet};
 
-use skein_routing::certificates::Order;
+use skein_gateway::certificates::Order;
 
 use super::jobs::Outcome;
 

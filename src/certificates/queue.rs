@@ -6,7 +6,7 @@ use std::time::Duration;
 use serde_json::json;
 
 use skein_base::time::Wall;
-use skein_routing::certificates::{Order, OrderState};
+use skein_gateway::certificates::{Order, OrderState};
 
 /// Maximum total size of the failure records. They share one ConfigMap, without which no order can start or finish.
 const MAX_RECORD_BYTES: usize = 256 * 1024;
@@ -72,8 +72,8 @@ impl Queue {
 mod tests {
     use std::sync::Arc;
 
+    use skein_gateway::certificates::Failure;
     use skein_object::{Key, kinds};
-    use skein_routing::certificates::Failure;
     use skein_state::store::Entry;
 
     use super::*;

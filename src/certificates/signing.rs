@@ -10,9 +10,9 @@ use serde_json::json;
 
 use skein_auth::trust::Ca;
 use skein_base::time::Wall;
+use skein_gateway::TlsPair;
+use skein_gateway::certificates::{GATEWAY_CA, Order};
 use skein_object::{Key, kinds};
-use skein_routing::certificates::{GATEWAY_CA, Order};
-use skein_routing::http::TlsPair;
 
 use super::store::Store;
 

@@ -6,11 +6,11 @@ use serde_json::{Value, json};
 use tokio::sync::Mutex;
 
 use skein_base::time::Wall;
+use skein_gateway::certificates::{NAME, OrderState};
 use skein_handle::Handle;
 use skein_object::time::KubeTime;
 use skein_object::typed::Lease;
 use skein_object::{Key, Kind, kinds, write};
-use skein_routing::certificates::{NAME, OrderState};
 use skein_state::storage;
 use skein_state::store::{Change, Precondition};
 

@@ -17,8 +17,8 @@ use skein_auth::trust::oidc::Provider;
 use skein_kubelet as kubelet;
 use skein_object::pod_security::Level;
 use skein_object::{Quantity, sysctl};
-use skein_routing::addresses::Pool;
-use skein_routing::certificates::LETS_ENCRYPT;
+use skein_topology::pool::Pool;
+use skein_topology::settings::LETS_ENCRYPT;
 
 pub use advertise::PortMapping;
 

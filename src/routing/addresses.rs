@@ -7,11 +7,11 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::Ipv4Addr;
 
-use super::listen::Listen;
-use super::members::Member;
-use super::port_claims::remedy;
+use skein_topology::listen::Listen;
+use skein_topology::members::Member;
+use skein_topology::pool::Pool;
 
-pub use super::pool::Pool;
+use super::port_claims::remedy;
 
 /// Condition reason of a load balancer whose ports are opened on all nodes.
 pub const ON_NODES: &str = "NodeAddresses";

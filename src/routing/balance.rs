@@ -13,8 +13,9 @@ use rand::rngs::StdRng;
 use rand::{RngExt, SeedableRng};
 
 use skein_base::time::{Backoff, Mono};
+use skein_topology::listen::Endpoint;
 
-use super::routes::{Backends, Endpoint};
+use super::routes::Backends;
 
 /// Ejection time after an endpoint's first failed dial. Doubles with each further failure.
 pub const BASE_EJECTION_TIME: Duration = Duration::from_secs(1);

@@ -7,8 +7,9 @@ use imbl::OrdMap;
 use ipnet::Ipv4Net;
 use serde::{Deserialize, Serialize};
 
-use super::http::GatewayConfig;
-use super::listen::Listen;
+use skein_gateway::GatewayConfig;
+use skein_topology::listen::Listen;
+
 use super::machine::Machine;
 use super::networks::Networks;
 use super::policy::Policy;

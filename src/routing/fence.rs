@@ -24,8 +24,8 @@ use serde::{Deserialize, Serialize};
 
 use skein_base::ids::Uid;
 use skein_base::time::Mono;
+use skein_topology::listen::Listen;
 
-use super::listen::Listen;
 use super::routes::Routes;
 use super::writers::{Generations, Writer};
 

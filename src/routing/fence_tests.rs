@@ -1,8 +1,9 @@
 use std::sync::Arc;
 
 use skein_base::transport::Protocol;
+use skein_topology::listen::Endpoint;
 
-use crate::routes::{Backends, Endpoint};
+use crate::routes::Backends;
 use crate::writers::Writers;
 
 use super::*;

@@ -1,4 +1,4 @@
-//! Cluster fixtures for the routing tests.
+//! Cluster fixtures for the tests of this crate, `skein-gateway` and `skein-topology`.
 
 #![allow(clippy::needless_pass_by_value, reason = "lets tests pass json!(...) directly")]
 
@@ -8,18 +8,19 @@ use serde_json::{Value, json};
 
 use skein_base::ids::{Revision, Uid};
 use skein_base::time::Wall;
+use skein_gateway::traefik::ingress_route;
 use skein_object::{Key, gateway, kinds};
+use skein_state::reader::{Reader, text};
 use skein_state::store::{Change, Entry, Snapshot, WatchEvent};
+use skein_topology::members::DATA_PATH;
 
-use super::http::traefik::ingress_route;
-use super::reader::{Reader, text};
 use super::status;
 
 /// Creation timestamp of all fixture objects.
-pub(super) const CREATED: &str = "2025-11-23T07:25:30Z";
+pub const CREATED: &str = "2025-11-23T07:25:30Z";
 
 /// Inserts or updates `object` in `view`, as the store would.
-pub(super) fn upsert(view: &mut Snapshot, object: Value) -> Arc<WatchEvent> {
+pub fn upsert(view: &mut Snapshot, object: Value) -> Arc<WatchEvent> {
     let key = Key::of(&object).unwrap_or_else(|| {
         let meta = &object["metadata"];
         let name = text(&object["kind"]);
@@ -30,7 +31,7 @@ pub(super) fn upsert(view: &mut Snapshot, object: Value) -> Arc<WatchEvent> {
 }
 
 /// Like [`upsert`], for a custom kind.
-pub(super) fn upsert_at(view: &mut Snapshot, key: Key, mut object: Value) -> Arc<WatchEvent> {
+pub fn upsert_at(view: &mut Snapshot, key: Key, mut object: Value) -> Arc<WatchEvent> {
     let revision = next(view);
     let meta = &mut object["metadata"];
     if meta["uid"].is_null() {
@@ -43,18 +44,18 @@ pub(super) fn upsert_at(view: &mut Snapshot, key: Key, mut object: Value) -> Arc
 }
 
 /// Removes an object from `view`.
-pub(super) fn remove(view: &mut Snapshot, key: &Key) -> Arc<WatchEvent> {
+pub fn remove(view: &mut Snapshot, key: &Key) -> Arc<WatchEvent> {
     let revision = next(view);
     view.publish(key, None, revision).expect("object exists")
 }
 
 /// Returns the uid that `upsert` assigns to `key`.
-pub(super) fn uid(key: &Key) -> Uid {
+pub fn uid(key: &Key) -> Uid {
     Uid::derived(&[key.to_string().as_bytes()])
 }
 
 /// Builds a snapshot containing `objects`.
-pub(super) fn view(objects: impl IntoIterator<Item = Value>) -> Snapshot {
+pub fn view(objects: impl IntoIterator<Item = Value>) -> Snapshot {
     let mut view = Snapshot::starting_at(Revision(1));
     for object in objects {
         upsert(&mut view, object);
@@ -63,23 +64,23 @@ pub(super) fn view(objects: impl IntoIterator<Item = Value>) -> Snapshot {
 }
 
 /// The key of a Service in namespace `shop`.
-pub(super) fn service_key(name: &str) -> Key {
+pub fn service_key(name: &str) -> Key {
     Key::new(&kinds::SERVICE, "shop", name)
 }
 
 /// A namespace.
-pub(super) fn namespace(name: &str) -> Value {
+pub fn namespace(name: &str) -> Value {
     json!({"apiVersion": "v1", "kind": "Namespace", "metadata": {"name": name}})
 }
 
 /// A Service in namespace `shop`.
-pub(super) fn service(name: &str, spec: Value) -> Value {
+pub fn service(name: &str, spec: Value) -> Value {
     json!({"apiVersion": "v1", "kind": "Service", "metadata": {"namespace": "shop", "name": name,
         "labels": {"team": "geese"}}, "spec": spec})
 }
 
 /// The Service `web` that selects `app: web`: port 80 named `http` to container port 8080.
-pub(super) fn web() -> Value {
+pub fn web() -> Value {
     service(
         "web",
         json!({"type": "ClusterIP", "clusterIP": "10.96.7.7", "selector": {"app": "web"},
@@ -89,7 +90,7 @@ pub(super) fn web() -> Value {
 
 /// A ready pod in namespace `shop` on node `n1`, labelled `app: web`, with container ports `http` 8080/TCP and
 /// `dns` 53/UDP.
-pub(super) fn pod(name: &str, address: &str) -> Value {
+pub fn pod(name: &str, address: &str) -> Value {
     json!({"apiVersion": "v1", "kind": "Pod",
         "metadata": {"namespace": "shop", "name": name, "labels": {"app": "web"}},
         "spec": {"nodeName": "n1", "containers": [{"name": "c", "ports": [
@@ -98,26 +99,26 @@ pub(super) fn pod(name: &str, address: &str) -> Value {
 }
 
 /// Marks `pod` as not ready.
-pub(super) fn unready(mut pod: Value) -> Value {
+pub fn unready(mut pod: Value) -> Value {
     pod["status"]["conditions"][0]["status"] = json!("False");
     pod
 }
 
 /// Marks `pod` as terminating.
-pub(super) fn terminating(mut pod: Value) -> Value {
+pub fn terminating(mut pod: Value) -> Value {
     pod["metadata"]["deletionTimestamp"] = json!(CREATED);
     pod
 }
 
 /// A user-created EndpointSlice for a Service in namespace `shop`, with port `http` 8080/TCP.
-pub(super) fn slice(name: &str, service: &str, endpoints: Value) -> Value {
+pub fn slice(name: &str, service: &str, endpoints: Value) -> Value {
     json!({"apiVersion": "discovery.k8s.io/v1", "kind": "EndpointSlice", "addressType": "IPv4",
         "metadata": {"namespace": "shop", "name": name, "labels": {"kubernetes.io/service-name": service}},
         "endpoints": endpoints, "ports": [{"name": "http", "port": 8080, "protocol": "TCP"}]})
 }
 
 /// An object in namespace `shop`, with its spec given in YAML.
-pub(super) fn yaml_object(kind: &str, name: &str, spec: &str) -> Value {
+pub fn yaml_object(kind: &str, name: &str, spec: &str) -> Value {
     let version = match kind {
         "Service" | "Pod" => "v1",
         "Deployment" => "apps/v1",
@@ -130,8 +131,8 @@ pub(super) fn yaml_object(kind: &str, name: &str, spec: &str) -> Value {
 }
 
 /// The reachable node `n<number>` at 192.0.2.`number`.
-pub(super) fn node(number: u8, mut annotations: Value) -> Value {
-    annotations[super::members::DATA_PATH] = "trunks".into();
+pub fn node(number: u8, mut annotations: Value) -> Value {
+    annotations[DATA_PATH] = "trunks".into();
     json!({"apiVersion": "v1", "kind": "Node", "metadata": {"name": format!("n{number}"), "annotations": annotations},
         "spec": {"podCIDR": format!("10.240.{number}.0/24")},
         "status": {"addresses": [{"type": "InternalIP", "address": format!("192.0.2.{number}")}],
@@ -139,7 +140,7 @@ pub(super) fn node(number: u8, mut annotations: Value) -> Value {
 }
 
 /// Applies `change` to `view`.
-pub(super) fn apply_change(view: &mut Snapshot, change: Change) {
+pub fn apply_change(view: &mut Snapshot, change: Change) {
     let object = match change {
         Change::Create { object, .. } | Change::Update { object, .. } => object,
         Change::Status { key, status, .. } => {
@@ -153,7 +154,7 @@ pub(super) fn apply_change(view: &mut Snapshot, change: Change) {
 }
 
 /// Applies the leader's status plan at time `seconds` until it converges. Returns the remaining Event messages.
-pub(super) fn settle(view: &mut Snapshot, seconds: i64) -> Vec<String> {
+pub fn settle(view: &mut Snapshot, seconds: i64) -> Vec<String> {
     for _ in 0..5 {
         let (plan, _) = Reader::track(view, |reader| status::plan(reader, Wall::from_secs(seconds)));
         if plan.changes.is_empty() {
@@ -165,7 +166,7 @@ pub(super) fn settle(view: &mut Snapshot, seconds: i64) -> Vec<String> {
 }
 
 /// Finds an object by its name alone.
-pub(super) fn named(view: &Snapshot, name: &str) -> Value {
+pub fn named(view: &Snapshot, name: &str) -> Value {
     view.all().find(|entry| entry.key.name == name).expect("object exists").value()
 }
 

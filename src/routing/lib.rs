@@ -10,15 +10,15 @@
 //! - [`answer()`]: answers DNS queries within the cluster domain.
 //!
 //! Results that depend on the whole cluster state are computed off the event loop, and recomputed when an object that
-//! the [`reader`] tracked changes:
+//! the [`Reader`](skein_state::reader::Reader) tracked changes:
 //!
-//! - [`http`]: Ingresses and the Gateway API. [`policy`]: NetworkPolicies. [`machine`]: host ports and LAN addresses.
+//! - [`skein_gateway`]: Ingresses and the Gateway API.
+//! - [`policy`]: NetworkPolicies. [`machine`]: host ports and LAN addresses.
 //! - [`networks`]: names by network, and ClusterIPs that forward every port.
 //! - [`status`] (leader only): load balancer [`addresses`], statuses and scale-to-zero ([`sleep`]).
 //! - [`standby`]: pods whose agent is unreachable. [`writers`] and [`fence`]: fencing of pods whose volume has failed
 //!   over.
-//! - [`certificates`]: certificates to issue. [`lan`]: the node that announces each address. [`settings`]: cluster-wide
-//!   settings. [`site`]: the nodes that share a LAN.
+//! - [`lan`]: the node that announces each address. [`public_nodes`]: the Services that a public node opens.
 //! - [`grants`]: the namespaces that may use a host or a port. [`host_listeners`]: the ports of other programs.
 //!
 //! Invariants:
@@ -31,33 +31,24 @@
 pub mod addresses;
 pub mod answer;
 pub mod balance;
-pub mod certificates;
 mod config;
 pub mod delta;
 mod endpoints;
-mod events;
 pub mod fence;
 pub mod grants;
 pub mod host_listeners;
-pub mod http;
 pub mod kube_dns;
 pub mod lan;
-mod listen;
 pub mod lookup;
 pub mod machine;
-pub mod members;
 mod mirror;
 pub mod networks;
-mod pod_address;
 pub mod policy;
-mod pool;
 pub mod port_claims;
 mod project;
-pub mod reader;
+pub mod public_nodes;
 pub mod router;
 pub mod routes;
-pub mod settings;
-pub mod site;
 pub mod sleep;
 mod slice_names;
 pub mod slices;
@@ -65,8 +56,8 @@ pub mod standby;
 pub mod status;
 pub mod writers;
 
-#[cfg(test)]
-mod fixtures;
+#[doc(hidden)]
+pub mod fixtures;
 
 pub use answer::{Answer, Question, answer};
 pub use balance::{Balancer, Preference};

@@ -4,10 +4,12 @@ use std::sync::Arc;
 
 use serde_json::{Value, json};
 
+use skein_state::reader::Reader;
+use skein_topology::labels::NETWORK_PREFIX;
+
 use crate::fixtures::{namespace, node, pod, service, terminating, unready, view};
 use crate::machine::Machine;
-use crate::networks::{ADDRESSES, ALL_PORTS, DNS_OPTIONS, NAMES, NETWORK_PREFIX, Networks};
-use crate::reader::Reader;
+use crate::networks::{ADDRESSES, ALL_PORTS, DNS_OPTIONS, NAMES, Networks};
 use crate::{Config, routes};
 
 use super::*;

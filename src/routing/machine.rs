@@ -8,20 +8,20 @@ use k8s_openapi::api::core::v1::{ContainerPort, Pod};
 use serde::{Deserialize, Serialize};
 
 use skein_base::transport::Protocol;
+use skein_gateway::publish;
 use skein_object::kinds;
+use skein_state::reader::Reader;
 use skein_state::storage::disk::StorageNode;
 use skein_state::store::Entry;
+use skein_topology::listen::{Endpoint, Listen};
+use skein_topology::members::{self, DATA_PATH, FENCING};
+use skein_topology::pool::Pool;
+use skein_topology::site;
 
-use super::addresses::Pool;
 use super::fence::Freshness;
-use super::http::publish;
 use super::lan::Fitness;
-use super::listen::Listen;
-use super::members::{self, DATA_PATH, FENCING};
 use super::port_claims::{self, PortClaim};
-use super::reader::Reader;
-use super::routes::{Backends, Endpoint, Routes};
-use super::site;
+use super::routes::{Backends, Routes};
 use super::slices::address;
 
 /// This node's view of itself and its peers.

@@ -8,11 +8,11 @@ use serde_json::{Value, json};
 use skein_base::ids::Uid;
 use skein_object::validation::names::special_address;
 use skein_object::{Key, kinds};
+use skein_state::reader::items;
 use skein_state::store::class::{COMPUTED_BY, MANAGED_BY, MANAGER, MIRROR_MANAGER};
 use skein_state::store::{Entry, Snapshot};
 
 use super::endpoints::{MAX_ADDRESSES, is_written};
-use super::reader::items;
 use super::slice_names::{SERVICE_NAME, suffix};
 
 /// Label on Endpoints whose author also writes the slices.

@@ -7,11 +7,11 @@ use serde::{Deserialize, Serialize};
 use skein_base::ids::Uid;
 use skein_base::transport::Protocol;
 use skein_object::{gateway, kinds};
+use skein_state::reader::Reader;
 use skein_state::store::Entry;
+use skein_topology::listen::Listen;
 
 use super::grants;
-use super::listen::Listen;
-use super::reader::Reader;
 
 /// The ports that all Ingresses and Gateways share, and that the gateway opens whenever they are free.
 const GATEWAY_PORTS: [u16; 2] = [80, 443];

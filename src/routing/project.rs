@@ -10,11 +10,11 @@ use skein_base::ids::Uid;
 use skein_base::transport::Protocol;
 use skein_object::Key;
 use skein_state::store::class::LOAD_BALANCER_CONDITION;
+use skein_topology::labels::TOPOLOGY_MODES;
+use skein_topology::listen::{Endpoint, Listen};
 
 use super::config::Config;
-use super::listen::Listen;
-use super::routes::{Backends, Endpoint, Name};
-use super::slices::TOPOLOGY_MODES;
+use super::routes::{Backends, Name};
 use super::{addresses, sleep};
 
 /// Kubernetes' default for `sessionAffinityConfig.clientIP.timeoutSeconds`: three hours.

@@ -10,10 +10,10 @@ use k8s_openapi::api::discovery::v1::EndpointSlice;
 use skein_base::ids::Revision;
 use skein_object::{Key, Selector, kinds};
 use skein_state::store::{Entry, Snapshot};
+use skein_topology::listen::Listen;
+use skein_topology::pod_address::range_of;
 
 use super::kube_dns;
-use super::listen::Listen;
-use super::pod_address::range_of;
 use super::project::{ServiceRoutes, service_routes};
 use super::routes::{Backends, Name, Routes};
 use super::slice_names::SERVICE_NAME;

@@ -3,8 +3,9 @@
 use proptest::prelude::*;
 use serde_json::{Value, json};
 
+use skein_topology::listen::Listen;
+
 use crate::fixtures::{self, namespace, pod, remove, service, service_key, upsert, view, web};
-use crate::listen::Listen;
 use crate::routes::Backends;
 use crate::{affected, endpoint_slices};
 

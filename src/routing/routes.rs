@@ -1,20 +1,20 @@
 //! The routing table: everything that the proxy and the DNS server know about the cluster.
 
 use std::collections::BTreeMap;
-use std::net::{Ipv4Addr, SocketAddrV4};
+use std::net::Ipv4Addr;
 use std::sync::Arc;
 
 use imbl::OrdMap;
 use ipnet::Ipv4Net;
 use serde::{Deserialize, Serialize};
 
-use super::http::GatewayConfig;
+use skein_gateway::GatewayConfig;
+use skein_topology::listen::{Endpoint, Listen};
+
 use super::machine::Machine;
 use super::networks::Networks;
 use super::policy::Policy;
 use super::writers::{Generations, Writers};
-
-pub use super::listen::Listen;
 
 /// The complete configuration of the data path at one point in time. Clones share their unchanged parts.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
@@ -120,15 +120,6 @@ impl Backends {
         let is_here = !self.endpoints.is_empty() && self.endpoints.iter().all(|e| own_pods.contains(e.address.ip()));
         is_plain && is_here && (self.affinity_seconds.is_none() || self.inside.is_some())
     }
-}
-
-/// A ready endpoint of a Service.
-#[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
-pub struct Endpoint {
-    /// Address and port of the pod.
-    pub address: SocketAddrV4,
-    /// The endpoint's node, or `None` if it is outside the cluster.
-    pub node: Option<String>,
 }
 
 /// The DNS data of a name.

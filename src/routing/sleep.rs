@@ -13,9 +13,9 @@ use serde_json::Value;
 use skein_base::time::Wall;
 use skein_object::time::KubeTime;
 use skein_object::{Selector, kinds};
+use skein_state::reader::{Reader, duration, text};
 use skein_state::store::{Change, Entry, Precondition};
 
-use super::reader::{Reader, duration, text};
 use super::status::StatusPlan;
 
 /// Service label that enables scale to zero. Its value is the idle time, such as `10m`.

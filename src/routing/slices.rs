@@ -16,9 +16,10 @@ use skein_base::ids::Uid;
 use skein_object::{Key, Selector, kinds};
 use skein_state::store::class::{COMPUTED_BY, MANAGED_BY, MANAGER, SLICE_MANAGER};
 use skein_state::store::{Entry, Snapshot, WatchEvent};
+use skein_topology::labels::TOPOLOGY_MODES;
+use skein_topology::pod_address::{PodRanges, range_of};
+use skein_topology::site::ZONE;
 
-use super::pod_address::{PodRanges, range_of};
-use super::site::ZONE;
 use super::slice_names::suffix;
 use super::{endpoints, mirror};
 
@@ -27,9 +28,6 @@ pub use super::slice_names::SERVICE_NAME;
 /// Maximum number of endpoints in one slice, matching upstream's default.
 pub const MAX_ENDPOINTS: usize = 100;
 
-/// The annotations that ask for topology hints. The first is deprecated, but takes precedence.
-pub(super) const TOPOLOGY_MODES: [&str; 2] =
-    ["service.kubernetes.io/topology-aware-hints", "service.kubernetes.io/topology-mode"];
 const HEADLESS: &str = "service.kubernetes.io/headless";
 
 /// Computes the EndpointSlices of a Service. A deleted Service has none, and one without a selector mirrors its

@@ -11,11 +11,11 @@ use k8s_openapi::api::core::v1::{Pod, Service};
 use k8s_openapi::api::discovery::v1::{Endpoint, EndpointSlice};
 
 use skein_object::{Key, Selector, kinds};
+use skein_state::reader::mentions;
 use skein_state::store::{NODE_UNREACHABLE, Snapshot, UNREACHABLE};
 
 use super::config::Config;
 use super::project::service_routes;
-use super::reader::mentions;
 use super::routes::{Backends, Name, Routes};
 use super::slice_names::SERVICE_NAME;
 use super::slices::zone_of;

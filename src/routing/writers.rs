@@ -13,10 +13,9 @@ use serde_json::Value;
 
 use skein_base::ids::Uid;
 use skein_object::{Key, kinds};
+use skein_state::reader::{Reader, items, mentions, text};
 use skein_state::storage::{Volume, VolumeBinding, VolumeKind, replicas};
 use skein_state::store::Entry;
-
-use super::reader::{Reader, items, mentions, text};
 
 /// Volume generations by volume name. A generation increases by one whenever the volume gets a new primary node.
 pub type Generations = BTreeMap<String, u32>;

@@ -2,5 +2,6 @@
 
 pub mod gossip;
 pub mod locks;
+pub mod reader;
 pub mod storage;
 pub mod store;

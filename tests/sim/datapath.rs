@@ -11,11 +11,11 @@ use skein_base::transport::Protocol;
 use skein_routing::fence::{self, Fence};
 use skein_routing::lan::{AddressElection, LanAction, LanEvent};
 use skein_routing::machine::Machine;
-use skein_routing::reader::Reader;
-use skein_routing::routes::Listen;
 use skein_routing::standby::Standby;
 use skein_routing::writers::{self, Writers};
 use skein_routing::{self as routing, Routes};
+use skein_state::reader::Reader;
+use skein_topology::listen::Listen;
 
 use crate::world::World;
 

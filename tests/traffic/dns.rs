@@ -12,7 +12,8 @@ use tokio_util::sync::CancellationToken;
 
 use skein_net::dns::{Config, Server, Upstreams};
 use skein_routing::Routes;
-use skein_routing::routes::{Backends, Endpoint, Name};
+use skein_routing::routes::{Backends, Name};
+use skein_topology::listen::Endpoint;
 
 use crate::lab::{
     Pod, Server as Web, TEST_TIMEOUT, Traffic, eventually, is_refused, machine, run, tcp, try_run, uninterrupted, vip,

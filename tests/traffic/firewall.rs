@@ -9,7 +9,7 @@ use socket2::{Domain, Socket, Type};
 use skein_base::transport::Protocol;
 use skein_net::firewall::{DnatTarget, Firewall, Rules, generation};
 use skein_routing::policy::{AllowRule, PodRules, Policy};
-use skein_routing::routes::Listen;
+use skein_topology::listen::Listen;
 
 use crate::lab::{Pod, eventually, greet, machine, run, tcp, try_run, vip};
 

@@ -21,7 +21,8 @@ use skein_base::transport::Protocol;
 use skein_io::{Call, Calls, Stream};
 use skein_net::proxy::{ApplyErrors, Config, Exit, Namespace, NamespaceConfig, Proxy};
 use skein_routing::Routes;
-use skein_routing::routes::{Backends, Endpoint, Listen};
+use skein_routing::routes::Backends;
+use skein_topology::listen::{Endpoint, Listen};
 
 /// The machine's address on the pod bridge.
 pub const GATEWAY: Ipv4Addr = Ipv4Addr::new(10, 240, 0, 1);

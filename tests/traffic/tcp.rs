@@ -12,7 +12,8 @@ use skein_base::transport::Protocol;
 use skein_net::proxy::{Config, Namespace, NamespaceError};
 use skein_routing::Routes;
 use skein_routing::machine::Machine;
-use skein_routing::routes::{Backends, Endpoint, Listen};
+use skein_routing::routes::Backends;
+use skein_topology::listen::{Endpoint, Listen};
 
 use crate::lab::{
     GATEWAY, Pod, Server, TEST_TIMEOUT, Traffic, assert_refused, assert_round_trip, call, eventually, fetch, greet,

@@ -7,7 +7,7 @@ use tokio::task::block_in_place as blocking;
 
 use skein_base::transport::Protocol;
 use skein_net::proxy::Config;
-use skein_routing::routes::Listen;
+use skein_topology::listen::Listen;
 
 use crate::lab::{
     GATEWAY, Pod, TEST_TIMEOUT, Traffic, assert_refused, eventually, is_refused, machine, udp, udp_request,

@@ -15,19 +15,17 @@ use tokio::time::{Instant, timeout_at};
 
 use skein_auth::trust::{Members, Role};
 use skein_base::ids::NodeId;
+use skein_config::API_PORT;
 use skein_handle::Handle;
+use skein_host::address_book::AddressBook;
+use skein_host::clock;
 use skein_insight::doctor::facts::{Answer, Hop, Overview, Target};
 use skein_insight::text::{condition, items, string};
-use skein_io::{Call, Calls, Stream};
+use skein_io::{Call, Calls, Stream, json_codec};
 use skein_object::{Key, kinds};
-use skein_routing::members::PUBLIC;
-use skein_routing::site;
 use skein_state::store::Snapshot;
-
-use crate::host::clock;
-use crate::peer::address_book::AddressBook;
-use crate::peer::json_codec;
-use skein_config::API_PORT;
+use skein_topology::members::PUBLIC;
+use skein_topology::site;
 
 use super::probe;
 

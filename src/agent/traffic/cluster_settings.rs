@@ -1,26 +1,19 @@
-//! The I/O side of what is set on Namespaces: the leader stores [cluster-wide settings](skein_routing::settings) and
-//! [`grants`], and commands check values.
+//! The I/O side of what is set on Namespaces: the leader stores [cluster-wide settings](skein_topology::settings) and
+//! [`grants`].
 
-use std::path::Path;
 use std::time::Duration;
 
-use anyhow::{anyhow, ensure};
 use tokio::task::spawn_blocking;
 use tokio::time::{Instant, sleep, timeout};
 
 use skein_base::features::Feature;
 use skein_handle::Handle;
 use skein_node::leads;
-use skein_routing::addresses::Pool;
 use skein_routing::grants;
-use skein_routing::reader::Reader;
-use skein_routing::settings::store_flags;
+use skein_state::reader::Reader;
 use skein_state::store::Change;
-
-use crate::admin::admin_socket::{self, AdminCommand};
-use crate::admin::join_token;
-
-pub use skein_routing::settings::{NAMESPACE, Setting};
+use skein_topology::pool::Pool;
+use skein_topology::settings::store_flags;
 
 /// Delay before retrying a refused write.
 const RETRY_INTERVAL: Duration = Duration::from_secs(1);
@@ -28,31 +21,6 @@ const RETRY_INTERVAL: Duration = Duration::from_secs(1);
 const PAUSE_FACTOR: u32 = 50;
 const MIN_PAUSE: Duration = Duration::from_millis(200);
 const MAX_PAUSE: Duration = Duration::from_secs(5);
-
-/// Returns whether all members of the data directory's cluster support stored settings.
-///
-/// # Errors
-/// Fails if the agent does not respond.
-pub fn are_stored(dir: &Path) -> anyhow::Result<bool> {
-    Ok(Feature::ClusterSettings.is_enabled(admin_socket::request(dir, &AdminCommand::Level)?.parse()?))
-}
-
-/// Checks that LAN addresses lie outside the cluster's own ranges.
-///
-/// # Errors
-/// Fails if the value is invalid or overlaps, or the data directory cannot be read.
-pub fn check_ranges(dir: &Path, setting: Setting, value: &str) -> anyhow::Result<()> {
-    if setting != Setting::LanAddresses || value.is_empty() {
-        return Ok(());
-    }
-    let (identity, pool) = (join_token::identity(dir)?, value.parse::<Pool>().map_err(|why| anyhow!(why))?);
-    let pods = identity.pods.map_or_else(|| skein_config::PODS.parse(), Ok)?;
-    ensure!(
-        !pool.iter().any(|address| pods.contains(&address) || identity.service_range.contains(&address)),
-        "lan-addresses {value:?}: a range overlaps that of the pods or Services"
-    );
-    Ok(())
-}
 
 /// Stores the nodes' flags and the namespaces' grants whenever this node is the leader. Returns when the event loop stops.
 pub(super) async fn store(handle: &Handle, node: &str) -> Option<()> {

@@ -1,6 +1,6 @@
 //! The agent's side of networking: configures the data path and writes the resulting status to the cluster.
 
-pub mod cluster_settings;
+mod cluster_settings;
 mod feed;
 pub(super) mod sites;
 mod status_writer;
@@ -14,7 +14,7 @@ use tokio::sync::watch;
 use skein_base::ids::Revision;
 use skein_handle::Handle;
 use skein_net::datapath::{self, Reporter, Setup};
-use skein_routing::reader::Reader;
+use skein_state::reader::Reader;
 
 pub(super) use feed::RouteFeed;
 pub(super) use status_writer::StatusWriter;
@@ -30,7 +30,7 @@ pub fn run_data_path(log: impl FnOnce(Reporter, bool)) -> anyhow::Result<()> {
     log(reporter.clone(), setup.log_json);
     std::panic::set_hook(Box::new(|panic| tracing::error!("the data path has {panic}")));
     nix::sys::prctl::set_name(c"skein-traffic")?;
-    if let Err(error) = super::host::pod_fencer::leave_unit(datapath::COMMAND) {
+    if let Err(error) = skein_host::pod_fencer::leave_unit(datapath::COMMAND) {
         tracing::warn!("the data path may be killed with the agent: failed to leave the cgroup {error}");
     }
     // Use half the cores: pods need CPU too, and threads with little work waste it on waking each other.

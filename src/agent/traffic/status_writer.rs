@@ -11,18 +11,19 @@ use tokio::time::{sleep, timeout};
 
 use skein_base::features::Feature;
 use skein_base::ids::Uid;
+use skein_config::Config;
+use skein_gateway::traefik::ingress_route;
 use skein_handle::Handle;
+use skein_host::clock;
 use skein_net::proxy::ApplyErrors;
 use skein_node::leads;
 use skein_object::{Key, Note, kinds};
-use skein_routing::http::traefik::ingress_route;
-use skein_routing::reader::Reader;
-use skein_routing::status::{self, warning};
-use skein_routing::{self as routing, host_listeners, members};
+use skein_routing::status;
+use skein_routing::{self as routing, host_listeners};
+use skein_state::reader::Reader;
 use skein_state::store::{Change, Entry, Snapshot};
-
-use crate::host::clock;
-use skein_config::Config;
+use skein_topology::events::warning;
+use skein_topology::members;
 
 /// Delay before retrying a refused change.
 const RETRY_INTERVAL: Duration = Duration::from_secs(1);
@@ -88,7 +89,7 @@ impl StatusWriter {
                     errors.closed.iter().take(MAX_CLOSED_PORTS).map(|(listen, _)| listen.to_string()).collect();
                 let transports = if tunnel { "trunks,packets" } else { "trunks" };
                 let capabilities = (members::DATA_PATH, format!("{transports},{}", members::FENCING));
-                let ranges = routing::settings::ranges_at_level(&self.lan_addresses, level);
+                let ranges = skein_topology::settings::ranges_at_level(&self.lan_addresses, level);
                 let mut notes = [error_events(node, &errors), refusals(&self.handle.snapshot(), &errors)].concat();
                 if ranges != self.lan_addresses {
                     let why = "a range that names a site is used once all nodes are upgraded";
@@ -171,7 +172,7 @@ fn error_events(node: &Entry, errors: &ApplyErrors) -> Vec<Note> {
 /// with, or whose path expression has reached its limit.
 fn refusals(view: &Snapshot, errors: &ApplyErrors) -> Vec<Note> {
     let refused = errors.refused.iter().map(|(source, why)| {
-        let is_slow = why.starts_with(skein_routing::http::TOO_MANY_STEPS);
+        let is_slow = why.starts_with(skein_gateway::TOO_MANY_STEPS);
         (source, if is_slow { "ExpressionTooSlow" } else { "BackendNotPermitted" }, why)
     });
     let all = refused.chain(errors.handshakes.iter().map(|(source, why)| (source, "BackendTLSFailed", why)));

@@ -28,7 +28,7 @@ impl Api {
         }
         let view = self.handle.snapshot();
         storage::admit(&view, proposed.key.kind, object);
-        skein_routing::http::admit(&view, proposed.key.kind, object);
+        skein_gateway::admit(&view, proposed.key.kind, object);
         if *proposed.key.kind != POD {
             return Ok(());
         }

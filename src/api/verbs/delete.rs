@@ -12,8 +12,8 @@ use skein_base::ids::{Revision, Uid};
 use skein_object::decode::{self, Target};
 use skein_object::kinds::{JOB, NAMESPACE, NODE, POD, PRIORITY_CLASS, REPLICATION_CONTROLLER};
 use skein_object::{Key, Kind, classes, schema};
-use skein_routing::members::{PUBLIC, is_public};
 use skein_state::store::{Change, Committed, DeleteOptions, Entry, Precondition, Propagation, Rejected};
+use skein_topology::members::{PUBLIC, is_public};
 
 use crate::serving::body;
 use crate::serving::clock::now;

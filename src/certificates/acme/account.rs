@@ -4,8 +4,8 @@ use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
 use instant_acme::{Account, CertificateIdentifier, HttpClient, Identifier, NewAccount, NewOrder, Order};
 
+use skein_gateway::data;
 use skein_object::kinds;
-use skein_routing::http::data;
 
 use crate::Error;
 use crate::store::{Store, state_key};

@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use instant_acme::ChallengeType;
 
-use skein_routing::certificates::{DnsProvider, NameFailure, Order};
+use skein_gateway::certificates::{DnsProvider, NameFailure, Order};
 
 use crate::Error;
 use crate::dns::{self, RecordState};

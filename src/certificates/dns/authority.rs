@@ -12,7 +12,7 @@ use hickory_proto::op::{Message, ResponseCode};
 use hickory_proto::rr::{Name, RData, Record, RecordType};
 use tokio::time::{sleep, timeout};
 
-use skein_routing::certificates::{DnsApi, DnsSettings};
+use skein_gateway::certificates::{DnsApi, DnsSettings};
 
 use super::{rfc2136, wire};
 

@@ -5,9 +5,9 @@ use hyper::header::AUTHORIZATION;
 use serde_json::{Value, json};
 use url::form_urlencoded::byte_serialize;
 
+use skein_gateway::certificates::{Endpoint, TxtRecord};
 use skein_http::Client;
 use skein_object::typed::List;
-use skein_routing::certificates::{Endpoint, TxtRecord};
 
 use super::api::{ApiError, Edit};
 use super::web;

@@ -15,8 +15,8 @@ mod tests;
 
 use futures_util::future::join_all;
 
+use skein_gateway::certificates::{self, DnsApi, DnsProvider, DnsSettings, TxtRecord};
 use skein_http::Client;
-use skein_routing::certificates::{self, DnsApi, DnsProvider, DnsSettings, TxtRecord};
 
 use super::store::Store;
 use crate::MAX_RESPONSE_BYTES;

@@ -9,7 +9,7 @@ use hickory_proto::rr::rdata::tsig::{TsigAlgorithm, TsigError};
 use hickory_proto::rr::{Name, RData, Record, RecordType, TSigner};
 
 use skein_base::time::Wall;
-use skein_routing::certificates::{Tsig, TxtRecord};
+use skein_gateway::certificates::{Tsig, TxtRecord};
 
 use super::api::{ApiError, Edit};
 use super::wire;

@@ -3,7 +3,7 @@
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::TcpListener;
 
-use skein_routing::certificates::Endpoint;
+use skein_gateway::certificates::Endpoint;
 
 use super::*;
 use crate::MAX_RESPONSE_BYTES;

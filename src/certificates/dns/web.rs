@@ -10,8 +10,8 @@ use hyper::http::request::Builder;
 use hyper::{Method, Request, Response};
 use serde_json::{Value, json};
 
+use skein_gateway::certificates::{Endpoint, TxtRecord};
 use skein_http::Client;
-use skein_routing::certificates::{Endpoint, TxtRecord};
 
 use super::api::{ApiError, Edit};
 

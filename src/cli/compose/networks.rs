@@ -7,7 +7,7 @@ use serde_json::{Value, json};
 use skein_compose::Project;
 use skein_compose::convert::{self, Conversion, Target, names};
 use skein_object::typed::{Metadata, Service, ServicePort};
-use skein_routing::networks::NETWORK_PREFIX;
+use skein_topology::labels::NETWORK_PREFIX;
 
 use crate::client::APPLY_PATCH;
 

@@ -13,8 +13,8 @@ mod support;
 mod traffic;
 mod workloads;
 
+use skein_gateway::traefik::{GROUP, LEGACY_GROUP};
 use skein_object::{Key, kinds};
-use skein_routing::http::traefik::{GROUP, LEGACY_GROUP};
 use skein_state::store::Entry;
 
 use crate::finding::{Finding, Report, Severity};

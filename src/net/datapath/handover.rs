@@ -16,7 +16,7 @@ use tokio::time::timeout;
 use skein_io::iptables;
 use skein_routing::fence::Fence;
 use skein_routing::lan::AddressElection;
-use skein_routing::routes::Listen;
+use skein_topology::listen::Listen;
 
 use crate::firewall::Firewall;
 use crate::proxy::{Lan, Namespace, NamespaceError, Sockets, Tunnel};

@@ -20,7 +20,7 @@ use std::process::Stdio;
 use tokio::io::AsyncWriteExt;
 use tokio::process::Command;
 
-use skein_routing::routes::Listen;
+use skein_topology::listen::Listen;
 
 pub use generation::generation;
 pub use table::{Config, DnatTarget, Rules, stand_in};

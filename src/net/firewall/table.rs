@@ -8,7 +8,7 @@ use ipnet::Ipv4Net;
 use serde::{Deserialize, Serialize};
 
 use skein_routing::policy::{AllowRule, BlockedServices, Policy};
-use skein_routing::routes::Listen;
+use skein_topology::listen::Listen;
 
 /// The interfaces and address ranges of one node.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]

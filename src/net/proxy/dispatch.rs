@@ -2,9 +2,10 @@
 
 use std::sync::Arc;
 
-use skein_routing::http::{BackendAddress, Mode, Rule, Upstream, pick_weighted};
+use skein_gateway::{BackendAddress, Mode, Rule, Upstream, pick_weighted};
 use skein_routing::policy::GATEWAY;
-use skein_routing::routes::{Backends, Listen};
+use skein_routing::routes::Backends;
+use skein_topology::listen::Listen;
 
 use super::access::Client;
 use super::shared::{Shared, lock};

@@ -17,7 +17,7 @@ use skein_base::transport::Protocol;
 use skein_routing::Routes;
 use skein_routing::host_listeners::{Ports, Tracker};
 use skein_routing::port_claims::{PortClaim, PortHistory};
-use skein_routing::routes::Listen;
+use skein_topology::listen::Listen;
 
 use super::{socket_table, sockets};
 

@@ -25,7 +25,7 @@ use skein_routing::host_listeners::Ports;
 use skein_routing::machine::Machine;
 use skein_routing::policy::{BlockedServices, ServiceBlocker};
 use skein_routing::port_claims::remedy;
-use skein_routing::routes::Listen;
+use skein_topology::listen::Listen;
 
 use crate::firewall::{self, DnatTarget, Firewall, Rules};
 
@@ -54,7 +54,7 @@ pub struct ApplyErrors {
     pub closed: Vec<(Listen, String)>,
     /// The error from applying the firewall rules, if any.
     pub firewall: Option<String>,
-    /// Backends that the gateway refused to dial: one message per [`Rule::source`](skein_routing::http::Rule).
+    /// Backends that the gateway refused to dial: one message per [`Rule::source`](skein_gateway::Rule).
     #[serde(default)]
     pub refused: BTreeMap<String, String>,
     /// Failed TLS handshakes with backends, keyed like `refused`.

@@ -15,7 +15,7 @@ use tokio_util::task::TaskTracker;
 use skein_base::time::Mono;
 use skein_io::Calls;
 use skein_routing::Routes;
-use skein_routing::routes::Listen;
+use skein_topology::listen::Listen;
 
 use super::access::Access;
 use super::http::Gateway;

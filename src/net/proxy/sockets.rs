@@ -7,7 +7,7 @@ use std::os::fd::{AsFd, OwnedFd};
 use std::sync::{Arc, Mutex};
 
 use skein_base::transport::Protocol;
-use skein_routing::routes::Listen;
+use skein_topology::listen::Listen;
 
 use super::namespace::{self, Namespace};
 use super::shared::lock;

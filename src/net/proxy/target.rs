@@ -9,8 +9,9 @@ use arc_swap::ArcSwap;
 use nix::time::{ClockId, clock_gettime};
 
 use skein_base::time::Mono;
-use skein_routing::routes::{Backends, Listen};
+use skein_routing::routes::Backends;
 use skein_routing::{Balancer, Preference};
+use skein_topology::listen::Listen;
 
 /// One listener's backends and balancer.
 #[derive(Debug)]

@@ -15,7 +15,7 @@ use tokio::task::JoinHandle;
 use tokio::time::{sleep, timeout};
 
 use skein_base::transport::Protocol;
-use skein_routing::routes::Listen;
+use skein_topology::listen::Listen;
 
 use super::access::{Client, v4};
 use super::dial::{Server, call, dial, is_shortage};

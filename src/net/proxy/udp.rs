@@ -11,7 +11,7 @@ use tokio::sync::{OwnedSemaphorePermit, mpsc};
 use tokio::task::{AbortHandle, JoinSet};
 use tokio::time::sleep;
 
-use skein_routing::routes::Listen;
+use skein_topology::listen::Listen;
 
 use super::access::Client;
 use super::datagrams::{self, IdleTimer};

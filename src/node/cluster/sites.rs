@@ -6,8 +6,8 @@ use skein_base::features::Feature;
 use skein_base::time::Now;
 use skein_consensus::election::{IdleIntervals, SlowLink};
 use skein_object::{Key, kinds};
-use skein_routing::site;
 use skein_state::store::Store;
+use skein_topology::site;
 
 use super::Cluster;
 

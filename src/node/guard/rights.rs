@@ -12,10 +12,11 @@ use skein_auth::trust::ring::digest;
 use skein_auth::trust::{Declined, Member, advertised};
 use skein_base::time::Wall;
 use skein_object::{Key, Kind, kinds, write};
-use skein_routing::reader::Reader;
-use skein_routing::{host_listeners, members, site, sleep};
+use skein_routing::{host_listeners, sleep};
+use skein_state::reader::Reader;
 use skein_state::storage::{self, Claim, PRIMARY, Volume, VolumeBinding, actions, disk, replicas, snapshots, text};
 use skein_state::store::{Author, Change, DeleteOptions, Entry, Precondition, Snapshot};
+use skein_topology::{members, site};
 use skein_updates::checkpoint;
 
 use crate::addresses;

@@ -11,10 +11,10 @@ use skein_base::ids::{ClusterId, NodeId, Uid};
 use skein_kubelet::action::architecture;
 use skein_object::fit::{MEMBER_ROLE, WORKER_ROLE, is_worker};
 use skein_object::{Key, kinds};
-use skein_routing::members::{Member, PUBLIC};
 use skein_routing::slices::SERVICE_NAME;
 use skein_state::store::Snapshot;
 use skein_state::store::class::{COMPUTED_BY, MANAGER};
+use skein_topology::members::{Member, PUBLIC};
 
 use crate::cluster::MESH_ADDRESS;
 use crate::{Config, DiscoveredAddresses};

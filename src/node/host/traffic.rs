@@ -8,9 +8,9 @@ use serde_json::Value;
 use skein_base::ids::Revision;
 use skein_base::time::Now;
 use skein_object::{Key, kinds};
-use skein_routing::members::Member;
 use skein_routing::{self as routing, Router};
 use skein_state::store::{Entry, Snapshot, Store, WatchEvent};
+use skein_topology::members::Member;
 
 use crate::Effect;
 use crate::ledger::Ledger;

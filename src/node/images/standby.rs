@@ -13,9 +13,9 @@ use skein_auth::authorization::PrivilegedAccounts;
 use skein_base::ids::{Revision, Uid};
 use skein_object::fit::{self, PodRequirements, Resources, Usage};
 use skein_object::{Key, kinds};
-use skein_routing::settings::{NAMESPACE, Setting};
 use skein_state::storage::{self, Claim, VolumeKind, replicas};
 use skein_state::store::{Entry, Snapshot};
+use skein_topology::settings::{NAMESPACE, Setting};
 
 use super::catalog::{have_nodes_changed, is_short_of_disk};
 

@@ -10,14 +10,15 @@ use serde::de::DeserializeOwned;
 use serde_json::Value;
 
 use skein_base::transport::Protocol;
+use skein_gateway::traefik::ingress_route::{self, IngressRoute};
 use skein_object::{Key, Kind, gateway, kinds, pod_security};
+use skein_recovery::backups::HOOK;
+use skein_state::reader::Reader;
 use skein_state::store::Entry;
-use skein_updates::backups::HOOK;
+use skein_topology::members::{self, Member};
+use skein_topology::pool::Pool;
 
-use crate::addresses::{AddressRequest, Allocation, Pool};
-use crate::http::traefik::ingress_route::{self, IngressRoute};
-use crate::members::{self, Member};
-use crate::reader::Reader;
+use crate::addresses::{AddressRequest, Allocation};
 use crate::status::{is_managed, request_of};
 
 use super::grant::{DIGEST_LENGTH, Grant, annotations};

@@ -4,9 +4,8 @@ use std::collections::BTreeSet;
 
 use serde_json::Value;
 
+use skein_state::reader::Reader;
 use skein_state::store::Snapshot;
-
-use crate::reader::Reader;
 
 use super::claims::Claims;
 use super::grant::{Grant, added};

@@ -7,10 +7,9 @@ use serde::de::IgnoredAny;
 use serde_json::Value;
 
 use skein_base::transport::Protocol;
+use skein_gateway::alias_names;
 use skein_object::{Key, Selector, gateway, kinds};
-
-use crate::http::alias_names;
-use crate::reader::Reader;
+use skein_state::reader::Reader;
 
 use super::claims::{Named, spec};
 use super::grant::{ANY_HOST, Grant, annotations};

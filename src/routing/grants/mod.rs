@@ -23,11 +23,10 @@ use serde_json::Value;
 
 use skein_base::transport::Protocol;
 use skein_object::{Key, kinds};
+use skein_state::reader::Reader;
 use skein_state::store::Snapshot;
-
-use crate::listen::Listen;
-use crate::reader::Reader;
-use crate::settings::Setting;
+use skein_topology::listen::Listen;
+use skein_topology::settings::Setting;
 
 use claims::{Claims, Held};
 pub use effects::{Effects, effects};

@@ -5,9 +5,9 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use skein_base::transport::Protocol;
 use skein_object::kinds;
+use skein_state::reader::Reader;
 
-use crate::reader::Reader;
-use crate::{host_listeners, http};
+use crate::host_listeners;
 
 use super::claims::Held;
 use super::grant::{Grant, Stored};
@@ -100,7 +100,7 @@ impl<'r, 'a> Owners<'r, 'a> {
 
     fn gateway(&self) -> &BTreeSet<Grant> {
         self.gateway.get_or_init(|| {
-            let report = http::compile(self.reader).1;
+            let report = skein_gateway::compile(self.reader).1;
             let on_nodes = report.gateways.iter().filter(|gateway| gateway.address.is_none());
             let listeners = on_nodes.flat_map(|gateway| &gateway.listeners).map(|listener| listener.at(None).parts());
             let mut all: BTreeSet<_> = listeners.map(|(protocol, at)| Grant::Port(at.port(), protocol)).collect();

@@ -3,9 +3,8 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use skein_object::kinds;
+use skein_state::reader::Reader;
 use skein_state::store::{Change, Entry, Precondition};
-
-use crate::reader::Reader;
 
 use super::claims::Claims;
 use super::grant::{self, Grant, RECORDED, Stored};

@@ -4,10 +4,10 @@ use proptest::prelude::*;
 use serde_json::json;
 
 use skein_object::gateway;
+use skein_topology::members::LAN_ADDRESSES;
 
 use crate::fixtures::{apply_change, named, namespace, node, remove, settle, upsert, view, yaml_object};
 use crate::host_listeners;
-use crate::members::LAN_ADDRESSES;
 
 use super::*;
 
@@ -319,7 +319,7 @@ fn an_ingress_route_claims_and_holds_hosts() {
     let route = |rule: &str| guest("IngressRoute", &format!("routes: [{{match: '{rule}'}}]"));
     let view = cluster([moved("shop", route("Host(`a.test`)"))]);
     assert_eq!(needs(&view, &moved("guest", ingress("a.test"))), ["host:a.test"]);
-    let key = Key::new(crate::http::traefik::ingress_route::kinds().next().unwrap(), "guest", "new");
+    let key = Key::new(skein_gateway::traefik::ingress_route::kinds().next().unwrap(), "guest", "new");
     for (rule, wanted) in [
         ("Host(`b.test`) || Host(`A.test.`)", "host:a.test"),
         ("Host(`a.test`) && Method(`GET`)", "host:a.test"),

@@ -7,10 +7,10 @@ use serde::Deserialize;
 use serde_json::Value;
 
 use skein_object::{Selector, kinds};
+use skein_state::reader::{Object, Reader, items, mentions, text};
 use skein_state::store::{Entry, NODE_UNREACHABLE};
-
-use crate::pod_address::PodRanges;
-use crate::reader::{Object, Reader, items, mentions, text};
+use skein_topology::labels::NETWORK_PREFIX;
+use skein_topology::pod_address::PodRanges;
 
 use super::table::{Client, NameHolder, Networks};
 
@@ -22,8 +22,6 @@ pub const NAMES: &str = "skein.dev/names";
 pub const ADDRESSES: &str = "skein.dev/addresses";
 /// Pod annotation: a JSON object with `links`, from alias to name, and `forward`, a boolean.
 pub const DNS_OPTIONS: &str = "skein.dev/dns";
-/// Prefix of the pod and Namespace labels that name a network.
-pub const NETWORK_PREFIX: &str = "network.skein.dev/";
 /// Maximum number of fixed addresses that one pod reaches. Each is an entry in the firewall.
 const MAX_FIXED_ADDRESSES: usize = 256;
 

@@ -6,5 +6,5 @@
 mod builder;
 mod table;
 
-pub use builder::{ADDRESSES, ALL_PORTS, DNS_OPTIONS, NAMES, NETWORK_PREFIX};
+pub use builder::{ADDRESSES, ALL_PORTS, DNS_OPTIONS, NAMES};
 pub use table::{Client, NameHolder, Networks};

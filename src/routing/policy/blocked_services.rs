@@ -8,8 +8,8 @@ use std::net::{Ipv4Addr, SocketAddrV4};
 use std::sync::Arc;
 
 use skein_base::transport::Protocol;
+use skein_topology::listen::Listen;
 
-use crate::listen::Listen;
 use crate::routes::{Backends, Routes};
 
 use super::{AllowRule, Policy};

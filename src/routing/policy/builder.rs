@@ -12,11 +12,11 @@ use serde_json::Value;
 use skein_base::ids::Uid;
 use skein_base::transport::Protocol;
 use skein_object::{Selector, kinds};
+use skein_state::reader::{Object, Reader, items, number, text};
 use skein_state::store::Entry;
+use skein_topology::members::{self, Member};
+use skein_topology::pod_address::PodRanges;
 
-use crate::members::{self, Member};
-use crate::pod_address::PodRanges;
-use crate::reader::{Object, Reader, items, number, text};
 use crate::slices::named_port;
 
 use super::{AllowRule, GATEWAY, PodRules, Policy, RemoteIngress, Span, contains};

@@ -4,9 +4,8 @@ use std::sync::Arc;
 
 use skein_base::transport::Protocol;
 use skein_object::{Key, Selector};
+use skein_state::reader::{Object, Reader, items};
 use skein_state::store::{Entry, Snapshot};
-
-use crate::reader::{Object, Reader, items};
 
 use super::builder::{rules_for_built_in_peers, selector};
 use super::{AllowRule, GATEWAY};

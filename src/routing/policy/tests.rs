@@ -2,10 +2,11 @@ use std::sync::Arc;
 
 use serde_json::json;
 
+use skein_state::reader::Reader;
+use skein_topology::listen::{Endpoint, Listen};
+
 use crate::fixtures::{namespace, node, pod, upsert, view, yaml_object};
-use crate::listen::Listen;
-use crate::reader::Reader;
-use crate::routes::{Backends, Endpoint, Routes};
+use crate::routes::{Backends, Routes};
 
 use super::*;
 

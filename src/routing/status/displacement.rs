@@ -3,12 +3,11 @@
 use serde_json::Value;
 
 use skein_object::Key;
+use skein_state::reader::Reader;
 use skein_state::store::Snapshot;
+use skein_topology::members;
 
 use crate::addresses::{self, Allocation};
-use crate::http;
-use crate::members;
-use crate::reader::Reader;
 
 use super::services;
 use super::web::INGRESS_PORTS;
@@ -23,7 +22,7 @@ pub fn displacement_warning(view: &Snapshot, key: &Key, new: &Value, old: &Value
     let ports: Vec<_> = ports_of(new).filter(|port| ports_of(old).all(|had| had != *port)).collect();
     let is_displacing = |reader: &Reader| {
         gets_node_addresses(reader, key, new) && {
-            let report = http::compile(reader).1;
+            let report = skein_gateway::compile(reader).1;
             let on_nodes = report.gateways.iter().filter(|gateway| gateway.address.is_none());
             !report.ingresses.is_empty() && report.ingress_address.is_none()
                 || on_nodes.flat_map(|gateway| &gateway.listeners).any(|listener| ports.contains(&listener.at(None)))

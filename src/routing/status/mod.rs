@@ -16,22 +16,23 @@ use std::net::Ipv4Addr;
 use serde_json::{Value, json};
 
 use skein_base::time::Wall;
+use skein_gateway::{Condition, certificates};
 use skein_object::Note;
+use skein_state::reader::{Object, Reader, items};
 use skein_state::store::{Change, Entry, Precondition};
+use skein_topology::events::warning;
+use skein_topology::listen::Listen;
+use skein_topology::members::{self, Member};
+use skein_topology::pool::Pool;
+use skein_topology::settings;
 
-use super::addresses::{self, Allocation, PORTS_LOST, PORTS_REFUSED, Pool};
-use super::http::{self, Condition};
-use super::listen::Listen;
-use super::members::{self, Member};
-use super::reader::{Object, Reader, items};
-use super::{certificates, grants, port_claims, settings, sleep};
+use super::addresses::{self, Allocation, PORTS_LOST, PORTS_REFUSED};
+use super::{grants, port_claims, sleep};
 
 pub use displacement::displacement_warning;
 pub use redaction::{hide, mentions};
 pub(crate) use services::{is_managed, request_of};
 pub use taken_ports::taken_port;
-
-pub use super::events::warning;
 
 /// Maximum number of node addresses in a status, as limited by the Gateway API.
 const MAX_STATUS_ADDRESSES: usize = 16;
@@ -68,7 +69,7 @@ pub fn redacted_plan(reader: &Reader, now: Wall) -> StatusPlan {
 
 fn compute(reader: &Reader, now: Wall, is_redacted: bool) -> StatusPlan {
     let mut plan = StatusPlan { changes: Vec::new(), notes: Vec::new(), requeue_at: None, now, is_redacted };
-    let (members, (_, mut report)) = (members::all(reader), http::compile(reader));
+    let (members, (_, mut report)) = (members::all(reader), skein_gateway::compile(reader));
     plan.notes = certificates::plan(reader, std::mem::take(&mut report.cert_requests)).1;
     plan.notes.extend(settings::warnings(reader, &members));
     let balanced = services::managed(reader, &members);

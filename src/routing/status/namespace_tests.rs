@@ -1,9 +1,9 @@
 //! Tests of conflicts between namespaces.
 
 use skein_state::store::Snapshot;
+use skein_topology::members::LAN_ADDRESSES;
 
 use crate::fixtures::{apply_change, named, namespace, node, remove, service_key, settle, upsert, view, yaml_object};
-use crate::members::LAN_ADDRESSES;
 
 use super::*;
 

@@ -2,8 +2,10 @@
 
 use std::collections::BTreeMap;
 
-use crate::addresses::{AddressRequest, Allocation, Pool};
-use crate::listen::Listen;
+use skein_topology::listen::Listen;
+use skein_topology::pool::Pool;
+
+use crate::addresses::{AddressRequest, Allocation};
 
 /// The namespace that has each port of each address.
 pub struct PortOwners<'a> {

@@ -2,10 +2,9 @@
 
 use serde_json::Value;
 
+use skein_gateway::traefik::ingress_route;
 use skein_object::{Key, gateway, kinds};
 use skein_state::store::Entry;
-
-use crate::http::traefik::ingress_route;
 
 /// Lists the objects that a message names as `Kind namespace/name`.
 pub fn mentions(message: &str) -> Vec<Key> {

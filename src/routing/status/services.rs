@@ -5,16 +5,16 @@ use std::collections::BTreeSet;
 use serde_json::{Value, json};
 
 use skein_base::transport::Protocol;
+use skein_gateway::Condition;
 use skein_object::{Selector, kinds};
+use skein_state::reader::{Object, Reader, items, number, text};
 use skein_state::store::class::LOAD_BALANCER_CONDITION;
+use skein_topology::listen::Listen;
+use skein_topology::members::{CLOUD_PROVIDER, Member};
+use skein_topology::site;
 
 use crate::addresses::{AddressRequest, Allocation, CLASS, ON_LAN, ON_NODES, PORTS_LOST, PORTS_REFUSED, is_stale};
-use crate::http::Condition;
-use crate::listen::Listen;
-use crate::members::{CLOUD_PROVIDER, Member};
 use crate::port_claims::granted_ports;
-use crate::reader::{Object, Reader, items, number, text};
-use crate::site;
 use crate::slice_names::SERVICE_NAME;
 
 use super::port_owners::{ForeignPorts, PortOwners};

@@ -6,10 +6,10 @@
 use serde_json::Value;
 
 use skein_object::{Key, kinds};
+use skein_state::reader::{items, mentions};
 use skein_state::store::{Entry, Snapshot};
 
 use crate::addresses::Allocation;
-use crate::reader::{items, mentions};
 
 use super::services::request_of;
 

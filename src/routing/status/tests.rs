@@ -1,10 +1,11 @@
+use skein_gateway::TlsPair;
+use skein_gateway::certificates::{Failure, OrderState};
+use skein_state::reader::text;
 use skein_state::store::Snapshot;
+use skein_topology::members::{ACME, CLOUD_PROVIDER, LAN_ADDRESSES};
+use skein_topology::pool::Pool;
 
-use crate::addresses::Pool;
-use crate::certificates::{Failure, OrderState};
 use crate::fixtures::{apply_change, named, node, pod, remove, service_key, settle, upsert, view, yaml_object};
-use crate::members::{ACME, CLOUD_PROVIDER, LAN_ADDRESSES};
-use crate::reader::text;
 
 use super::*;
 
@@ -157,7 +158,7 @@ fn renews_after_two_thirds_unless_user_owned() {
     // With a BOM and CRLF line endings, as a Windows editor saves it.
     let chain = format!("\u{feff}{}", params.self_signed(&key).unwrap().pem().replace('\n', "\r\n"));
     let mut secret = json!({"apiVersion": "v1", "kind": "Secret", "metadata": {"namespace": "shop", "name": "s"}});
-    order(&view).unwrap().fill(&mut secret, &http::TlsPair { chain, key: key.serialize_pem() }, None);
+    order(&view).unwrap().fill(&mut secret, &TlsPair { chain, key: key.serialize_pem() }, None);
     upsert(&mut view, secret.clone());
     assert_eq!(order(&view).unwrap().due.to_string(), "2030-01-21T00:00:00Z");
     secret["metadata"]["annotations"]["cert-manager.io/certificate-name"] = "s".into();
@@ -171,7 +172,7 @@ fn renews_after_two_thirds_unless_user_owned() {
 /// Adds the Secret referenced by `secured`, with a certificate that is far from expiry.
 fn issue(view: &mut Snapshot, gateway_ca: Option<&str>) {
     let issued = rcgen::generate_simple_self_signed(["a.lan".to_owned()]).unwrap();
-    let pair = http::TlsPair { chain: issued.cert.pem(), key: issued.signing_key.serialize_pem() };
+    let pair = TlsPair { chain: issued.cert.pem(), key: issued.signing_key.serialize_pem() };
     let mut secret = json!({"apiVersion": "v1", "kind": "Secret", "metadata": {"namespace": "shop", "name": "s"}});
     order(view).unwrap().fill(&mut secret, &pair, gateway_ca);
     upsert(view, secret);

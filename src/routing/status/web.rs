@@ -3,15 +3,16 @@
 use serde_json::{Value, json};
 
 use skein_base::transport::Protocol;
+use skein_gateway::{CLASS, CONTROLLER, Condition, DEFAULT_CLASS, Gateway, Report, default_class};
 use skein_object::{Key, gateway, kinds};
+use skein_state::reader::{Object, Reader, items};
 use skein_state::storage;
+use skein_topology::events::warning;
+use skein_topology::listen::Listen;
+use skein_topology::members::Member;
 
 use crate::addresses::{AddressRequest, Allocation};
-use crate::events::warning;
-use crate::http::{self, CLASS, CONTROLLER, Condition, DEFAULT_CLASS, Gateway, Report};
-use crate::listen::Listen;
-use crate::members::Member;
-use crate::reader::{Object, Reader, items};
+use crate::public_nodes::ingress_status;
 
 use super::{StatusPlan, reachable_addresses, with_remedy};
 
@@ -34,7 +35,7 @@ const FEATURES: &str = "BackendTLSPolicy BackendTLSPolicySANValidation GRPCRoute
 /// Creates the `skein` IngressClass and GatewayClass if they are missing.
 pub fn ensure_classes(reader: &Reader, plan: &mut StatusPlan) {
     if reader.get(&kinds::INGRESS_CLASS, "", CLASS).is_none() {
-        let is_default = http::default_class(reader).is_none().to_string();
+        let is_default = default_class(reader).is_none().to_string();
         let class =
             json!({"metadata": {"annotations": {DEFAULT_CLASS: is_default}}, "spec": {"controller": CONTROLLER}});
         plan.changes.push(storage::create(Key::cluster(&kinds::INGRESS_CLASS, CLASS), class));
@@ -136,7 +137,7 @@ fn write_ingress_statuses(
     let (plain, secured) = (reach(&INGRESS_PORTS[..1]), reach(&INGRESS_PORTS));
     for ingress in ingresses {
         let (balancer, problem) = if ingress.spec()["tls"][0].is_null() { &plain } else { &secured };
-        let balancer = http::publish::ingress_status(ingress, balancer, allocation, members);
+        let balancer = ingress_status(ingress, balancer, allocation, members);
         if *ingress.entry.key.kind == kinds::INGRESS {
             plan.set_status(ingress, [("loadBalancer", balancer)]);
         }

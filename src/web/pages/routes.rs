@@ -9,11 +9,11 @@ use serde_json::Value;
 use x509_parser::pem::Pem;
 
 use skein_base::time::Wall;
+use skein_gateway::traefik::ingress_route::{self, IngressRoute};
 use skein_insight::Severity;
 use skein_insight::text::{items, string};
 use skein_object::kinds::{INGRESS, NODE, SECRET, SERVICE};
 use skein_object::{Key, Kind, gateway};
-use skein_routing::http::traefik::ingress_route::{self, IngressRoute};
 use skein_state::store::Entry;
 
 use super::addresses::Address;
@@ -309,7 +309,7 @@ fn certificate(context: &Context<'_>, key: &Key) -> Markup {
         Some(Err(_)) => return html! { (Badge::new(Tone::Bad, "Missing")) small { "Secret " (key.name) } },
         Some(Ok(secret)) => secret,
     };
-    let Some(expiry) = expiry(&skein_routing::http::data(&secret, "tls.crt")) else {
+    let Some(expiry) = expiry(&skein_gateway::data(&secret, "tls.crt")) else {
         return html! { (Badge::new(Tone::Bad, "Invalid")) small { "Secret " (key.name) } };
     };
     let date = expiry.whole_seconds().strftime("%Y-%m-%d").to_string();

@@ -5,8 +5,8 @@ use serde_json::json;
 use skein_kubelet::action::Observation;
 use skein_kubelet::gauges::{FsStats, Gauges};
 use skein_node::Input;
-use skein_routing::status::warning;
 use skein_state::storage::update_status;
+use skein_topology::events::warning;
 
 use crate::why::{expect, key, tenant};
 

@@ -2,10 +2,10 @@
 
 use serde_json::{Value, json};
 
+use skein_gateway::certificates::{self, Failure, OrderState};
 use skein_insight::{Finding, Rights, why};
 use skein_object::{Key, Kind, gateway, kinds};
-use skein_routing::certificates::{self, Failure, OrderState};
-use skein_routing::reader::Reader;
+use skein_state::reader::Reader;
 use skein_state::storage;
 
 use crate::why::{World, admin, expect, tenant};

@@ -2,7 +2,7 @@
 
 use skein_kubelet::fake::{Image, Life};
 use skein_object::{Kind, kinds};
-use skein_routing::members::CLOSED_PORTS;
+use skein_topology::members::CLOSED_PORTS;
 
 use crate::why::{expect, tenant};
 

@@ -3,11 +3,11 @@
 use serde_json::{Value, json};
 
 use skein_insight::{Finding, Severity};
-use skein_routing::members::{self, DATA_PATH};
-use skein_routing::reader::Reader;
 use skein_routing::status;
+use skein_state::reader::Reader;
 use skein_state::storage::disk::StorageNode;
 use skein_state::storage::{Claim, Volume, VolumeBinding};
+use skein_topology::members::{self, DATA_PATH};
 
 use crate::why::{World, key};
 

@@ -10,8 +10,8 @@ use skein_base::ids::RequestId;
 use skein_kubelet::fake::Knobs;
 use skein_node::{Input, Order};
 use skein_object::{Key, kinds};
-use skein_routing::site;
 use skein_state::store::{Change, Precondition};
+use skein_topology::site;
 
 use crate::quiet::{leader, wait};
 use crate::scenarios::{pass, submit_change};

@@ -3,9 +3,9 @@
 use serde_json::Value;
 
 use skein_base::features::Feature;
+use skein_gateway::traefik::ingress_route::{self, IngressRoute, SERVE, ServedBy, serve_command};
 use skein_object::admission::Operation;
-use skein_routing::http::traefik::ingress_route::{self, IngressRoute, SERVE, ServedBy, serve_command};
-use skein_routing::reader::Reader;
+use skein_state::reader::Reader;
 use skein_state::store::Snapshot;
 
 use crate::admission::dynamic::ProposedWrite;

@@ -9,13 +9,13 @@ mod ingress_routes;
 
 use serde_json::{Value, json};
 
+use skein_gateway::traefik::{self, GROUP as TRAEFIK, LEGACY_GROUP, ingress_route};
 use skein_insight::text::quote;
 use skein_object::Key;
 use skein_object::admission::Operation;
 use skein_object::kinds::CUSTOM_RESOURCE_DEFINITION;
 use skein_object::write::Part;
-use skein_routing::http::traefik::{self, GROUP as TRAEFIK, LEGACY_GROUP, ingress_route};
-use skein_routing::reader::Reader;
+use skein_state::reader::Reader;
 use skein_state::store::Snapshot;
 
 use crate::admission::dynamic::ProposedWrite;

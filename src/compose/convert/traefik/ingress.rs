@@ -2,7 +2,7 @@
 
 use serde_json::{Value, json};
 
-use skein_routing::http::traefik::rule::{Alternative, PathKind};
+use skein_gateway::traefik::rule::{Alternative, PathKind};
 
 use super::backend::PREFIX;
 use super::router::Router;

@@ -5,7 +5,7 @@
 
 use std::collections::BTreeMap;
 
-use skein_routing::http::traefik::rule::Alternative;
+use skein_gateway::traefik::rule::Alternative;
 
 use super::router::Router;
 

@@ -2,7 +2,7 @@
 
 use std::collections::BTreeMap;
 
-use skein_routing::http::traefik::rule::{self, Alternative, PathKind};
+use skein_gateway::traefik::rule::{self, Alternative, PathKind};
 
 use super::labels::{Section, is_true, list};
 use super::middleware::HTTPS_REDIRECT;

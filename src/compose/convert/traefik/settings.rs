@@ -5,7 +5,7 @@ use std::path::Path;
 
 use serde::{Deserialize, Serialize};
 
-use skein_routing::http::traefik::rule;
+use skein_gateway::traefik::rule;
 
 use super::labels::{self, Labels, Section, is_true, list};
 use super::middleware::local_name;

@@ -2,7 +2,8 @@
 
 use skein_object::Key;
 use skein_object::kinds::NAMESPACE;
-use skein_routing::{grants, settings};
+use skein_routing::grants;
+use skein_topology::settings;
 
 use crate::finding::{Finding, ObjectRef};
 use crate::scope::Scope;

@@ -4,15 +4,15 @@ use std::time::Duration;
 
 use serde_json::Value;
 
-use skein_object::typed::{Data, Metadata};
-use skein_object::{Key, kinds};
-use skein_routing::certificates::{
+use skein_gateway::certificates::{
     CertManagerAnnotations, INCOMPLETE, ISSUED_ANNOTATION, ISSUER_ANNOTATION, NOT_RENEWED, default_covers,
 };
-use skein_routing::http::{Leaf, TlsPair};
-use skein_routing::reader::Reader;
-use skein_routing::settings::{self, Setting};
+use skein_gateway::{Leaf, TlsPair};
+use skein_object::typed::{Data, Metadata};
+use skein_object::{Key, kinds};
+use skein_state::reader::Reader;
 use skein_state::store::Entry;
+use skein_topology::settings::{self, Setting};
 
 use crate::finding::{Finding, Severity};
 use crate::scope::Lookup;

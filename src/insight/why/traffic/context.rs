@@ -6,14 +6,14 @@ use std::rc::Rc;
 
 use serde_json::Value;
 
+use skein_gateway::certificates::{self, Order};
 use skein_object::typed::{Metadata, Object};
 use skein_object::{Key, Note, kinds};
-use skein_routing::certificates::{self, Order};
-use skein_routing::members::CLOSED_PORTS;
 use skein_routing::policy::Isolation;
-use skein_routing::reader::Reader;
 use skein_routing::status;
+use skein_state::reader::Reader;
 use skein_state::store::Change;
+use skein_topology::members::CLOSED_PORTS;
 
 use crate::scope::Scope;
 

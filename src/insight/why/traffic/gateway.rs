@@ -2,9 +2,9 @@
 
 use serde_json::{Value, json};
 
+use skein_gateway::{CLASS, CONTROLLER};
 use skein_object::typed::{Condition, List};
 use skein_object::{Key, gateway, kinds};
-use skein_routing::http::{CLASS, CONTROLLER};
 use skein_state::store::Entry;
 
 use crate::finding::Finding;

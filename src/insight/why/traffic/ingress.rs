@@ -2,10 +2,10 @@
 
 use serde_json::{Value, json};
 
+use skein_gateway::traefik::ingress_route;
+use skein_gateway::{CLASS, CONTROLLER};
 use skein_object::typed::{Metadata, Object};
 use skein_object::{Key, Note, kinds};
-use skein_routing::http::traefik::ingress_route;
-use skein_routing::http::{CLASS, CONTROLLER};
 use skein_state::store::Entry;
 
 use crate::finding::Finding;

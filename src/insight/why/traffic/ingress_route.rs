@@ -2,9 +2,9 @@
 
 use serde_json::Value;
 
+use skein_gateway::traefik::ingress_route::{IngressRoute, ServedBy, serve_command};
 use skein_object::{Key, kinds};
-use skein_routing::http::traefik::ingress_route::{IngressRoute, ServedBy, serve_command};
-use skein_routing::reader::Reader;
+use skein_state::reader::Reader;
 use skein_state::store::Entry;
 
 use crate::finding::Finding;
@@ -16,7 +16,7 @@ use super::certificate::SecretUse;
 use super::context::Context;
 use super::ingress;
 
-pub use skein_routing::http::traefik::ingress_route::{is_kind, kinds};
+pub use skein_gateway::traefik::ingress_route::{is_kind, kinds};
 
 /// Maximum length at which a rule is shown.
 const MAX_RULE_CHARS: usize = 200;

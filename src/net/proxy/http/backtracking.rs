@@ -8,7 +8,7 @@ use std::time::Duration;
 use hyper::http::request::Parts;
 use tokio::sync::Semaphore;
 
-use skein_routing::http::{
+use skein_gateway::{
     Backtracking, GatewayConfig, MAX_BACKTRACKING_PATH_BYTES, RequestInfo, RouteMatch, TOO_MANY_STEPS,
 };
 

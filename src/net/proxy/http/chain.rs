@@ -6,7 +6,7 @@ use hyper::header::{HeaderName, HeaderValue, LOCATION};
 use hyper::http::request::Parts;
 use hyper::{HeaderMap, Response};
 
-use skein_routing::http::{RouteMatch, Template};
+use skein_gateway::{RouteMatch, Template};
 
 use super::bodies::ResponseBody;
 use super::log::RequestRecord;

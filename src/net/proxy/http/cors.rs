@@ -3,7 +3,7 @@
 use hyper::header::{self, HeaderValue};
 use hyper::{Method, Response};
 
-use skein_routing::http::Cors;
+use skein_gateway::Cors;
 
 use super::bodies::ResponseBody;
 use super::chain::FilterChain;

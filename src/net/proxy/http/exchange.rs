@@ -12,7 +12,7 @@ use hyper::upgrade::OnUpgrade;
 use hyper::{Response, StatusCode, Version};
 use hyper_util::rt::TokioIo;
 
-use skein_routing::http::{CHALLENGE_PATH, normalize};
+use skein_gateway::{CHALLENGE_PATH, normalize};
 
 use crate::proxy::shared::lock;
 

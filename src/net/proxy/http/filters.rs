@@ -2,7 +2,7 @@
 
 use hyper::header::{self, HeaderName};
 
-use skein_routing::http::{CHALLENGE_PATH, Filter, PathRewrite, Redirect, RewriteTarget, normalize};
+use skein_gateway::{CHALLENGE_PATH, Filter, PathRewrite, Redirect, RewriteTarget, normalize};
 
 use super::chain::{FilterChain, Outcome, redirect};
 use super::upstream::mirror;

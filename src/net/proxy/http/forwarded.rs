@@ -8,7 +8,7 @@ use std::net::{IpAddr, SocketAddr};
 use hyper::HeaderMap;
 use hyper::header::{HeaderName, HeaderValue};
 
-use skein_routing::http::TrustedProxies;
+use skein_gateway::TrustedProxies;
 
 pub(super) const FORWARDED_FOR: HeaderName = HeaderName::from_static("x-forwarded-for");
 pub(super) const FORWARDED_HOST: HeaderName = HeaderName::from_static("x-forwarded-host");

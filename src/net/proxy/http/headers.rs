@@ -8,7 +8,7 @@ use hyper::header::{
 use hyper::http::request::Parts;
 use hyper::{HeaderMap, Method, Response, StatusCode, Version};
 
-use skein_routing::http::{HeaderEdit, RequestInfo, TrustedProxies};
+use skein_gateway::{HeaderEdit, RequestInfo, TrustedProxies};
 
 use super::connection::state::Connection;
 use super::forwarded::{FORWARDED_FOR, FORWARDED_HOST, FORWARDED_PORT, FORWARDED_PROTO, Forwarded, split_host};

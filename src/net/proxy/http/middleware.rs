@@ -3,8 +3,8 @@
 use hyper::header::{self, HeaderName, HeaderValue};
 use hyper::{Method, Response};
 
-use skein_routing::http::normalize;
-use skein_routing::http::traefik::{CorsHeaders, Middleware, PathChange, UrlChange};
+use skein_gateway::normalize;
+use skein_gateway::traefik::{CorsHeaders, Middleware, PathChange, UrlChange};
 
 use super::bodies::ResponseBody;
 use super::chain::{FilterChain, Outcome, ReplyHeaders, redirect};

@@ -5,8 +5,8 @@ use hyper::header::{self, HeaderMap, HeaderName, HeaderValue};
 use hyper::http::request::Parts;
 use hyper::{Method, Response, StatusCode};
 
-use skein_routing::http::traefik::ForwardAuth;
-use skein_routing::http::{Rule, Upstream};
+use skein_gateway::traefik::ForwardAuth;
+use skein_gateway::{Rule, Upstream};
 
 use super::bodies::ResponseBody;
 use super::chain::{FilterChain, Outcome, SUBREQUEST_TIMEOUT, redirect};

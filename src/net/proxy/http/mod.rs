@@ -1,4 +1,4 @@
-//! The gateway: an HTTP/1.1 and HTTP/2 reverse proxy with optional TLS, configured by `routing::http`.
+//! The gateway: an HTTP/1.1 and HTTP/2 reverse proxy with optional TLS, configured by `skein_gateway`.
 //!
 //! Every request is parsed and re-serialized, so a pod and the gateway cannot disagree about its length. Bodies are
 //! streamed.
@@ -30,7 +30,7 @@ mod variables;
 use std::path::PathBuf;
 use std::sync::Arc;
 
-use skein_routing::http::GatewayConfig;
+use skein_gateway::GatewayConfig;
 
 use super::threads::EventLoops;
 use upstream::pool::Pool;

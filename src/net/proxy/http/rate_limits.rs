@@ -8,7 +8,7 @@ use std::net::IpAddr;
 use std::sync::{Arc, Mutex};
 use std::time::{Duration, Instant};
 
-use skein_routing::http::{Limits, Rate};
+use skein_gateway::{Limits, Rate};
 
 use crate::proxy::shared::lock;
 

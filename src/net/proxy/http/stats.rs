@@ -6,8 +6,8 @@ use std::time::Duration;
 
 use hyper::StatusCode;
 
+use skein_gateway::{GatewayConfig, Leaf};
 use skein_io::metrics::{Histogram, Metrics};
-use skein_routing::http::{GatewayConfig, Leaf};
 
 use crate::proxy::shared::lock;
 
@@ -94,7 +94,7 @@ fn expiry(chain: &str) -> Option<i64> {
 
 #[cfg(test)]
 mod tests {
-    use skein_routing::http::Rule;
+    use skein_gateway::Rule;
 
     use super::*;
 

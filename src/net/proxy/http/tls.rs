@@ -14,9 +14,9 @@ use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::TcpStream;
 use tokio_rustls::{Accept, StartHandshake};
 
+use skein_gateway::{GatewayConfig, GatewayPort, Handshake, Mode, Site, TlsPair};
 use skein_io::Stream;
-use skein_routing::http::{GatewayConfig, GatewayPort, Handshake, Mode, Site, TlsPair};
-use skein_routing::routes::Listen;
+use skein_topology::listen::Listen;
 
 use crate::proxy::shared::{Shared, lock};
 

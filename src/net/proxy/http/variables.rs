@@ -6,7 +6,7 @@ use hyper::header::COOKIE;
 use hyper::http::request::Parts;
 use percent_encoding::{AsciiSet, NON_ALPHANUMERIC, utf8_percent_encode};
 
-use skein_routing::http::{Piece, RequestInfo, RouteMatch, Template, Variable, basic_user, normalize};
+use skein_gateway::{Piece, RequestInfo, RouteMatch, Template, Variable, basic_user, normalize};
 
 use super::headers::{self, RequestHead};
 use super::log::RequestRecord;

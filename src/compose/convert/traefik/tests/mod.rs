@@ -5,7 +5,7 @@ use std::path::PathBuf;
 
 use serde_json::{Value, json};
 
-use skein_routing::http::traefik::rule::{self, PathKind};
+use skein_gateway::traefik::rule::{self, PathKind};
 
 use crate::convert::context::{Context, Service};
 use crate::convert::target::Target;

@@ -7,7 +7,7 @@ use base64::prelude::BASE64_STANDARD_NO_PAD;
 use hyper::HeaderMap;
 use hyper::header::{AUTHORIZATION, HeaderValue};
 
-use skein_routing::http::{BasicAuth, PasswordHash};
+use skein_gateway::{BasicAuth, PasswordHash};
 
 use crate::proxy::shared::lock;
 

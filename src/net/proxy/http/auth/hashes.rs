@@ -4,7 +4,7 @@ use md5::{Digest, Md5};
 use ring::digest::{SHA1_FOR_LEGACY_USE_ONLY, digest};
 use sha_crypt::{Params, sha256_crypt, sha512_crypt};
 
-use skein_routing::http::PasswordHash;
+use skein_gateway::PasswordHash;
 
 const ALPHABET: &[u8; 64] = b"./0123456789ABCDEFGHIJKLMNOPQRSTUVWXYZabcdefghijklmnopqrstuvwxyz";
 

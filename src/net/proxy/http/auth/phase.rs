@@ -5,7 +5,7 @@ use std::time::Instant;
 
 use hyper::header::{AUTHORIZATION, HeaderName, HeaderValue, RETRY_AFTER, SET_COOKIE, WWW_AUTHENTICATE};
 
-use skein_routing::http::{Auth, BasicAuth, Filter, Limits, Login};
+use skein_gateway::{Auth, BasicAuth, Filter, Limits, Login};
 
 use super::state::{is_same_name, remove_forged};
 use super::{basic, subrequest};

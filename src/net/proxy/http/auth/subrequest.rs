@@ -9,7 +9,7 @@ use hyper::http::request::Parts;
 use hyper::{HeaderMap, Response};
 use percent_encoding::{AsciiSet, CONTROLS, utf8_percent_encode};
 
-use skein_routing::http::{Auth, AuthCache, Rule, Upstream};
+use skein_gateway::{Auth, AuthCache, Rule, Upstream};
 
 use crate::proxy::shared::lock;
 

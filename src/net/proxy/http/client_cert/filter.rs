@@ -8,7 +8,7 @@ use hyper::header::HeaderName;
 use percent_encoding::{AsciiSet, NON_ALPHANUMERIC, utf8_percent_encode};
 use rustls_pki_types::UnixTime;
 
-use skein_routing::http::{ClientCert, VerifyClient};
+use skein_gateway::{ClientCert, VerifyClient};
 
 use crate::proxy::shared::lock;
 

@@ -14,10 +14,11 @@ use tokio::io::copy_bidirectional;
 use tokio::net::TcpStream;
 use tokio::time::{sleep, timeout};
 
+use skein_gateway::{Filter, GatewayPort};
 use skein_io::Stream;
-use skein_routing::http::{Filter, GatewayPort};
 use skein_routing::policy::GATEWAY;
-use skein_routing::routes::{Backends, Listen};
+use skein_routing::routes::Backends;
+use skein_topology::listen::Listen;
 
 use crate::proxy::access::Client;
 use crate::proxy::dial::dial;

@@ -10,7 +10,7 @@ use futures_util::future::BoxFuture;
 use hyper::header::HeaderValue;
 use tokio::time::sleep;
 
-use skein_routing::routes::Listen;
+use skein_topology::listen::Listen;
 
 use crate::proxy::access::Client;
 use crate::proxy::shared::Shared;

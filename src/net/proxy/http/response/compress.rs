@@ -12,7 +12,7 @@ use hyper::http::request::Parts;
 use hyper::{HeaderMap, Version};
 use tokio::sync::{Semaphore, SemaphorePermit};
 
-use skein_routing::http::Compression;
+use skein_gateway::Compression;
 
 use crate::proxy::http::request_body::Next;
 

@@ -3,7 +3,7 @@
 use hyper::HeaderMap;
 use hyper::body::Body;
 
-use skein_routing::http::Filter;
+use skein_gateway::Filter;
 
 use crate::proxy::http::chain::{FilterChain, Outcome};
 use crate::proxy::http::headers;

@@ -8,7 +8,7 @@ use bytes::Bytes;
 use hyper::body::Frame;
 use tokio::time::{Instant, Sleep, sleep};
 
-use skein_routing::http::Bandwidth;
+use skein_gateway::Bandwidth;
 
 use crate::proxy::http::request_body::Next;
 

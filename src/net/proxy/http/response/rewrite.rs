@@ -4,7 +4,7 @@
 use hyper::HeaderMap;
 use hyper::header::{Entry, HeaderName, LOCATION, REFRESH, SET_COOKIE};
 
-use skein_routing::http::{Pattern, Piece, ProxyOptions, Replacement, Template};
+use skein_gateway::{Pattern, Piece, ProxyOptions, Replacement, Template};
 
 /// The rewrites of a rule, with the variables of one request filled in.
 pub struct Rewrites<'a> {

@@ -7,10 +7,8 @@ use std::sync::Arc;
 use hyper::header::{COOKIE, HeaderName, HeaderValue, USER_AGENT};
 use hyper::http::request::Parts;
 
+use skein_gateway::{Affinity, BackendAddress, Balance, Rule, Session, Upstream, WeightedBackend, pick_weighted, rank};
 use skein_routing::Preference;
-use skein_routing::http::{
-    Affinity, BackendAddress, Balance, Rule, Session, Upstream, WeightedBackend, pick_weighted, rank,
-};
 use skein_routing::routes::Backends;
 
 use crate::proxy::http::log::RequestRecord;

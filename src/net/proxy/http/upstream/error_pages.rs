@@ -8,7 +8,7 @@ use hyper::http::request::Parts;
 use hyper::{HeaderMap, Method, Response, StatusCode};
 use percent_encoding::{NON_ALPHANUMERIC, utf8_percent_encode};
 
-use skein_routing::http::{ErrorPages, ProxyOptions, Rule};
+use skein_gateway::{ErrorPages, ProxyOptions, Rule};
 
 use super::sender;
 use crate::proxy::http::bodies::ResponseBody;

@@ -9,7 +9,7 @@ use hyper::header::{CONTENT_LENGTH, EXPECT};
 use hyper::http::request::Parts;
 use tokio::sync::{Semaphore, oneshot};
 
-use skein_routing::http::{Filter, Rule, Upstream};
+use skein_gateway::{Filter, Rule, Upstream};
 
 use super::sender;
 use crate::proxy::http::chain::FilterChain;

@@ -17,8 +17,8 @@ use hyper::client::conn::{http1, http2};
 use hyper::{Request, Response};
 use hyper_util::rt::{TokioExecutor, TokioIo};
 
+use skein_gateway::Upstream;
 use skein_io::Stream;
-use skein_routing::http::Upstream;
 
 use crate::proxy::shared::lock;
 use crate::proxy::target::Pick;

@@ -13,7 +13,8 @@ use tokio::sync::{Notify, watch};
 
 use skein_base::transport::Protocol;
 use skein_routing::Routes;
-use skein_routing::routes::{Listen, Name};
+use skein_routing::routes::Name;
+use skein_topology::listen::Listen;
 
 use crate::proxy::access::Access;
 use crate::proxy::shared::lock;
@@ -170,7 +171,7 @@ impl Messages {
 
 #[cfg(test)]
 mod tests {
-    use skein_routing::http::{GatewayConfig, GatewayPort};
+    use skein_gateway::{GatewayConfig, GatewayPort};
     use skein_routing::machine::Machine;
 
     use super::*;

@@ -5,7 +5,7 @@ use std::io::{self, ErrorKind};
 use hyper::{Method, Response};
 use tokio::time::Instant;
 
-use skein_routing::http::{NextUpstream, Rule};
+use skein_gateway::{NextUpstream, Rule};
 
 use crate::proxy::http::bodies::ResponseBody;
 

@@ -15,10 +15,10 @@ use hyper::{Request, Response, Uri, Version};
 use tokio::time::{Instant, sleep, timeout, timeout_at};
 
 use skein_base::transport::Protocol;
+use skein_gateway::{BackendAddress, Rule, Upstream};
 use skein_io::Stream;
 use skein_routing::Preference;
-use skein_routing::http::{BackendAddress, Rule, Upstream};
-use skein_routing::routes::Listen;
+use skein_topology::listen::Listen;
 
 use crate::proxy::dial::dial_preferred;
 use crate::proxy::shared::Shared;

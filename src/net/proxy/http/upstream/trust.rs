@@ -18,8 +18,8 @@ use x509_parser::certificate::X509Certificate;
 use x509_parser::extensions::GeneralName;
 use x509_parser::x509::X509Version;
 
+use skein_gateway::{BackendTls, GatewayConfig, Roots, Upstream};
 use skein_io::Stream;
-use skein_routing::http::{BackendTls, GatewayConfig, Roots, Upstream};
 
 use crate::proxy::shared::lock;
 

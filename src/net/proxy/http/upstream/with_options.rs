@@ -5,8 +5,8 @@ use hyper::header::{self, HeaderName, HeaderValue};
 use hyper::http::request::Parts;
 use hyper::{Method, Response, StatusCode};
 
+use skein_gateway::{Filter, MirrorTarget, ProxyOptions, Rule, Upstream, WeightedBackend};
 use skein_routing::Preference;
-use skein_routing::http::{Filter, MirrorTarget, ProxyOptions, Rule, Upstream, WeightedBackend};
 
 use super::{affinity, buffer, error_pages, mirror, sender};
 use crate::proxy::http::bodies::ResponseBody;

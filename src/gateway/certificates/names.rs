@@ -1,0 +1,48 @@
+//! Well-known object and annotation names, and rules for host names.
+
+/// Name of the ConfigMap, Lease and Secret in `kube-system` that certificate issuance uses.
+pub const NAME: &str = "skein-certificates";
+/// Name of the Secret in `kube-system` holding the CA that signs for Ingresses and Gateways.
+pub const GATEWAY_CA: &str = "skein-gateway-ca";
+/// Node annotation: comma-separated host names in its API certificate, besides the built-in ones.
+pub const SERVED_API_NAMES: &str = "skein.dev/served-api-names";
+/// Ingress or Gateway annotation that selects the issuer: `acme`, `cluster` or `none`.
+pub const ISSUER_ANNOTATION: &str = "skein.dev/certificate";
+/// Annotation on Secrets issued by Skein, recording the issuer and hosts.
+pub const ISSUED_ANNOTATION: &str = "skein.dev/issued";
+/// Type of the Secrets in `kube-system` that configure DNS providers.
+pub const PROVIDER_TYPE: &str = "skein.dev/dns-provider";
+/// Event reason: a name is left out of a certificate.
+pub const INCOMPLETE: &str = "CertificateIncomplete";
+/// Event reason: the Secret of a mapped cert-manager issuer exists, and is not Skein's.
+pub const NOT_RENEWED: &str = "CertificateNotRenewed";
+
+/// Event reason: no certificate is issued.
+pub(super) const FAILED: &str = "CertificateFailed";
+/// The namespace of the state and of the DNS providers.
+pub(super) const SYSTEM: &str = "kube-system";
+/// Stands for the cluster's own CAs in [`ISSUED_ANNOTATION`].
+pub(super) const CLUSTER_ISSUER: &str = "the cluster";
+
+/// Top-level domains for which no public CA issues certificates.
+const PRIVATE_TLDS: [&str; 10] =
+    ["corp", "example", "home", "arpa", "internal", "invalid", "lan", "local", "localhost", "test"];
+
+pub(super) fn is_public(host: &str) -> bool {
+    host.rsplit_once('.').is_some_and(|(_, last)| !PRIVATE_TLDS.contains(&last))
+}
+
+pub(super) fn is_wildcard(host: &str) -> bool {
+    host.starts_with('*')
+}
+
+/// Returns the wildcard that stands for `host`, unless `host` is one itself.
+pub(super) fn wildcard_of(host: &str) -> Option<String> {
+    host.split_once('.').filter(|_| !is_wildcard(host)).map(|(_, parent)| format!("*.{parent}"))
+}
+
+/// Returns whether a certificate for the sorted `names` is valid for `host`.
+pub(super) fn covers(names: &[String], host: &str) -> bool {
+    let has = |name: &str| names.binary_search_by(|it| it.as_str().cmp(name)).is_ok();
+    has(host) || wildcard_of(host).is_some_and(|wildcard| has(&wildcard))
+}

@@ -44,8 +44,11 @@ use clap::{Args as _, CommandFactory as _, Parser, Subcommand};
 use tracing_subscriber::EnvFilter;
 
 use skein_agent as agent;
+
 use skein_agent::admin::admin_socket::AdminCommand;
 use skein_config::{Config, Settings};
+
+
 
 const ABOUT: &str = "A peer-to-peer, masterless container orchestrator that speaks Kubernetes";
 
@@ -212,7 +215,7 @@ enum Command {
     /// Secrets. Only its owner can read it; keep it that way. It contains no member keys and no CA key, and no data
     /// written by pods unless you pass --volumes.
     Backup(backup::command::Args),
-    #[command(hide = true, name = agent::backups::child::COMMAND)]
+    #[command(hide = true, name = skein_backup::scheduler::child::COMMAND)]
     BackupRunner {
         /// The agent's data directory
         dir: PathBuf,
@@ -238,7 +241,7 @@ enum Command {
         #[command(flatten)]
         data_dir: DataDirArgs,
     },
-    #[command(hide = true, name = agent::host::pod_fencer::COMMAND)]
+    #[command(hide = true, name = skein_host::pod_fencer::COMMAND)]
     PodFencer {
         /// The directory that holds the deadline file
         dir: PathBuf,
@@ -343,7 +346,7 @@ struct DataDirArgs {
 /// 3 if this machine has been removed from its cluster, and 4 if `what-if` predicts a problem.
 pub fn main() -> ExitCode {
     #[cfg(all(target_env = "gnu", target_feature = "crt-static"))]
-    agent::host::nss::use_builtin_resolvers();
+    skein_host::nss::use_builtin_resolvers();
     let cli = Cli::try_parse_from(backup::command::arguments());
     let cli = cli.unwrap_or_else(|error| hints::exit_with_error(error, &Cli::command()));
     let result = match cli.command {
@@ -425,12 +428,12 @@ pub fn main() -> ExitCode {
             resolve_data_dir(data_dir, cli.config).and_then(|path| history::show(&path, &object, &scope, output))
         }
         Command::PodFencer { dir } => {
-            agent::host::open_files::restore_default();
-            agent::host::pod_fencer::run(&dir)
+            skein_host::open_files::restore_default();
+            skein_host::pod_fencer::run(&dir)
         }
         Command::Traffic => {
             #[cfg(target_env = "gnu")]
-            agent::host::heap::start_trimming();
+            skein_host::heap::start_trimming();
             agent::traffic::run_data_path(|reporter, json| log_to(move || reporter.clone(), json))
         }
         Command::Undo { object, change, force, scope, data_dir } => resolve_data_dir(data_dir, cli.config)
@@ -456,13 +459,13 @@ fn up(
     file: Option<PathBuf>,
 ) -> anyhow::Result<()> {
     #[cfg(target_env = "gnu")]
-    agent::host::heap::start_trimming();
+    skein_host::heap::start_trimming();
     log_to(std::io::stderr, log_json);
-    if agent::admin::upgrade::trial::run_role()? {
+    if skein_host::trial::run_role()? {
         return Ok(());
     }
     let config = Config { log_json, witness, ..complete(settings, file)? };
-    agent::host::open_files::raise();
+    skein_host::open_files::raise();
     let runtime = tokio::runtime::Builder::new_multi_thread().worker_threads(WORKER_THREADS).enable_all().build()?;
     runtime.block_on(agent::run(config, join_options))
 }
@@ -496,6 +499,8 @@ const LOG_FILTER: &str = "info,libp2p=warn,libp2p_mdns=warn,libp2p_swarm=warn,li
 
 fn log_to<W: std::io::Write>(writer: impl Fn() -> W + Send + Sync + 'static, json: bool) {
     let filter = EnvFilter::try_from_default_env().unwrap_or_else(|_| EnvFilter::new(LOG_FILTER));
+    // Since Linux 6.17, it warns of fields that it does not know whenever it reads an interface.
+    let filter = filter.add_directive("netlink_packet_route=error".parse().expect("the directive is valid"));
     let colour = std::io::stderr().is_terminal() && std::env::var_os("NO_COLOR").is_none();
     let log = tracing_subscriber::fmt().with_env_filter(filter).with_writer(writer).with_target(false);
     let log = log.with_ansi(colour);

@@ -7,6 +7,7 @@ use std::time::Duration;
 
 use futures_util::TryStreamExt;
 use ipnet::Ipv4Net;
+use rtnetlink::packet_route::address::AddressAttribute;
 use rtnetlink::packet_route::link::{InfoData, InfoVeth};
 use rtnetlink::packet_route::route::{RouteScope, RouteType};
 use rtnetlink::{Handle, LinkMessageBuilder, LinkUnspec, LinkVeth, RouteMessageBuilder};
@@ -72,7 +73,10 @@ impl Links {
 
     /// Adds an address to a link.
     pub(super) async fn add_address(&self, index: u32, address: Ipv4Addr, prefix: u8) -> io::Result<()> {
-        self.handle.address().add(index, IpAddr::V4(address), prefix).execute().await.map_err(error)
+        let mut request = self.handle.address().add(index, IpAddr::V4(address), prefix);
+        // rtnetlink makes a /32 its own broadcast address, and the kernel would route it as one.
+        request.message_mut().attributes.retain(|it| *it != AddressAttribute::Broadcast(address));
+        request.execute().await.map_err(error)
     }
 
     /// Routes `range` via `gateway`.

@@ -6,13 +6,14 @@
 
 use std::io;
 
-use bytes::{BufMut, Bytes, BytesMut};
+use bytes::{Bytes, BytesMut};
 use libp2p::Stream;
 use tokio::io::{AsyncRead, AsyncReadExt, AsyncWriteExt};
 use tokio_util::compat::{Compat, FuturesAsyncReadCompatExt};
 use tracing::debug;
 
 use skein_base::transport::Lane;
+use skein_io::Framing;
 
 use super::link::{Link, Purpose};
 use super::member::Member;
@@ -63,8 +64,7 @@ async fn write_queued(
     buffer: &mut BytesMut,
 ) -> io::Result<()> {
     while let Some(frame) = member.outbox.pop(lane) {
-        // The outbox rejects frames above the lane's limit, so the length fits.
-        buffer.put_u32(u32::try_from(frame.len()).unwrap_or(u32::MAX));
+        buffer.extend_from_slice(&Framing::prefix(frame.len())?);
         if frame.len() < limits::WRITE_BUFFER_BYTES {
             buffer.extend_from_slice(&frame);
         }
@@ -121,12 +121,8 @@ async fn read_frame(
     max_len: usize,
     on_activity: impl Fn(),
 ) -> io::Result<Bytes> {
-    let length = stream.read_u32().await? as usize;
+    let length = Framing::new(max_len).length(stream.read_u32().await?.to_be_bytes())?;
     on_activity();
-    if length > max_len {
-        let what = format!("a frame of {length} bytes exceeds the limit of {max_len}");
-        return Err(io::Error::new(io::ErrorKind::InvalidData, what));
-    }
     let mut frame = BytesMut::with_capacity(length.min(limits::WRITE_BUFFER_BYTES));
     let mut rest = stream.take(length as u64);
     while frame.len() < length {

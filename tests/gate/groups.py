@@ -12,7 +12,7 @@ from job import ROOT, Format, Job, Lane
 CRATES = sorted(f"skein_{manifest.parent.name}" for manifest in ROOT.glob("src/*/Cargo.toml"))
 # Crates whose unit tests use sockets, files or timers.
 IO_CRATES = {
-    f"skein_{name}" for name in "agent api backup certificates cli config disk handle http images io mesh net runtime volumes web".split()
+    f"skein_{name}" for name in "agent api backup certificates cli config disk distribution handle host http images io mesh net pki runtime volumes web".split()
 }
 
 AGENT = "testnet/build"
@@ -150,7 +150,8 @@ LONG = {
     "docker-sid": engine("sid"),
     "machines": [python("machine"), Job("kernel", ("tests/kernel/run",), lane=Lane.ALONE, env=PACKAGED_AGENT, builds=(PACKAGES["x86_64"],))],
     "cgroup2": [python("machines/cgroup2", lane=Lane.ALONE, builds=(PACKAGES["x86_64"],), **PACKAGED_AGENT)],
-    "arm64": [python("machines/arm64", lane=Lane.ALONE, builds=(PACKAGES["x86_64"], PACKAGES["arm64"]), **PACKAGED_AGENT)],
+    **{it: [python("machines/arm64", lane=Lane.ALONE, builds=(PACKAGES["x86_64"], PACKAGES["arm64"]), SKEIN_GUEST=it, **PACKAGED_AGENT)]
+       for it in ("arm64", "arm64-16k")},
     "boards": [script("tests/lint/layout-armv7"), python("boards", lane=Lane.ALONE, builds=(AGENT, PACKAGES["arm64"], PACKAGES["armv7"]))],
 }
 

@@ -1,5 +1,6 @@
 """An emulated arm64 machine installs the package, joins an x86_64 node and runs pods, with and without the memory cgroup."""
 
+import os
 import shutil
 import sys
 import time
@@ -13,6 +14,7 @@ from machine import package_for  # noqa: E402
 from testnet import boot, create, fetch, function, get, is_ready, kubectl, kubectl_said, pods, restarts  # noqa: E402
 from volumes import claim, copied, of  # noqa: E402
 
+FLAVOUR = os.environ.get("SKEIN_GUEST", "arm64")
 LIMITS = {"resources": {"limits": {"cpu": "200m", "memory": "64Mi"}}}
 
 
@@ -21,7 +23,7 @@ def setUpModule():
     package = package_for("arm64")
     function("install", "busybox", "busybox-static")
     boot("--nodes", "1", "--bare")
-    machine = Guest("arm64")
+    machine = Guest(FLAVOUR)
     print(machine.run("uname -srm; docker --version; cp /usr/bin/busybox /srv"))
     registry = Registry()
     image = registry.publish("both", {"amd64": shutil.which("busybox"), "arm64": SHARED / "busybox"})
@@ -42,6 +44,7 @@ def services_work():
 class Arm64(unittest.TestCase):
     def test_1_pods_have_probes_exec_logs_and_limits(self):
         self.assertEqual(get("node", HOST)["metadata"]["labels"]["kubernetes.io/arch"], "arm64")
+        self.assertEqual(machine.run("getconf PAGESIZE"), {"arm64": "4096", "arm64-16k": "16384"}[FLAVOUR])
         timing = {"periodSeconds": 5, "timeoutSeconds": 30}
         run_pod("arm", pod_spec(image, SERVE, {
             **LIMITS, "readinessProbe": {"exec": {"command": ["test", "-e", "/ready"]}, **timing},
@@ -114,7 +117,7 @@ class Arm64(unittest.TestCase):
         global machine
         kubectl("delete", "pod", "arm")
         machine.power_off()
-        machine = Guest("arm64", "cgroup_disable=memory")
+        machine = Guest(FLAVOUR, "cgroup_disable=memory")
         self.assertNotIn("memory", machine.run("cat /sys/fs/cgroup/cgroup.controllers"))
         run_pod("arm", pod_spec(image, f"while :; do :; done & {SERVE}", LIMITS))
         ready("arm")

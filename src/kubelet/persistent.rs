@@ -3,7 +3,7 @@
 use k8s_openapi::api::core::v1::{Pod, Volume as PodVolume};
 use serde_json::{Value, json};
 
-use skein_object::kinds;
+use skein_object::{kinds, typed};
 use skein_state::storage::disk::StorageNode;
 use skein_state::storage::{Claim, Volume, VolumeBinding, VolumeKind, drivers, items, text};
 use skein_state::store::Snapshot;
@@ -93,7 +93,8 @@ impl VolumeResolver<'_> {
         } else if let Some(local) = spec.get("local") {
             Ok(self.spec(PersistentSource::Dir(text(&local["path"]).into()), true))
         } else if let Some(nfs) = spec.get("nfs") {
-            Ok(self.spec(PersistentSource::Nfs(NfsShare::of(nfs, &spec["mountOptions"])), false))
+            let share = NfsShare::of(typed::PathSource::of(nfs), typed::VolumeSpec::of(spec).mount_options());
+            Ok(self.spec(PersistentSource::Nfs(share), false))
         } else if spec["csi"].is_object() {
             self.csi(spec, volume)
         } else {

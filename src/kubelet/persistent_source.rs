@@ -5,6 +5,7 @@ use std::collections::BTreeMap;
 use k8s_openapi::api::core::v1::Volume as PodVolume;
 use serde_json::Value;
 
+use skein_object::typed::{List, PathSource};
 use skein_state::storage::{items, text};
 
 /// A map from names to string values.
@@ -41,13 +42,9 @@ pub struct NfsShare {
 
 impl NfsShare {
     /// Reads `server`, `path` and `readOnly`, and a list of options.
-    pub fn of(nfs: &Value, options: &Value) -> Self {
-        let options = items(options).map(text).chain((nfs["readOnly"] == true).then_some("ro"));
-        Self {
-            server: text(&nfs["server"]).into(),
-            path: text(&nfs["path"]).into(),
-            options: options.map(Into::into).collect(),
-        }
+    pub fn of<'a>(nfs: PathSource<'a>, options: List<'a, &'a str>) -> Self {
+        let options = options.chain(nfs.read_only().then_some("ro"));
+        Self { server: nfs.server().into(), path: nfs.path().into(), options: options.map(Into::into).collect() }
     }
 }
 

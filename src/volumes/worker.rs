@@ -6,7 +6,6 @@ use std::os::unix::fs::PermissionsExt as _;
 use std::sync::Arc;
 use std::time::Duration;
 
-use serde_json::Value;
 use tokio::time::{Instant, timeout};
 
 use skein_base::ids::Revision;
@@ -14,7 +13,7 @@ use skein_kubelet::persistent::NfsShare;
 use skein_object::NoteType::{self, Normal, Warning};
 use skein_object::Quantity;
 use skein_object::claims::WORLD_WRITABLE;
-use skein_object::typed::{Metadata, Object};
+use skein_object::typed::{self, Metadata, PathSource, StorageClass};
 use skein_state::storage::actions::{self, VolumeAction};
 use skein_state::storage::damage::{self, Cause};
 use skein_state::storage::disk::StorageNode;
@@ -29,15 +28,6 @@ use super::replicator::Replicator;
 use super::trash::ClaimRecorder;
 use super::volume_dir::VolumeDir;
 use super::{quota, run_detached};
-
-skein_object::views! {
-    /// The fields of a StorageClass, or of a volume's spec, that an [`NfsShare`] is read from.
-    struct NfsFields in "api.storage.v1.StorageClass" | "api.core.v1.PersistentVolumeSpec" {
-        "parameters" => parameters: &'a Value,
-        "nfs" => nfs: &'a Value,
-        "mountOptions" => mount_options: &'a Value,
-    }
-}
 
 /// Poll interval while waiting for containers to exit. Also the initial backoff.
 const SHORT_POLL_INTERVAL: Duration = Duration::from_millis(250);
@@ -233,8 +223,8 @@ impl VolumeWorker {
         let (class, source) = (claim.class(&view).ok_or_else(missing)?, claim.source(&view, binding.kind));
         drop(view);
         if binding.kind == VolumeKind::Nfs {
-            let (fields, name) = (NfsFields::of(&class.0), self.name.clone());
-            let share = NfsShare::of(fields.parameters(), fields.mount_options());
+            let (fields, name) = (StorageClass::of(&class.0), self.name.clone());
+            let share = NfsShare::of(PathSource::of(fields.parameters().json()), fields.mount_options());
             run_detached(move || TempMount::new(&share)?.create(&name)).await?;
         } else if !self.volume_dir.data(0).exists() {
             let (source, new) = (source.map_err(Error::other)?, self.with_dir(VolumeDir::prepare_new).await?);
@@ -398,13 +388,10 @@ impl VolumeWorker {
 
     async fn erase(&self, binding: &VolumeBinding, volume: &Volume) -> io::Result<()> {
         if binding.kind == VolumeKind::Nfs {
-            let (spec, name) = (NfsFields::of(Object::of(&volume.object).spec()), self.name.clone());
-            let share = NfsShare::of(spec.nfs(), spec.mount_options());
-            let parent = share
-                .path
-                .strip_suffix(&name)
-                .ok_or_else(|| Error::other("the NFS path does not end with the volume's name"))?;
-            let share = NfsShare { path: parent.to_owned(), ..share };
+            let (spec, name) = (typed::Volume::of(&volume.object).spec(), self.name.clone());
+            let parent = spec.nfs().and_then(|nfs| Some((nfs, nfs.path().strip_suffix(&name)?)));
+            let (nfs, path) = parent.ok_or_else(|| Error::other("the NFS path does not end with the volume's name"))?;
+            let share = NfsShare { path: path.to_owned(), ..NfsShare::of(nfs, spec.mount_options()) };
             run_detached(move || TempMount::new(&share)?.erase(&name)).await?;
         } else {
             self.manager.move_to_trash(&self.name, Some(binding.generation)).await?;

@@ -23,6 +23,7 @@ mod manager;
 mod metrics;
 mod mounter;
 mod nfs;
+mod precopy;
 mod quota;
 pub mod replication;
 mod replicator;

@@ -209,6 +209,7 @@ impl VolumeManager {
             reason,
             message,
             component: "volume-keeper",
+            cause: None,
         });
     }
 }

@@ -63,7 +63,8 @@ const MODULES: &[(&str, &[&str])] = &[
     ("net/dns", &[]),
     ("net/firewall", &[]),
     ("net/proxy", &["firewall", "h2_stream"]),
-    ("volumes/replication", &[]),
+    ("volumes/precopy", &[]),
+    ("volumes/replication", &["precopy"]),
 ];
 
 /// The directories of the store, each with the fields of `Store` that its methods may use.

@@ -10,7 +10,8 @@ use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::thread::JoinHandle;
 use std::time::{Duration, Instant};
 
-use crate::replication::{EntryKind, with_path};
+use crate::precopy::EntryKind;
+use crate::replication::with_path;
 
 use super::wire::{
     self, BLOCK_BYTES, BUFFER_BYTES, Entry, MAX_LIVE_PASSES, MAX_PATH_BYTES, Message, PIECE_BYTES, SMALL_FILE_BYTES,

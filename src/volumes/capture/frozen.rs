@@ -8,7 +8,8 @@ use std::path::{Path, PathBuf};
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::{Duration, Instant};
 
-use crate::replication::{MAX_CLONES, MIN_CLONE_BYTES, parallel, temp_file};
+use crate::precopy::parallel;
+use crate::replication::{MAX_CLONES, MIN_CLONE_BYTES, temp_file};
 
 use super::walk::read_block;
 use super::wire::{BLOCK_BYTES, Hash, Message, PIECE_BYTES, blocks, hash, invalid_message, is_zeros};

@@ -35,7 +35,7 @@ use crate::manager::VolumeManager;
 use crate::run_detached;
 use crate::transfer::answer;
 
-pub use crate::replication::{Attributes, EntryKind};
+pub use crate::precopy::{Attributes, EntryKind};
 pub use client::{Capture, Content, Pass};
 pub use wire::Entry;
 

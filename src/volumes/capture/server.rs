@@ -13,7 +13,8 @@ use cap_std::fs::Dir;
 
 use skein_io::safe_fs;
 
-use crate::replication::{Attributes, EntryKind, Freeze, Stamp, with_path, write_back};
+use crate::precopy::{Attributes, EntryKind, Stamp};
+use crate::replication::{Freeze, with_path, write_back};
 use crate::trash;
 
 use super::frozen::{FrozenFiles, number};

@@ -10,7 +10,7 @@ use minicbor::{Decode, Encode};
 
 use skein_io::Framing;
 
-use crate::replication::{Attributes, EntryKind};
+use crate::precopy::{Attributes, EntryKind};
 
 /// The unit in which contents are sent, compared and spooled.
 pub const BLOCK_BYTES: usize = 32 << 10;

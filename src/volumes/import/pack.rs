@@ -8,7 +8,7 @@ use std::path::{Path, PathBuf};
 
 use tar::{Builder, Header, HeaderMode};
 
-use crate::replication::Attributes;
+use crate::precopy::Attributes;
 
 /// The prefix of the PAX records that hold extended attributes. Names and values are hexadecimal, because the `tar`
 /// crate cannot read a record with a line break.

@@ -10,7 +10,7 @@ use std::path::Path;
 use rustix::fs::{CWD, FileType, Mode, XattrFlags};
 use tar::{EntryType, Header};
 
-use crate::replication::{Attributes, EntryKind};
+use crate::precopy::{Attributes, EntryKind};
 use crate::volume_dir::VolumeDir;
 
 use super::pack::pack;

@@ -9,7 +9,8 @@ use tar::{Archive, Entry, EntryType};
 
 use skein_object::Quantity;
 
-use crate::replication::{Attributes, EntryKind, FileOp, Tree, reserve_bytes};
+use crate::precopy::{Attributes, EntryKind};
+use crate::replication::{FileOp, Tree, reserve_bytes};
 
 use super::pack::XATTR;
 

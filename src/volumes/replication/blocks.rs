@@ -8,8 +8,8 @@ use rustix::fs::{SeekFrom, seek};
 use rustix::io::Errno;
 
 use super::index::{Rows, key};
-use super::parallel;
 use super::wire::FileOp;
+use crate::precopy::parallel;
 
 /// The unit of comparison and transfer: one PostgreSQL page. Its hash takes about 1/500 of that.
 const BLOCK_BYTES: usize = 8 << 10;

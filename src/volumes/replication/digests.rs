@@ -15,8 +15,7 @@ use cap_std::fs::Dir;
 
 use skein_io::safe_fs;
 
-use super::metadata::Stamp;
-use super::parallel;
+use crate::precopy::{Stamp, parallel};
 
 /// Memory limit for the digests. Further directories are compared with the index.
 const MAX_DIGEST_BYTES: usize = 4 << 20;

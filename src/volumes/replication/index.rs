@@ -3,13 +3,14 @@
 //! There is one table. `DIR 0 NAME` maps to an [`IndexEntry`], with the directory's own attributes under the name `.`.
 //! `FILE 0 SEGMENT` maps to the hashes of a segment's blocks. The empty key holds the sync ID.
 
-use std::fs::{self, File};
+use std::fs::{self, File, Metadata};
 use std::io::{self, Error};
 use std::path::Path;
 
+use minicbor::{Decode, Encode};
 use redb::{Database, ReadableTable as _, Table, TableDefinition};
 
-use super::metadata::IndexEntry;
+use crate::precopy::{Attributes, EntryKind, Stamp};
 
 const TABLE: TableDefinition<&[u8], &[u8]> = TableDefinition::new("rows-1");
 /// Size of the in-process cache. The kernel caches the rest.
@@ -56,6 +57,27 @@ pub fn temp_file(dir: &Path) -> io::Result<File> {
     let path = dir.join(format!("spool-{:x}", rand::random::<u64>()));
     let file = File::create_new(&path)?;
     fs::remove_file(path).map(|()| file)
+}
+
+/// The index entry for one name.
+#[derive(Clone, Debug, PartialEq, Eq, Encode, Decode)]
+pub struct IndexEntry {
+    #[n(0)]
+    pub kind: EntryKind,
+    /// `None` for a directory's entry in its parent, and for additional hard links.
+    #[n(1)]
+    pub attributes: Option<Attributes>,
+    /// The source's stamp when it was read; `None` if it must be read again.
+    #[n(2)]
+    pub stamp: Option<Stamp>,
+}
+
+impl IndexEntry {
+    /// Returns whether the entry is unchanged. The stamp alone is not enough: a write sets the ctime when it starts,
+    /// and a long one keeps growing the file for seconds.
+    pub fn is_unchanged(&self, found: &Metadata) -> bool {
+        self.stamp == Some(Stamp::of(found)) && (!found.is_file() || self.kind == EntryKind::File(found.len()))
+    }
 }
 
 /// The rows of an index within a transaction.

@@ -14,9 +14,9 @@ use std::time::{Duration, Instant};
 use skein_io::safe_fs;
 
 use super::apply::Tree;
+use super::diff::{Diff, PassMode, Sink};
 use super::index::{Index, temp_file};
 use super::replica::reserve_bytes;
-use super::scan::{Scan, ScanMode, Sink};
 use super::wire::FileOp;
 
 /// Maximum number of passes while the source is in use.
@@ -63,7 +63,7 @@ impl Mirror {
     pub fn catch_up(&self, cancelled: &AtomicBool) -> io::Result<()> {
         for _ in 0..MAX_LIVE_PASSES {
             let started = Instant::now();
-            self.pass(ScanMode::Live, cancelled)?;
+            self.pass(PassMode::Live, cancelled)?;
             if started.elapsed() < SHORT_PASS {
                 break;
             }
@@ -73,13 +73,13 @@ impl Mirror {
 
     /// Makes the copy equal to the source, which must have no writers, and durable.
     pub fn finish(&self, cancelled: &AtomicBool) -> io::Result<()> {
-        self.pass(ScanMode::Idle, cancelled)
+        self.pass(PassMode::Idle, cancelled)
     }
 
-    fn pass(&self, mode: ScanMode<'_>, cancelled: &AtomicBool) -> io::Result<()> {
+    fn pass(&self, mode: PassMode<'_>, cancelled: &AtomicBool) -> io::Result<()> {
         let root = safe_fs::open_root(&self.from)?;
         let mut sink = MirrorSink { mirror: self, tree: Tree::open(&self.to)?, cancelled, unchecked_bytes: 0 };
-        self.index.with(|rows| Scan::new(rows, &mut sink, mode).run(&root))?;
+        self.index.with(|rows| Diff::new(rows, &mut sink, mode).run(&root))?;
         sink.tree.sync()
     }
 }

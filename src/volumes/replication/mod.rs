@@ -26,13 +26,11 @@
 
 mod apply;
 mod blocks;
+mod diff;
 mod digests;
 mod index;
-mod metadata;
 mod mirror;
-pub(crate) mod parallel;
 mod replica;
-mod scan;
 mod sender;
 mod wire;
 
@@ -40,15 +38,13 @@ mod wire;
 mod tests;
 
 pub(crate) use apply::Tree;
+pub(crate) use diff::{MAX_CLONES, MIN_CLONE_BYTES, open as open_file, write_back};
 pub(crate) use index::temp_file;
-pub(crate) use metadata::Stamp;
 pub(crate) use mirror::Mirror;
 pub(crate) use replica::reserve_bytes;
-pub(crate) use scan::{MAX_CLONES, MIN_CLONE_BYTES, open as open_file, write_back};
 pub(crate) use wire::{FileOp, with_path};
 
 pub use index::Index;
-pub use metadata::{Attributes, EntryKind};
 pub use replica::{Replica, ReplicaState};
 pub use sender::{Freeze, SyncJob, SyncReport, Thaw, no_freeze};
 pub use wire::{fuzz, refusal};

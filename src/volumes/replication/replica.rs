@@ -22,10 +22,10 @@ use serde::{Deserialize, Serialize};
 use skein_io::safe_fs::{self, ignore_not_found};
 
 use super::apply::Tree;
+use super::diff::{Diff, PassMode};
 use super::index::{Index, temp_file};
-use super::metadata::EntryKind;
-use super::scan::{Scan, ScanMode};
 use super::wire::{FileOp, Message, VERSION, check_version, invalid_message, refusal, with_path};
+use crate::precopy::EntryKind;
 
 /// Number of bytes between free space checks.
 const SPACE_CHECK_BYTES: u64 = 1 << 20;
@@ -263,7 +263,7 @@ impl Replica {
 
     fn describe(&self, mut out: impl Write) -> io::Result<()> {
         Index::temporary(&self.0)?.with(|rows| {
-            Scan::new(rows, &mut io::sink(), ScanMode::Describe).run(&safe_fs::open_root(&self.data())?)?;
+            Diff::new(rows, &mut io::sink(), PassMode::Describe).run(&safe_fs::open_root(&self.data())?)?;
             rows.for_each(|key, value| out.write_all(&Message::Row(key.to_vec().into(), value.to_vec().into()).frame()))
         })?;
         out.write_all(&Message::Done.frame())?;

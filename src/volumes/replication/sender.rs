@@ -12,10 +12,10 @@ use nix::sys::socket::{MsgFlags, recv};
 
 use skein_io::safe_fs;
 
+use super::diff::{Diff, PassMode};
 use super::digests::DirDigests;
 use super::index::{Index, Rows, temp_file};
 use super::replica::Replica;
-use super::scan::{Scan, ScanMode};
 use super::wire::{Message, check_version, invalid_message, refusal};
 
 /// Maximum number of live passes before the writers are frozen.
@@ -94,7 +94,7 @@ impl SyncJob<'_> {
         let mut report = SyncReport { as_of: Instant::now(), changed: false, sent: 0, frozen: Duration::ZERO };
         for pass in 1.. {
             report.as_of = Instant::now();
-            let scanned = Scan::new(rows, &mut out, ScanMode::Live).run(&root)?;
+            let scanned = Diff::new(rows, &mut out, PassMode::Live).run(&root)?;
             report.changed |= scanned.ops > 0;
             out.write_all(&Message::EndPass.frame())?;
             if !scanned.touched {
@@ -129,12 +129,12 @@ impl SyncJob<'_> {
         let thaw = (self.freeze)()?;
         report.as_of = Instant::now();
         let scanned =
-            Scan::new(rows, &mut spool, ScanMode::Frozen(self.spool)).run_skipping(root, digests.unchanged(root));
+            Diff::new(rows, &mut spool, PassMode::Frozen(self.spool)).run_skipping(root, digests.unchanged(root));
         report.frozen = thaw()?;
         let (scanned, mut spool) = (scanned?, spool.into_inner()?);
         spool.rewind()?;
         io::copy(&mut spool, out)?;
-        report.changed |= Scan::new(rows, out, ScanMode::Live).finish(scanned)? > 0;
+        report.changed |= Diff::new(rows, out, PassMode::Live).finish(scanned)? > 0;
         out.write_all(&Message::EndPass.frame())
     }
 }

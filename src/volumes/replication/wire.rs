@@ -12,7 +12,8 @@ use minicbor::{Decode, Encode};
 
 use skein_io::Framing;
 
-use super::metadata::{Attributes, EntryKind, IndexEntry};
+use super::index::IndexEntry;
+use crate::precopy::{Attributes, EntryKind};
 
 /// Maximum message size: one file segment plus headroom.
 const MAX_MESSAGE_BYTES: usize = 2 << 20;

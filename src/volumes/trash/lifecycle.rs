@@ -10,10 +10,10 @@ use skein_base::features::Feature;
 use skein_base::ids::Revision;
 use skein_object::NoteType::{Normal, Warning};
 use skein_object::kinds;
+use skein_recovery::trash::{ClaimRecord, validate};
 use skein_state::storage::actions::LocalState;
 use skein_state::storage::{Claim, Volume, VolumeBinding};
 use skein_state::store::Snapshot;
-use skein_updates::trash::{ClaimRecord, validate};
 
 use crate::manager::VolumeManager;
 use crate::run_detached;

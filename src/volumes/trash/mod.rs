@@ -15,7 +15,7 @@ mod usage;
 
 use serde::{Deserialize, Serialize};
 
-use skein_updates::trash::ClaimRecord;
+use skein_recovery::trash::ClaimRecord;
 
 pub use client::request;
 pub(crate) use lifecycle::{CLAIM_FILE, ClaimRecorder};

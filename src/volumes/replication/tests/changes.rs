@@ -1,8 +1,8 @@
 //! The optimizations that shorten the freeze miss no change.
 
-use super::super::index::key;
-use super::super::metadata::{IndexEntry, Stamp};
+use super::super::index::{IndexEntry, key};
 use super::*;
+use crate::precopy::Stamp;
 
 /// Longer than the ctime granularity, after which a stamp is trusted.
 const SETTLE_TIME: Duration = Duration::from_millis(1_200);
@@ -39,7 +39,7 @@ fn changes_in_stable_dirs_just_before_freeze_are_replicated() {
     std::thread::sleep(SETTLE_TIME);
 
     let (root, index) = (skein_io::safe_fs::open_root(&pair.from).unwrap(), Index::temporary(pair.top.path()).unwrap());
-    let digests = index.with(|rows| Scan::new(rows, &mut io::sink(), ScanMode::Live).run(&root)).unwrap().digests;
+    let digests = index.with(|rows| Diff::new(rows, &mut io::sink(), PassMode::Live).run(&root)).unwrap().digests;
     assert_eq!(digests.unchanged(&root).len(), 1 + 2 * (changes.len() + 2), "all but the two with a file of two names");
     let freeze = || {
         changes.iter().enumerate().try_for_each(|(n, change)| change(&pair.from.join(n.to_string())))?;

@@ -2,8 +2,8 @@
 
 use std::process::Command;
 
-use super::super::metadata::Attributes;
 use super::*;
+use crate::precopy::Attributes;
 
 #[test]
 fn unsupported_op_is_rejected_before_touching_the_replica() {

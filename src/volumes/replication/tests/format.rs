@@ -1,8 +1,9 @@
 //! Compatibility with format 1, whose frames and journals must keep their meaning. The golden files are in
 //! `tests/golden/copies-1`.
 
-use super::super::metadata::{Attributes, IndexEntry, Stamp};
+use super::super::index::IndexEntry;
 use super::*;
+use crate::precopy::{Attributes, Stamp};
 
 fn golden(name: &str) -> Vec<u8> {
     fs::read(Path::new(env!("CARGO_MANIFEST_DIR")).join("../../tests/golden/copies-1").join(name)).unwrap()

@@ -19,10 +19,10 @@ use rand::{Rng as _, RngExt as _, SeedableRng as _};
 use rustix::fs::XattrFlags;
 
 use super::apply::Tree;
-use super::metadata::EntryKind;
-use super::scan::{Scan, ScanMode};
+use super::diff::{Diff, PassMode};
 use super::wire::{FileOp, Message};
 use super::*;
+use crate::precopy::EntryKind;
 
 struct Pair {
     top: tempfile::TempDir,
@@ -149,7 +149,7 @@ fn partially_applied_journal_is_replayed() {
         mutate(&mut random, &pair.from);
         let mut journal = Vec::new();
         pair.index
-            .with(|rows| Scan::new(rows, &mut journal, ScanMode::Live).run(&skein_io::safe_fs::open_root(&pair.from)?))
+            .with(|rows| Diff::new(rows, &mut journal, PassMode::Live).run(&skein_io::safe_fs::open_root(&pair.from)?))
             .unwrap();
         fs::create_dir(pair.to.0.join("committed")).unwrap();
         fs::write(pair.to.0.join("committed/1"), &journal).unwrap();

@@ -12,11 +12,11 @@ use cap_std::fs::Dir;
 
 use skein_io::safe_fs::{self, ignore_not_found};
 
+use super::blocks;
 use super::digests::{DirDigests, Unchanged};
-use super::index::{Rows, key, temp_file};
-use super::metadata::{Attributes, EntryKind, IndexEntry, Stamp};
+use super::index::{IndexEntry, Rows, key, temp_file};
 use super::wire::{FileOp, Message, with_path};
-use super::{blocks, parallel};
+use crate::precopy::{Attributes, EntryKind, Stamp, parallel};
 
 /// File size from which a reflink clone is faster than reading.
 pub const MIN_CLONE_BYTES: u64 = 4 << 20;
@@ -25,7 +25,7 @@ pub const MAX_CLONES: usize = 64;
 
 /// The conditions under which a directory is scanned.
 #[derive(Clone, Copy, PartialEq, Eq)]
-pub enum ScanMode<'a> {
+pub enum PassMode<'a> {
     /// Writers are active.
     Live,
     /// Writers are frozen. Where the file system supports it, large files are only cloned, into the given directory.
@@ -59,7 +59,7 @@ impl<W: Write> Sink for W {
 
 /// The result of a pass.
 #[derive(Default)]
-pub struct ScanResult {
+pub struct PassResult {
     /// Whether anything had to be reread. If not, the replica matches the directory as of the start of the pass.
     pub touched: bool,
     /// Number of operations sent.
@@ -71,11 +71,11 @@ pub struct ScanResult {
 }
 
 /// One pass over a directory tree.
-pub struct Scan<'a, 'r> {
+pub struct Diff<'a, 'r> {
     rows: &'a mut Rows<'r>,
     out: &'a mut dyn Sink,
-    mode: ScanMode<'a>,
-    result: ScanResult,
+    mode: PassMode<'a>,
+    result: PassResult,
     /// The first path of each hard-linked file, by device and inode number.
     linked: BTreeMap<(u64, u64), Vec<u8>>,
     dirs: Vec<Vec<u8>>,
@@ -83,14 +83,14 @@ pub struct Scan<'a, 'r> {
     threads: usize,
 }
 
-impl<'a, 'r> Scan<'a, 'r> {
-    pub fn new(rows: &'a mut Rows<'r>, out: &'a mut dyn Sink, mode: ScanMode<'a>) -> Self {
-        let threads = if matches!(mode, ScanMode::Frozen(_) | ScanMode::Idle) { parallel::count() } else { 1 };
+impl<'a, 'r> Diff<'a, 'r> {
+    pub fn new(rows: &'a mut Rows<'r>, out: &'a mut dyn Sink, mode: PassMode<'a>) -> Self {
+        let threads = if matches!(mode, PassMode::Frozen(_) | PassMode::Idle) { parallel::count() } else { 1 };
         Self {
             rows,
             out,
             mode,
-            result: ScanResult::default(),
+            result: PassResult::default(),
             linked: BTreeMap::new(),
             dirs: vec![b".".to_vec()],
             threads,
@@ -98,12 +98,12 @@ impl<'a, 'r> Scan<'a, 'r> {
     }
 
     /// Scans the whole tree, in an order that depends only on the names.
-    pub fn run(self, root: &Dir) -> io::Result<ScanResult> {
+    pub fn run(self, root: &Dir) -> io::Result<PassResult> {
         self.run_skipping(root, Unchanged::new())
     }
 
     /// Scans the tree, skipping the `unchanged` directories.
-    pub fn run_skipping(mut self, root: &Dir, mut unchanged: Unchanged) -> io::Result<ScanResult> {
+    pub fn run_skipping(mut self, root: &Dir, mut unchanged: Unchanged) -> io::Result<PassResult> {
         while let Some(path) = self.dirs.pop() {
             match unchanged.remove(&path) {
                 Some(subdirs) => self.dirs.extend(subdirs),
@@ -114,7 +114,7 @@ impl<'a, 'r> Scan<'a, 'r> {
     }
 
     /// Compares the files that the frozen pass only cloned. Returns the number of operations of both passes.
-    pub fn finish(mut self, before: ScanResult) -> io::Result<u64> {
+    pub fn finish(mut self, before: PassResult) -> io::Result<u64> {
         for (path, file, attributes) in before.clones {
             self.content(&path, &file, file.metadata()?.len())?;
             self.send(&path, FileOp::SetAttributes(attributes))?;
@@ -250,7 +250,7 @@ impl<'a, 'r> Scan<'a, 'r> {
     }
 
     fn clone_of(&self, file: &File, size: u64) -> Option<File> {
-        let ScanMode::Frozen(spool) = self.mode else { return None };
+        let PassMode::Frozen(spool) = self.mode else { return None };
         let clone =
             (size >= MIN_CLONE_BYTES && self.result.clones.len() < MAX_CLONES).then(|| temp_file(spool).ok())??;
         rustix::fs::ioctl_ficlone(&clone, file).ok().map(|()| clone)
@@ -279,7 +279,7 @@ impl<'a, 'r> Scan<'a, 'r> {
     }
 
     fn stamp(&self, found: &Metadata) -> Option<Stamp> {
-        Some(Stamp::of(found)).filter(|stamp| self.mode == ScanMode::Live && stamp.is_settled())
+        Some(Stamp::of(found)).filter(|stamp| self.mode == PassMode::Live && stamp.is_settled())
     }
 
     fn record(&mut self, key: &[u8], index_entry: &IndexEntry) -> io::Result<()> {
@@ -292,9 +292,9 @@ impl<'a, 'r> Scan<'a, 'r> {
     }
 }
 
-fn send(out: &mut dyn Sink, mode: ScanMode<'_>, found: &mut ScanResult, path: &[u8], op: FileOp) -> io::Result<()> {
+fn send(out: &mut dyn Sink, mode: PassMode<'_>, found: &mut PassResult, path: &[u8], op: FileOp) -> io::Result<()> {
     (found.touched, found.ops) = (true, found.ops + 1);
-    if mode == ScanMode::Describe { Ok(()) } else { out.send(path, op) }
+    if mode == PassMode::Describe { Ok(()) } else { out.send(path, op) }
 }
 
 /// Opens a regular file for reading. Its type is checked first, since a pod may have replaced it with a device.

@@ -1,4 +1,4 @@
-//! Metadata of files, directories and links, as stored in the index.
+//! Metadata of files, directories and links, as it is indexed and sent.
 
 use std::collections::BTreeMap;
 use std::fs::{self, Metadata};
@@ -133,26 +133,5 @@ impl Stamp {
     pub fn is_settled(&self) -> bool {
         let now = SystemTime::UNIX_EPOCH.elapsed().unwrap_or_default().as_nanos().cast_signed();
         (now - i128::from(self.1) * 1_000_000_000 - i128::from(self.2)).abs() > CTIME_GRANULARITY_NANOS
-    }
-}
-
-/// The index entry for one name.
-#[derive(Clone, Debug, PartialEq, Eq, Encode, Decode)]
-pub struct IndexEntry {
-    #[n(0)]
-    pub kind: EntryKind,
-    /// `None` for a directory's entry in its parent, and for additional hard links.
-    #[n(1)]
-    pub attributes: Option<Attributes>,
-    /// The source's stamp when it was read; `None` if it must be read again.
-    #[n(2)]
-    pub stamp: Option<Stamp>,
-}
-
-impl IndexEntry {
-    /// Returns whether the entry is unchanged. The stamp alone is not enough: a write sets the ctime when it starts,
-    /// and a long one keeps growing the file for seconds.
-    pub fn is_unchanged(&self, found: &Metadata) -> bool {
-        self.stamp == Some(Stamp::of(found)) && (!found.is_file() || self.kind == EntryKind::File(found.len()))
     }
 }

@@ -1,6 +1,6 @@
 //! The binary `agent`.
 
-use skein_agent::host::allocator::Allocator;
+use skein_host::allocator::Allocator;
 
 #[global_allocator]
 static ALLOCATOR: Allocator = Allocator;

@@ -3,19 +3,15 @@
 #![allow(clippy::disallowed_methods, clippy::disallowed_types)]
 
 pub mod admin;
-pub mod backups;
 pub mod bootstrap;
 pub mod doctor;
 pub mod driver;
-pub mod host;
-mod image_updates;
-mod images;
+mod inbound;
 pub mod links;
 mod metrics;
-pub mod peer;
-pub mod pki;
+mod peer;
+mod ports;
 pub mod traffic;
-pub mod ui;
 mod wiring;
 
 pub use skein_kubelet::node_status::{CLOCK_SKEWED, DATA_LOST};
@@ -33,18 +29,17 @@ use tokio_util::sync::CancellationToken;
 use tokio_util::task::TaskTracker;
 
 use skein_base::features;
-use skein_handle::Handle;
-
 use skein_config::Config;
 use skein_disk::DataDir;
 use skein_disk::identity::IDENTITY;
+use skein_handle::Handle;
+use skein_host::{clock, host_info, routes, startup_wait, trial};
 
 use admin::{backup, removal, upgrade};
 pub use bootstrap::join::JoinOptions;
 use bootstrap::node_identity::{self, BootState};
-use bootstrap::{component_config, join, preflight, startup_wait};
+use bootstrap::{component_config, join, preflight};
 use driver::{ShutdownSignals, damage, graceful_shutdown};
-use host::{clock, host_info, routes};
 use wiring::StartupContext;
 
 /// Maximum time a leader waits at shutdown for another voter to take over.
@@ -62,14 +57,14 @@ const DRAIN_TIMEOUT: Duration = Duration::from_secs(10);
 /// Fails if the agent cannot start, is refused by the cluster, or has been removed from it ([`Removed`]).
 pub async fn run(mut config: Config, join_options: Option<JoinOptions>) -> anyhow::Result<()> {
     let dir = prepare(&config, join_options.as_ref()).await?;
-    if let Some(why) = upgrade::trial::failure() {
+    if let Some(why) = trial::failure() {
         tracing::warn!("rolled back the new build: {why}");
     }
     let listener = listen(config.listen, config.api_port).await?;
     let boot = load_identity(&mut config, &dir).await?;
     check_feature_level(&boot)?;
     preflight::role(&config, node_identity::role_of(&boot.identity))?;
-    routes::set_main_table_rules(&config, &boot, true).await;
+    routes::set_main_table_rules(&config, boot.node_id(), true).await;
     let (shutdown, tasks) = (CancellationToken::new(), TaskTracker::new());
     let stop_signals = ShutdownSignals { grace: config.shutdown_grace, ..ShutdownSignals::default() };
     let context = StartupContext {
@@ -94,11 +89,11 @@ pub async fn run(mut config: Config, join_options: Option<JoinOptions>) -> anyho
         skein_runtime::docker::remove_bridge(&component_config::docker_config(&config, &boot).bridge).await;
         skein_runtime::docker::remove_log_links(dir.path());
         removal::wipe(dir.path(), &message)?;
-        routes::set_main_table_rules(&config, &boot, false).await;
+        routes::set_main_table_rules(&config, boot.node_id(), false).await;
         bail!(Removed(message));
     }
     if stop_signals.upgrade_trial.is_cancelled() {
-        bail!("failed to start the trial of the new build: {}", upgrade::trial::begin(dir.path()));
+        bail!("failed to start the trial of the new build: {}", trial::begin(dir.path()));
     }
     Ok(())
 }
@@ -233,16 +228,6 @@ fn log_startup(config: &Config, boot: &BootState, address: Ipv4Addr) {
              boot with cgroup_enable=memory cgroup_memory=1"
         );
     }
-}
-
-/// Atomically replaces the file at `path`, with mode 0600. Does not fsync.
-fn replace_file(path: &Path, bytes: &[u8]) -> std::io::Result<()> {
-    use std::io::Write as _;
-    use std::os::unix::fs::OpenOptionsExt as _;
-    let temp_path = path.with_extension("tmp");
-    let mut options = std::fs::OpenOptions::new();
-    options.create(true).truncate(true).write(true).mode(0o600).open(&temp_path)?.write_all(bytes)?;
-    std::fs::rename(temp_path, path)
 }
 
 /// Notifies systemd once the node is Ready, or after `READY_TIMEOUT` with a status that says it is not.

@@ -9,8 +9,8 @@ use skein_insight::doctor::facts::{Link, LinkKind};
 use skein_mesh::{LinkPath, LinkStatus, Mesh};
 use skein_net::tunnel::Line;
 
-use super::traffic::RouteFeed;
-use super::ui::Ui;
+use crate::ports::ui::Ui;
+use crate::traffic::RouteFeed;
 
 /// The round-trip time that is assumed for a member that did not answer the measurement.
 const ASSUMED_ROUND_TRIP: Duration = Duration::from_millis(300);

@@ -18,10 +18,20 @@ use tokio_util::sync::CancellationToken;
 use tokio_util::task::TaskTracker;
 
 use skein_api as api;
+
 use skein_auth::trust::{Issuer, JoinRequest, Role};
 use skein_certificates::{CertIssuer, publish_api_names};
+use skein_config::{ApiClients, Config, PortMapping};
 use skein_control::controllers::Unsigned;
+use skein_disk::{DataDir, DirFiles, VoteWriter, Wal, WalWriter};
+use skein_distribution::peers::{ImagePeers, RegistryClient};
+use skein_distribution::tenants::Tenants;
 use skein_handle::{self as handle, Handle};
+use skein_host::address_book::{self, AddressBook, AddressSources};
+use skein_host::open_files::FileBudgets;
+use skein_host::pod_fencer::DeadlineFile;
+use skein_host::port_mapping::PortMapper;
+use skein_host::{address, clock, dialable, host_info, ipv6, observed, reserved_ports, static_pods};
 use skein_images::{Blobs, Images};
 use skein_io::{Call, Calls, Containers};
 use skein_kubelet::action::Observation;
@@ -29,46 +39,38 @@ use skein_mesh::{self as mesh, Directory, Mesh};
 use skein_net::datapath::DataPathClient;
 use skein_net::firewall::firewalld;
 use skein_node::{DiscoveredAddresses, Node};
+use skein_pki::admin_kubeconfig::KubeconfigWriter;
+use skein_pki::cluster_ca::{self, CaProvider};
+use skein_pki::node_certs::{NodeCertManager, extra_names, name_changes};
+use skein_pki::token_secrets::{self, TokenSecretWriter};
+use skein_pki::{csr_signer, front_proxy};
 use skein_runtime::{Docker, NoopRuntime, Runtime};
 use skein_state::store::Snapshot;
 use skein_volumes::import::LocalFirst;
 use skein_volumes::{Mounter, VolumeManager};
 
-use skein_config::{ApiClients, Config, PortMapping};
-use skein_disk::{DataDir, DirFiles, VoteWriter, Wal, WalWriter};
-
-use super::admin::upgrade::{self, Upgrader};
-use super::admin::{admin_socket, removal};
-use super::bootstrap::component_config;
-use super::bootstrap::join_handshake::JoinServer;
-use super::bootstrap::node_identity::{self, BootState};
-use super::driver::damage::DamageReport;
-use super::driver::displaced::DisplacedFiles;
-use super::driver::frame_reader::{self, PeerInputs};
-use super::driver::mesh_thread::MeshThread;
-use super::driver::stats::LoopStats;
-use super::driver::watchdog::Watchdog;
-use super::driver::{Driver, JoinResult, ShutdownSignals};
-use super::host::ipv6_api::Ipv6Port;
-use super::host::open_files::FileBudgets;
-use super::host::pod_fencer::DeadlineFile;
-use super::host::port_mapping::PortMapper;
-use super::host::{address, client_filter, clock, dialable, host_info, ipv6, observed, reserved_ports, static_pods};
-use super::metrics::{self, kubelet_port};
-use super::peer::address_book::{self, AddressBook, AddressSources};
-use super::peer::api_relay;
-use super::peer::call_server::{CallServer, LocalServices};
-use super::peer::cluster_containers::ClusterContainers;
-use super::peer::images::{ImagePeers, RegistryClient};
-use super::peer::tenants::Tenants;
-use super::pki::admin_kubeconfig::KubeconfigWriter;
-use super::pki::cluster_ca::{self, CaProvider};
-use super::pki::node_certs::{NodeCertManager, extra_names, name_changes};
-use super::pki::token_secrets::{self, TokenSecretWriter};
-use super::pki::{csr_signer, front_proxy};
-use super::traffic::{RouteFeed, StatusWriter};
-use super::ui::{DiskHistories, Ui, UiPort};
-use super::{log_startup, notify_systemd};
+use crate::admin::upgrade::{self, Upgrader};
+use crate::admin::{admin_socket, removal};
+use crate::bootstrap::component_config;
+use crate::bootstrap::join_handshake::JoinResult;
+use crate::bootstrap::join_handshake::JoinServer;
+use crate::bootstrap::node_identity::{self, BootState};
+use crate::driver::damage::DamageReport;
+use crate::driver::displaced::DisplacedFiles;
+use crate::driver::mesh_thread::MeshThread;
+use crate::driver::stats::LoopStats;
+use crate::driver::watchdog::Watchdog;
+use crate::driver::{Driver, ShutdownSignals};
+use crate::inbound::call_server::{CallServer, LocalServices};
+use crate::inbound::frame_reader::{self, PeerInputs};
+use crate::peer::api_relay;
+use crate::peer::cluster_containers::ClusterContainers;
+use crate::ports::client_filter;
+use crate::ports::ipv6_api::Ipv6Port;
+use crate::ports::kubelet_port;
+use crate::ports::ui::{DiskHistories, Ui, UiPort};
+use crate::traffic::{RouteFeed, StatusWriter};
+use crate::{log_startup, metrics, notify_systemd};
 
 /// Capacity of the queue of runtime observations for the event loop.
 const OBSERVATION_QUEUE_CAPACITY: usize = 1_024;
@@ -139,7 +141,7 @@ pub async fn start(startup: &StartupContext<'_>, listener: TcpListener) -> anyho
     let calls: Arc<dyn Calls> = Arc::new(mesh.clone());
     let (data_path, feed) = startup.start_traffic(&handle, Arc::clone(&calls), ca_provider.clone(), &watched).await?;
     let node_name = startup.config.node_name.clone();
-    startup.until_shutdown(super::traffic::sites::run(handle.clone(), node_name, mesh.surroundings()));
+    startup.until_shutdown(crate::traffic::sites::run(handle.clone(), node_name, mesh.surroundings()));
     let images = startup.start_images(&handle, Arc::clone(&calls));
     let (runtime, local, volume_manager) = startup.start_runtime(
         &mesh_thread,
@@ -158,13 +160,25 @@ pub async fn start(startup: &StartupContext<'_>, listener: TcpListener) -> anyho
     let api = startup.api(&handle, Arc::clone(&containers))?;
     let ui = startup.start_ui(&handle, &api, containers, Arc::clone(&calls), &watched)?;
     let node_name = startup.config.node_name.clone();
-    startup.until_shutdown(super::links::share(mesh.clone(), Arc::clone(&feed), ui.clone(), node_name));
+    startup.until_shutdown(crate::links::share(mesh.clone(), Arc::clone(&feed), ui.clone(), node_name));
     api.enable_imports(Arc::new(LocalFirst { manager: volume_manager.clone(), calls: Arc::clone(&calls) }));
     let name = startup.config.node_name.clone();
-    startup.until_shutdown(super::images::start(name, startup.dir.path(), &handle, Arc::clone(&images), &api));
+    startup.until_shutdown(skein_distribution::pushed::start(
+        name,
+        startup.dir.path(),
+        &handle,
+        Arc::clone(&images),
+        &api,
+    ));
     let (name, files) = (startup.config.node_name.clone(), component_config::registry_files(startup.config));
     let tenants = Tenants::new(&handle, startup.config);
-    startup.until_shutdown(super::image_updates::run(name, handle.clone(), Arc::clone(&images), files, tenants));
+    startup.until_shutdown(skein_distribution::image_updates::run(
+        name,
+        handle.clone(),
+        Arc::clone(&images),
+        files,
+        tenants,
+    ));
     let relays = api::Relays::default();
     let (scrapes, stats) = LoopStats::new();
     let mut sources = metrics::Sources {
@@ -225,7 +239,7 @@ pub async fn start(startup: &StartupContext<'_>, listener: TcpListener) -> anyho
         mesh: mesh.clone(),
         upgrader,
         feed,
-        setup: super::doctor::setup::Setup::of(startup.config),
+        setup: crate::doctor::setup::Setup::of(startup.config),
     };
     startup.until_shutdown(admin_server.serve(dir));
     let ports = [startup.config.api_port, startup.config.mesh_port].into_iter().chain(startup.config.ui_port);
@@ -237,7 +251,7 @@ pub async fn start(startup: &StartupContext<'_>, listener: TcpListener) -> anyho
 
     let (reporter, reports) = mpsc::channel(REPORT_QUEUE_CAPACITY);
     let vote_reporter = reporter.clone();
-    let wal_writer = WalWriter::spawn(log, super::driver::relay::relay(reporter)?);
+    let wal_writer = WalWriter::spawn(log, crate::driver::relay::relay(reporter)?);
     let (vote, registers) = (startup.boot.vote.clone(), startup.boot.registers.clone());
     let (files, vote_unsaved) = (startup.files()?, startup.boot.vote_unsaved);
     let vote_writer = VoteWriter::spawn(files, vote, registers, vote_unsaved, move |report| {
@@ -326,7 +340,7 @@ impl StartupContext<'_> {
         let config = component_config::node_config(self.config, self.boot, address, seeds);
         let config = skein_node::Config { discovered, ..config };
         let (mut node, report) = Node::new(config, std::mem::take(&mut recovered.records), clock::now());
-        if let Some(envelope) = super::driver::grant_file::load(&self.files()?) {
+        if let Some(envelope) = crate::driver::grant_file::load(&self.files()?) {
             node.load_grant(clock::now(), &envelope);
         }
         let damage = DamageReport::load(self.dir.path(), &recovered, &report, clock::now().wall);
@@ -529,7 +543,7 @@ impl StartupContext<'_> {
         self.tasks.spawn(csr_signer::run(handle.clone(), certificates.ca_provider.clone(), self.shutdown.clone()));
         let (node, ca_provider) = (self.config.node_name.clone(), certificates.ca_provider.clone());
         self.until_shutdown(Arc::clone(&api).send_notifications(node.clone()));
-        let backups = super::backups::Scheduler::new(handle.clone(), node.clone(), self.dir.path().to_owned());
+        let backups = skein_backup::scheduler::Scheduler::new(handle.clone(), node.clone(), self.dir.path().to_owned());
         self.until_shutdown(backups.run());
         self.until_shutdown(front_proxy::run(Arc::clone(&api), node, handle.clone(), ca_provider));
         let server = api::Server::with(api, certificates.api.clone(), ca)?.with_max_connections(FileBudgets::now().api);

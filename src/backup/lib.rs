@@ -1,4 +1,4 @@
-//! Backup repositories in the format of restic, in a directory or an S3 bucket.
+//! Backup repositories in the format of restic, in a directory or an S3 bucket, and the backups that fill them.
 //!
 //! `rustic_core` chunks, encrypts, indexes and prunes. This crate adds storage, restic's locks, and *generations*: one
 //! snapshot of `/volumes/NAMESPACE/CLAIM` for each claim, and one of `/state`.
@@ -9,9 +9,13 @@
 //! * *Exclusion*: indexed data is removed only under an exclusive lock, which restic respects too.
 //! * *No inherited damage*: a pack that is known to be damaged leaves the index before the next backup starts.
 //!
-//! All functions block, so they must run on dedicated threads.
+//! The [`scheduler`] is the agent's task that starts each backup in a child process. All else blocks, and must run on
+//! dedicated threads.
 
 #![allow(clippy::disallowed_methods)]
+
+pub mod capture;
+pub mod scheduler;
 
 mod backend;
 mod backup;

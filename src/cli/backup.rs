@@ -14,6 +14,7 @@ use std::path::Path;
 use anyhow::{Context as _, ensure};
 
 use skein_agent::admin::backup::{self, BackupDir};
+use skein_agent::bootstrap::component_config::volumes_socket;
 use skein_config::Config;
 
 use super::client::{self, Client};
@@ -39,7 +40,7 @@ pub fn create_with_volumes(dir: &Path, to: &Path, key: Option<&Path>) -> anyhow:
     let mut failed = 0;
     for (index, volume::LocalVolume { name, claim, .. }) in volumes.iter().enumerate() {
         let step = format!("Copying volume {} of {}: {claim}", index + 1, volumes.len());
-        match progress::during(&step, || backup_dir.fetch(&backup::socket(dir), name)) {
+        match progress::during(&step, || backup_dir.fetch(&volumes_socket(dir), name)) {
             Ok(()) => println!("the volume of {claim} is in {}", to.join(name).display()),
             Err(why) => {
                 failed += 1;

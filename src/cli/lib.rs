@@ -44,11 +44,8 @@ use clap::{Args as _, CommandFactory as _, Parser, Subcommand};
 use tracing_subscriber::EnvFilter;
 
 use skein_agent as agent;
-
 use skein_agent::admin::admin_socket::AdminCommand;
 use skein_config::{Config, Settings};
-
-
 
 const ABOUT: &str = "A peer-to-peer, masterless container orchestrator that speaks Kubernetes";
 

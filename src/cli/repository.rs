@@ -5,13 +5,12 @@ use std::path::{Path, PathBuf};
 use anyhow::{Context as _, bail, ensure};
 use serde_json::Value;
 
+use skein_agent::admin::join_token;
 use skein_backup::{Repository, S3Target, Target};
 use skein_insight::text::items;
 use skein_kubelet::persistent::NfsShare;
-use skein_updates::backups::{self, Access, LABEL, Location, set_setting, setting};
+use skein_recovery::backups::{self, Access, LABEL, Location, set_setting, setting};
 use skein_volumes::TempMount;
-
-use skein_agent::admin::join_token;
 
 use super::client::{self, Client};
 use super::{kubeconfig, progress};

@@ -5,7 +5,11 @@ use std::path::Path;
 use anyhow::{anyhow, ensure};
 use clap::builder::{PossibleValuesParser, TypedValueParser};
 
-use skein_agent::traffic::cluster_settings::{self, NAMESPACE, Setting};
+use skein_agent::admin::admin_socket::{self, AdminCommand};
+use skein_agent::admin::join_token;
+use skein_base::features::Feature;
+use skein_topology::pool::Pool;
+use skein_topology::settings::{NAMESPACE, Setting};
 
 use super::client::{self, Client};
 use super::kubeconfig;
@@ -44,7 +48,7 @@ fn setting() -> impl TypedValueParser<Value = Setting> {
 pub fn run(dir: &Path, command: &Command) -> anyhow::Result<()> {
     let client = Client::of(&kubeconfig::read(dir)?)?;
     ensure!(
-        cluster_settings::are_stored(dir)?,
+        are_stored(dir)?,
         "settings are stored in the cluster once all nodes are upgraded; until then the flags of `agent up` apply"
     );
     let path = format!("/api/v1/namespaces/{NAMESPACE}");
@@ -60,7 +64,7 @@ pub fn run(dir: &Path, command: &Command) -> anyhow::Result<()> {
         Command::Set { name, value } => (*name, name.parse(value).map_err(|error| anyhow!(error))?),
         Command::Unset { name } => (*name, String::new()),
     };
-    cluster_settings::check_ranges(dir, setting, &value)?;
+    check_ranges(dir, setting, &value)?;
     client::wait_for_write(async {
         loop {
             let mut namespace = client.get(&path).await?;
@@ -71,5 +75,24 @@ pub fn run(dir: &Path, command: &Command) -> anyhow::Result<()> {
         }
     })?;
     println!("{} is {}", setting.name(), if value.is_empty() { "unset" } else { &value });
+    Ok(())
+}
+
+/// Returns whether all members of the data directory's cluster support stored settings.
+fn are_stored(dir: &Path) -> anyhow::Result<bool> {
+    Ok(Feature::ClusterSettings.is_enabled(admin_socket::request(dir, &AdminCommand::Level)?.parse()?))
+}
+
+/// Checks that LAN addresses lie outside the cluster's own ranges.
+fn check_ranges(dir: &Path, setting: Setting, value: &str) -> anyhow::Result<()> {
+    if setting != Setting::LanAddresses || value.is_empty() {
+        return Ok(());
+    }
+    let (identity, pool) = (join_token::identity(dir)?, value.parse::<Pool>().map_err(|why| anyhow!(why))?);
+    let pods = identity.pods.map_or_else(|| skein_config::PODS.parse(), Ok)?;
+    ensure!(
+        !pool.iter().any(|address| pods.contains(&address) || identity.service_range.contains(&address)),
+        "lan-addresses {value:?}: a range overlaps that of the pods or Services"
+    );
     Ok(())
 }

@@ -8,11 +8,10 @@ use anyhow::bail;
 use serde::Serialize;
 use serde_json::Value;
 
-use skein_mesh::LinkStatus;
-
 use skein_agent::admin::admin_socket::{self, AdminCommand};
-use skein_agent::peer::address_book::AddressBook;
 use skein_agent::{CLOCK_SKEWED, DATA_LOST, Partition};
+use skein_host::address_book::AddressBook;
+use skein_mesh::LinkStatus;
 
 use super::client::{self, Client};
 use super::kubeconfig;

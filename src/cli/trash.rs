@@ -14,7 +14,7 @@ use skein_object::replication::LOCAL;
 use skein_state::storage::{IMPORT, class};
 use skein_volumes::trash::{self, Item, Request, State};
 
-use skein_agent::admin::backup;
+use skein_agent::bootstrap::component_config::volumes_socket;
 
 use super::client::{Client, wait, wait_for_write};
 use super::what_if::table;
@@ -64,7 +64,7 @@ impl Nodes {
             ensure!(names.contains(&node), "node {node:?} not found");
             names = vec![node];
         }
-        Ok(Self { client, socket: backup::socket(dir), names, namespace })
+        Ok(Self { client, socket: volumes_socket(dir), names, namespace })
     }
 
     /// Prints all volume data.

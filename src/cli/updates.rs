@@ -9,6 +9,7 @@ use hyper::{Method, StatusCode};
 use percent_encoding::{AsciiSet, NON_ALPHANUMERIC, utf8_percent_encode};
 use serde_json::{Value, json};
 
+use skein_host::clock;
 use skein_insight::reference;
 use skein_insight::text::{self, items, printable, string};
 use skein_object::Key;
@@ -20,7 +21,6 @@ use super::client::{Client, JSON};
 use super::connection::ConnectionArgs;
 use super::status::Format;
 use super::what_if::table;
-use skein_agent::host::clock;
 
 /// Timeout for one request to the API.
 const REQUEST_TIMEOUT: Duration = Duration::from_secs(30);

@@ -12,8 +12,9 @@ use tokio::time::{sleep, timeout};
 
 use skein_agent::admin::admin_socket::{self, AdminCommand};
 use skein_agent::admin::join_token;
-use skein_agent::admin::upgrade::{Build, Offer, STEP_TIMEOUT, UpgradeRequest, UpgradeStatus, signature, trial};
-use skein_agent::peer::json_codec;
+use skein_agent::admin::upgrade::{Build, Offer, STEP_TIMEOUT, UpgradeRequest, UpgradeStatus, signature};
+use skein_host::trial;
+use skein_io::json_codec;
 
 use super::progress::{self, Progress};
 use super::releases::{self, Download};
@@ -247,7 +248,7 @@ async fn read_status(stream: &mut UnixStream) -> anyhow::Result<UpgradeStatus> {
 
 #[cfg(test)]
 mod tests {
-    use skein_agent::host::pod_fencer;
+    use skein_host::pod_fencer;
 
     use super::*;
 

@@ -6,6 +6,7 @@ pub mod alarm;
 pub mod cgroup;
 pub mod conn_limits;
 pub mod iptables;
+pub mod json_codec;
 pub mod metrics;
 pub mod poll;
 pub mod readiness;

@@ -1,4 +1,4 @@
-//! The views and predicates that this crate needs beyond those of [`skein_object::typed`].
+//! The views and predicates that the policies of updates and recovery need beyond those of [`skein_object::typed`].
 
 use serde_json::Value;
 

@@ -12,7 +12,8 @@ from job import ROOT, Format, Job, Lane
 CRATES = sorted(f"skein_{manifest.parent.name}" for manifest in ROOT.glob("src/*/Cargo.toml"))
 # Crates whose unit tests use sockets, files or timers.
 IO_CRATES = {
-    f"skein_{name}" for name in "agent api backup certificates cli config disk distribution handle host http images io mesh net pki runtime volumes web".split()
+    f"skein_{name}"
+    for name in "agent api backup certificates cli config disk distribution handle host http images io mesh net pki runtime volumes web".split()
 }
 
 AGENT = "testnet/build"

@@ -4,6 +4,7 @@
 
 mod comments;
 mod cycles;
+mod frozen;
 mod sources;
 
 use std::collections::{BTreeMap, BTreeSet};

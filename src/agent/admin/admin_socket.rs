@@ -17,20 +17,18 @@ use skein_auth::trust::credential::CredentialEntry;
 use skein_auth::trust::{Credential, Declined, TrustState};
 use skein_base::time::Wall;
 use skein_handle::Handle;
-use skein_io::{Call, Calls};
+use skein_host::address_book::AddressBook;
+use skein_host::{clock, pod_fencer};
+use skein_io::{Call, Calls, json_codec};
 use skein_mesh::Mesh;
 use skein_net::datapath;
 use skein_node::Order;
-
-use crate::doctor::setup::Setup;
-use crate::doctor::survey;
-use crate::host::{clock, pod_fencer};
-use crate::peer::address_book::AddressBook;
-use crate::peer::json_codec;
-use crate::pki::cluster_ca::CaProvider;
-use crate::traffic::RouteFeed;
+use skein_pki::cluster_ca::CaProvider;
 
 use super::upgrade::{self, Upgrader};
+use crate::doctor::setup::Setup;
+use crate::doctor::survey;
+use crate::traffic::RouteFeed;
 
 /// Time to keep retrying a request that the leader declines temporarily. Five times as long with `agent pace slow`.
 const RETRY_TIMEOUT: Duration = Duration::from_secs(6);

@@ -4,18 +4,17 @@ use std::time::{Duration, Instant};
 
 use anyhow::{Context as _, anyhow, ensure};
 
+use skein_config::Config;
+use skein_disk::DataDir;
+use skein_disk::identity::IDENTITY;
+use skein_host::address_book::AddressBook;
+use skein_host::{clock, pod_fencer, routes};
 use skein_io::safe_fs::ignore_not_found;
 use skein_net::firewall::{Firewall, firewalld};
 use skein_runtime::{device_plugins, docker};
 
-use crate::bootstrap::{component_config, node_identity};
-use crate::host::{clock, pod_fencer, routes};
-use crate::peer::address_book::AddressBook;
-use skein_config::Config;
-use skein_disk::DataDir;
-use skein_disk::identity::IDENTITY;
-
 use super::removal;
+use crate::bootstrap::{component_config, node_identity};
 
 /// The files in a data directory that do not belong to the cluster. Only known names are deleted, because the directory
 /// may hold unrelated files.
@@ -98,7 +97,7 @@ async fn clean_up_member(config: &Config, dir: &DataDir, force: bool) -> anyhow:
         skein_io::iptables::revoke_forwarding(link).await.ok();
     }
     Firewall::new(setup.firewall).remove().await;
-    routes::set_main_table_rules(config, &boot, false).await;
+    routes::set_main_table_rules(config, boot.node_id(), false).await;
     Ok(())
 }
 

@@ -10,18 +10,17 @@ use serde_json::Value;
 
 use skein_auth::trust::Members;
 use skein_base::ids::{NodeId, Uid};
+use skein_config::{NODE_PORTS, Settings};
+use skein_disk::identity::REGISTERS;
+use skein_disk::{DirFiles, read_concurrently, registry};
+use skein_host::clock;
 use skein_object::kinds::{self, KINDS};
 use skein_object::{Key, Kind, schema};
 use skein_state::store::record::{Body, Record};
 use skein_state::store::{self, Author, Edit, FieldEdit, Store};
 
-use crate::bootstrap::node_identity;
-use crate::host::clock;
-use skein_config::{NODE_PORTS, Settings};
-use skein_disk::identity::REGISTERS;
-use skein_disk::{DirFiles, read_concurrently, registry};
-
 use super::join_token;
+use crate::bootstrap::node_identity;
 
 /// Placeholder for a value that must not be printed.
 pub const HIDDEN: &str = "(hidden)";

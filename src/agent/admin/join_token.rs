@@ -9,14 +9,13 @@ use skein_auth::trust::{Invitation, Members, Role, Token, TokenId, admission, me
 use skein_base::features::{FIRST_LEVEL, Feature};
 use skein_base::ids::NodeId;
 use skein_consensus::election::Registers;
-
-use crate::bootstrap::node_identity;
-use crate::host::clock;
-use crate::peer::address_book::AddressBook;
 use skein_disk::identity::{IDENTITY, REGISTERS};
 use skein_disk::{DirFiles, Identity, checksummed, registry};
+use skein_host::address_book::AddressBook;
+use skein_host::clock;
 
 use super::token_addresses::TokenAddresses;
+use crate::bootstrap::node_identity;
 
 /// Time for the agent of a new cluster to store its addresses, and its feature level.
 const STARTUP_TIMEOUT: Duration = Duration::from_secs(2);

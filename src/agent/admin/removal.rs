@@ -13,16 +13,15 @@ use tokio::time::{sleep, timeout};
 
 use skein_auth::trust::TrustState;
 use skein_base::ids::NodeId;
+use skein_host::{replace_file, reserved_ports};
 use skein_io::safe_fs::ignore_not_found;
 use skein_io::{Call, Stream};
 use skein_mesh::{Directory, Mesh, Peer, resolve};
 use skein_node::Input;
 use skein_node::message::Message;
+use skein_pki::admin_kubeconfig;
 
 use crate::bootstrap::join_handshake;
-use crate::host::reserved_ports;
-use crate::pki::admin_kubeconfig;
-use crate::replace_file;
 
 /// The file that holds the removal message. Without it, the next start would create a new cluster.
 pub const FILE: &str = "removed";

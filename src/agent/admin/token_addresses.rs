@@ -3,10 +3,9 @@
 use std::net::{SocketAddr, SocketAddrV4};
 
 use skein_base::ids::NodeId;
+use skein_host::address_book::AddressBook;
+use skein_host::dialable;
 use skein_mesh::Peer;
-
-use crate::host::dialable;
-use crate::peer::address_book::AddressBook;
 
 /// Maximum number of advertised and mapped IPv4 addresses. The remaining room is for the issuer's network.
 const MAX_ADVERTISED_IPV4: usize = 6;

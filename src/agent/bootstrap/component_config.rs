@@ -2,26 +2,27 @@
 
 use std::net::{Ipv4Addr, SocketAddrV4};
 use std::os::unix::fs::MetadataExt;
-use std::path::PathBuf;
+use std::path::{Path, PathBuf};
 
 use skein_api as api;
+
 use skein_auth::trust::{Issuer, advertised};
-use skein_kubelet as kubelet;
+use skein_config::{Config, DOMAIN, NODE_PORTS};
+use skein_host::address_book::AddressBook;
+use skein_host::open_files::FileBudgets;
+use skein_host::pod_fencer::{self, DeadlineFile};
+use skein_host::reserved_ports::HISTORY_FILE;
+use skein_host::{address, host_info, links};
 use skein_net::{datapath, firewall, proxy};
-use skein_node as node;
-use skein_routing as routing;
 use skein_runtime::docker;
 use skein_state::store;
-use skein_volumes as volumes;
-
-use crate::host::open_files::FileBudgets;
-use crate::host::pod_fencer::{self, DeadlineFile};
-use crate::host::reserved_ports::HISTORY_FILE;
-use crate::host::{address, host_info, links};
-use crate::peer::address_book::AddressBook;
-use skein_config::{Config, DOMAIN, NODE_PORTS};
 
 use super::node_identity::BootState;
+
+use skein_kubelet as kubelet;
+use skein_node as node;
+use skein_routing as routing;
+use skein_volumes as volumes;
 
 /// Maximum time a replaced data path keeps serving its existing connections.
 const DRAIN_TIMEOUT: std::time::Duration = std::time::Duration::from_secs(86_400);
@@ -82,7 +83,7 @@ pub fn node_config(config: &Config, boot: &BootState, address: Ipv4Addr, seeds: 
         advertised_seeds: advertised_seeds(config, boot),
         advertised: config.advertised.clone(),
         discovered: Default::default(),
-        level: crate::admin::upgrade::trial::level(),
+        level: skein_host::trial::level(),
         witness: boot.identity.witness,
         pod_security: config.pod_security,
         dir: std::path::absolute(&config.data).unwrap_or_else(|_| config.data.clone()),
@@ -137,15 +138,20 @@ pub(crate) fn volumes_config(config: &Config) -> volumes::Config {
         bandwidth: config.copy_bandwidth,
         min_free_disk: config.kubelet.min_free_disk,
         kubelet: absolute(&config.kubelet_dir),
-        socket: crate::admin::backup::socket(&config.data),
+        socket: volumes_socket(&config.data),
     }
+}
+
+/// Returns the path of the socket on which a data directory's agent serves volume backups.
+pub fn volumes_socket(dir: &Path) -> PathBuf {
+    pod_fencer::runtime_dir(dir).join("volumes.sock")
 }
 
 /// Builds the configuration of the proxy's network namespace.
 fn namespace_config(config: &Config, boot: &BootState) -> proxy::NamespaceConfig {
     proxy::NamespaceConfig {
         link: format!("{}v{}", links::OWN_LINK_PREFIX, tag(boot)),
-        network: links::link_network(boot),
+        network: links::link_network(boot.node_id()),
         service_range: config.services,
         pods: config.pods,
         own_pods: boot.identity.pod_range,

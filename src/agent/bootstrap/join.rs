@@ -14,12 +14,11 @@ use tokio_util::sync::CancellationToken;
 
 use skein_auth::trust::{ClusterSettings, Invitation, Role};
 use skein_base::ids::{ClusterId, NodeId};
-use skein_io::{Call, Stream};
-use skein_mesh::{self as mesh, Directory, Mesh};
-
-use crate::host::{address, routes};
 use skein_config::{Config, KeyStorage};
 use skein_disk::DataDir;
+use skein_host::{address, routes};
+use skein_io::{Call, Stream};
+use skein_mesh::{self as mesh, Directory, Mesh};
 
 use super::join_handshake::{Admitted, Hello, JoinClient, JoinError, format_failures};
 use super::node_identity::{self, Joined};

@@ -28,11 +28,8 @@ use skein_auth::trust::{
 use skein_base::features;
 use skein_base::ids::{ClusterId, NodeId};
 use skein_base::time::Wall;
-use skein_io::Stream;
-
-use crate::driver::JoinResult;
-use crate::host::clock;
-use crate::peer::json_codec;
+use skein_host::clock;
+use skein_io::{Stream, json_codec};
 
 /// The protocol version. Incremented for every change to member messages that older agents cannot understand.
 pub const PROTOCOL: u32 = 1;
@@ -41,6 +38,9 @@ pub const PROTOCOL: u32 = 1;
 const MAX_KEY_HOLDERS: usize = 3;
 /// Timeout for the joiner to send its application.
 const APPLICATION_TIMEOUT: Duration = Duration::from_secs(10);
+
+/// The response to a [`JoinRequest`].
+pub type JoinResult = Result<Admission, Declined>;
 
 /// The member's opening message.
 #[derive(Debug, Serialize, Deserialize)]

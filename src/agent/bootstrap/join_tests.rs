@@ -10,25 +10,24 @@ use tokio_util::task::TaskTracker;
 
 use skein_auth::trust::{Admission, JoinRequest, Member, Members, Removal};
 use skein_base::features;
-use skein_consensus::election::Register;
-use skein_io::{LogOptions, LogStream, Logs, Meters, Session, SessionChannel, Sessions};
-use skein_net::datapath::DataPathClient;
-
-use crate::admin::join_token;
-use crate::admin::upgrade::Upgrader;
-use crate::bootstrap::join_handshake::JoinServer;
-use crate::bootstrap::node_identity::BootState;
-use crate::driver::JoinResult;
-use crate::driver::frame_reader::{self, PeerInputs};
-use crate::host::clock;
-use crate::peer::address_book::AddressBook;
-use crate::peer::call_server::{CallServer, LocalServices};
-use crate::pki::cluster_ca::CaProvider;
 use skein_config::Settings;
+use skein_consensus::election::Register;
 use skein_disk::identity::REGISTERS;
 use skein_disk::{DirFiles, checksummed, registry};
+use skein_host::address_book::AddressBook;
+use skein_host::clock;
+use skein_io::{LogOptions, LogStream, Logs, Meters, Session, SessionChannel, Sessions};
+use skein_net::datapath::DataPathClient;
+use skein_pki::cluster_ca::CaProvider;
 
 use super::*;
+use crate::admin::join_token;
+use crate::admin::upgrade::Upgrader;
+use crate::bootstrap::join_handshake::JoinResult;
+use crate::bootstrap::join_handshake::JoinServer;
+use crate::bootstrap::node_identity::BootState;
+use crate::inbound::call_server::{CallServer, LocalServices};
+use crate::inbound::frame_reader::{self, PeerInputs};
 
 struct NoLogs;
 

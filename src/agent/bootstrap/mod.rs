@@ -5,4 +5,3 @@ pub mod join;
 pub mod join_handshake;
 pub mod node_identity;
 pub mod preflight;
-pub mod startup_wait;

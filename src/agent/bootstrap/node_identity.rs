@@ -16,13 +16,12 @@ use skein_auth::trust::{Admission, Ca, ClusterSettings, Member, Members, Role, S
 use skein_base::features;
 use skein_base::ids::{ClusterId, NodeId, Term};
 use skein_base::time::Wall;
-use skein_consensus::election::{Ballot, Register, Registers, Stamp, Voters};
-
-use crate::pki::at_rest::{AtRest, CA_KEY};
-use crate::pki::key_store;
 use skein_config::{Config, KeyStorage};
+use skein_consensus::election::{Ballot, Register, Registers, Stamp, Voters};
 use skein_disk::identity::{IDENTITY, JOINING, REGISTERS, REGISTERS_COPY, VOTE};
 use skein_disk::{Files, Identity, Joining, Registry, Vote, checksummed, files, registry};
+use skein_pki::at_rest::{AtRest, CA_KEY};
+use skein_pki::key_store;
 
 /// Number of terms that a sole voter skips after losing its vote. Terms grow by one per election, so this clears any
 /// term it may have held.
@@ -240,7 +239,7 @@ fn protect_keys(identity: &mut Identity, key: &SigningKey, place: Option<KeyStor
     }
     let at_rest = AtRest::of(identity, key);
     // The build that a failed upgrade trial rolls back to cannot read the encrypted form.
-    if let Some(stored) = identity.ca_key.as_mut().filter(|_| !crate::admin::upgrade::trial::is_active()) {
+    if let Some(stored) = identity.ca_key.as_mut().filter(|_| !skein_host::trial::is_active()) {
         *stored = at_rest.protect(CA_KEY, &at_rest.reveal(CA_KEY, stored).ok_or(BootstrapError::Missing("CA key"))?);
     }
     Ok(before.0 != identity.key || before.1 != identity.ca_key)

@@ -4,8 +4,8 @@ use std::path::{Path, PathBuf};
 
 use ipnet::Ipv4Net;
 
-use crate::host::routes::Route;
 use skein_config::Config;
+use skein_host::routes::Route;
 
 /// A problem that prevents the agent from starting.
 #[derive(Debug, thiserror::Error)]

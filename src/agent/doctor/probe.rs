@@ -13,10 +13,9 @@ use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
 use tokio::net::TcpStream;
 use tokio::time::timeout;
 
+use skein_host::clock;
 use skein_insight::doctor::facts::{Hop, Outcome, Target};
 use skein_mesh::resolve;
-
-use crate::host::clock;
 
 /// Timeout for all steps at one port.
 const PORT_TIMEOUT: Duration = Duration::from_millis(6_500);

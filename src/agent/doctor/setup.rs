@@ -7,8 +7,8 @@ use std::path::{Path, PathBuf};
 use ipnet::Ipv4Net;
 use serde::{Deserialize, Serialize};
 
-use crate::host::pod_fencer;
 use skein_config::{ApiClients, Config, Settings};
+use skein_host::pod_fencer;
 
 /// The settings that `agent doctor` needs. None is secret, since they also go into its bundle.
 #[derive(Clone, Debug, Default, Serialize, Deserialize)]

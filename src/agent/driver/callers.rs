@@ -9,7 +9,7 @@ use skein_base::ids::RequestId;
 use skein_handle::{CommitResult, PendingRequest, RecoveryRequest};
 use skein_node::{Input, Order, OrderResult};
 
-use super::JoinResult;
+use crate::bootstrap::join_handshake::JoinResult;
 
 /// The reply channels of all requests that the node has not answered yet.
 #[derive(Default)]

@@ -6,12 +6,12 @@ use std::time::Duration;
 
 use skein_base::ids::{NodeId, Term};
 use skein_base::time::{Mono, Wall};
+use skein_disk::{DataDir, Recovered, read_concurrently};
+use skein_host::replace_file;
 use skein_state::store::record::{Body, Record};
 use skein_state::store::{OpenReport, Slot};
 
 use crate::bootstrap::node_identity::SoleAuthor;
-use crate::replace_file;
-use skein_disk::{DataDir, Recovered, read_concurrently};
 
 /// The report's file name in the data directory. It has one line per damaged range.
 pub const FILE: &str = "damage";

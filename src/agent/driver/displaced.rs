@@ -3,7 +3,7 @@
 use std::fs::File;
 use std::path::PathBuf;
 
-use crate::replace_file;
+use skein_host::replace_file;
 
 /// Writes displaced files and retries failed writes.
 pub struct DisplacedFiles {

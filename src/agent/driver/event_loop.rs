@@ -9,10 +9,9 @@ use std::time::Duration;
 use tokio::runtime::Handle;
 use tokio_util::sync::CancellationToken;
 
+use skein_host::clock;
 use skein_node::Input;
 use skein_node::message::Message;
-
-use crate::host::clock;
 
 use super::callers::Callers;
 use super::inputs::Inputs;

@@ -9,13 +9,12 @@ use futures_util::{FutureExt as _, Stream, StreamExt as _};
 use tokio::sync::watch;
 use tokio_util::sync::CancellationToken;
 
+use skein_disk::{DiskReport, WalJob};
+use skein_host::{address, clock};
 use skein_io::WakeFlag;
 use skein_node::Input;
 use skein_node::input_order::{Backlog, InputOrder, Source};
 use skein_node::message::Message;
-
-use crate::host::{address, clock};
-use skein_disk::{DiskReport, WalJob};
 
 use super::callers::Callers;
 use super::{Driver, ShutdownSignals, stats};

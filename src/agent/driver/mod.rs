@@ -9,7 +9,6 @@ mod callers;
 pub mod damage;
 pub mod displaced;
 mod event_loop;
-pub mod frame_reader;
 pub(crate) mod graceful_shutdown;
 pub mod grant_file;
 mod inputs;
@@ -31,10 +30,13 @@ use tokio::task::JoinSet;
 use tokio_util::sync::CancellationToken;
 
 use skein_api::Api;
-use skein_auth::trust::{Admission, Declined, JoinRequest};
+use skein_auth::trust::JoinRequest;
 use skein_base::time::Now;
 use skein_control::controllers::Unsigned;
+use skein_disk::{DiskReport, VoteWriter, WalJob, WalWriter, WriterKind};
 use skein_handle::Inbox;
+use skein_host::address_book::mesh_peer;
+use skein_host::pod_fencer::DeadlineFile;
 use skein_io::alarm::Alarm;
 use skein_kubelet::action::{DnsSpec, Observation};
 use skein_mesh::{Directory, Mesh};
@@ -42,19 +44,13 @@ use skein_node::message::frames;
 use skein_node::{Effect, Input, Node};
 use skein_runtime::Runtime;
 
-use crate::peer::address_book::mesh_peer;
-use skein_disk::{DiskReport, VoteWriter, WalJob, WalWriter, WriterKind};
-
-use super::host::pod_fencer::DeadlineFile;
+use crate::bootstrap::join_handshake::JoinResult;
 
 use callers::Callers;
 use damage::DamageReport;
 use displaced::DisplacedFiles;
 use stats::LoopStats;
 use watchdog::Watchdog;
-
-/// The response to a [`JoinRequest`].
-pub type JoinResult = Result<Admission, Declined>;
 
 /// The node, and everything that its event loop is connected to.
 pub struct Driver {

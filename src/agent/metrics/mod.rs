@@ -3,7 +3,6 @@
 //! A worker's series, and those of `nodes/NAME/proxy`, travel as a call between agents.
 
 mod background;
-pub mod kubelet_port;
 mod process;
 
 use std::collections::{BTreeMap, BTreeSet};
@@ -17,18 +16,18 @@ use tokio::time::timeout;
 
 use skein_api::{Api, Certificate};
 use skein_auth::trust::{ADMINS, Credential, User};
+use skein_gateway::TlsPair;
+use skein_gateway::certificates::GATEWAY_CA;
 use skein_handle::Handle;
 use skein_insight::{Severity, why};
 use skein_io::metrics::Metrics;
 use skein_net::datapath::DataPathClient;
 use skein_net::proxy::CERTIFICATE_EXPIRY;
 use skein_object::{Key, kinds};
-use skein_routing::certificates::GATEWAY_CA;
-use skein_routing::http::TlsPair;
+use skein_pki::cluster_ca::CaProvider;
 use skein_volumes::VolumeManager;
 
-use super::driver::stats::Scrapes;
-use super::pki::cluster_ca::CaProvider;
+use crate::driver::stats::Scrapes;
 
 use background::Background;
 
@@ -102,7 +101,7 @@ impl Collector {
         skein_mesh::counters::collect(&mut metrics);
         self.certificates(&mut metrics);
         if self.sources.certificate.is_some() {
-            super::backups::collect(&self.sources.handle.snapshot(), &mut metrics);
+            skein_backup::scheduler::collect(&self.sources.handle.snapshot(), &mut metrics);
         }
         // Several jobs scrape a node, each with its own target labels. Queries tell nodes apart by this label.
         let own = metrics.families.iter_mut().filter(|family| family.name.starts_with("skein_"));

@@ -12,7 +12,6 @@ use skein_node::leads;
 use skein_routing::grants;
 use skein_state::reader::Reader;
 use skein_state::store::Change;
-use skein_topology::pool::Pool;
 use skein_topology::settings::store_flags;
 
 /// Delay before retrying a refused write.

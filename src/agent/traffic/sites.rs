@@ -1,4 +1,4 @@
-//! The I/O side of [site detection](skein_routing::site): reports this node's LAN and, on the leader, labels the Nodes.
+//! The I/O side of [site detection](skein_topology::site): reports this node's LAN and, on the leader, labels the Nodes.
 
 use std::collections::BTreeSet;
 use std::net::Ipv4Addr;
@@ -11,14 +11,13 @@ use tokio::time::{sleep, timeout};
 use skein_base::features::Feature;
 use skein_base::ids::NodeId;
 use skein_handle::Handle;
+use skein_host::clock;
 use skein_mesh::Surroundings;
 use skein_node::leads;
 use skein_object::{Key, kinds};
-use skein_routing::reader::Reader;
-use skein_routing::site::{self, Observation, Relabel};
+use skein_state::reader::Reader;
 use skein_state::store::Snapshot;
-
-use crate::host::clock;
+use skein_topology::site::{self, Observation, Relabel};
 
 /// Pause before each pass, in which the connections of a join or a move come up together.
 const DEBOUNCE: Duration = Duration::from_millis(500);

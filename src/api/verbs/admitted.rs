@@ -268,8 +268,8 @@ impl Request<'_> {
 
 /// Refuses invalid annotations for updates and backups. One that is already stored does not prevent other changes.
 fn check_annotations(key: &Key, new: &Value, old: &Value) -> Result<(), Status> {
-    let mut errors = skein_updates::validate(key.kind, new).into_iter();
-    let Some(invalid) = errors.find(|it| !skein_updates::validate(key.kind, old).contains(it)) else { return Ok(()) };
+    let mut errors = skein_recovery::validate(key.kind, new).into_iter();
+    let Some(invalid) = errors.find(|it| !skein_recovery::validate(key.kind, old).contains(it)) else { return Ok(()) };
     let skein_updates::Invalid { annotation, value, reason } = invalid;
     let has_it = |object: &Value| object["metadata"]["annotations"][&annotation] == value;
     let place = if !has_it(new) && has_it(&new["spec"]["template"]) { "spec.template." } else { "" };

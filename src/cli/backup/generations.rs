@@ -8,13 +8,13 @@ use indicatif::HumanBytes;
 use serde_json::{Value, json};
 
 use skein_backup::Generation;
+use skein_host::clock;
 use skein_insight::text::{count, printable};
-use skein_updates::backups::{self, Schedule};
+use skein_recovery::backups::{self, Schedule};
 
 use crate::progress;
 use crate::repository::{self, Opened, RepositoryArgs};
 use crate::status::Format;
-use skein_agent::host::clock;
 
 /// One schedule or repository, in both output formats.
 #[derive(Default)]

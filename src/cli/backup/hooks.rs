@@ -10,7 +10,7 @@ use tokio_tungstenite::tungstenite::Message;
 
 use skein_insight::text::{duration, items, printable, string};
 use skein_io::channel::{STATUS, STDERR};
-use skein_updates::backups::{Hook, MAX_HOOK_TIMEOUT};
+use skein_recovery::backups::{Hook, MAX_HOOK_TIMEOUT};
 
 use crate::client::{self, Client};
 use crate::repository::local_client;

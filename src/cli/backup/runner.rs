@@ -9,20 +9,21 @@ use nix::mount::{MsFlags, mount};
 use nix::sched::{CloneFlags, unshare};
 use serde_json::{Value, json};
 
-use skein_backup::{Backup, Claim, Error, Generation, Owner, Retention};
-use skein_insight::text::string;
-use skein_state::storage::PRIMARY;
-use skein_updates::backups::layout::{CONTENTS_FILE, Contents, STATE_FILE, SavedVolume, manifest_path};
-use skein_updates::backups::{self, Location, Outcome, Schedule};
-
-use crate::repository::Opened;
-use skein_agent::admin::backup::{self, capture};
+use skein_agent::admin::backup;
 use skein_agent::admin::join_token;
-use skein_agent::backups::child::{self, Input};
-use skein_agent::host::clock;
+use skein_agent::bootstrap::component_config::volumes_socket;
+use skein_backup::capture;
+use skein_backup::scheduler::child::{self, Input};
+use skein_backup::{Backup, Claim, Error, Generation, Owner, Retention};
+use skein_host::clock;
+use skein_insight::text::string;
+use skein_recovery::backups::layout::{CONTENTS_FILE, Contents, STATE_FILE, SavedVolume, manifest_path};
+use skein_recovery::backups::{self, Location, Outcome, Schedule};
+use skein_state::storage::PRIMARY;
 
 use super::hooks;
 use super::updated::Baseline;
+use crate::repository::Opened;
 
 /// Runs the backup that the agent of `dir` sends, and reports its outcome.
 pub fn run(dir: &Path) -> anyhow::Result<()> {
@@ -114,7 +115,7 @@ fn save_volumes(
             let claim = Claim { namespace: volume.namespace.clone(), name: volume.claim.clone() };
             // A volume that never ends must leave time for the others, and for the commit.
             let deadline = deadline - deadline.saturating_duration_since(Instant::now()) / 4;
-            let saved = capture::save(backup, &claim, &backup::socket(dir), &volume.volume, deadline);
+            let saved = capture::save(backup, &claim, &volumes_socket(dir), &volume.volume, deadline);
             match saved.and_then(|_| baseline.check(dir, &volume.volume)) {
                 Ok(()) => contents.volumes.push(volume.clone()),
                 Err(error @ (Error::Source(_) | Error::Invalid(_))) => {

@@ -7,17 +7,17 @@ use anyhow::{Context as _, bail, ensure};
 use hyper::Method;
 use serde_json::{Value, json};
 
+use skein_agent::admin::join_token;
 use skein_auth::trust::Role;
 use skein_backup::Owner;
+use skein_backup::scheduler::{WITNESS_ROLE, is_reachable};
 use skein_base::features::Feature;
+use skein_host::clock;
 use skein_insight::text::printable;
-use skein_updates::backups::{self, LABEL, PREFIX, REQUEST, Schedule, Settings, set_setting, setting};
+use skein_recovery::backups::{self, LABEL, PREFIX, REQUEST, Schedule, Settings, set_setting, setting};
 
 use crate::repository::{self, CredentialArgs, Opened, SECRETS, local_client};
 use crate::{client, progress};
-use skein_agent::admin::join_token;
-use skein_agent::backups::{WITNESS_ROLE, is_reachable};
-use skein_agent::host::clock;
 
 /// Poll interval while waiting for a run.
 const POLL_INTERVAL: Duration = Duration::from_millis(300);

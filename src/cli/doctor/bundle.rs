@@ -12,18 +12,17 @@ use anyhow::Context as _;
 use flate2::write::GzEncoder;
 use serde_json::{Value, json};
 
+use skein_agent::doctor::setup::Setup;
+use skein_config::Config;
+use skein_host::clock;
 use skein_insight::doctor::facts::{Agent, Observed};
 use skein_insight::doctor::redact::Scrubber;
 use skein_insight::doctor::{Check, Facts};
 
-use crate::client::Client;
-use crate::{kubeconfig, status, version};
-use skein_agent::doctor::setup::Setup;
-use skein_agent::host::clock;
-use skein_config::Config;
-
 use super::bounded::{HOST_TIMEOUT, blocking, observe, output};
 use super::render;
+use crate::client::Client;
+use crate::{kubeconfig, status, version};
 
 /// Timeout for reading the kubeconfig.
 const READ_TIMEOUT: Duration = Duration::from_secs(2);

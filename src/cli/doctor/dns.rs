@@ -8,8 +8,8 @@ use futures_util::future::join_all;
 use tokio::net::UdpSocket;
 use tokio::time::timeout;
 
-use skein_agent::host::host_info;
 use skein_config::Config;
+use skein_host::host_info;
 use skein_insight::doctor::facts::{Dns, Observed};
 
 use super::bounded::{HOST_TIMEOUT, observe};

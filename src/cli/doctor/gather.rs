@@ -9,21 +9,20 @@ use anyhow::{Context as _, ensure};
 use futures_util::future::try_join_all;
 use tokio::time::timeout;
 
-use skein_auth::trust::{Invitation, Role};
-use skein_insight::doctor::facts::{Agent, Answer, Facts, Link, LinkKind, Observed, Target, TokenFacts, is_private};
-use skein_mesh::LinkStatus;
-
 use skein_agent::admin::admin_socket::{self, AdminCommand, Unanswered};
 use skein_agent::admin::{join_token, removal};
 use skein_agent::bootstrap::preflight;
 use skein_agent::doctor::setup::Setup;
 use skein_agent::doctor::{probe, survey};
-use skein_agent::host::{address, ipv6};
 use skein_agent::links;
-use skein_agent::peer::address_book::AddressBook;
+use skein_auth::trust::{Invitation, Role};
 use skein_config::{API_PORT, ApiClients, Config, MESH_PORT, Settings};
 use skein_disk::Identity;
 use skein_disk::identity::IDENTITY;
+use skein_host::address_book::AddressBook;
+use skein_host::{address, ipv6};
+use skein_insight::doctor::facts::{Agent, Answer, Facts, Link, LinkKind, Observed, Target, TokenFacts, is_private};
+use skein_mesh::LinkStatus;
 
 use super::{bounded, host};
 

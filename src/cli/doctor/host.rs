@@ -11,12 +11,11 @@ use serde_json::Value;
 use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
 use tokio::net::UnixStream;
 
+use skein_agent::bootstrap::preflight;
+use skein_config::Config;
+use skein_host::{clock, routes};
 use skein_insight::doctor::facts::{Disk, Docker, Facts, Firewall, Kernel, Observed, Port, Space};
 use skein_insight::text::{items, string};
-
-use skein_agent::bootstrap::preflight;
-use skein_agent::host::{clock, routes};
-use skein_config::Config;
 
 use super::bounded::{HOST_TIMEOUT, blocking, observe, output};
 use super::dns;

@@ -10,7 +10,7 @@ use tokio::runtime::Runtime;
 
 use skein_object::typed::{List, Metadata, Object, ObjectList};
 use skein_object::{Key, Kind, kinds};
-use skein_updates::restore::{Item, Objects};
+use skein_recovery::restore::{Item, Objects};
 
 use crate::client::{Client, JSON};
 use crate::compose::import::{self, Archive};

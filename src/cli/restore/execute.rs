@@ -11,7 +11,7 @@ use serde_json::{Value, json};
 use skein_insight::text::printable;
 use skein_object::kinds;
 use skein_object::typed::{Metadata, Object, OwnerReference, Workload};
-use skein_updates::restore::{Action, Item, Objects, Plan, Step, as_update, release_addresses};
+use skein_recovery::restore::{Action, Item, Objects, Plan, Step, as_update, release_addresses};
 
 use super::cluster::{Cluster, MANAGER, POLL_INTERVAL, collection, invalid_field, path, status_of, wait};
 use super::source::Source;

@@ -12,14 +12,14 @@ use std::path::{Path, PathBuf};
 
 use anyhow::{Context as _, bail, ensure};
 
-use skein_updates::restore::{self, Request, parse_target};
-
 use skein_agent::admin::backup::generation::SavedGeneration;
 use skein_config::Settings;
+use skein_recovery::restore::{self, Request, parse_target};
 
 use super::client::Client;
 use super::repository::RepositoryArgs;
 use super::{DataDirArgs, backup, kubeconfig, progress};
+
 use cluster::Cluster;
 use source::Source;
 

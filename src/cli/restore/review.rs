@@ -4,12 +4,11 @@ use hyper::{Method, StatusCode};
 
 use skein_insight::text::printable;
 use skein_object::Key;
-use skein_updates::restore::{Action, Item, Objects, Plan, Step, as_update, release_addresses};
-
-use crate::prompt;
+use skein_recovery::restore::{Action, Item, Objects, Plan, Step, as_update, release_addresses};
 
 use super::cluster::{Cluster, collection, invalid_field, path, status_of};
 use super::source::Source;
+use crate::prompt;
 
 /// Sends the writes as dry runs, so that nothing is deleted for an object that the server would refuse. An update of an
 /// immutable field becomes a replacement.

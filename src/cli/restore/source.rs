@@ -4,15 +4,15 @@ use std::path::Path;
 
 use anyhow::{Context as _, bail, ensure};
 
-use skein_backup::{Generation, Repository};
-use skein_object::{Key, kinds};
-use skein_updates::restore::{Objects, Request, RestoreError, Selection, is_excluded, select, volume_of};
-
-use crate::compose::import::{self, Archive};
-use crate::progress;
 use skein_agent::admin::backup::generation::SavedGeneration;
 use skein_agent::admin::backup::{BackupDir, objects};
 use skein_agent::admin::join_token;
+use skein_backup::{Generation, Repository};
+use skein_object::{Key, kinds};
+use skein_recovery::restore::{Objects, Request, RestoreError, Selection, is_excluded, select, volume_of};
+
+use crate::compose::import::{self, Archive};
+use crate::progress;
 
 pub use skein_agent::admin::backup::STATE;
 

@@ -6,13 +6,12 @@ use serde_json::{Value, json};
 
 use skein_object::typed::{Claim, Metadata, Reference, Volume};
 use skein_object::{Key, kinds};
+use skein_recovery::restore::{Item, Objects, Plan, Transfer, pods_using, staging, volume_of};
 use skein_state::storage::IMPORT;
-use skein_updates::restore::{Item, Objects, Plan, Transfer, pods_using, staging, volume_of};
-
-use crate::progress;
 
 use super::cluster::{Cluster, wait};
 use super::source::Source;
+use crate::progress;
 
 skein_object::views! {
     /// The server's choice of the place for an import.

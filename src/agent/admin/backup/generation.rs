@@ -7,10 +7,9 @@ use anyhow::{Context as _, bail};
 use tar::{EntryType, Header};
 
 use skein_backup::{Claim, Entry, EntryKind, Generation, Reader};
-use skein_updates::backups::layout::{CONTENTS_FILE, Contents, STATE_FILE};
-use skein_volumes::import::{self, Member, Packer};
-
 use skein_config::Config;
+use skein_recovery::backups::layout::{CONTENTS_FILE, Contents, STATE_FILE};
+use skein_volumes::import::{self, Member, Packer};
 
 use super::{RestoreReport, file, restore_state};
 

@@ -7,7 +7,6 @@
 //! twice. A restore therefore creates a *new* cluster with its own keys and CA: two clusters with the same identity
 //! must never meet.
 
-pub mod capture;
 mod file;
 pub mod generation;
 mod keys;
@@ -17,7 +16,7 @@ pub mod objects;
 mod tests;
 
 use std::collections::{BTreeMap, BTreeSet};
-use std::path::{Path, PathBuf};
+use std::path::Path;
 
 use anyhow::{Context as _, bail};
 
@@ -25,22 +24,20 @@ use skein_auth::trust::ring::{KeyEnvelope, digest};
 use skein_auth::trust::{KeyRing, Members};
 use skein_base::features;
 use skein_base::ids::{NodeId, Term, Uid};
+use skein_config::Config;
+use skein_disk::identity::{REGISTERS, VOTE};
+use skein_disk::{DataDir, DirFiles, Files, Vote, Wal, checksummed, read_concurrently, registry};
+use skein_host::clock;
 use skein_object::{Key, kinds};
 use skein_state::store::record::{Body, Record};
 use skein_state::store::{self, Slot};
 
-use skein_config::Config;
-use skein_disk::identity::{REGISTERS, VOTE};
-use skein_disk::{DataDir, DirFiles, Files, Vote, Wal, checksummed, read_concurrently, registry};
+use super::join_token;
+use crate::bootstrap::{component_config, node_identity};
 
 pub use file::{BackupError, Header};
 pub(crate) use keys::keys;
 pub use skein_volumes::backup::BackupDir;
-
-use crate::bootstrap::{component_config, node_identity};
-use crate::host::clock;
-
-use super::join_token;
 
 /// Marker file that exists while a restore is in progress.
 const RESTORING: &str = "restoring";
@@ -119,11 +116,6 @@ fn export(dir: &Path, key: Option<&Path>) -> anyhow::Result<(BackupReport, Vec<V
         records: records.len(),
     };
     Ok((BackupReport { header, damage: log.damage.into_iter().map(|damage| damage.message).collect() }, records))
-}
-
-/// Returns the path of the socket on which a data directory's agent serves volume backups.
-pub fn socket(dir: &Path) -> PathBuf {
-    crate::host::pod_fencer::runtime_dir(dir).join("volumes.sock")
 }
 
 /// Drops superseded records from `log` and counts live objects by kind. Records that cannot be parsed are kept.

@@ -7,10 +7,9 @@ use ed25519_dalek::SigningKey;
 
 use skein_base::features;
 use skein_base::ids::NodeId;
+use skein_host::clock;
+use skein_recovery::restore::Objects;
 use skein_state::store::{self, SecretKeys, Store};
-use skein_updates::restore::Objects;
-
-use crate::host::clock;
 
 use super::{Header, file, keys};
 

@@ -9,7 +9,6 @@
 //! build must understand this protocol and that of `trial`, so fields may only be added.
 
 pub mod signature;
-pub mod trial;
 
 use std::io::{self, Read as _};
 use std::path::{Path, PathBuf};
@@ -24,12 +23,11 @@ use tokio::time::{sleep, timeout};
 use tokio_util::sync::CancellationToken;
 
 use skein_base::features;
-use skein_handle::Handle;
-use skein_io::safe_fs::ignore_not_found;
-
-use crate::host::host_info;
-use crate::peer::json_codec;
 use skein_config::{AcceptBuilds, Config};
+use skein_handle::Handle;
+use skein_host::{host_info, trial};
+use skein_io::json_codec;
+use skein_io::safe_fs::ignore_not_found;
 
 use super::join_token;
 

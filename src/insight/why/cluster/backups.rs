@@ -2,8 +2,8 @@
 
 use skein_object::typed::Node;
 use skein_object::{Key, kinds};
+use skein_recovery::backups::{self, Schedule};
 use skein_state::store::Entry;
-use skein_updates::backups::{self, Schedule};
 
 use crate::finding::Finding;
 use crate::scope::Scope;

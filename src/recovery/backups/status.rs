@@ -1,0 +1,128 @@
+//! The record of a schedule's runs, in the annotations of its Secret.
+
+use serde::{Deserialize, Serialize};
+use serde_json::Value;
+
+use skein_base::time::Wall;
+use skein_updates::annotation;
+use skein_updates::edit::annotate;
+
+use super::Location;
+
+const STATUS: &str = "skein.dev/backup-status";
+/// The annotation with the repository's id and location, separated by a space.
+const REPOSITORY: &str = "skein.dev/backup-repository";
+/// Maximum number of problems in a status. The generation itself lists all.
+const MAX_PROBLEMS: usize = 10;
+const MAX_PROBLEM_CHARS: usize = 600;
+
+/// The status of a schedule.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(default, rename_all = "camelCase")]
+pub struct Status {
+    /// The run in progress.
+    pub running: Option<Run>,
+    /// The last run that ended.
+    pub last: Option<Finished>,
+    /// The start of the last run that saved a complete generation.
+    pub last_success: Option<Wall>,
+    /// The number of runs since then.
+    pub failures: u32,
+}
+
+/// One attempt at a backup.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Run {
+    /// The node that runs it.
+    pub node: String,
+    /// The time of its start.
+    pub started: Wall,
+    /// The value of [`REQUEST`](super::REQUEST) at its start.
+    pub request: Option<String>,
+}
+
+/// A run that has ended.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Finished {
+    /// The run.
+    pub run: Run,
+    /// The time of its end.
+    pub ended: Wall,
+    /// Its result.
+    pub outcome: Outcome,
+}
+
+/// The result of a run.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(default, rename_all = "camelCase")]
+pub struct Outcome {
+    /// The id of the repository, if it could be opened.
+    pub repository: Option<String>,
+    /// The generation, if one was committed.
+    pub generation: Option<String>,
+    /// Whether the generation lacks a volume, or a hook failed.
+    pub is_partial: bool,
+    /// Everything that went wrong.
+    pub problems: Vec<String>,
+}
+
+impl Status {
+    /// Reads the status of a Secret. One that is unreadable counts as no backup so far.
+    pub fn of(secret: &Value) -> Self {
+        annotation::get(secret, STATUS).and_then(|text| serde_json::from_str(text).ok()).unwrap_or_default()
+    }
+
+    /// Writes the status into a Secret.
+    pub fn store(&self, secret: &mut Value) {
+        annotate(secret, STATUS, serde_json::to_string(self).expect("it is plain data"));
+    }
+
+    /// Records the end of the run in progress.
+    pub fn finish(&mut self, outcome: &Outcome, ended: Wall) {
+        let Some(run) = self.running.take() else { return };
+        // Another run would not help with a failed prune.
+        if outcome.generation.is_some() && !outcome.is_partial {
+            (self.last_success, self.failures) = (Some(run.started), 0);
+        } else {
+            self.failures = self.failures.saturating_add(1);
+        }
+        let first = outcome.problems.iter().take(MAX_PROBLEMS).map(|problem| format!("{problem:.MAX_PROBLEM_CHARS$}"));
+        let omitted = outcome.problems.len().saturating_sub(MAX_PROBLEMS);
+        let problems = first.chain((omitted > 0).then(|| format!("and {omitted} more problems"))).collect();
+        self.last = Some(Finished { run, ended, outcome: Outcome { problems, ..outcome.clone() } });
+    }
+}
+
+impl Outcome {
+    /// Creates the outcome of a run that saved nothing.
+    pub fn failed(problem: String) -> Self {
+        Self { problems: vec![problem], ..Self::default() }
+    }
+
+    /// Returns whether a generation was saved and nothing went wrong.
+    pub fn is_success(&self) -> bool {
+        self.generation.is_some() && self.problems.is_empty()
+    }
+
+    /// Returns the reason of the Event, and a phrase that can follow "the backup".
+    pub fn summary(&self) -> (&'static str, String) {
+        match &self.generation {
+            None => ("BackupFailed", "failed".into()),
+            Some(id) if self.is_partial => ("BackupPartial", format!("saved only the partial generation {id}")),
+            Some(id) if self.is_success() => ("BackupCompleted", format!("saved generation {id}")),
+            Some(id) => ("BackupNotPruned", format!("saved generation {id}, but did not remove old ones")),
+        }
+    }
+}
+
+/// Returns the id of the repository that the schedule has used at `location`. A run that knows it never creates a
+/// repository, which would fill the mount point of a missing disk.
+pub fn known_repository<'a>(secret: &'a Value, location: &Location) -> Option<&'a str> {
+    let (id, at) = annotation::get(secret, REPOSITORY)?.split_once(' ')?;
+    (at == location.to_string()).then_some(id)
+}
+
+/// Records the id of the repository at `location`.
+pub fn set_known_repository(secret: &mut Value, location: &Location, id: &str) {
+    annotate(secret, REPOSITORY, format!("{id} {location}"));
+}

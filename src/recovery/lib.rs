@@ -1,0 +1,14 @@
+//! The sans-IO policies and records of scheduled backups, restores and the volume trash.
+
+pub mod backups;
+pub mod restore;
+pub mod trash;
+
+use skein_updates::Invalid;
+
+/// Checks an object's annotations for updates, the trash and backups. Returns the first error of each module.
+pub fn validate(kind: &skein_object::Kind, object: &serde_json::Value) -> Vec<Invalid> {
+    let modules = [trash::validate, backups::validate];
+    let own = modules.iter().filter(|_| !kind.is_custom()).filter_map(|validate| validate(kind, object).err());
+    skein_updates::validate(kind, object).into_iter().chain(own).collect()
+}

@@ -6,13 +6,16 @@
 //! at a time in the order of the errors, and fills the gaps with defaults. If that fails, it falls back to the last
 //! valid state: the branch that was written last. A document that is not forked was validated by its author and is left
 //! alone.
+//!
+//! Repair has its own frozen [`rules`] and [`defaults`], so that the result is also the same in every build.
 
 use std::collections::BTreeSet;
 
 use serde_json::{Map, Value};
 
-use skein_object::validation::{self, Cause, CauseReason};
-use skein_object::{Key, defaults, kinds};
+use skein_object::defaults::frozen as defaults;
+use skein_object::validation::{Cause, CauseReason, frozen as rules};
+use skein_object::{Key, kinds};
 
 use crate::store::class;
 use crate::store::document::{Document, Hash, Leaf, Leaves, Segment, Shape, flatten, inflate, parse, ranked};
@@ -60,7 +63,7 @@ fn repaired(key: &Key, intent: Value) -> Option<Value> {
     for _ in 0..MAX_ROUNDS {
         let mut object = with_identity(key, intent);
         defaults::apply(key.kind, &mut object);
-        let causes = validation::on_stored(key.kind, &object);
+        let causes = rules::on_stored(key.kind, &object);
         if causes.is_empty() {
             return Some(Value::Object(intent_of(key.kind, object)));
         }
@@ -178,6 +181,7 @@ mod release_tests;
 mod tests {
     use super::*;
     use serde_json::json;
+    use skein_object::validation;
 
     #[test]
     fn field_paths_split_into_segments() {

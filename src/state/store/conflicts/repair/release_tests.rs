@@ -16,8 +16,9 @@ use std::path::{Path, PathBuf};
 use std::{env, fs};
 
 use flate2::read::GzDecoder;
-use serde_json::Value;
+use serde_json::{Value, json};
 
+use skein_object::custom::{self, KindNames};
 use skein_object::{Key, defaults, kinds};
 
 use super::{repaired, with_identity};
@@ -61,6 +62,32 @@ fn repair_gives_the_results_of_the_release() {
     let counts = format!("{untouched} untouched, {reduced} repaired by removal, {unrepairable} unrepairable");
     println!("{counts}");
     assert!(untouched >= 3000 && reduced >= 3000 && unrepairable >= 1000, "{counts}");
+}
+
+/// No digests of custom objects are recorded. The release checks only their metadata, by the same rules as that of a
+/// RuntimeClass, whose digests are.
+#[test]
+fn custom_objects_are_repaired_like_runtime_classes() {
+    let class = Key::new(&kinds::RUNTIME_CLASS, "", "a");
+    let mut reduced = 0;
+    for (name, seeds) in seeds() {
+        let (api_version, kind) = name.rsplit_once('/').unwrap();
+        // With the names of a built-in kind, a custom one must still get none of its rules and defaults.
+        let built_in = kinds::by_api_version(api_version, kind).unwrap();
+        let (plural, namespaced) = (built_in.plural, built_in.namespaced);
+        let names = KindNames { group: "example.com", version: "v1", plural, kind, namespaced, subresources: &[] };
+        let key = Key::new(custom::kind(names).unwrap(), if namespaced { "shop" } else { "" }, "a");
+        for (_, document) in cases(&seeds) {
+            let document = json!({"metadata": document["metadata"], "spec": document["spec"]});
+            let result = repaired(&key, document.clone());
+            assert_eq!(result, repaired(&class, document.clone()), "{name}: {document}");
+            if let Some(intent) = result {
+                assert_eq!(intent["spec"], document["spec"], "{name}");
+                reduced += usize::from(intent != defaulted(&key, document));
+            }
+        }
+    }
+    assert!(reduced >= 10, "{reduced} repaired by removal");
 }
 
 fn golden(name: &str) -> PathBuf {

@@ -76,7 +76,11 @@ fn priority(ingress: &Object) -> Option<i64> {
 /// Returns a sort key that moves the Ingresses with a priority below every default to the end, highest first.
 pub fn precedence(ingress: &Object) -> Option<Reverse<i64>> {
     let host = items(&ingress.spec()["rules"]).map(|rule| text(&rule["host"])).max_by_key(|host| host.len());
-    priority(ingress).filter(|priority| rank(*priority, host.unwrap_or_default()) == 0).map(Reverse)
+    priority(ingress).filter(|priority| is_below_defaults(*priority, host.unwrap_or_default())).map(Reverse)
+}
+
+fn is_below_defaults(priority: i64, host: &str) -> bool {
+    rank(priority, host) == 0
 }
 
 /// Converts a priority to the length of a path with that default priority, which is the length of its rule's text.
@@ -188,7 +192,7 @@ impl Router {
 
     /// Returns the priority if it is below that of every path on `host`.
     pub(crate) fn low_priority(self, host: &str) -> Option<i64> {
-        self.priority.filter(|priority| self.is_native && rank(*priority, host) == 0)
+        self.priority.filter(|priority| self.is_native && is_below_defaults(*priority, host))
     }
 
     /// Returns whether each path may be compiled to an expression.

@@ -16,6 +16,7 @@ use x509_parser::extensions::GeneralName;
 
 use skein_gateway::TlsPair;
 use skein_gateway::certificates::{Failure, NameFailure, Order};
+use skein_object::cause::OrderStep;
 
 use super::client::Client;
 use super::store::Store;
@@ -100,8 +101,11 @@ impl Rounds<'_> {
             return Err(error);
         }
         let not_before = self.client.take_not_before();
-        self.failed
-            .extend(blamed.into_iter().map(|(name, why)| (name, NameFailure { why, is_refused: true, not_before })));
+        self.failed.extend(
+            blamed
+                .into_iter()
+                .map(|(name, why)| (name, NameFailure { why, step: OrderStep::Other, is_refused: true, not_before })),
+        );
         Ok(())
     }
 }

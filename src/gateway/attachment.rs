@@ -59,7 +59,7 @@ fn attach_one(builder: &mut Builder, gateways: &mut [Gateway], names: &GatewayIn
     };
     let (mut counted, mut statuses) = (BTreeSet::new(), Vec::new());
     for (to, n, attached_to) in parents {
-        let supported = route_matches.as_ref().map(drop).map_err(|why| ("UnsupportedValue", why.clone()));
+        let supported = route_matches.as_ref().map(drop).map_err(|why| ("UnsupportedValue", why.as_str().into()));
         let mut accepted = Condition::of("Accepted", attached_to.clone().and(supported));
         for index in attached_to.into_iter().flatten() {
             let listener = &mut gateways[n].listeners[index];
@@ -72,7 +72,7 @@ fn attach_one(builder: &mut Builder, gateways: &mut [Gateway], names: &GatewayIn
                 if let Some(rival) = builder.add_match(listen, listener.host(), host, route_match.clone()) {
                     builder.enforce_guards(route, route_match.rule, rival);
                     if accepted.is_true {
-                        accepted.message = builder.conflict_message(rival, host);
+                        accepted.message = builder.conflict(rival, host);
                     }
                 }
             }
@@ -97,7 +97,7 @@ fn listeners(reader: &Reader, gateway: &Gateway, route: &Object, to: &Value) -> 
     let mut keep = |reason, lack: &str, test: &dyn Fn(&Listener) -> bool| {
         left.retain(|index| test(&gateway.listeners[*index]));
         if left.is_empty() {
-            Err((reason, format!("no listener of {} {lack}", gateway.object.title())))
+            Err((reason, format!("no listener of {} {lack}", gateway.object.title()).into()))
         } else {
             Ok(())
         }

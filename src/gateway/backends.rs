@@ -7,6 +7,7 @@ use rustls_pki_types::pem::PemObject as _;
 use serde_json::{Value, json};
 
 use skein_base::transport::Protocol;
+use skein_object::cause::Cause;
 use skein_object::{gateway, kinds};
 use skein_state::reader::{Object, Reader, items, number, text};
 use skein_topology::listen::Listen;
@@ -59,14 +60,14 @@ impl<'a> Backends<'a> {
         if !text(&to["group"]).is_empty() || to["kind"].as_str().is_some_and(|given| given != kind) {
             return Err((
                 "InvalidKind",
-                format!("{name:?} is a {} in group {}, not a {kind}", to["kind"], to["group"]),
+                format!("{name:?} is a {} in group {}, not a {kind}", to["kind"], to["group"]).into(),
             ));
         }
         let referrer = (gateway::GROUP, from.entry.key.kind.kind, from.namespace());
         if namespace != from.namespace() && !self.is_granted(referrer, (kind, namespace, name)) {
             return Err((
                 "RefNotPermitted",
-                format!("no ReferenceGrant permits a reference to {kind} {namespace}/{name}"),
+                format!("no ReferenceGrant permits a reference to {kind} {namespace}/{name}").into(),
             ));
         }
         Ok((namespace, name))
@@ -90,12 +91,15 @@ impl<'a> Backends<'a> {
         wanted: &Value,
         protocol: Protocol,
     ) -> Result<(Upstream, String), Rejection> {
+        let not_found = |cause: fn(String, String) -> Cause, lack: &str| {
+            (NOT_FOUND, cause(namespace.into(), name.into()).saying(format!("Service {namespace}/{name} {lack}")))
+        };
         let entry = self.reader.get(&kinds::SERVICE, namespace, name);
-        let entry = entry.ok_or_else(|| (NOT_FOUND, format!("Service {namespace}/{name} does not exist")))?;
+        let entry = entry.ok_or_else(|| not_found(Cause::BackendServiceMissing, "does not exist"))?;
         let service = entry.value();
         // Kong, HAProxy and AWS read guards from Services too; ingress-nginx does not.
         if let Some((key, _)) = guards::of(&service).find(|(key, _)| !key.starts_with(guards::NGINX)) {
-            return Err(("Unguarded", guards::not_applied(&format!("{key} of Service {namespace}/{name}"))));
+            return Err(("Unguarded", guards::not_applied(&format!("{key} of Service {namespace}/{name}")).into()));
         }
         let spec = &service["spec"];
         let fits = |port: &&Value| {
@@ -107,7 +111,7 @@ impl<'a> Backends<'a> {
         let is_alias = spec["type"] == "ExternalName";
         let port = number(&found["port"]).or(number(wanted).filter(|_| is_alias));
         let port = port.ok_or_else(|| {
-            (NOT_FOUND, format!("Service {namespace}/{name} has no {} port {wanted}", protocol.name()))
+            not_found(Cause::BackendPortMissing, &format!("has no {} port {wanted}", protocol.name()))
         })?;
         let destination = match text(&spec["clusterIP"]).parse() {
             _ if is_alias => BackendAddress::Named(
@@ -137,7 +141,8 @@ impl<'a> Backends<'a> {
                 format!(
                     "Service {namespace}/{name} has type ExternalName, which routes do not support; use an \
                      EndpointSlice instead"
-                ),
+                )
+                .into(),
             ));
         }
         upstream.h2 |= kind == "GRPCRoute";
@@ -162,7 +167,9 @@ impl<'a> Backends<'a> {
             let trust =
                 known.get_or_insert_with(|| parse_backend_tls(self.reader, object, &mut self.authorities)).clone();
             let accepted = match (&first, &trust) {
-                (Some(_), _) => Err(("Conflicted", format!("an older policy targets Service {namespace}/{name}"))),
+                (Some(_), _) => {
+                    Err(("Conflicted", format!("an older policy targets Service {namespace}/{name}").into()))
+                }
                 (None, Err((_, why))) => Err(("NoValidCACertificate", why.clone())),
                 (None, Ok(_)) => Ok(()),
             };
@@ -189,7 +196,7 @@ fn parse_backend_tls(
     let validation = &policy.spec()["validation"];
     let authority = |to: &Value| {
         if !text(&to["group"]).is_empty() || to["kind"] != "ConfigMap" {
-            return Err(("InvalidKind", format!("{}: {} is not a ConfigMap", policy.title(), to["name"])));
+            return Err(("InvalidKind", format!("{}: {} is not a ConfigMap", policy.title(), to["name"]).into()));
         }
         let map = reader
             .get(&kinds::CONFIG_MAP, policy.namespace(), text(&to["name"]))
@@ -199,7 +206,8 @@ fn parse_backend_tls(
         let why = || {
             (
                 "InvalidCACertificateRef",
-                format!("{}: ConfigMap {} is missing or has no certificate in ca.crt", policy.title(), to["name"]),
+                format!("{}: ConfigMap {} is missing or has no certificate in ca.crt", policy.title(), to["name"])
+                    .into(),
             )
         };
         CertificateDer::from_pem_slice(pem.as_bytes()).map(|_| format!("{pem}\n")).map_err(|_| why())

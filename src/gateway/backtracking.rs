@@ -18,7 +18,7 @@ const MAX_EXPRESSION_BYTES: usize = 1 << 10;
 const MAX_PART_BYTES: usize = 32 << 10;
 /// Maximum length of a path that is matched, in bytes, as in nginx. Each step may scan all of it.
 pub const MAX_BACKTRACKING_PATH_BYTES: usize = 8 << 10;
-/// The start of the message about an expression that exceeds its limit.
+/// The start of the message about an expression that exceeds its limit. Released agents recognise it by these words.
 pub const TOO_MANY_STEPS: &str = "a path expression needs too many steps";
 
 /// An expression that is anchored at the start and ignores case.

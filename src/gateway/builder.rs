@@ -5,6 +5,7 @@ use std::net::Ipv4Addr;
 
 use serde_json::Value;
 
+use skein_object::cause::{Cause, Failure};
 use skein_object::{Key, Note, kinds};
 use skein_state::reader::{Object, Reader, text};
 use skein_topology::events::warning;
@@ -22,7 +23,7 @@ use super::leaf::Leaf;
 use super::matching::RouteMatch;
 use super::pairs::TlsPair;
 use super::proxies::TrustedProxies;
-use super::rule::{Filter, Rule};
+use super::rule::{Filter, Rule, namespace_of};
 use super::traefik_index::MiddlewareIndex;
 use super::web::{GatewayConfig, GatewayPort, Mode, Site};
 use super::{attachment, ingresses};
@@ -139,7 +140,7 @@ impl Builder<'_> {
         // Without TLS there is no SNI to separate TCP streams from HTTP requests.
         let rival = if tls { gateway_port.sites.get(host) } else { gateway_port.sites.0.values().next() };
         if gateway_port.tls != tls || rival.is_some_and(|rival| rival.mode != mode) {
-            return Err(("PortUnavailable", format!("another Gateway uses {listen} with a different protocol")));
+            return Err(("PortUnavailable", format!("another Gateway uses {listen} with a different protocol").into()));
         }
         let site = gateway_port.sites.entry(host);
         site.mode = mode;
@@ -154,19 +155,18 @@ impl Builder<'_> {
     /// Adds a match to an existing site. Returns the rule that shadows it, if that is another object's, or one of the
     /// same IngressRoute that lacks its guards.
     pub fn add_match(&mut self, listen: Listen, site: &str, host: &str, route_match: RouteMatch) -> Option<usize> {
-        let Rule { source: own, filters, .. } = &self.web.rules[route_match.rule];
-        let route_match = RouteMatch { is_guarded: filters.iter().any(Filter::is_guard), ..route_match };
+        let own = &self.web.rules[route_match.rule];
+        let route_match = RouteMatch { is_guarded: own.filters.iter().any(Filter::is_guard), ..route_match };
         let is_ingress_route = route_match.priority.is_some();
         let rival = self.ports.get_mut(&listen)?.sites.entry(site).hosts.entry(host).add(route_match)?;
         let other = &self.web.rules[rival];
-        let is_lost = |it: &Filter| it.is_guard() && !other.filters.contains(it);
-        (other.source != *own || is_ingress_route && filters.iter().any(is_lost)).then_some(rival)
+        (other.source != own.source || is_ingress_route && other.lacks_guard_of(own)).then_some(rival)
     }
 
     /// Builds the message saying that the rule `rival` takes precedence.
-    pub fn conflict_message(&self, rival: usize, host: &str) -> String {
+    pub fn conflict(&self, rival: usize, host: &str) -> Failure {
         let (rival, host) = (&self.web.rules[rival].source, if host.is_empty() { "*" } else { host });
-        format!("{rival} has the same match for host {host} and takes precedence")
+        Cause::RuleShadowed.saying(format!("{rival} has the same match for host {host} and takes precedence"))
     }
 
     /// Makes the rule `rival` fail closed if it shadows `object`'s rule `own` but lacks its guards. A rule from another
@@ -174,8 +174,7 @@ impl Builder<'_> {
     /// routes.
     pub fn enforce_guards(&mut self, object: &Object, own: usize, rival: usize) {
         let (own, other) = (&self.web.rules[own], &self.web.rules[rival]);
-        let is_lost = own.filters.iter().any(|filter| filter.is_guard() && !other.filters.contains(filter));
-        if is_lost && other.source.contains(&format!(" {}/", object.namespace())) {
+        if other.lacks_guard_of(own) && namespace_of(&other.source) == object.namespace() {
             let why = format!("{} has the same match without the guard, so both answer 503", other.source);
             self.web.rules[rival].filters = vec![Filter::Fail(503)];
             self.warn(object, "Unguarded", why);
@@ -213,7 +212,7 @@ impl Builder<'_> {
         self.default_leaf.as_ref().is_some_and(|leaf| host.is_empty() || leaf.covers(host))
     }
 
-    pub fn warn(&mut self, about: &Object, reason: &'static str, message: String) {
-        self.report.notes.push(warning(&about.entry, reason, message));
+    pub fn warn(&mut self, about: &Object, reason: &'static str, why: impl Into<Failure>) {
+        self.report.notes.push(warning(&about.entry, reason, why));
     }
 }

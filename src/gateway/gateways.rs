@@ -70,7 +70,7 @@ pub(super) fn open(builder: &mut Builder) -> Vec<Gateway> {
 fn without_parameters(holder: &Value) -> Result<(), Rejection> {
     let name = holder["parametersRef"]["name"].as_str();
     name.map_or(Ok(()), |name| {
-        Err(("InvalidParameters", format!("parametersRef {name:?}: parameters are not supported")))
+        Err(("InvalidParameters", format!("parametersRef {name:?}: parameters are not supported").into()))
     })
 }
 
@@ -84,12 +84,12 @@ fn check_supported(spec: &Value) -> Result<(), Rejection> {
     // Upstream's experimental CRDs add the next two fields. Either may be what keeps strangers out.
     let mut scopes = items(&spec["addresses"]).map(|address| text(&address["routability"]));
     if let Some(scope) = scopes.find(|scope| !scope.is_empty()) {
-        return Err(("UnsupportedAddress", format!("spec.addresses: routability {scope:?} is not supported")));
+        return Err(("UnsupportedAddress", format!("spec.addresses: routability {scope:?} is not supported").into()));
     }
     // If only this listener were closed, one with a wildcard would serve its requests unfiltered.
     let has_filters = |listener: &&Value| listener["filters"].as_object().is_some_and(|lists| !lists.is_empty());
     if let Some(listener) = items(&spec["listeners"]).find(has_filters) {
-        return Err(("Invalid", format!("listener {}: filters are not supported", listener["name"])));
+        return Err(("Invalid", format!("listener {}: filters are not supported", listener["name"]).into()));
     }
     without_parameters(&spec["infrastructure"])
 }
@@ -121,7 +121,7 @@ impl Gateway {
         let mut accepted = Condition::of("Accepted", supported);
         if accepted.is_true && !refused.is_empty() {
             let (is_true, message) = (refused.len() < listeners.len(), format!("not accepted: {}", refused.join(", ")));
-            accepted = Condition { is_true, reason: "ListenersNotValid", message, ..accepted };
+            accepted = Condition { is_true, reason: "ListenersNotValid", message: message.into(), ..accepted };
         }
         Self { object, address, requested, accepted, listeners }
     }
@@ -142,11 +142,14 @@ fn check_conflicts(spec: &Value, gateway: &Object) -> Result<(), Rejection> {
         if other["protocol"] != spec["protocol"] && !(is_tls(other) && is_tls(spec)) {
             return Err((
                 "ProtocolConflict",
-                format!("listener {} uses the same port with a different protocol", other["name"]),
+                format!("listener {} uses the same port with a different protocol", other["name"]).into(),
             ));
         }
         if other["hostname"] == spec["hostname"] {
-            return Err(("HostnameConflict", format!("listener {} has the same port and hostname", other["name"])));
+            return Err((
+                "HostnameConflict",
+                format!("listener {} has the same port and hostname", other["name"]).into(),
+            ));
         }
     }
     Ok(())
@@ -174,13 +177,13 @@ impl Listener {
             accepted: match possible {
                 [] => Err((
                     "UnsupportedProtocol",
-                    format!("{} is not one of HTTP, HTTPS, TLS, TCP or UDP", spec["protocol"]),
+                    format!("{} is not one of HTTP, HTTPS, TLS, TCP or UDP", spec["protocol"]).into(),
                 )),
                 _ => check_conflicts(spec, gateway),
             },
             secured: Ok(()),
             resolved: unknown.map_or(Ok(()), |named| {
-                Err(("InvalidRouteKinds", format!("the listener does not support route kind {}", named["kind"])))
+                Err(("InvalidRouteKinds", format!("the listener does not support route kind {}", named["kind"]).into()))
             }),
             open: None,
             hosts: Vec::new(),
@@ -216,7 +219,7 @@ impl Listener {
         for to in items(&self.spec["tls"]["certificateRefs"]) {
             let secret = builder.backends.permitted(gateway, to, "Secret");
             match secret
-                .and_then(|(namespace, name)| builder.certificate(namespace, name).map_err(|why| (INVALID, why)))
+                .and_then(|(namespace, name)| builder.certificate(namespace, name).map_err(|why| (INVALID, why.into())))
             {
                 Ok(name) => found.push(name),
                 Err(("InvalidKind", why)) => self.secured = Err((INVALID, why)),

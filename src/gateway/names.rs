@@ -72,7 +72,7 @@ impl Builder<'_> {
         if let BackendAddress::Named(host, port) = &upstream.destination {
             let refused = |why| format!("the ExternalName of Service {name} is not permitted: {why}");
             let place = self.resolve(user, host, *port, Purpose::Backend);
-            upstream.destination = place.map_err(|why| ("BackendNotPermitted", refused(why)))?;
+            upstream.destination = place.map_err(|why| ("BackendNotPermitted", refused(why).into()))?;
         }
         Ok(upstream)
     }

@@ -179,7 +179,7 @@ impl RuleParser<'_, '_> {
         self.backends.of_route(self.route, to, self.gateways).map_err(|(reason, why)| {
             let is_guard = reason == "Unguarded";
             if is_guard {
-                self.unguarded = Some(why.clone());
+                self.unguarded = Some(why.to_string());
             }
             self.resolved = Err((reason, why));
             if is_guard { 503 } else { 500 }
@@ -222,9 +222,9 @@ impl RuleParser<'_, '_> {
     fn extension(&mut self, spec: &Value, kind: &str) -> Vec<Filter> {
         let (rejection, why) = match self.middlewares.get(spec) {
             Some(Ok(steps)) => return steps.filters.clone(),
-            Some(Err(why)) => (("BackendNotFound", why.clone()), why.clone()),
+            Some(Err(why)) => (("BackendNotFound", why.as_str().into()), why.clone()),
             None => (
-                ("InvalidKind", format!("filters of type {kind} are not supported")),
+                ("InvalidKind", format!("filters of type {kind} are not supported").into()),
                 format!("its filter of type {kind} cannot be applied"),
             ),
         };

@@ -17,7 +17,7 @@ use super::variables::Template;
 /// A rule of a route, or a path of an Ingress.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Rule {
-    /// The object that defines the rule, for logging.
+    /// The object that defines the rule, as `Kind namespace/name`.
     pub source: String,
     /// Filters, applied in order.
     pub filters: Vec<Filter>,
@@ -51,6 +51,16 @@ impl Rule {
     pub fn is_ingress(&self) -> bool {
         self.source.starts_with("Ingress ")
     }
+
+    /// Returns whether `other` has a guard that this rule does not.
+    pub(crate) fn lacks_guard_of(&self, other: &Self) -> bool {
+        other.filters.iter().any(|filter| filter.is_guard() && !self.filters.contains(filter))
+    }
+}
+
+/// Returns the namespace in a [`Rule::source`].
+pub(crate) fn namespace_of(source: &str) -> &str {
+    source.split([' ', '/']).nth(1).unwrap_or_default()
 }
 
 /// A backend of a rule, with its share of the requests.

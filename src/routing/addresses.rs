@@ -7,6 +7,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::Ipv4Addr;
 
+use skein_object::cause::{Cause, Failure};
 use skein_topology::listen::Listen;
 use skein_topology::members::Member;
 use skein_topology::pool::Pool;
@@ -79,7 +80,7 @@ impl Allocation {
 }
 
 /// Returns an allocation or an error message for each request. `requests` must be sorted oldest first.
-pub(super) fn allocate(requests: &[AddressRequest], members: &[Member]) -> Vec<Result<Allocation, String>> {
+pub(super) fn allocate(requests: &[AddressRequest], members: &[Member]) -> Vec<Result<Allocation, Failure>> {
     let mut allocator = Allocator { pool: Pool::of(members), members, assigned: BTreeMap::new() };
     let mut results = vec![Ok(Allocation::Nodes); requests.len()];
     let mut rest = Vec::new();
@@ -123,13 +124,18 @@ impl<'a> Allocator<'a> {
         self.fits(request, request.current?).ok().filter(|_| is_right)
     }
 
-    fn find(&self, request: &AddressRequest) -> Result<Allocation, String> {
+    fn find(&self, request: &AddressRequest) -> Result<Allocation, Failure> {
         if let Some(requested) = &request.requested {
             return match requested.parse() {
                 Ok(address) if self.is_usable(address) => self.fits(request, Allocation::Lan(address)),
                 Ok(address) if self.is_node(address) => self.fits(request, Allocation::Nodes),
-                _ if requested.contains(',') => Err(format!("only one of the addresses {requested:?} can be assigned")),
-                _ => Err(format!("the address {requested:?} is neither a node address nor within --lan-addresses")),
+                _ if requested.contains(',') => {
+                    Err(format!("only one of the addresses {requested:?} can be assigned").into())
+                }
+                _ => {
+                    Err(format!("the address {requested:?} is neither a node address nor within --lan-addresses")
+                        .into())
+                }
             };
         }
         if self.is_for_nodes(request) {
@@ -153,8 +159,8 @@ impl<'a> Allocator<'a> {
             .chain(free)
             .find_map(|allocation| self.fits(request, allocation).ok());
         found.ok_or_else(|| match &request.site {
-            Some(site) => format!("the site {site:?} has no free address in --lan-addresses"),
-            None => "all addresses in --lan-addresses are taken".to_owned(),
+            Some(site) => format!("the site {site:?} has no free address in --lan-addresses").into(),
+            None => "all addresses in --lan-addresses are taken".into(),
         })
     }
 
@@ -170,13 +176,13 @@ impl<'a> Allocator<'a> {
         self.pool.contains(address) && !self.is_node(address)
     }
 
-    fn fits(&self, request: &AddressRequest, allocation: Allocation) -> Result<Allocation, String> {
+    fn fits(&self, request: &AddressRequest, allocation: Allocation) -> Result<Allocation, Failure> {
         match (request.site.as_deref(), allocation) {
             (Some(site), Allocation::Lan(address)) if !Pool::at(self.members, Some(site)).contains(address) => {
-                return Err(format!("the address {address} does not belong to the site {site:?}"));
+                return Err(format!("the address {address} does not belong to the site {site:?}").into());
             }
             (Some(site), Allocation::Nodes) if !self.members.iter().any(|member| member.is_at(site)) => {
-                return Err(format!("no node is at the site {site:?}"));
+                return Err(format!("no node is at the site {site:?}").into());
             }
             _ => {}
         }
@@ -187,17 +193,18 @@ impl<'a> Allocator<'a> {
                 Allocation::Lan(address) => address.to_string(),
             };
             if let Some(port) = request.ports.iter().find(|port| other.ports.contains(port)) {
-                return Err(format!("{port} of {at} is taken by {}", other.owner));
+                return Err(Cause::AddressTaken.saying(format!("{port} of {at} is taken by {}", other.owner)));
             }
             if allocation != Allocation::Nodes && request.site != other.site {
-                return Err(format!("{at} is taken by {}, which does not choose the same site", other.owner));
+                return Err(Cause::AddressTaken
+                    .saying(format!("{at} is taken by {}, which does not choose the same site", other.owner)));
             }
             if allocation != Allocation::Nodes && request.needs_pods != other.needs_pods {
-                return Err(format!(
+                return Err(Cause::AddressTaken.saying(format!(
                     "{at} is taken by {}: with externalTrafficPolicy Local, only Services that select the same \
                      pods can share an address",
                     other.owner
-                ));
+                )));
             }
         }
         match request.ports.iter().map(|port| allocation.listen(*port)).find(|port| request.refused.contains(port)) {
@@ -205,7 +212,8 @@ impl<'a> Allocator<'a> {
             Some(port) if request.current != Some(allocation) => Err(format!(
                 "{port} was another namespace's, and a waiting Service does not inherit it: {}",
                 remedy("Service", port)
-            )),
+            )
+            .into()),
             _ => Ok(allocation),
         }
     }

@@ -17,6 +17,7 @@ use skein_handle::Handle;
 use skein_host::clock;
 use skein_net::proxy::ApplyErrors;
 use skein_node::leads;
+use skein_object::cause::legacy::traffic::is_slow_expression;
 use skein_object::{Key, Note, kinds};
 use skein_routing::status;
 use skein_routing::{self as routing, host_listeners};
@@ -172,7 +173,7 @@ fn error_events(node: &Entry, errors: &ApplyErrors) -> Vec<Note> {
 /// with, or whose path expression has reached its limit.
 fn refusals(view: &Snapshot, errors: &ApplyErrors) -> Vec<Note> {
     let refused = errors.refused.iter().map(|(source, why)| {
-        let is_slow = why.starts_with(skein_gateway::TOO_MANY_STEPS);
+        let is_slow = errors.too_slow.as_ref().map_or_else(|| is_slow_expression(why), |all| all.contains(source));
         (source, if is_slow { "ExpressionTooSlow" } else { "BackendNotPermitted" }, why)
     });
     let all = refused.chain(errors.handshakes.iter().map(|(source, why)| (source, "BackendTLSFailed", why)));

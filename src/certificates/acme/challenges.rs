@@ -6,6 +6,7 @@ use std::time::Duration;
 use instant_acme::ChallengeType;
 
 use skein_gateway::certificates::{DnsProvider, NameFailure, Order};
+use skein_object::cause::OrderStep;
 
 use crate::Error;
 use crate::dns::{self, RecordState};
@@ -114,15 +115,17 @@ impl<'a> Prover<'a> {
     /// Returns the failure of a name, unless it has another type of challenge left for the next round.
     fn give_up(&mut self, challenge: &Challenge, failure: NameFailure) -> Option<(String, NameFailure)> {
         let name = challenge.name.clone();
-        let why = match (&challenge.kind, self.without_http.get(&name)) {
-            (ChallengeType::Dns01, _) => format!("DNS-01: {}", failure.why),
-            (_, Some(first)) => format!("HTTP-01: {first:.240}; TLS-ALPN-01: {}", failure.why),
+        let (step, why) = match (&challenge.kind, self.without_http.get(&name)) {
+            (ChallengeType::Dns01, _) => (OrderStep::DnsChallenge, format!("DNS-01: {}", failure.why)),
+            (_, Some(first)) => {
+                (OrderStep::GatewayChallenge, format!("HTTP-01: {first:.240}; TLS-ALPN-01: {}", failure.why))
+            }
             (_, None) => {
                 self.without_http.insert(name, failure.why);
                 return None;
             }
         };
-        Some((name, NameFailure { why, ..failure }))
+        Some((name, NameFailure { why, step, ..failure }))
     }
 
     async fn by_gateway<'c>(
@@ -171,9 +174,9 @@ fn answers(challenges: &[&Challenge]) -> Vec<(String, String)> {
 }
 
 fn provider_failure(why: String) -> NameFailure {
-    NameFailure { why, is_refused: false, not_before: None }
+    NameFailure { why, step: OrderStep::Other, is_refused: false, not_before: None }
 }
 
 fn refusal(why: String) -> NameFailure {
-    NameFailure { why, is_refused: true, not_before: None }
+    NameFailure { why, step: OrderStep::Other, is_refused: true, not_before: None }
 }

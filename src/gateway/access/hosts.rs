@@ -8,7 +8,7 @@ use skein_topology::listen::Listen;
 use super::settings::{Auth, Handshake, VerifyClient};
 use crate::backtracking::Backtracking;
 use crate::matching::{Matcher, Paths, RequestInfo, RouteMatch};
-use crate::rule::{Filter, Login, Rule, Upstream};
+use crate::rule::{Filter, Login, Rule, Upstream, namespace_of};
 use crate::variables::{Piece, Template};
 use crate::web::{GatewayPort, Site};
 
@@ -68,10 +68,6 @@ fn matches(site: &Site) -> impl Iterator<Item = &RouteMatch> {
     site.hosts.0.values().flat_map(Paths::all_matches)
 }
 
-fn namespace(source: &str) -> &str {
-    source.split([' ', '/']).nth(1).unwrap_or_default()
-}
-
 fn filters(rule: &Rule) -> impl Iterator<Item = &Filter> {
     rule.filters.iter().chain(rule.backends.iter().flat_map(|backend| &backend.filters))
 }
@@ -116,13 +112,13 @@ fn complete_logins(
     let paths: Vec<_> = logins(&mut rules[route_match.rule]).filter(is_open).filter_map(own_path).collect();
     let source = rules[route_match.rule].source.clone();
     for path in paths {
-        let key = [namespace(&source).to_owned(), path];
+        let key = [namespace_of(&source).to_owned(), path];
         servers.entry(key).or_insert_with_key(|[owner, path]| find_server(port, host, owner, path, rules));
     }
     let mut is_complete = true;
     for Login { external, server, .. } in logins(&mut rules[route_match.rule]) {
         let Some(auth) = external else { continue };
-        let key = [namespace(&source), fixed_path(auth)].map(str::to_owned);
+        let key = [namespace_of(&source), fixed_path(auth)].map(str::to_owned);
         if let (None, Some(Some((upstream, path)))) = (&server, servers.get(&key)) {
             *server = Some(upstream.clone());
             auth.path = with_path(&auth.path, key[1].len(), path);
@@ -158,7 +154,7 @@ fn with_path(template: &Template, length: usize, path: &str) -> Template {
 
 /// Finds the backend for `path` on the rule's own host pattern, so that a client's `Host` has no say.
 fn find_server(port: &GatewayPort, host: &str, owner: &str, path: &str, rules: &[Rule]) -> Server {
-    let is_own = |route_match: &RouteMatch| namespace(&rules[route_match.rule].source) == owner;
+    let is_own = |route_match: &RouteMatch| namespace_of(&rules[route_match.rule].source) == owner;
     let usual = port.choose(None, host, path, &Subrequest { skips_backtracking: false }).ok()?;
     let found = if is_own(usual) && usual.backtracking().is_none() {
         usual.clone()
@@ -192,7 +188,7 @@ fn contested_match(
     let (mut all, request) = (BTreeMap::<_, Paths>::new(), Subrequest { skips_backtracking: true });
     for (index, site) in port.sites(host).enumerate() {
         for route_match in matches(site) {
-            let namespace = namespace(&rules[route_match.rule].source);
+            let namespace = namespace_of(&rules[route_match.rule].source);
             // Another namespace's wildcard or default backend is not meant to decide who gets in here.
             if index == 0 || namespace == owner {
                 all.entry(namespace).or_default().add(route_match.clone());
@@ -234,7 +230,7 @@ fn settle_handshake(site: &mut Site, rules: &[Rule], warnings: &mut BTreeSet<War
     let own: BTreeSet<_> = matches(site).map(|route_match| route_match.rule).collect();
     let own = || own.iter().map(|rule| &rules[*rule]);
     let oldest = own().next().map_or("", |rule| &rule.source);
-    let is_foreign = |handshake: &mut Box<Handshake>| namespace(&handshake.cipher_source) != namespace(oldest);
+    let is_foreign = |handshake: &mut Box<Handshake>| namespace_of(&handshake.cipher_source) != namespace_of(oldest);
     if let Some(handshake) = site.handshake.take_if(is_foreign) {
         let why = format!("its cipher settings are ignored, since {oldest} had the host first");
         warnings.insert((handshake.cipher_source, "InvalidAnnotation", why));
@@ -243,13 +239,13 @@ fn settle_handshake(site: &mut Site, rules: &[Rule], warnings: &mut BTreeSet<War
     for (rule, filter) in own().flat_map(|rule| filters(rule).map(move |filter| (rule, filter))) {
         if let Filter::ClientCert(wanted) = filter {
             authorities.extend((wanted.verify != VerifyClient::Off).then(|| wanted.authorities.clone()));
-            strict.extend((wanted.verify == VerifyClient::On).then(|| (namespace(&rule.source), &rule.source)));
+            strict.extend((wanted.verify == VerifyClient::On).then(|| (namespace_of(&rule.source), &rule.source)));
         }
     }
     if let Some(guarded) = strict.values().next() {
         let why =
             format!("the client certificates that {guarded} requires on the same host do not protect this Ingress");
-        let others = own().filter(|rule| !strict.contains_key(namespace(&rule.source)));
+        let others = own().filter(|rule| !strict.contains_key(namespace_of(&rule.source)));
         warnings.extend(others.map(|rule| (rule.source.clone(), "ClientCertificateNotRequired", why.clone())));
     }
     if !authorities.is_empty() {

@@ -79,16 +79,15 @@ fn finish(mut parser: Parser) -> Effects {
             || parser.applied.iter().any(|applied| applied == key)
     };
     let ignored = guards::of(&parser.ingress.value).filter(|(key, value)| !is_applied(key, value));
-    let invalid = parser.invalid.iter().filter(|name| guards::closes_if_invalid(name));
+    let invalid = parser.invalid.iter().map(|(name, _)| name).filter(|name| guards::closes_if_invalid(name));
     let failed: Vec<_> =
         invalid.map(|name| format!("{NGINX}{name}")).chain(ignored.map(|(key, _)| key.to_owned())).collect();
     if let Some(key) = failed.iter().find(|key| guards::covers_host(key)) {
         parser.effects.host_guard = Some(key.clone());
     }
     if let Some(key) = failed.first() {
-        let mut own = parser.effects.warnings.iter().filter(|(_, message)| message.starts_with(&format!("{key}: ")));
-        let cause = own.find_map(|(_, message)| Some(message.rsplit_once("\" is invalid")?.1));
-        parser.fail_closed(guards::not_applied(key) + cause.unwrap_or_default());
+        let own = parser.invalid.iter().find(|(name, _)| key.strip_prefix(NGINX) == Some(name));
+        parser.fail_closed(guards::not_applied(key) + own.map_or("", |(_, why)| why));
     }
     parser.effects
 }

@@ -80,8 +80,8 @@ pub struct Parser<'a> {
     pub effects: Effects,
     /// Annotations not yet taken.
     pub remaining: BTreeMap<&'a str, &'a str>,
-    /// Annotations that were taken but are invalid.
-    pub invalid: Vec<&'a str>,
+    /// Annotations that were taken but are invalid, each with a colon and the reason if there is one.
+    pub invalid: Vec<(&'a str, String)>,
     /// Full keys of other controllers' guards that are applied.
     pub applied: Vec<String>,
 }
@@ -125,7 +125,7 @@ impl<'a> Parser<'a> {
     pub fn reject(&mut self, name: &'a str, why: &str) {
         let (value, colon) = (self.peek(name).unwrap_or_default(), if why.is_empty() { "" } else { ": " });
         self.warn("InvalidAnnotation", format!("{NGINX}{name}: {value:?} is invalid{colon}{why}"));
-        self.invalid.push(name);
+        self.invalid.push((name, format!("{colon}{why}")));
     }
 
     pub fn parsed<T: std::str::FromStr>(&mut self, name: &'a str) -> Option<T> {
@@ -173,7 +173,7 @@ impl<'a> Parser<'a> {
     }
 
     pub fn warn(&mut self, reason: &'static str, message: String) {
-        self.effects.warnings.push((reason, message));
+        self.effects.warnings.push((reason, message.into()));
     }
 
     /// Makes all requests fail with 503, and records `why` as a warning.

@@ -11,7 +11,7 @@ use skein_topology::listen::Listen;
 
 use crate::builder::Builder;
 use crate::matching::{Hosts, Matcher, Paths, RouteMatch};
-use crate::rule::{BackendAddress, Filter, Rule, WeightedBackend};
+use crate::rule::{BackendAddress, Filter, Rule, WeightedBackend, namespace_of};
 use crate::web::Mode;
 
 use super::parser::Parser;
@@ -88,11 +88,10 @@ fn convert(
 
 /// Returns the guards for a stream that replaces these routes, and reports those that it cannot serve.
 fn inherited_guards(builder: &mut Builder, ingress: &Object, host: &str, replaced: &Hosts<Paths>) -> Vec<Filter> {
-    let own = format!(" {}/", ingress.namespace());
     let rules = replaced.0.values().flat_map(Paths::all_matches).map(|found| &builder.web.rules[found.rule]);
     let (mut guards, mut obstacle, mut foreign) = (Vec::new(), None, None);
     for rule in rules {
-        if !rule.source.contains(&own) {
+        if namespace_of(&rule.source) != ingress.namespace() {
             foreign = Some(rule.source.clone());
             continue;
         }

@@ -74,7 +74,7 @@ fn first_port(builder: &mut Builder, namespace: &str, name: &str) -> Result<Upst
     let service = builder.reader.get(&kinds::SERVICE, namespace, name);
     let service = service.ok_or_else(|| format!("there is no such Service in namespace {namespace}"))?.value();
     let port = &service["spec"]["ports"][0]["port"];
-    let (mut to, _) = builder.backends.service(namespace, name, port, Protocol::Tcp).map_err(|(_, why)| why)?;
+    let (mut to, _) = builder.backends.service(namespace, name, port, Protocol::Tcp).map_err(|(_, why)| why.message)?;
     if let BackendAddress::Named(host, port) = &to.destination {
         to.destination = builder.resolve(namespace, host, *port, Purpose::Backend)?;
     }
@@ -98,7 +98,7 @@ fn custom_headers(parser: &mut Parser, builder: &Builder) -> Vec<(String, String
         }
         headers(&builder.reader.get(&kinds::CONFIG_MAP, namespace, name).ok_or("the ConfigMap does not exist")?.value())
     });
-    if parser.invalid.contains(&"custom-headers") {
+    if parser.invalid.iter().any(|(name, _)| *name == "custom-headers") {
         parser.fail_closed(guards::not_applied(&format!("{NGINX}custom-headers")));
     }
     parser.effects.size +=

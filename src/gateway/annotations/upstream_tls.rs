@@ -61,7 +61,7 @@ fn proxy_ssl(parser: &mut Parser, builder: &mut Builder) -> ProxySsl {
     let verifies = switch(parser, "proxy-ssl-verify") == Some(true);
     let secret = parser.try_read("proxy-ssl-secret", |name| secret(builder, namespace, name));
     let (roots, certificate) = secret.unwrap_or_default();
-    if let Some(name) = parser.invalid.get(invalid) {
+    if let Some((name, _)) = parser.invalid.get(invalid) {
         parser.fail_closed(format!("all requests are answered with 503, since {NGINX}{name} cannot be applied"));
     } else if verifies && roots.is_none() {
         let why = format!("{NGINX}proxy-ssl-verify needs a proxy-ssl-secret with ca.crt");

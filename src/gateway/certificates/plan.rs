@@ -136,7 +136,8 @@ impl Planner<'_> {
 
     /// Warns about a failed order, and tells the object that asks for a host why that host is left out.
     fn report(&mut self, request: &CertRequest, order: &Order, skipped: &Skipped) {
-        self.notes.extend(self.state.refusal(order).map(|refusal| warning(&request.by, FAILED, refusal.to_string())));
+        let failure = self.state.refusal(order).map(|refusal| refusal.cause().saying(refusal.to_string()));
+        self.notes.extend(failure.map(|why| warning(&request.by, FAILED, why)));
         let name = &order.secret.name;
         let mut notes = request.hosts.iter().filter_map(|(host, by)| {
             if let Some(why) = skipped.get(host) {
@@ -147,7 +148,7 @@ impl Planner<'_> {
             let kept = previous.filter(|previous| covers(&previous.hosts, host));
             let kept =
                 kept.map(|it| format!("; its previous certificate is valid until {}", it.expiry.whole_seconds()));
-            Some(warning(by, FAILED, format!("{refusal}{}", kept.unwrap_or_default())))
+            Some(warning(by, FAILED, format!("{refusal}{}", kept.unwrap_or_default())).because(refusal.cause()))
         });
         self.notes.extend(notes.by_ref().take(MAX_NAME_EVENTS));
         if let more @ 1.. = notes.count() {

@@ -8,6 +8,7 @@ use serde::{Deserialize, Serialize};
 use serde_json::{Value, json};
 
 use skein_base::time::Wall;
+use skein_object::cause::{Cause, OrderStep, legacy};
 use skein_object::kinds;
 use skein_object::typed::Data;
 use skein_state::reader::Reader;
@@ -46,9 +47,17 @@ pub struct Refusal {
     /// The issuer and hosts of an order, or the issuer and provider of a name. A change ends the back-off.
     terms: String,
     why: String,
+    /// Missing if a release up to 0.2.0 was the last to write the state.
+    step: Option<OrderStep>,
     times: u32,
     /// Earliest time of the next attempt, in microseconds since the Unix epoch.
     pub(super) until: i64,
+}
+
+impl Refusal {
+    pub(super) fn cause(&self) -> Cause {
+        Cause::OrderFailed(self.step.unwrap_or_else(|| legacy::traffic::order_step(&self.why)))
+    }
 }
 
 impl fmt::Display for Refusal {
@@ -73,6 +82,8 @@ pub struct Failure {
 pub struct NameFailure {
     /// A one-sentence error message.
     pub why: String,
+    /// The step that failed.
+    pub step: OrderStep,
     /// Whether the ACME server refused the name, rather than its DNS provider failing or lagging.
     pub is_refused: bool,
     /// The server's `Retry-After` time.
@@ -127,7 +138,8 @@ impl OrderState {
         if let Some(Failure { why, reached, not_before }) = failure {
             let wait = if *reached { backoff(INITIAL_BACKOFF, before) } else { SHORT_BACKOFF };
             let (until, times) = ((now + wait).max(not_before.unwrap_or(now)).0, before + u32::from(*reached));
-            self.refusals.insert(order.name(), Refusal { terms: order.terms(), why: printable(why), times, until });
+            let (why, step) = (printable(why), Some(OrderStep::Other));
+            self.refusals.insert(order.name(), Refusal { terms: order.terms(), why, step, times, until });
         }
     }
 
@@ -136,11 +148,12 @@ impl OrderState {
         for host in order.hosts.iter().filter(|host| covers(issued, host)) {
             self.refusals.remove(&name_key(order, host));
         }
-        for (host, NameFailure { why, is_refused, not_before }) in failed {
+        for (host, NameFailure { why, step, is_refused, not_before }) in failed {
             let before = self.unproved(order, host).map_or(0, |refusal| refusal.times);
             let wait = backoff(if *is_refused { INITIAL_BACKOFF } else { SHORT_BACKOFF }, before);
             let until = (now + wait).max(not_before.unwrap_or(now)).0;
-            let refusal = Refusal { terms: name_terms(order, host), why: printable(why), times: before + 1, until };
+            let (why, step) = (printable(why), Some(*step));
+            let refusal = Refusal { terms: name_terms(order, host), why, step, times: before + 1, until };
             self.refusals.insert(name_key(order, host), refusal);
         }
     }
@@ -201,4 +214,23 @@ fn backoff(initial: Duration, failures: u32) -> Duration {
 /// Shortens a server's message, and replaces the control characters in it.
 fn printable(why: &str) -> String {
     why.chars().take(MAX_REASON_CHARS).map(|c| if c.is_control() { ' ' } else { c }).collect()
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn the_words_of_a_stored_failure_count_only_if_it_has_no_step() {
+        for (mut stored, step) in [
+            (json!({"why": "HTTP-01: timeout; TLS-ALPN-01: timeout"}), OrderStep::GatewayChallenge),
+            (json!({"why": "DNS-01: bad token"}), OrderStep::DnsChallenge),
+            (json!({"why": "too many names"}), OrderStep::Other),
+            (json!({"why": "HTTP-01: timeout", "step": "DnsChallenge"}), OrderStep::DnsChallenge),
+            (json!({"why": "DNS-01: bad token", "step": "OfALaterBuild"}), OrderStep::Other),
+        ] {
+            (stored["terms"], stored["times"], stored["until"]) = (json!(""), json!(1), json!(0));
+            assert_eq!(Refusal::deserialize(&stored).unwrap().cause(), Cause::OrderFailed(step), "{stored}");
+        }
+    }
 }

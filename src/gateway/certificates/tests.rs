@@ -8,6 +8,7 @@ use base64::engine::general_purpose::STANDARD;
 use serde_json::{Value, json};
 
 use skein_base::time::Wall;
+use skein_object::cause::OrderStep;
 use skein_routing::fixtures::{named, namespace, node, settle, upsert, view, yaml_object};
 use skein_state::reader::Reader;
 use skein_state::store::Snapshot;
@@ -83,7 +84,8 @@ fn issue(view: &mut Snapshot, now: Wall) {
 }
 
 fn refuse(view: &mut Snapshot, host: &str, now: Wall) {
-    let failure = NameFailure { why: "NXDOMAIN\u{1b}[2J".into(), is_refused: true, not_before: None };
+    let failure =
+        NameFailure { why: "NXDOMAIN\u{1b}[2J".into(), step: OrderStep::Other, is_refused: true, not_before: None };
     let mut state = Reader::track(view, OrderState::read).0;
     state.close_names(&first(view), &[], &[(host.to_owned(), failure)].into(), now);
     let mut map =

@@ -2,6 +2,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
+use skein_object::cause::Failure;
 use skein_state::reader::Object;
 use skein_topology::listen::Listen;
 
@@ -110,7 +111,7 @@ impl<'a, 'b> IngressCompiler<'a, 'b> {
         host: &str,
         route_match: &RouteMatch,
         claimant: Option<&Object>,
-    ) -> Result<(), String> {
+    ) -> Result<(), Failure> {
         let (mut conflict, redirects) =
             (None, self.builder.web.rules[route_match.rule].filters.contains(&Filter::Secure));
         let router = self.routers.get(&self.builder.web.rules[route_match.rule].source).copied().unwrap_or_default();
@@ -124,7 +125,7 @@ impl<'a, 'b> IngressCompiler<'a, 'b> {
                 }
             }
             if let Some(rival) = self.builder.add_match(*listen, host, host, route_match.clone()) {
-                conflict = Some(self.builder.conflict_message(rival, host));
+                conflict = Some(self.builder.conflict(rival, host));
                 if let Some(ingress) = claimant {
                     self.builder.enforce_guards(ingress, route_match.rule, rival);
                 }

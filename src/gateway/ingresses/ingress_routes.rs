@@ -5,6 +5,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
+use skein_object::cause::Failure;
 use skein_state::reader::Object;
 
 use crate::builder::Builder;
@@ -38,7 +39,7 @@ pub fn read(builder: &mut Builder) -> (Vec<Served>, Vec<Served>) {
     for mut object in kinds.flat_map(|kind| reader.by_age(kind)) {
         match ServedBy::of(reader, object.entry.key.kind, &object.value) {
             ServedBy::Gateway | ServedBy::Nobody(_) if titles.contains(&object.title()) => {
-                builder.warn(&object, "InvalidRule", "its namesake in traefik.io replaces it".into());
+                builder.warn(&object, "InvalidRule", "its namesake in traefik.io replaces it");
             }
             ServedBy::Gateway => {
                 titles.insert(object.title());
@@ -156,7 +157,7 @@ impl<'r> RouteCompiler<'r, '_, '_> {
     }
 
     fn close_all(&mut self, spec: &IngressRoute) {
-        self.warn("Unguarded", "its hosts answer 503, since it has too many rules; split it".into());
+        self.warn("Unguarded", "its hosts answer 503, since it has too many rules; split it");
         let alternatives = spec.routes.iter().flat_map(|route| &route.alternatives);
         for host in alternatives.flat_map(|it| self.hosts_of(it, true)).collect::<BTreeSet<_>>() {
             self.add_match(host, &Alternative::default(), i64::MAX, None);
@@ -233,7 +234,7 @@ impl<'r> RouteCompiler<'r, '_, '_> {
         Ok((Rule { filters: steps.filters, ..rule }, size))
     }
 
-    fn warn(&mut self, reason: &'static str, message: String) {
-        self.compiler.builder.warn(self.object, reason, message);
+    fn warn(&mut self, reason: &'static str, why: impl Into<Failure>) {
+        self.compiler.builder.warn(self.object, reason, why);
     }
 }

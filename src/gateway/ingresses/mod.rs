@@ -60,11 +60,7 @@ pub(super) fn add(builder: &mut Builder) {
 fn is_small_enough(compiler: &mut IngressCompiler, ingress: &Object, annotations: &Annotations) -> bool {
     let fits = paths::fits(ingress, annotations);
     if !fits {
-        compiler.builder.warn(
-            ingress,
-            "InvalidRule",
-            "the Ingress has too many paths and is not served; split it".into(),
-        );
+        compiler.builder.warn(ingress, "InvalidRule", "the Ingress has too many paths and is not served; split it");
         if annotations.is_guarded() {
             compiler.close_all(ingress, "it has too many paths", |_| true);
         }

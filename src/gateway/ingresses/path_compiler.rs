@@ -2,6 +2,7 @@
 
 use serde_json::Value;
 
+use skein_object::cause::Failure;
 use skein_state::reader::Object;
 
 use crate::annotations::parser::{Location, Phase};
@@ -38,7 +39,7 @@ impl Job<'_> {
 
 impl IngressCompiler<'_, '_> {
     /// Adds one path. If `claims` is set, its guards are also enforced on an older rule with the same match.
-    pub(super) fn add_path(&mut self, job: &Job, claims: bool) -> Result<(), String> {
+    pub(super) fn add_path(&mut self, job: &Job, claims: bool) -> Result<(), Failure> {
         let Job { ingress, annotations, entry, .. } = *job;
         let rule = self.rule(job);
         if let Some(canary) = &annotations.canary {
@@ -137,13 +138,13 @@ impl IngressCompiler<'_, '_> {
     }
 
     /// Adds a canary, which inherits the guards, rewrites and backend protocol of its main Ingress.
-    fn add_canary(&mut self, job: &Job, mut own: Rule, canary: &Canary) -> Result<(), String> {
+    fn add_canary(&mut self, job: &Job, mut own: Rule, canary: &Canary) -> Result<(), Failure> {
         let [_, host, path] = &job.name();
         let is_exact = job.entry.is_of_type("Exact");
         let found = [is_exact, !is_exact].into_iter().find_map(|is_exact| self.mains.remove(&(job.name(), is_exact)));
         let Some(MainPath { matches: mains, protocol }) = found else {
             let why = format!("no Ingress in this namespace serves {host}{path} without already having a canary");
-            return Err(self.drop_path(job, why));
+            return Err(self.drop_path(job, why).into());
         };
         let main = &mut self.builder.web.rules[mains[0].rule];
         protocol.iter().for_each(|edit| edit(job.ingress, &job.location(), &mut own));

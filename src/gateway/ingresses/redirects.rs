@@ -4,6 +4,7 @@
 
 use std::collections::BTreeSet;
 
+use skein_object::cause::Failure;
 use skein_state::reader::Object;
 
 use crate::annotations::Annotations;
@@ -43,7 +44,10 @@ impl IngressCompiler<'_, '_> {
                 let route_match = self.redirect(ingress, Matcher::Exact("/".into()), to.clone());
                 match self.add_on_all_ports(host, &route_match, None) {
                     Ok(()) => self.exact_roots.extend([(place(ingress, host), route_match.rule)]),
-                    Err(why) => self.builder.warn(ingress, "InvalidRule", format!("app-root is not applied: {why}")),
+                    Err(why) => {
+                        let message = format!("app-root is not applied: {why}");
+                        self.builder.warn(ingress, "InvalidRule", Failure { message, ..why });
+                    }
                 }
             }
         }

@@ -51,22 +51,23 @@ pub(crate) fn backend_of_route(
     if !to.is_service {
         return Err((
             "BackendNotFound",
-            format!("{} is not a Service, and no other kind is supported", printable(name)),
+            format!("{} is not a Service, and no other kind is supported", printable(name)).into(),
         ));
     }
     if port.is_null() {
-        return Err(("InvalidRule", format!("the backend {} names no port", printable(name))));
+        return Err(("InvalidRule", format!("the backend {} names no port", printable(name)).into()));
     }
     let from = (route.entry.key.kind.group, KIND, route.namespace());
     if namespace != route.namespace() && !builder.backends.is_granted(from, ("Service", namespace, name)) {
         return Err((
             "BackendNotPermitted",
-            format!("no ReferenceGrant permits a reference to Service {namespace}/{name}"),
+            format!("no ReferenceGrant permits a reference to Service {namespace}/{name}").into(),
         ));
     }
     let mut upstream = builder.ingress_backend(route.namespace(), (namespace, name), port)?;
     if let Some(entry) = builder.reader.get(&SERVICE, namespace, name) {
-        let (service, invalid) = (entry.value(), |why: String| ("InvalidRule", format!("backend {name}: {why}")));
+        let (service, invalid) =
+            (entry.value(), |why: String| ("InvalidRule", format!("backend {name}: {why}").into()));
         let scheme = to.scheme.as_deref().or(is_https_port(&service, port).then_some("https"));
         set_scheme(&mut upstream, scheme, entry, &service).map_err(|why| invalid(format!("scheme {why}")))?;
         if let Some(cookie) = &to.cookie {

@@ -57,6 +57,9 @@ pub struct ApplyErrors {
     /// Backends that the gateway refused to dial: one message per [`Rule::source`](skein_gateway::Rule).
     #[serde(default)]
     pub refused: BTreeMap<String, String>,
+    /// The keys of `refused` whose message is about a slow path expression instead. Releases up to 0.2.0 omit it.
+    #[serde(default)]
+    pub too_slow: Option<BTreeSet<String>>,
     /// Failed TLS handshakes with backends, keyed like `refused`.
     #[serde(default)]
     pub handshakes: BTreeMap<String, String>,
@@ -252,8 +255,11 @@ impl Proxy {
         let host_listeners =
             self.host_ports.as_ref().map(|it| it.listeners().iter().copied().chain(reserved).collect());
         let recent = &self.shared.gateway.refusals;
-        let (refused, handshakes) = (recent.refused.current(), recent.handshakes.current());
-        ApplyErrors { closed, firewall, refused, handshakes, host_listeners }
+        let [mut refused, slow, handshakes] =
+            [&recent.refused, &recent.slow, &recent.handshakes].map(|it| it.current());
+        let too_slow = Some(slow.keys().cloned().collect());
+        refused.extend(slow);
+        ApplyErrors { closed, firewall, refused, too_slow, handshakes, host_listeners }
     }
 
     async fn housekeeping(&mut self) {

@@ -11,13 +11,15 @@ mod services;
 mod taken_ports;
 mod web;
 
+use std::collections::BTreeMap;
 use std::net::Ipv4Addr;
 
 use serde_json::{Value, json};
 
 use skein_base::time::Wall;
 use skein_gateway::{Condition, certificates};
-use skein_object::Note;
+use skein_object::cause::{Cause, Failure};
+use skein_object::{Key, Note};
 use skein_state::reader::{Object, Reader, items};
 use skein_state::store::{Change, Entry, Precondition};
 use skein_topology::events::warning;
@@ -44,6 +46,8 @@ pub struct StatusPlan {
     pub changes: Vec<Change>,
     /// All Events that currently apply.
     pub notes: Vec<Note>,
+    /// The causes of conditions, by object and message. A stored condition has no field for one.
+    pub causes: BTreeMap<(Key, String), Cause>,
     /// Time at which to recompute even if nothing has changed.
     pub requeue_at: Option<Wall>,
     pub(super) now: Wall,
@@ -59,7 +63,9 @@ pub fn plan(reader: &Reader, now: Wall) -> StatusPlan {
 /// Like [`plan`], but no Event or status gives away an object of another namespace.
 pub fn redacted_plan(reader: &Reader, now: Wall) -> StatusPlan {
     let mut plan = compute(reader, now, true);
-    for Note { regarding, message, .. } in &mut plan.notes {
+    for Note { regarding, message, cause, .. } in &mut plan.notes {
+        // A cause may name an object too. `why` needs none in Events, since it computes its own plan.
+        *cause = None;
         if let Some(about) = reader.get(regarding.kind, &regarding.namespace, &regarding.name) {
             *message = redaction::redact(about, message);
         }
@@ -68,7 +74,8 @@ pub fn redacted_plan(reader: &Reader, now: Wall) -> StatusPlan {
 }
 
 fn compute(reader: &Reader, now: Wall, is_redacted: bool) -> StatusPlan {
-    let mut plan = StatusPlan { changes: Vec::new(), notes: Vec::new(), requeue_at: None, now, is_redacted };
+    let (changes, notes, causes) = Default::default();
+    let mut plan = StatusPlan { changes, notes, causes, requeue_at: None, now, is_redacted };
     let (members, (_, mut report)) = (members::all(reader), skein_gateway::compile(reader));
     plan.notes = certificates::plan(reader, std::mem::take(&mut report.cert_requests)).1;
     plan.notes.extend(settings::warnings(reader, &members));
@@ -97,8 +104,8 @@ fn compute(reader: &Reader, now: Wall, is_redacted: bool) -> StatusPlan {
 }
 
 impl StatusPlan {
-    pub(super) fn warn(&mut self, about: &Entry, reason: &'static str, message: String) {
-        self.notes.push(warning(about, reason, message));
+    pub(super) fn warn(&mut self, about: &Entry, reason: &'static str, why: impl Into<Failure>) {
+        self.notes.push(warning(about, reason, why));
     }
 
     /// Sets `fields` in the object's status, if they differ.
@@ -114,8 +121,10 @@ impl StatusPlan {
 
     /// Builds a condition list in the store's sort order. Keeps other controllers' conditions, whose types have a
     /// domain prefix.
-    fn conditions(&self, object: &Object, before: &Value, conditions: &[Condition]) -> Value {
+    fn conditions(&mut self, object: &Object, before: &Value, conditions: &[Condition]) -> Value {
         let written = conditions.iter().map(|Condition { name, is_true, reason, message }| {
+            let Failure { message, cause } = message;
+            self.causes.extend(cause.clone().map(|cause| ((object.entry.key.clone(), message.clone()), *cause)));
             let status = if *is_true { "True" } else { "False" };
             let message = if self.is_redacted { redaction::redact(&object.entry, message) } else { message.clone() };
             let same = items(before).find(|old| old["type"] == *name && old["status"] == status);

@@ -2,6 +2,7 @@
 
 use std::collections::BTreeMap;
 
+use skein_object::cause::Failure;
 use skein_topology::listen::Listen;
 use skein_topology::pool::Pool;
 
@@ -25,7 +26,7 @@ pub struct ForeignPorts {
 
 impl<'a> PortOwners<'a> {
     /// Reads the `results` of an allocation from `pool`.
-    pub fn of(requests: &'a [AddressRequest], results: &[Result<Allocation, String>], pool: Pool) -> Self {
+    pub fn of(requests: &'a [AddressRequest], results: &[Result<Allocation, Failure>], pool: Pool) -> Self {
         let (mut owners, mut services) = (BTreeMap::new(), BTreeMap::new());
         for (request, result) in requests.iter().zip(results) {
             let (all, namespace) = (if request.is_web { &mut owners } else { &mut services }, &*request.namespace);

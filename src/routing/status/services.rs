@@ -6,6 +6,7 @@ use serde_json::{Value, json};
 
 use skein_base::transport::Protocol;
 use skein_gateway::Condition;
+use skein_object::cause::Failure;
 use skein_object::{Selector, kinds};
 use skein_state::reader::{Object, Reader, items, number, text};
 use skein_state::store::class::LOAD_BALANCER_CONDITION;
@@ -102,7 +103,7 @@ pub fn write_status(
     service: &Object,
     members: &[Member],
     owners: &PortOwners,
-    (request, allocation): (&AddressRequest, Result<Allocation, String>),
+    (request, allocation): (&AddressRequest, Result<Allocation, Failure>),
 ) {
     let foreign = if allocation.is_err() { owners.foreign(request) } else { ForeignPorts::default() };
     let (reason, (addresses, problem)) = match allocation {
@@ -119,7 +120,7 @@ pub fn write_status(
                 let is_granted = granted_ports(reader, service.namespace());
                 with_remedy(why, "Service", request.ports.iter().filter(|port| !is_granted(**port)), members)
             };
-            (ON_NODES, (addresses, problem.map(explain)))
+            (ON_NODES, (addresses, problem.map(explain).map(Failure::from)))
         }
     };
     if let Some(why) = &problem {
@@ -129,10 +130,10 @@ pub fn write_status(
         name: LOAD_BALANCER_CONDITION,
         is_true: !addresses.is_empty(),
         reason,
-        message: problem.unwrap_or_default(),
+        message: problem.unwrap_or_else(|| "".into()),
     };
     let listing = |(name, ports): (&'static str, Vec<Listen>)| {
-        let message = Vec::from_iter(ports.iter().map(Listen::to_string)).join(",");
+        let message = Vec::from_iter(ports.iter().map(Listen::to_string)).join(",").into();
         (!ports.is_empty()).then_some(Condition { name, is_true: true, reason: "AnotherNamespace", message })
     };
     let listings = [(PORTS_REFUSED, foreign.refused), (PORTS_LOST, foreign.lost)].into_iter().filter_map(listing);

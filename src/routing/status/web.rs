@@ -4,6 +4,7 @@ use serde_json::{Value, json};
 
 use skein_base::transport::Protocol;
 use skein_gateway::{CLASS, CONTROLLER, Condition, DEFAULT_CLASS, Gateway, Report, default_class};
+use skein_object::cause::{Cause, Failure};
 use skein_object::{Key, gateway, kinds};
 use skein_state::reader::{Object, Reader, items};
 use skein_state::storage;
@@ -75,7 +76,7 @@ pub fn address_requests(report: &Report) -> Vec<AddressRequest> {
 /// Marks listeners and Ingresses as unavailable on the node ports that `service` occupies.
 pub fn yield_ports(report: &mut Report, service: &AddressRequest) {
     for port in &service.ports {
-        let why = format!("{port} of the nodes' addresses is taken by {}", service.owner);
+        let why = Cause::AddressTaken.saying(format!("{port} of the nodes' addresses is taken by {}", service.owner));
         let listeners = report
             .gateways
             .iter_mut()
@@ -95,7 +96,7 @@ pub fn write_statuses<'a>(
     report: Report,
     members: &[Member],
     services: &[&AddressRequest],
-    mut results: impl Iterator<Item = (&'a AddressRequest, Result<Allocation, String>)>,
+    mut results: impl Iterator<Item = (&'a AddressRequest, Result<Allocation, Failure>)>,
 ) {
     plan.notes.extend(report.notes);
     for (class, accepted) in report.classes {
@@ -150,7 +151,7 @@ fn write_gateway_status(
     gateway: &Gateway,
     members: &[Member],
     request: &AddressRequest,
-    allocation: &Result<Allocation, String>,
+    allocation: &Result<Allocation, Failure>,
 ) {
     let Gateway { object, accepted, listeners, .. } = gateway;
     let before = &object.value["status"];
@@ -158,24 +159,25 @@ fn write_gateway_status(
         Ok(allocation) => {
             reachable_addresses(*allocation, ports, members.iter().filter(|member| request.accepts(member)))
         }
-        Err(why) => (Vec::new(), Some(why.clone())),
+        Err(why) => (Vec::new(), Some(why.to_string())),
     };
     let (addresses, problem) = reach(&request.ports);
     let own_ports = request.ports.iter().filter(|port| allocation.is_ok() && !INGRESS_PORTS.contains(port));
     let problem = problem.map(|why| with_remedy(why, "Gateway", own_ports, members));
     let served = match (accepted.is_true, addresses.is_empty()) {
-        (false, _) => Err(("Invalid", "the Gateway is not accepted".to_owned())),
-        (true, true) => Err(("Pending", "the Gateway has no address".to_owned())),
+        (false, _) => Err(("Invalid", "the Gateway is not accepted".into())),
+        (true, true) => Err(("Pending", "the Gateway has no address".into())),
         (true, false) => Ok(()),
     };
     let listeners = listeners.iter().map(|listener| {
         let accepted = match reach(&[listener.at(None)]) {
-            (open, Some(why)) if open.is_empty() && allocation.is_ok() => Err(("PortUnavailable", why)),
+            (open, Some(why)) if open.is_empty() && allocation.is_ok() => Err(("PortUnavailable", why.into())),
             _ => listener.accepted.clone(),
         };
         let programmed = accepted.clone().and(listener.secured.clone()).map_err(|(_, why)| ("Invalid", why));
-        let conflict = accepted.clone().err().filter(|(reason, _)| reason.ends_with("Conflict"));
-        let (is_true, (reason, message)) = (conflict.is_some(), conflict.unwrap_or(("NoConflicts", String::new())));
+        let conflict =
+            accepted.clone().err().filter(|(reason, _)| matches!(*reason, "ProtocolConflict" | "HostnameConflict"));
+        let (is_true, (reason, message)) = (conflict.is_some(), conflict.unwrap_or(("NoConflicts", "".into())));
         let conditions = [
             Condition::of("Accepted", accepted),
             Condition::of("Programmed", programmed.and(served.clone())),
@@ -194,7 +196,7 @@ fn write_gateway_status(
         (true, true) => (false, "AddressNotAssigned"),
         (true, false) => (true, "Programmed"),
     };
-    let programmed = Condition { name: "Programmed", is_true, reason, message: problem.unwrap_or_default() };
+    let programmed = Condition { name: "Programmed", is_true, reason, message: problem.unwrap_or_default().into() };
     let conditions = plan.conditions(object, &before["conditions"], &[accepted.clone(), programmed]);
     let addresses = addresses.iter().map(|address| json!({"type": "IPAddress", "value": address})).collect();
     plan.set_status(object, [("addresses", addresses), ("conditions", conditions), ("listeners", listeners)]);

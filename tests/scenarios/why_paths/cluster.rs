@@ -24,7 +24,7 @@ fn a_node_reports_docker_and_shortages_to_those_who_may_see_it() {
     world.wait(2);
     assert_eq!(causes(&world.problems()), ["NodeDiskPressure", "NodeMemoryPressure"]);
     let node = world.machine.view().get(&key("node/n1")).cloned().unwrap();
-    world.machine.handle(Input::Note(warning(&node, "FirewallFailed", "iptables: not found".into())));
+    world.machine.handle(Input::Note(warning(&node, "FirewallFailed", "iptables: not found")));
     world.wait(2);
     expect(&world.why("node/n1"), "NodeFirewallFailed", &["iptables: not found"]);
     let now = world.machine.clock();

@@ -2,8 +2,9 @@
 
 use serde_json::{Value, json};
 
-use skein_gateway::certificates::{self, Failure, OrderState};
+use skein_gateway::certificates::{self, Failure, NameFailure, OrderState};
 use skein_insight::{Finding, Rights, why};
+use skein_object::cause::OrderStep;
 use skein_object::{Key, Kind, gateway, kinds};
 use skein_state::reader::Reader;
 use skein_state::storage;
@@ -209,6 +210,23 @@ fn certificate_orders_wait_or_fail() {
     assert_eq!(causes(&world.problems()), ["CertificateOrderFailed"]);
     secured(&mut world, "typo", "skein.dev/certificate: letsencrypt");
     expect(&world.why("ing/typo"), "CertificateNotIssuable", &["expected acme, cluster or none"]);
+}
+
+#[test]
+fn advice_on_a_failed_order_follows_its_step() {
+    for (step, advice) in
+        [(OrderStep::GatewayChallenge, "check DNS and the router"), (OrderStep::DnsChallenge, "DNS provider's Secret")]
+    {
+        let mut world = served();
+        secured(&mut world, "shop", "skein.dev/certificate: acme");
+        let order = Reader::track(&world.machine.view(), certificates::orders).0.remove(0);
+        let (mut state, mut map) = (OrderState::default(), json!({}));
+        let failure = NameFailure { why: "no answer".into(), step, is_refused: true, not_before: None };
+        state.close_names(&order, &[], &[(order.hosts[0].clone(), failure)].into(), world.machine.clock().wall);
+        state.write(&mut map);
+        add(&mut world, &format!("kube-system/cm/{}", certificates::NAME), &map.to_string());
+        expect(&world.why("secret/shop"), "CertificateOrderFailed", &["no answer", advice]);
+    }
 }
 
 fn add_gateway_object(world: &mut World, kind: &str, (namespace, name): (&str, &str), spec: &str) -> Key {

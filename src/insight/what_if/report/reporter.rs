@@ -1,5 +1,6 @@
 //! Collects findings, and withholds those about objects that the user may not read.
 
+use skein_object::cause::Cause;
 use skein_object::{Key, Kind, kinds};
 use skein_state::store::{Entry, Snapshot};
 
@@ -14,42 +15,12 @@ const MAX_DETAIL_CHARS: usize = 2_000;
 
 /// An admission check that can refuse a write.
 struct Guard {
-    /// The words that its messages contain, one of them each.
-    markers: &'static [&'static str],
     cause: &'static str,
     /// The guard as the subject of a sentence.
     subject: &'static str,
     /// The kind that configures it, about which its messages tell.
     source: &'static Kind,
 }
-
-/// The guards. A policy comes first, because its message may contain any words.
-static GUARDS: [Guard; 4] = [
-    Guard {
-        markers: &["denied request"],
-        cause: "PolicyRefuses",
-        subject: "An admission policy",
-        source: &kinds::VALIDATING_ADMISSION_POLICY,
-    },
-    Guard {
-        markers: &["exceeded quota: ", "failed quota: "],
-        cause: "QuotaRefuses",
-        subject: "A quota",
-        source: &kinds::RESOURCE_QUOTA,
-    },
-    Guard {
-        markers: &[" usage per ", " ratio per "],
-        cause: "LimitRangeRefuses",
-        subject: "A limit range",
-        source: &kinds::LIMIT_RANGE,
-    },
-    Guard {
-        markers: &["violates PodSecurity"],
-        cause: "PodSecurityRefuses",
-        subject: "The namespace's pod security level",
-        source: &kinds::NAMESPACE,
-    },
-];
 
 /// The answer so far.
 pub struct Reporter<'a> {
@@ -152,6 +123,15 @@ impl<'a> Reporter<'a> {
     }
 }
 
-fn guard_of(refusal: &Refusal) -> Option<&'static Guard> {
-    GUARDS.iter().find(|guard| guard.markers.iter().any(|marker| refusal.message.contains(marker)))
+fn guard_of(refusal: &Refusal) -> Option<Guard> {
+    let (cause, subject, source) = match refusal.cause.as_deref()? {
+        Cause::PolicyDenied(_) => ("PolicyRefuses", "An admission policy", &kinds::VALIDATING_ADMISSION_POLICY),
+        Cause::QuotaExceeded { .. } | Cause::QuotaNeedsResources(_) => {
+            ("QuotaRefuses", "A quota", &kinds::RESOURCE_QUOTA)
+        }
+        Cause::LimitRange => ("LimitRangeRefuses", "A limit range", &kinds::LIMIT_RANGE),
+        Cause::PodSecurity(_) => ("PodSecurityRefuses", "The namespace's pod security level", &kinds::NAMESPACE),
+        _ => return None,
+    };
+    Some(Guard { cause, subject, source })
 }

@@ -2,16 +2,17 @@
 
 use serde_json::Value;
 
+use skein_object::cause::Cause;
 use skein_object::{Key, kinds};
 
 use crate::finding::{Finding, Severity};
 use crate::text;
 use crate::why::support;
 
-use super::context::{Context, mentions};
+use super::context::Context;
 use super::policy::Restriction;
 use super::spec::{PodPorts, ServicePort, ServiceSpec};
-use super::{selector, service};
+use super::{exposure, selector, service};
 
 /// Maximum number of distinct backends that are followed from one object.
 const MAX_BACKENDS: usize = 50;
@@ -37,12 +38,13 @@ impl Backend {
 }
 
 /// Explains routing's refusal of a backend whose Service or port does not exist.
-pub fn not_found(context: &Context<'_>, route: &Key, message: &str) -> Finding {
+pub fn not_found(context: &Context<'_>, route: &Key, message: &str, cause: Option<&Cause>) -> Finding {
     let (name, scope) = (text::name(route), context.scope);
-    let (service, redacted) = (mentions(message).into_iter().next(), context.redact(&route.namespace, message));
+    let redacted = context.redact(&route.namespace, message);
     let summary = format!("{name} cannot deliver requests because {redacted}.");
-    let finding = match service {
-        Some(service) if message.ends_with("does not exist") => {
+    let finding = match cause {
+        Some(Cause::BackendServiceMissing(namespace, name)) => {
+            let service = Key::new(&kinds::SERVICE, namespace, name);
             let others =
                 if context.may_search() { scope.list(&kinds::SERVICE, Some(&service.namespace)) } else { Vec::new() };
             let similar = others.into_iter().find(|other| selector::is_similar(&other.key.name, &service.name));
@@ -51,7 +53,8 @@ pub fn not_found(context: &Context<'_>, route: &Key, message: &str) -> Finding {
                 .evidence(similar.map(|it| format!("{} has a similar name.", text::name(&it.key))).unwrap_or_default())
                 .command(format!("kubectl get services -n {}", text::quote(namespace)))
         }
-        Some(service) => {
+        Some(Cause::BackendPortMissing(namespace, name)) => {
+            let service = Key::new(&kinds::SERVICE, namespace, name);
             let ports = scope.get(&service).found().map(|entry| ServiceSpec::of(entry).ports).unwrap_or_default();
             let ports: Vec<_> = ports
                 .iter()
@@ -66,7 +69,7 @@ pub fn not_found(context: &Context<'_>, route: &Key, message: &str) -> Finding {
                 .evidence("A rule must name the Service's port, not the pod's.")
                 .command(support::edit(route))
         }
-        None => Finding::problem("BackendRefused", route, summary).command(support::edit(route)),
+        _ => Finding::problem("BackendRefused", route, summary).command(support::edit(route)),
     };
     finding.hop(format!("{} -> Service", route.kind.kind))
 }
@@ -83,9 +86,7 @@ pub fn follow(context: &Context<'_>, route: &Key, backends: &[Backend]) -> (Vec<
         findings.extend(gateway_denial(context, route, backend));
         let Some(entry) = context.scope.get(&backend.service).found().filter(|_| context.is_full()) else { continue };
         // The gateway dials the pods itself.
-        let is_on_path = |it: &Finding| {
-            it.hop.as_deref().is_none_or(|hop| !hop.starts_with("load balancer") && !hop.starts_with("node"))
-        };
+        let is_on_path = |it: &Finding| it.hop.as_deref().is_none_or(|hop| !exposure::HOPS.contains(&hop));
         for finding in service::explain(context, entry).into_iter().filter(is_on_path) {
             if finding.severity == Severity::Info {
                 lines.push(finding.summary);
@@ -99,7 +100,11 @@ pub fn follow(context: &Context<'_>, route: &Key, backends: &[Backend]) -> (Vec<
 
 fn behind(route: &Key, backend: &Backend, mut finding: Finding) -> Finding {
     finding.evidence.insert(0, format!("{} sends {} to this Service.", text::name(route), backend.requests));
-    let rest = finding.hop.take().filter(|hop| hop.starts_with("Service")).unwrap_or_else(|| selector::HOP.to_owned());
+    let rest = finding
+        .hop
+        .take()
+        .filter(|hop| service::HOPS.contains(&hop.as_str()))
+        .unwrap_or_else(|| selector::HOP.to_owned());
     finding.hop(format!("{} -> {rest}", route.kind.kind))
 }
 

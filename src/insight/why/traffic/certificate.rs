@@ -8,8 +8,9 @@ use skein_gateway::certificates::{
     CertManagerAnnotations, INCOMPLETE, ISSUED_ANNOTATION, ISSUER_ANNOTATION, NOT_RENEWED, default_covers,
 };
 use skein_gateway::{Leaf, TlsPair};
+use skein_object::cause::{Cause, OrderStep};
 use skein_object::typed::{Data, Metadata};
-use skein_object::{Key, kinds};
+use skein_object::{Key, Note, kinds};
 use skein_state::reader::Reader;
 use skein_state::store::Entry;
 use skein_topology::settings::{self, Setting};
@@ -175,40 +176,41 @@ fn uses_default(context: &Context<'_>, user: &Key, usage: &SecretUse) -> bool {
     user.kind.kind != "Gateway" && Reader::track(context.scope.snapshot, |it| default_covers(it, &usage.hosts)).0
 }
 
-/// Returns the messages of routing's warnings about `user` with one reason, if the user may read Events.
-fn warnings<'a>(context: &'a Context<'_>, user: &Key, reason: &str) -> Vec<&'a str> {
+/// Returns routing's warnings about `user` with one reason, if the user may read Events.
+fn warnings<'a>(context: &'a Context<'_>, user: &Key, reason: &str) -> Vec<&'a Note> {
     let notes = context.notes(user).iter().filter(|note| note.reason == reason);
-    notes.filter(|_| support::may_read_events(context.scope, user)).map(|note| &*note.message).collect()
+    notes.filter(|_| support::may_read_events(context.scope, user)).collect()
 }
 
 fn failed_order(context: &Context<'_>, user: &Key) -> Option<Finding> {
-    let (messages, name) = (warnings(context, user, "CertificateFailed"), text::name(user));
-    let first = messages.first()?;
-    if !first.starts_with("no certificate was issued") {
-        let summary = format!("Skein cannot issue a certificate for {name}, because {first}.");
+    let (notes, name) = (warnings(context, user, "CertificateFailed"), text::name(user));
+    let first = notes.first()?;
+    if !matches!(first.cause.as_deref(), Some(Cause::OrderFailed(_))) {
+        let summary = format!("Skein cannot issue a certificate for {name}, because {}.", first.message);
         return Some(Finding::problem("CertificateNotIssuable", user, summary).command(support::edit(user)).hop(HOP));
     }
     let advice = [
         (
-            "HTTP-01: ",
+            OrderStep::GatewayChallenge,
             "An ACME server must reach a node under each host name, on port 80 or 443: check DNS and the router. Without open ports, add a DNS provider.",
         ),
         (
-            "DNS-01: ",
+            OrderStep::DnsChallenge,
             "An administrator can correct the DNS provider's Secret in kube-system, which starts a new attempt at once.",
         ),
     ];
-    let advice = advice.into_iter().filter(|(kind, _)| messages.iter().any(|it| it.contains(kind))).map(|(_, it)| it);
+    let has_failed = |step| notes.iter().any(|it| it.cause.as_deref() == Some(&Cause::OrderFailed(step)));
+    let advice = advice.into_iter().filter(|(step, _)| has_failed(*step)).map(|(_, it)| it);
     let summary = format!("{name} gets no new certificate for some or all of its hosts because an order failed.");
     let finding = Finding::problem("CertificateOrderFailed", user, summary).command(support::describe(user));
-    Some(support::with_evidence(finding.hop(HOP), messages.iter().copied().chain(advice).map(str::to_owned)))
+    Some(support::with_evidence(finding.hop(HOP), notes.iter().map(|it| &*it.message).chain(advice).map(str::to_owned)))
 }
 
 fn left_out(context: &Context<'_>, user: &Key) -> Option<Finding> {
-    let messages = Some(warnings(context, user, INCOMPLETE)).filter(|messages| !messages.is_empty())?;
+    let notes = Some(warnings(context, user, INCOMPLETE)).filter(|notes| !notes.is_empty())?;
     let summary = format!("The certificate of {} lacks names that its issuer cannot prove.", text::name(user));
     let finding = Finding::warning("CertificateIncomplete", user, summary).hop(HOP).command(support::edit(user));
-    Some(support::with_evidence(finding, messages.into_iter().map(str::to_owned)))
+    Some(support::with_evidence(finding, notes.iter().map(|it| it.message.clone())))
 }
 
 fn missing(context: &Context<'_>, user: &Key, object: &Value, usage: &SecretUse) -> Finding {
@@ -254,8 +256,8 @@ fn mapping_command(context: &Context<'_>, issuer: &str) -> Option<String> {
 }
 
 fn not_renewed(context: &Context<'_>, user: &Key) -> Option<Finding> {
-    let messages = Some(warnings(context, user, NOT_RENEWED)).filter(|messages| !messages.is_empty())?;
+    let notes = Some(warnings(context, user, NOT_RENEWED)).filter(|notes| !notes.is_empty())?;
     let summary = format!("The certificate of {} will expire unless cert-manager renews it.", text::name(user));
     let finding = Finding::warning("CertificateNotRenewed", user, summary).hop(HOP).command(support::describe(user));
-    Some(support::with_evidence(finding, messages.into_iter().map(str::to_owned)))
+    Some(support::with_evidence(finding, notes.iter().map(|it| it.message.clone())))
 }

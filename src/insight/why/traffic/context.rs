@@ -7,6 +7,7 @@ use std::rc::Rc;
 use serde_json::Value;
 
 use skein_gateway::certificates::{self, Order};
+use skein_object::cause::Cause;
 use skein_object::typed::{Metadata, Object};
 use skein_object::{Key, Note, kinds};
 use skein_routing::policy::Isolation;
@@ -50,6 +51,7 @@ pub struct Context<'a> {
 struct Verdicts {
     notes: BTreeMap<Key, Vec<Note>>,
     statuses: BTreeMap<Key, Value>,
+    causes: BTreeMap<(Key, String), Cause>,
 }
 
 impl<'a> Context<'a> {
@@ -70,6 +72,11 @@ impl<'a> Context<'a> {
     /// Returns the status that routing gives an object, whether or not a leader has written it yet.
     pub fn status<'b>(&'b self, key: &Key, object: &'b Value) -> &'b Value {
         self.verdicts().statuses.get(key).unwrap_or(Object::of(object).status().json())
+    }
+
+    /// Returns the cause of the condition with `message` in an object's [`status`](Self::status).
+    pub fn cause(&self, key: &Key, message: &str) -> Option<&Cause> {
+        self.verdicts().causes.get(&(key.clone(), message.to_owned()))
     }
 
     /// Returns the order under which Skein issues a Secret's certificate.
@@ -119,7 +126,7 @@ impl<'a> Context<'a> {
     fn verdicts(&self) -> &Verdicts {
         self.verdicts.get_or_init(|| {
             let (plan, _) = Reader::track(self.scope.snapshot, |reader| status::plan(reader, self.scope.now));
-            let mut verdicts = Verdicts::default();
+            let mut verdicts = Verdicts { causes: plan.causes, ..Verdicts::default() };
             for note in plan.notes {
                 verdicts.notes.entry(note.regarding.clone()).or_default().push(note);
             }

@@ -5,6 +5,7 @@ use std::sync::Arc;
 
 use serde_json::{Value, json};
 
+use skein_object::cause::Cause;
 use skein_object::typed::{Condition, Service, ServiceStatus};
 use skein_object::{Key, kinds};
 use skein_routing::addresses::{ON_NODES, PORTS_REFUSED};
@@ -19,6 +20,10 @@ use super::spec::ServiceSpec;
 
 /// The hop from outside the cluster to a Service.
 const HOP: &str = "load balancer -> Service";
+const NODE_PORT_HOP: &str = "node port -> Service";
+const NODE_HOP: &str = "node -> pods";
+/// The hops of all ways into a Service.
+pub const HOPS: [&str; 3] = [HOP, NODE_PORT_HOP, NODE_HOP];
 
 /// Lists the addresses in the status of a Service or Ingress.
 pub fn addresses(status: &Value) -> Vec<&str> {
@@ -36,7 +41,7 @@ pub fn load_balancer(context: &Context<'_>, service: &Entry) -> Option<Finding> 
         return addresses(status).is_empty().then(|| foreign(key, &object));
     };
     let message = context.redact(&key.namespace, condition.message());
-    let finding = if message.contains("is taken by") {
+    let finding = if context.cause(key, condition.message()) == Some(&Cause::AddressTaken) {
         Finding::problem(
             "LoadBalancerPortConflict",
             key,
@@ -106,7 +111,7 @@ pub fn node_ports(context: &Context<'_>, key: &Key, spec: &ServiceSpec) -> Optio
     let closed = if ports.is_empty() { &[] } else { context.closed_ports() };
     let taken = closed.iter().filter(|(port, _)| ports.contains(port));
     let lines: Vec<_> = taken.map(|(port, node)| format!("{port} is taken on node {node}")).collect();
-    (!lines.is_empty()).then(|| host_port_taken(key, &support::list(&lines), false).hop("node port -> Service"))
+    (!lines.is_empty()).then(|| host_port_taken(key, &support::list(&lines), false).hop(NODE_PORT_HOP))
 }
 
 /// Reports the nodes on which a traffic policy of `Local` leaves clients without a pod.
@@ -134,5 +139,5 @@ pub fn local_policy(context: &Context<'_>, key: &Key, spec: &ServiceSpec, ready:
             key,
             &json!([{"op": "replace", "path": format!("/spec/{field}"), "value": "Cluster"}]),
         ));
-    (!without.is_empty()).then(|| finding.hop("node -> pods"))
+    (!without.is_empty()).then(|| finding.hop(NODE_HOP))
 }

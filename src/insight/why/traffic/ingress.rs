@@ -4,6 +4,7 @@ use serde_json::{Value, json};
 
 use skein_gateway::traefik::ingress_route;
 use skein_gateway::{CLASS, CONTROLLER};
+use skein_object::cause::Cause;
 use skein_object::typed::{Metadata, Object};
 use skein_object::{Key, Note, kinds};
 use skein_state::store::Entry;
@@ -128,13 +129,14 @@ fn may_tell(context: &Context<'_>, key: &Key, note: &Note) -> bool {
     match note.reason {
         _ if support::may_read_events(scope, key) => true,
         "UnknownClass" => scope.may_list(&kinds::INGRESS_CLASS, None),
-        "PortUnavailable" if named.is_empty() => scope.may_list(&kinds::NODE, None),
+        "PortUnavailable" if note.cause.as_deref() != Some(&Cause::AddressTaken) => scope.may_list(&kinds::NODE, None),
         _ => named.iter().all(|key| scope.may_get(key)),
     }
 }
 
 fn of_note(context: &Context<'_>, key: &Key, ingress: &Value, note: &Note) -> Option<Finding> {
     let (name, message) = (text::name(key), context.redact(&key.namespace, &note.message));
+    let cause = note.cause.as_deref();
     let finding = match note.reason {
         "UnknownClass" => {
             let class = class_name(ingress).unwrap_or_default();
@@ -143,13 +145,13 @@ fn of_note(context: &Context<'_>, key: &Key, ingress: &Value, note: &Note) -> Op
                 format!("{name} is not served because its IngressClass {class} does not exist."),
             ));
         }
-        "BackendNotFound" => return Some(backend::not_found(context, key, &note.message)),
+        "BackendNotFound" => return Some(backend::not_found(context, key, &note.message, cause)),
         "CertificateFailed" | "CertificateIncomplete" | "CertificateNotRenewed" => return None,
         "InvalidCertificate" => {
             let is_hidden = mentions(&note.message).first().is_some_and(|secret| !context.scope.may_get(secret));
             return is_hidden.then(|| certificate::unusable(context, key, &note.message));
         }
-        "PortUnavailable" if mentions(&note.message).is_empty() => {
+        "PortUnavailable" if cause != Some(&Cause::AddressTaken) => {
             let is_everywhere =
                 *key.kind == kinds::INGRESS && exposure::addresses(context.status(key, ingress)).is_empty();
             return Some(exposure::host_port_taken(key, &message, is_everywhere).hop("client -> gateway"));
@@ -159,7 +161,7 @@ fn of_note(context: &Context<'_>, key: &Key, ingress: &Value, note: &Note) -> Op
             key,
             format!("{name} is not reachable on the nodes because a LoadBalancer Service has its port."),
         ),
-        "InvalidRule" if message.contains("takes precedence") => Finding::problem(
+        "InvalidRule" if cause == Some(&Cause::RuleShadowed) => Finding::problem(
             "RuleConflict",
             key,
             format!("A rule of {name} gets no requests because an older rule has the same host and path."),

@@ -11,7 +11,7 @@ use crate::why::support;
 use super::spec::{ContainerPort, PodPorts, ServicePort};
 
 /// The hop from a Service's port to a container's.
-const HOP: &str = "Service port -> container port";
+pub const HOP: &str = "Service port -> container port";
 
 /// Checks the Service port at `index` against one of the Service's pods.
 pub fn check(service: &Key, index: usize, port: &ServicePort, pod: &PodPorts) -> Option<Finding> {

@@ -1,5 +1,6 @@
 //! Follows a Gateway API route from its Gateways to its pods.
 
+use skein_object::cause::Cause;
 use skein_object::{Key, gateway as api, kinds};
 use skein_state::store::Entry;
 
@@ -88,7 +89,7 @@ fn acceptance(context: &Context<'_>, key: &Key, parent: &Key, status: ParentStat
                 .evidence(format!("{reason}: {message}"))
                 .command(support::edit(fix_in))
         }
-        None if message.contains("takes precedence") => Finding::problem(
+        None if context.cause(key, message) == Some(&Cause::RuleShadowed) => Finding::problem(
             "RuleConflict",
             key,
             format!("A rule of {name} gets no requests because an older rule has the same match."),
@@ -102,7 +103,7 @@ fn acceptance(context: &Context<'_>, key: &Key, parent: &Key, status: ParentStat
 
 fn references(context: &Context<'_>, key: &Key, status: ParentStatus<'_>) -> Option<Finding> {
     let finding = match failure(status.conditions(), "ResolvedRefs")? {
-        ("BackendNotFound", message) => backend::not_found(context, key, message),
+        ("BackendNotFound", message) => backend::not_found(context, key, message, context.cause(key, message)),
         ("RefNotPermitted", message) => gateway::not_permitted(key, message),
         (_, message) => Finding::problem(
             "BackendRefused",

@@ -20,6 +20,10 @@ use super::{exposure, ports, selector};
 
 /// Maximum number of pods that are parsed for one Service.
 const MAX_SAMPLES: usize = 8;
+const ENDPOINTS_HOP: &str = "Service -> endpoints";
+const DNS_HOP: &str = "Service -> DNS";
+/// The hops that start at a Service.
+pub const HOPS: [&str; 4] = [selector::HOP, ports::HOP, ENDPOINTS_HOP, DNS_HOP];
 
 /// Explains a Service. At [`Depth::Own`](super::context::Depth), faults of its pods are left out.
 pub fn explain(context: &Context<'_>, service: &Entry) -> Vec<Finding> {
@@ -224,7 +228,7 @@ fn by_endpoints(scope: &Scope<'_>, key: &Key, spec: &ServiceSpec) -> Finding {
         )
         .evidence(format!("Add a selector, or create an EndpointSlice with the label {SERVICE_NAME}={}.", key.name))
         .command(support::edit(key))
-        .hop("Service -> endpoints"),
+        .hop(ENDPOINTS_HOP),
         Some((0, all)) => Finding::problem(
             "NoReadyEndpoints",
             key,
@@ -232,7 +236,7 @@ fn by_endpoints(scope: &Scope<'_>, key: &Key, spec: &ServiceSpec) -> Finding {
         )
         .evidence(format!("It has {}.", text::count(all, "endpoint")))
         .command(command)
-        .hop("Service -> endpoints"),
+        .hop(ENDPOINTS_HOP),
         Some((ready, _)) => Finding::info(
             "Healthy",
             key,
@@ -262,5 +266,5 @@ fn external_name(scope: &Scope<'_>, key: &Key, spec: &ServiceSpec) -> Finding {
             return Finding::info("Healthy", key, format!("{name} is a DNS alias for {target}, which is not checked."));
         }
     };
-    finding.hop("Service -> DNS").command(support::edit(key))
+    finding.hop(DNS_HOP).command(support::edit(key))
 }

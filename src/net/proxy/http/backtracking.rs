@@ -75,7 +75,7 @@ pub(super) async fn choose<'a>(
             }
             Err((status, why)) => {
                 record.route.clone_from(source);
-                why.iter().for_each(|why| record.connection.shared.gateway.refusals.report(source, why));
+                why.iter().for_each(|why| record.connection.shared.gateway.refusals.record_slow(source, why));
                 record.error = why;
                 return Err(status);
             }

@@ -125,6 +125,7 @@ fn is_local(to: SocketAddr) -> io::Result<bool> {
 #[derive(Default)]
 pub(in crate::proxy) struct Refusals {
     pub refused: Messages,
+    pub slow: Messages,
     pub handshakes: Messages,
     /// Notified when an error is added.
     pub added: Notify,
@@ -135,16 +136,16 @@ impl Refusals {
     pub fn record(&self, source: &str, error: &io::Error) -> bool {
         let Some(inner) = error.get_ref() else { return false };
         if inner.is::<NotPermitted>() {
-            self.report(source, &inner.to_string());
+            self.add(&self.refused, source, &inner.to_string());
         } else if inner.is::<HandshakeFailed>() {
             self.add(&self.handshakes, source, &inner.to_string());
         }
         inner.is::<NotPermitted>()
     }
 
-    /// Records a message for an Event on the object `source`, unless it has one.
-    pub fn report(&self, source: &str, why: &str) {
-        self.add(&self.refused, source, why);
+    /// Records that a path expression of the object `source` is too slow.
+    pub fn record_slow(&self, source: &str, why: &str) {
+        self.add(&self.slow, source, why);
     }
 
     fn add(&self, messages: &Messages, source: &str, why: &str) {

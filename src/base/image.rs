@@ -42,6 +42,11 @@ impl<'a> Reference<'a> {
             && self.digest.is_none_or(is_digest)
     }
 
+    /// Returns the repository without its registry.
+    pub fn path(&self) -> &'a str {
+        split_registry(self.repository).1
+    }
+
     /// Returns the spelling that Docker shows: a [`familiar`] repository with the digest, or else the tag.
     pub fn canonical(&self) -> String {
         let repository = familiar(self.repository);
@@ -65,6 +70,15 @@ impl std::fmt::Display for Reference<'_> {
 pub fn familiar(image: &str) -> &str {
     let image = ["docker.io/", "index.docker.io/"].iter().find_map(|hub| image.strip_prefix(hub)).unwrap_or(image);
     image.strip_prefix("library/").filter(|rest| !rest.contains('/')).unwrap_or(image)
+}
+
+/// Adds the default registry and its namespace `library` to a reference or a repository: the reverse of [`familiar`].
+pub fn qualified(image: &str) -> String {
+    match familiar(image) {
+        short if !short.contains('/') => format!("{HUB}/library/{short}"),
+        _ if image.split_once('/').is_some_and(|(first, _)| is_host(first)) => image.into(),
+        short => format!("{HUB}/{short}"),
+    }
 }
 
 /// Splits a reference or a repository into the [usual name](canonical_registry) of its registry and the rest.
@@ -153,6 +167,18 @@ mod tests {
             ("r:5000/a/b:1", ("r:5000", "a/b:1")),
         ] {
             assert_eq!(split_registry(image), expected);
+        }
+    }
+
+    #[test]
+    fn a_qualified_name_has_a_registry_and_a_path_has_none() {
+        for (image, full, path) in [
+            ("nginx:1", "docker.io/library/nginx:1", "nginx"),
+            ("docker.io/nginx", "docker.io/library/nginx", "nginx"),
+            ("team/app@sha256:f", "docker.io/team/app@sha256:f", "team/app"),
+            ("r:5000/a:1", "r:5000/a:1", "a"),
+        ] {
+            assert_eq!((qualified(image).as_str(), Reference::parse(image).path()), (full, path));
         }
     }
 

@@ -9,6 +9,9 @@ pub enum Error {
     /// A digest, a configuration or an archive is malformed.
     #[error("{0}")]
     Invalid(String),
+    /// The image was pushed only for these platforms, none of which the node runs.
+    #[error("no matching manifest for it was pushed, only {}", .0.join(", "))]
+    WrongPlatform(Vec<String>),
     /// Docker failed.
     #[error("{0}")]
     Docker(String),
@@ -38,11 +41,7 @@ impl Error {
 
     /// Returns whether a disk is full, Docker's or the agent's.
     pub fn is_disk_full(&self) -> bool {
-        match self {
-            Self::Disk { source, .. } => is_full(source),
-            Self::Docker(message) => message.contains("no space left on device"),
-            _ => false,
-        }
+        matches!(self, Self::Disk { source, .. } if is_full(source))
     }
 }
 

@@ -9,6 +9,8 @@ use std::time::{Duration, Instant};
 use futures_util::FutureExt;
 use futures_util::future::{BoxFuture, Shared};
 
+use skein_base::image::Reference;
+
 use crate::claims::Claim;
 use crate::download::{Download, export_deadline};
 use crate::error::Error;
@@ -208,11 +210,7 @@ impl Puller<'_> {
         let native = pushed.iter().find(|image| image.platform.architecture == *own);
         let Some(image) = native.or_else(|| pushed.iter().find(|image| store.can_run(&image.platform.architecture)))
         else {
-            let platforms: Vec<_> = pushed.iter().map(|image| image.platform.to_string()).collect();
-            return Err(Error::Invalid(format!(
-                "no matching manifest for it was pushed, only {}",
-                platforms.join(", ")
-            )));
+            return Err(Error::WrongPlatform(pushed.iter().map(|image| image.platform.to_string()).collect()));
         };
         if self.is_present(image).await {
             return Ok(Found::Present);
@@ -243,11 +241,13 @@ impl Puller<'_> {
         if self.policy == Policy::Always {
             // Docker's own check of an image that it has pulled is cheaper, and free of Docker Hub's rate limit.
             let is_news = |held: &Held| present.is_none_or(|present| present.digests != held.digests);
-            if !offers.iter().any(|(_, held)| is_news(held)) && present.is_none_or(|present| present.config.is_none()) {
+            let is_free = self.images.store()?.checks_tags_for_free();
+            if !offers.iter().any(|(_, held)| is_news(held)) && present.is_none_or(|it| is_free && it.config.is_none())
+            {
                 return Ok(None);
             }
-            let digest = match self.query.reference.split_once('@') {
-                Some((_, digest)) => Some(digest.to_owned()),
+            let digest = match Reference::parse(&self.query.reference).digest {
+                Some(digest) => Some(digest.to_owned()),
                 None => self.listing.clone().await.map(|listing| listing.digest),
             };
             let Some(digest) = digest else { return Ok(Some(Found::Nowhere)) };
@@ -294,7 +294,7 @@ impl Puller<'_> {
             } else if image.size() <= max_size {
                 let architecture =
                     if manifest.is_indexed { &self.query.architecture } else { &image.platform.architecture };
-                let name = self.query.reference.split('@').next().unwrap_or_default();
+                let name = Reference::parse(&self.query.reference).repository;
                 let digests = vec![canonical(&format!("{name}@{}", listing.digest))];
                 let held = Held {
                     architecture: architecture.clone(),

@@ -50,13 +50,19 @@ impl Images {
     /// Returns the digest of `tag` if the registry says that it is still that of the `present` image. The request is a
     /// HEAD, which Docker Hub does not count as a pull, unlike the GET with which Docker looks up a digest.
     pub async fn confirm_tag(&self, listing: &Listing, tag: &str, present: &Held) -> Option<String> {
-        let listing = self.vetted(listing).await;
+        self.digest_of(listing, tag).await.filter(|digest| present.has_digest(digest))
+    }
+
+    /// Asks a registry with a HEAD for the digest of the manifest with this `tag` or digest.
+    pub async fn digest_of(&self, listing: &Listing, tag: &str) -> Option<String> {
+        let is_insecure = self.is_insecure(&listing.registry).await;
+        let listing = listing.trusted_if(is_insecure);
         for base in listing.urls() {
-            // Nothing checks the answer, so it must not come over a plain connection.
-            if is_secure(&base)
+            // Nothing checks the answer, so it comes over a plain connection only if the image would too.
+            if (is_secure(&base) || is_insecure)
                 && let Ok(digest) = listing.open(&*self.http, base).digest(tag).await
             {
-                return Some(digest.to_string()).filter(|digest| present.has_digest(digest));
+                return Some(digest.to_string());
             }
         }
         None
@@ -64,13 +70,20 @@ impl Images {
 
     /// Counts a registry as the administrator's choice if Docker's `insecure-registries` have its name.
     pub(crate) async fn vetted(&self, listing: &Listing) -> Listing {
+        listing.trusted_if(self.is_insecure(&listing.registry).await)
+    }
+
+    async fn is_insecure(&self, registry: &str) -> bool {
         let listed = async { self.store()?.insecure_registries().await }.await.unwrap_or_default();
-        let chosen_by = listing.chosen_by.clone().filter(|_| !listed.contains(&listing.registry));
-        Listing { chosen_by, ..listing.clone() }
+        listed.iter().any(|name| name == registry)
     }
 }
 
 impl Listing {
+    fn trusted_if(&self, is_listed: bool) -> Self {
+        Self { chosen_by: self.chosen_by.clone().filter(|_| !is_listed), ..self.clone() }
+    }
+
     /// Reads the manifest for an architecture.
     pub(crate) async fn manifest(&self, http: &dyn Http, architecture: &str) -> Option<Manifest> {
         let (mut repository, top) = self.read(http, "manifests", &self.digest).await?;

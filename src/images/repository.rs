@@ -97,6 +97,11 @@ impl<'a> Repository<'a> {
         Err(RegistryError::Invalid("too many tags"))
     }
 
+    /// Returns whether a digest is that of an index, and not of one architecture's manifest.
+    pub async fn is_index(&mut self, digest: &str) -> Result<bool, RegistryError> {
+        Ok(self.read("manifests", digest).await?["manifests"].is_array())
+    }
+
     /// Returns the build date that an image claims. An index has that of its first image for Linux.
     pub async fn created(&mut self, digest: &str) -> Result<Option<String>, RegistryError> {
         let mut manifest = self.read("manifests", digest).await?;

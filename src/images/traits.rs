@@ -7,6 +7,8 @@ use futures_util::future::BoxFuture;
 use hyper::{Request, Response};
 use serde::{Deserialize, Serialize};
 
+use skein_base::image::Reference;
+
 use crate::blobs::{Blobs, ByteStream};
 use crate::error::Error;
 use crate::image::{Digest, Image};
@@ -24,6 +26,11 @@ pub trait Store: Send + Sync {
 
     /// Returns the directory in which Docker keeps images.
     fn dir(&self) -> PathBuf;
+
+    /// Returns whether the pull of an image that is current takes only a HEAD, which no rate limit counts.
+    fn checks_tags_for_free(&self) -> bool {
+        true
+    }
 
     /// Looks up an image by name; `None` if it is absent.
     fn find<'a>(&'a self, reference: &'a str) -> BoxFuture<'a, Result<Option<Held>, Error>>;
@@ -172,6 +179,6 @@ impl Held {
 
     /// Returns whether a registry has the image under the `digest` of a manifest or index.
     pub(crate) fn has_digest(&self, digest: &str) -> bool {
-        self.digests.iter().any(|name| name.split_once('@').is_some_and(|(_, own)| own == digest))
+        self.digests.iter().any(|name| Reference::parse(name).digest == Some(digest))
     }
 }

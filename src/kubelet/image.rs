@@ -4,6 +4,7 @@ use std::time::Duration;
 
 use k8s_openapi::api::core::v1::Container;
 
+use skein_base::image::Reference;
 use skein_base::time::Mono;
 
 use super::action::{ImageError, PodStep, RegistryAuth};
@@ -135,12 +136,10 @@ impl Puller {
 
 /// Returns the pull policy; without one it depends on the tag, as the API's default does.
 fn policy(container: &Container) -> &str {
-    let image = container.image.as_deref().unwrap_or_default();
-    let name = image.rsplit('/').next().unwrap_or_default();
-    let latest = !name.contains('@') && name.split_once(':').is_none_or(|(_, tag)| tag == "latest");
+    let image = Reference::parse(container.image.as_deref().unwrap_or_default());
     match container.image_pull_policy.as_deref() {
         Some(policy) if !policy.is_empty() => policy,
-        _ if latest => "Always",
+        _ if image.digest.is_none() && image.tag == Some("latest") => "Always",
         _ => "IfNotPresent",
     }
 }

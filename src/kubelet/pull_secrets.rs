@@ -7,13 +7,12 @@ use base64::Engine as _;
 use k8s_openapi::api::core::v1::{Pod, Secret};
 use serde_json::Value;
 
+use skein_base::image::{canonical_registry, split_registry};
 use skein_object::go_base64::STANDARD_NO_PAD;
 use skein_state::store::{Entry, Snapshot};
 
 use super::action::RegistryAuth;
 use super::env::secret;
-
-pub use skein_base::image::{HUB, canonical_registry as canonical, split_registry as split_image};
 
 /// Returns the credentials for an image, longest path match first, and the names of missing Secrets.
 pub(super) fn credentials<'a>(view: &Snapshot, pod: &'a Pod, image: &str) -> (Vec<RegistryAuth>, Vec<&'a str>) {
@@ -79,13 +78,13 @@ fn split_scope(scope: &str) -> (&str, &str) {
     let scope = scope.split_once("://").map_or(scope, |(_, rest)| rest);
     let (registry, path) = scope.split_once('/').unwrap_or((scope, ""));
     let path = ["v1/", "v2/"].iter().find_map(|api| path.strip_prefix(api)).unwrap_or(path);
-    (canonical(registry), path)
+    (canonical_registry(registry), path)
 }
 
 /// Returns whether an image matches a scope: same port, same host (`*` is a wildcard within one label), and the scope's
 /// path as a prefix.
 fn matches_image(scope: &str, image: &str) -> bool {
-    let (registry, path) = split_image(image);
+    let (registry, path) = split_registry(image);
     let (pattern, prefix) = split_scope(scope);
     let [(pattern, wanted), (host, port)] = [pattern, registry].map(|at| at.split_once(':').unwrap_or((at, "")));
     let matches = |(pattern, part): (&str, &str)| match pattern.split_once('*') {

@@ -245,7 +245,7 @@ impl Check<'_, '_> {
         let names = names.map_err(|error| format!("failed to ask node {node:?} for the running digest: {error}"))?;
         let repository = |image: &str| canonical(Reference::parse(image).repository);
         let own = names.iter().filter(|name| sources.iter().any(|it| repository(&it.reference) == repository(name)));
-        let mut releases: Vec<_> = own.filter_map(|name| Release::new(tag, Reference::parse(name).digest?)).collect();
+        let releases: Vec<_> = own.filter_map(|name| Release::new(tag, Reference::parse(name).digest?)).collect();
         if let Some(known) = known.filter(|known| releases.contains(known)) {
             return Ok(known.clone());
         }
@@ -256,7 +256,8 @@ impl Check<'_, '_> {
             let confirmed = (known.is_none() && releases.contains(&tagged)).then_some(tagged);
             return Ok(confirmed.ok_or_else(|| unknown("only workers run the image, and its tag has moved"))?);
         }
-        Ok(releases.pop().ok_or_else(|| unknown(&format!("the image on node {node:?} is not from its registry")))?)
+        let release = self.registries.tagged_among(sources, &releases).await?;
+        Ok(release.ok_or_else(|| unknown(&format!("the image on node {node:?} is not from its registry")))?)
     }
 }
 

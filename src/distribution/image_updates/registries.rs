@@ -9,7 +9,6 @@ use hyper::StatusCode;
 use skein_base::time::Wall;
 use skein_host::clock;
 use skein_images::{RegistryError, Repository};
-use skein_kubelet::pull_secrets::split_image;
 use skein_runtime::docker::Source;
 use skein_updates::images::{Reference, Release};
 
@@ -46,6 +45,8 @@ enum Question {
     Tags,
     Digest(String),
     Created(String),
+    /// Answered with the digest if it is that of an index.
+    Index(String),
 }
 
 /// A registry and a login, which is what rate limits count.
@@ -130,6 +131,28 @@ impl<'a> Registries<'a> {
         Ok(Release::new(tag, &digest).ok_or_else(|| format!("the tag {tag:?} is invalid"))?)
     }
 
+    /// Picks, among the digests that a node has for one image, the one that its tag had. Podman lists the index, this
+    /// architecture's manifest, and for an image from another node a manifest of its own making.
+    pub async fn tagged_among(&mut self, sources: &[Source], releases: &[Release]) -> Result<Option<Release>, Failure> {
+        let Some(mut best) = releases.last() else { return Ok(None) };
+        if releases.iter().all(|release| release == best) {
+            return Ok(Some(best.clone()));
+        }
+        // Unlike the questions below, this one does not count as a pull.
+        if let Some(tagged) = self.release(sources, &best.tag).await.ok().filter(|it| releases.contains(it)) {
+            return Ok(Some(tagged));
+        }
+        for release in releases {
+            match self.ask(sources.iter().collect(), Question::Index(release.digest.clone())).await {
+                Ok(index) if index.is_empty() => best = release,
+                Ok(_) => return Ok(Some(release.clone())),
+                Err(failure) if failure.is_missing => {}
+                Err(failure) => return Err(failure),
+            }
+        }
+        Ok(Some(best.clone()))
+    }
+
     /// Returns the build date of a release, unless it has none or has been deleted.
     pub async fn built(&mut self, sources: &[Source], release: &Release) -> Result<Option<Wall>, Failure> {
         match self.ask(sources.iter().collect(), Question::Created(release.digest.clone())).await {
@@ -142,7 +165,7 @@ impl<'a> Registries<'a> {
     async fn ask(&mut self, sources: Vec<&Source>, question: Question) -> Reply {
         let mut failure = None;
         for source in sources {
-            let path = split_image(Reference::parse(&source.reference).repository).1;
+            let path = Reference::parse(&source.reference).path();
             for login in &source.logins {
                 let login = login.as_ref().map(|login| format!("{}:{}", login.user, login.password));
                 match self.ask_once(source, ((source.registry.clone(), login), path.into(), question.clone())).await {
@@ -191,6 +214,7 @@ impl<'a> Registries<'a> {
         match question {
             Question::Tags => repository.tags().await,
             Question::Digest(tag) => Ok(vec![repository.digest(tag).await?.to_string()]),
+            Question::Index(digest) => Ok(Vec::from_iter(repository.is_index(digest).await?.then(|| digest.clone()))),
             Question::Created(digest) => Ok(repository.created(digest).await?.into_iter().collect()),
         }
     }

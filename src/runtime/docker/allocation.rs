@@ -100,7 +100,7 @@ fn add_cdi_devices(mut names: Vec<String>, has_cdi: bool, host: &mut HostConfig)
     if !has_cdi {
         return Err(Error::Device(format!(
             "{first:?} is a CDI device, which needs Docker 25 or newer with \"features\": {{\"cdi\": true}} in \
-             /etc/docker/daemon.json"
+             /etc/docker/daemon.json, or Podman 5.8"
         )));
     }
     names.sort();

@@ -1,10 +1,12 @@
 //! Removes everything that a node has created through Docker from the host.
 
+use std::cmp::Reverse;
 use std::path::Path;
 
 use super::client::Client;
 use super::error::Error;
 use super::pulled::PulledImages;
+use super::sandbox::is_sandbox;
 use super::{Config, body, host_paths, images, log_links, mounts, parent_cgroup, remove_bridge};
 
 /// Removes the node's containers and their bridge, then calls [`remove_leftovers`].
@@ -48,8 +50,10 @@ pub async fn remove_leftovers(socket: &Path, dir: &Path) -> Result<(), String> {
 
 async fn remove_containers(config: &Config) -> Result<(), Error> {
     let client = Client::connect(&config.socket).await?;
-    // The newest come first, so containers go before their sandboxes.
-    for id in client.list(&[body::node_label(&config.node)]).await?.into_iter().filter_map(|found| found.id) {
+    let mut all = client.list(&[body::node_label(&config.node)]).await?;
+    // A container goes before those whose namespaces it has joined.
+    all.sort_by_key(|found| (is_sandbox(found), Reverse(found.created)));
+    for id in all.into_iter().filter_map(|found| found.id) {
         client.remove(&id).await?;
     }
     Ok(())

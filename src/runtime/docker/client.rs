@@ -12,18 +12,20 @@ use bollard::models::{
 use bollard::query_parameters::{
     CreateContainerOptionsBuilder, CreateImageOptionsBuilder, EventsOptionsBuilder, ImportImageOptions,
     InspectContainerOptions, ListContainersOptionsBuilder, ListImagesOptions, LogsOptions,
-    RemoveContainerOptionsBuilder, RemoveImageOptions, ResizeContainerTTYOptionsBuilder, StopContainerOptionsBuilder,
-    TagImageOptionsBuilder,
+    RemoveContainerOptionsBuilder, RemoveImageOptions, RenameContainerOptionsBuilder, ResizeContainerTTYOptionsBuilder,
+    StopContainerOptionsBuilder, TagImageOptionsBuilder,
 };
 use futures_util::stream::BoxStream;
 use futures_util::{FutureExt as _, StreamExt, TryStreamExt as _};
 
+use skein_base::image::{Reference, qualified};
 use skein_images::ByteStream;
 use skein_io::Streams;
 use skein_kubelet::action::{RegistryAuth, labels};
 
 use super::error::Error;
 use super::hijack::{self, Hijacked};
+use super::podman;
 use super::quirks::{DETACH_KEYS, fix_podman_states, url_safe_login, versioned};
 
 /// Timeout for read-only calls.
@@ -42,6 +44,8 @@ pub struct Client {
     socket: String,
     /// The path prefix, such as `/v1.41`.
     version: String,
+    /// Whether the daemon is [Podman](podman).
+    pub is_podman: bool,
 }
 
 impl Client {
@@ -52,8 +56,12 @@ impl Client {
         let day = 24 * 60 * 60;
         let docker = bollard::Docker::connect_with_unix(&name, day, bollard::API_DEFAULT_VERSION)
             .map_err(|e| Error::classify(&name, e))?;
-        let docker = match tokio::time::timeout(READ_TIMEOUT, docker.negotiate_version()).await {
-            Ok(docker) => docker.map_err(|e| Error::classify(&name, e))?,
+        let greeting = async {
+            let is_podman = podman::is_podman(&docker.version().await?);
+            docker.negotiate_version().await.map(|docker| (docker, is_podman))
+        };
+        let (docker, is_podman) = match tokio::time::timeout(READ_TIMEOUT, greeting).await {
+            Ok(greeted) => greeted.map_err(|e| Error::classify(&name, e))?,
             Err(_) => {
                 let reason = format!("no answer within {} s", READ_TIMEOUT.as_secs());
                 return Err(Error::Unreachable { socket: name, reason });
@@ -61,8 +69,11 @@ impl Client {
         };
         let version = format!("/v{}", docker.client_version());
         let prefix = version.clone();
-        let docker = docker.with_request_modifier(move |request| url_safe_login(versioned(&prefix, request)));
-        Ok(Self { docker, socket: name, version })
+        let docker = docker.with_request_modifier(move |request| {
+            let request = url_safe_login(versioned(&prefix, request));
+            if is_podman { podman::without_retries(request) } else { request }
+        });
+        Ok(Self { docker, socket: name, version, is_podman })
     }
 
     /// Fails unless the daemon answers.
@@ -124,11 +135,21 @@ impl Client {
     }
 
     /// Creates a container and returns its ID.
-    pub async fn create(&self, name: &str, body: ContainerCreateBody) -> Result<String, Error> {
+    pub async fn create(&self, name: &str, mut body: ContainerCreateBody) -> Result<String, Error> {
+        if self.is_podman {
+            podman::adapt(&mut body)?;
+            body.image = Some(self.stored_name(body.image.as_deref().unwrap_or_default()).await);
+        }
         let options = CreateContainerOptionsBuilder::default().name(name).build();
         let created =
-            self.call("create a container", WRITE_TIMEOUT, self.docker.create_container(Some(options), body)).await?;
-        Ok(created.id)
+            self.call("create a container", WRITE_TIMEOUT, self.docker.create_container(Some(options), body)).await;
+        Ok(created.map_err(podman::with_conflict_status)?.id)
+    }
+
+    /// Renames a container.
+    pub async fn rename(&self, id: &str, name: &str) -> Result<(), Error> {
+        let options = RenameContainerOptionsBuilder::default().name(name).build();
+        self.call("rename a container", WRITE_TIMEOUT, self.docker.rename_container(id, options)).await
     }
 
     /// Starts a container.
@@ -155,9 +176,12 @@ impl Client {
 
     /// Removes a container, running or not, with its anonymous volumes. Succeeds if it is already gone.
     pub async fn remove(&self, id: &str) -> Result<(), Error> {
+        // Podman would give the container ten seconds to exit, or leave it running if it has dependents.
+        let stopped = if self.is_podman { self.stop(id, Duration::ZERO).await } else { Ok(()) };
         let options = RemoveContainerOptionsBuilder::default().force(true).v(true).build();
         match self.call("remove a container", WRITE_TIMEOUT, self.docker.remove_container(id, Some(options))).await {
             Err(error) if error.is_missing() => Ok(()),
+            Err(error) if podman::has_dependents(&error) => stopped.and(Err(error)),
             // Another removal is in progress; wait for it.
             Err(error) if error.is_conflict() => self.await_removal(id, error).await,
             other => other,
@@ -176,8 +200,29 @@ impl Client {
         Err(error)
     }
 
+    /// Spells an image's name so that the daemon cannot mistake it. Podman takes a name without a registry for any
+    /// image whose name ends with it, whichever registry that came from.
+    pub fn full_name(&self, image: &str) -> String {
+        if self.is_podman { qualified(image) } else { image.into() }
+    }
+
+    /// Returns an ID as it is, and for a name the [full one](Self::full_name), unless there is only the image that
+    /// `podman build` or `podman load` stores under it.
+    async fn stored_name(&self, image: &str) -> String {
+        let (full, built) = (self.full_name(image), format!("localhost/{image}"));
+        if full == image || Reference::parse(image).repository == "sha256" {
+            return image.into();
+        }
+        let is_absent = self.stored_image(&full).await.is_err_and(|error| error.is_missing());
+        if is_absent && self.stored_image(&built).await.is_ok() { built } else { full }
+    }
+
     /// Inspects an image.
     pub async fn image(&self, reference: &str) -> Result<ImageInspect, Error> {
+        self.stored_image(&self.stored_name(reference).await).await
+    }
+
+    async fn stored_image(&self, reference: &str) -> Result<ImageInspect, Error> {
         self.call("inspect an image", READ_TIMEOUT, self.docker.inspect_image(reference)).await
     }
 
@@ -188,6 +233,7 @@ impl Client {
 
     /// Removes an image. The daemon refuses if a container uses it, or if it is tagged in several repositories.
     pub async fn remove_image(&self, id: &str) -> Result<(), Error> {
+        let id = &self.stored_name(id).await;
         self.call("remove an image", WRITE_TIMEOUT, self.docker.remove_image(id, None::<RemoveImageOptions>, None))
             .await
             .map(drop)
@@ -200,15 +246,16 @@ impl Client {
 
     /// Gives an image another name; `reference` has a tag.
     pub async fn tag(&self, id: &str, reference: &str) -> Result<(), Error> {
-        let (repository, tag) = reference.rsplit_once(':').unwrap_or((reference, "latest"));
-        let options = TagImageOptionsBuilder::default().repo(repository).tag(tag).build();
+        let name = self.full_name(reference);
+        let Reference { repository, tag, .. } = Reference::parse(&name);
+        let options = TagImageOptionsBuilder::default().repo(repository).tag(tag.unwrap_or_default()).build();
         self.call("tag an image", WRITE_TIMEOUT, self.docker.tag_image(id, Some(options))).await
     }
 
     /// Pulls an image; `reference` has a tag or a digest. The image is present only if the stream of progress messages
     /// ends without an error. The stream has no timeout.
     pub fn pull(&self, reference: &str, login: Option<&RegistryAuth>) -> BoxStream<'_, Result<CreateImageInfo, Error>> {
-        let options = CreateImageOptionsBuilder::default().from_image(reference).build();
+        let options = CreateImageOptionsBuilder::default().from_image(&self.full_name(reference)).build();
         let messages = self.docker.create_image(Some(options), None, login.map(credentials));
         messages.map_err(|error| Error::classify(&self.socket, error)).boxed()
     }
@@ -254,7 +301,7 @@ impl Client {
     /// Returns whether the daemon knows recursively read-only mounts, which came with API version 1.44.
     pub fn has_recursive_read_only(&self) -> bool {
         let version = self.docker.client_version();
-        (version.major_version, version.minor_version) >= (1, 44)
+        (version.major_version, version.minor_version) >= (1, 44) && !self.is_podman
     }
 
     /// Returns whether the log driver `local` omits the newline after a line that it split, as it does before API
@@ -342,7 +389,8 @@ impl Client {
     /// Returns an exec instance's exit code; `None` while it is running.
     pub async fn exit_code(&self, id: &str) -> Result<Option<i64>, Error> {
         let found = self.call("return a command's exit code", READ_TIMEOUT, self.docker.inspect_exec(id)).await?;
-        Ok(found.exit_code)
+        // Podman reports 0 until then.
+        Ok(found.exit_code.filter(|_| !self.is_podman || found.running != Some(true)))
     }
 
     /// Sets the size of a command's terminal, in characters.

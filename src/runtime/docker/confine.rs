@@ -8,17 +8,23 @@ use bollard::models::{HostConfig, Mount};
 use skein_kubelet::action::{ContainerSpec, PodRef, Profile, SecuritySpec};
 
 use super::Engine;
+use super::client::Client;
 use super::error::Error;
 use super::paths::{failed, is_plain};
 
 impl Engine {
     /// Adds the confinement to a container's host configuration. Fails if a requested host profile cannot be enforced.
-    pub(super) async fn confine(&self, security: &SecuritySpec, host: &mut HostConfig) -> Result<(), Error> {
+    pub(super) async fn confine(
+        &self,
+        client: &Client,
+        security: &SecuritySpec,
+        host: &mut HostConfig,
+    ) -> Result<(), Error> {
         host.pids_limit = self.config.pids_limit.map(i64::from);
         let seccomp = match &security.seccomp {
             Profile::Runtime => None,
             Profile::Unconfined => Some("unconfined".to_owned()),
-            Profile::Named(name) => Some(self.seccomp_profile(name).await?),
+            Profile::Named(name) => Some(self.seccomp_profile(client, name).await?),
         };
         let apparmor = match (&security.apparmor, self.apparmor.load(Ordering::Relaxed)) {
             (Profile::Runtime, _) | (Profile::Unconfined, false) => None,
@@ -56,8 +62,8 @@ impl Engine {
         (mounts, binds)
     }
 
-    /// Reads a seccomp profile. The daemon takes its contents, not its path.
-    async fn seccomp_profile(&self, name: &str) -> Result<String, Error> {
+    /// Reads a seccomp profile. Docker takes its contents, and Podman its path.
+    async fn seccomp_profile(&self, client: &Client, name: &str) -> Result<String, Error> {
         if !is_plain(Path::new(name)) {
             return Err(Error::Files(format!(
                 "seccomp profile {name:?} must be a relative path inside the seccomp profile directory"
@@ -67,7 +73,7 @@ impl Engine {
         let text = tokio::fs::read_to_string(&path).await.map_err(failed("load seccomp profile", &path))?;
         let profile: serde_json::Value = serde_json::from_str(text.trim_start_matches('\u{feff}'))
             .map_err(|error| Error::Files(format!("failed to load seccomp profile {}: {error}", path.display())))?;
-        Ok(profile.to_string())
+        Ok(if client.is_podman { path.display().to_string() } else { profile.to_string() })
     }
 }
 

@@ -15,7 +15,7 @@ use super::error::Error;
 use super::host_paths::Usage;
 use super::volumes::PodDir;
 use super::{
-    Engine, blocking, body, deferred, equip, host_paths, images, lock, logs, mounts, now, options, wall, worker,
+    Engine, blocking, body, deferred, equip, host_paths, images, lock, logs, mounts, now, options, podman, wall, worker,
 };
 
 /// A failed start: the error, and whether the container was created.
@@ -131,9 +131,17 @@ impl Engine {
         let host = body.host_config.get_or_insert_default();
         host.binds = Some(binds).filter(|binds| !binds.is_empty());
         host.log_config = Some(body::log_config(lock(&self.host).log_driver));
+        let hostname = inherited.hostname.clone();
         equip::complete(host, inherited);
-        self.confine(&spec.security, host).await?;
+        self.confine(client, &spec.security, host).await?;
         options::apply(&spec.options, &mut body);
+        if let Some(host) = body.host_config.as_ref().filter(|_| client.is_podman) {
+            // Only Docker passes the host name on with the network.
+            body.hostname = hostname.filter(|_| host.uts_mode.is_none());
+            if let Some(runtime) = &host.runtime {
+                equip::check_runtime(client, runtime).await?;
+            }
+        }
         self.allocate_devices(pod, &spec, &mut body).await?;
         Ok(self.with_cgroup_parent(pod, spec.at_most_once, body))
     }
@@ -221,7 +229,12 @@ impl Engine {
     /// Removes a container and untracks it, so that its disappearance does not trigger a listing.
     pub(super) async fn remove(&self, client: &Client, pod: &PodRef, id: &str) -> Result<(), Error> {
         self.with_pod(pod.uid, |pod_state| pod_state.tracked.remove(id));
-        client.remove(id).await
+        match client.remove(id).await {
+            Err(error) if podman::has_dependents(&error) => {
+                client.rename(id, &format!("{}{id}", podman::RETIRED)).await
+            }
+            other => other,
+        }
     }
 
     /// Starts a container that was created from `body` and returns its ID. A container that fails to start is removed.
@@ -398,7 +411,12 @@ fn lost_exit() -> Exit {
 }
 
 pub(super) fn is_running(found: &ContainerInspectResponse) -> bool {
-    found.state.as_ref().and_then(|s| s.running).unwrap_or_default()
+    use bollard::models::ContainerStateStatusEnum as Status;
+    // Podman clears the flag at the start of the grace period.
+    found
+        .state
+        .as_ref()
+        .is_some_and(|it| it.running == Some(true) || matches!(it.status, Some(Status::RUNNING | Status::STOPPING)))
 }
 
 /// Returns the main process of a container; 0 unless it is running.

@@ -7,6 +7,7 @@ use bollard::models::{SystemInfo, SystemVersion};
 use skein_kubelet::action::architecture;
 
 use super::mounts::unescape;
+use super::podman::is_podman;
 use super::quirks::has_security_option;
 
 /// The name that containerd gives its snapshotters. Their directories start with it.
@@ -55,7 +56,8 @@ impl Host {
             // Containers take their SELinux label and their user namespace from the pause container.
             defers_sandboxes: is_docker && !["selinux", "userns"].iter().any(|name| has_security_option(info, name)),
             open_files: None,
-            has_cdi: info.cdi_spec_dirs.as_ref().is_some_and(|dirs| !dirs.is_empty()),
+            has_cdi: info.cdi_spec_dirs.as_ref().is_some_and(|dirs| !dirs.is_empty())
+                || is_podman(version) && version.api_version.as_deref() >= Some("1.44"),
             uses_containerd_store: info.driver_status.iter().flatten().flatten().any(|word| word == SNAPSHOTTER),
             snapshots: None,
         }

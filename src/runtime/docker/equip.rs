@@ -15,14 +15,19 @@ use crate::host;
 use super::client::{Client, label_of};
 use super::container::pid_of;
 use super::error::Error;
-use super::{Engine, lock};
+use super::{Engine, lock, podman};
 
 /// The handler that stood for Docker's default runtime in dockershim.
 const DEFAULT_HANDLER: &str = "docker";
 
 /// Fails unless Docker has a runtime for a RuntimeClass's handler.
 pub async fn check_runtime(client: &Client, handler: &str) -> Result<(), Error> {
-    let mut known: Vec<_> = client.info().await?.runtimes.unwrap_or_default().into_keys().collect();
+    let info = client.info().await?;
+    // Podman lists many runtimes, and runs every container with its default one.
+    if client.is_podman && handler != DEFAULT_HANDLER && info.default_runtime.as_deref() != Some(handler) {
+        return Err(podman::unsupported(&format!("the runtime {handler:?}, only the default one in containers.conf")));
+    }
+    let mut known: Vec<_> = info.runtimes.unwrap_or_default().into_keys().collect();
     if handler == DEFAULT_HANDLER || known.iter().any(|name| name == handler) {
         return Ok(());
     }
@@ -144,6 +149,9 @@ impl Engine {
                 None => options.read_only_non_recursive = Some(true),
                 Some((_, false)) => {}
                 Some(_) if client.has_recursive_read_only() => options.read_only_force_recursive = Some(true),
+                Some((path, _)) if client.is_podman => {
+                    return Err(podman::unsupported(&format!("recursiveReadOnly: Enabled for the mount at {path:?}")));
+                }
                 Some((path, _)) => {
                     return Err(Error::Files(format!(
                         "the mount at {path:?} has recursiveReadOnly: Enabled, which needs Docker 25 or newer"

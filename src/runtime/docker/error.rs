@@ -42,6 +42,9 @@ pub enum Error {
     /// An image's registry cannot be reached or limits its rate, and no mirror has the image.
     #[error("{0}")]
     Offline(String),
+    /// An image has no manifest for this machine.
+    #[error("{0}")]
+    WrongPlatform(String),
     /// The daemon's response was invalid.
     #[error("invalid response from Docker: {0}")]
     InvalidResponse(String),
@@ -88,6 +91,11 @@ impl Error {
     /// Returns whether a registry responded with 429 Too Many Requests.
     pub fn is_limited(&self) -> bool {
         matches!(self, Self::Refused { status: 429, .. })
+    }
+
+    /// Returns whether the daemon refused with one of `signs` in its message. It has no codes for most causes.
+    pub fn daemon_says(&self, signs: &[&str]) -> bool {
+        matches!(self, Self::Refused { message, .. } if signs.iter().any(|sign| message.contains(sign)))
     }
 
     /// Returns whether the call's outcome is unknown.

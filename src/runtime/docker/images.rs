@@ -77,7 +77,7 @@ pub async fn ensure(engine: &Engine, pod: &PodRef, request: &Request) -> PodEven
             let message = format!("Container image {image:?} is not present with pull policy of Never");
             failed(ImageError::NeverPull, message)
         }
-        Err(error) if platform::is_mismatch(&error.to_string()) => no_build(error.to_string()),
+        Err(Error::WrongPlatform(why)) => no_build(why),
         Err(error) => failed(ImageError::PullFailed, error.to_string()),
     }
 }
@@ -157,6 +157,7 @@ async fn pull(
             Ok(Found::Present) => return Ok(false),
             Ok(Found::Imported(_)) => return Ok(true),
             Ok(Found::Nowhere) => {}
+            Err(error @ skein_images::Error::WrongPlatform(_)) => return Err(Error::WrongPlatform(error.to_string())),
             Err(error) if pull.is_pushed => return Err(refused(error.to_string())),
             Err(error) => failure = Some(error),
         }
@@ -166,6 +167,7 @@ async fn pull(
     let pulled = pull_from_registry(engine, client, pod, reference, asker, has_fallback).await;
     pulled.map(|()| true).map_err(|error| match (failure, error) {
         (Some(failure), Error::Offline(why)) => Error::Offline(format!("{failure}; the registry: {why}")),
+        (Some(failure), Error::WrongPlatform(why)) => Error::WrongPlatform(format!("{failure}; the registry: {why}")),
         (Some(failure), error) => refused(format!("{failure}; the registry: {error}")),
         (None, error) => error,
     })
@@ -207,8 +209,8 @@ async fn pull_from_registry(
     let origin = engine.pull(pod, reference, asker.logins, has_fallback).await?;
     let found = engine.image(client, &origin.reference).await?;
     // A pull by digest adds no tag, although the containerd store lists its name among them.
-    let tags = found.repo_tags.iter().flatten().filter(|tag| !tag.contains('@')).count();
-    let (is_new, has_other_tags) = (origin.previous != found.id, tags > usize::from(!reference.contains('@')));
+    let tags = found.repo_tags.iter().flatten().filter(|tag| !has_digest(tag)).count();
+    let (is_new, has_other_tags) = (origin.previous != found.id, tags > usize::from(!has_digest(reference)));
     let (found, pulled) = (image_info(found)?, engine.pulled());
     // Mirrors are the administrator's choice.
     let may_widen =
@@ -221,7 +223,7 @@ async fn pull_from_registry(
         pulled.grant(&found.id, &access, is_new && !has_other_tags);
     }
     // Docker cannot give an image a name with a digest, so `find` looks for that under the mirror's name.
-    if origin.reference != reference && !reference.contains('@') {
+    if origin.reference != reference && !has_digest(reference) {
         client.tag(&found.id, reference).await?;
     }
     if asker.before != Some(&found.id) {
@@ -257,17 +259,25 @@ fn refused(message: String) -> Error {
 /// Accepts an image that names a foreign architecture if its registry lists it for this node's. Cross-built images often
 /// name the architecture of the machine that built them.
 async fn trust_index(engine: &Engine, client: &Client, origin: &Origin, image: &ImageInfo) {
-    let node = lock(&engine.host).architecture.clone();
-    if !is_runnable(engine, image).await
-        && client.architectures(&origin.reference, origin.login.as_ref()).await.is_ok_and(|all| all.contains(&node))
-    {
+    if is_runnable(engine, image).await {
+        return;
+    }
+    let is_listed = if client.is_podman {
+        // Podman cannot be asked about a registry, but records a second digest for an image that it chose from an index.
+        let names = client.image(&image.id).await.ok().and_then(|found| found.repo_digests).unwrap_or_default();
+        names.windows(2).any(|pair| Reference::parse(&pair[0]).digest != Reference::parse(&pair[1]).digest)
+    } else {
+        let node = lock(&engine.host).architecture.clone();
+        client.architectures(&origin.reference, origin.login.as_ref()).await.is_ok_and(|all| all.contains(&node))
+    };
+    if is_listed {
         engine.pulled().mark_native(&image.id);
     }
 }
 
 /// Returns the name under which Docker has an image.
 pub async fn local_name(engine: &Engine, client: &Client, image: &str) -> Result<String, Error> {
-    let found = if image.contains('@') { find(engine, client, image).await? } else { None };
+    let found = if has_digest(image) { find(engine, client, image).await? } else { None };
     Ok(found.map_or_else(|| image.to_owned(), |(name, _)| name))
 }
 
@@ -275,7 +285,7 @@ pub async fn local_name(engine: &Engine, client: &Client, image: &str) -> Result
 /// images from members.
 async fn find(engine: &Engine, client: &Client, reference: &str) -> Result<Option<(String, ImageInfo)>, Error> {
     let own = inspect(engine, client, reference).await?;
-    if own.is_some() || !reference.contains('@') {
+    if own.is_some() || !has_digest(reference) {
         return Ok(own.map(|found| (reference.into(), found)));
     }
     for source in engine.registry_settings().await.sources(reference, &[]) {
@@ -307,6 +317,11 @@ fn image_info(image: ImageInspect) -> Result<ImageInfo, Error> {
     let volumes = config.volumes.unwrap_or_default();
     let user = config.user.filter(|u| !u.is_empty());
     Ok(ImageInfo { id, size, user, volumes, architecture: image.architecture.unwrap_or_default() })
+}
+
+/// Returns whether an image's name has a digest.
+pub fn has_digest(image: &str) -> bool {
+    Reference::parse(image).digest.is_some()
 }
 
 /// Validates an image reference and adds the tag `latest` if it has neither tag nor digest. Otherwise Docker would pull

@@ -13,7 +13,7 @@ use super::client::{Client, holds_network, image_of, label_of};
 use super::container::{attempt_of, is_running, state_of};
 use super::deferred::is_deferred;
 use super::error::Error;
-use super::{Engine, body, gate, wall};
+use super::{Engine, body, gate, podman, wall};
 
 /// Maximum number of concurrent inspect calls.
 const MAX_CONCURRENT_INSPECTS: usize = 8;
@@ -72,6 +72,9 @@ impl Engine {
             self.remember(&pod, &container);
             let empty = ListedPod { pod: pod.clone(), sandbox: None, sandboxed: false, containers: Vec::new() };
             let entry = pods.entry(pod.uid).or_insert(empty);
+            if podman::is_retired(&container) {
+                continue;
+            }
             if label_of(&container, labels::TYPE) == Some(body::SANDBOX) {
                 entry.sandboxed = true;
                 // Beside a record, a pause container may be incomplete.

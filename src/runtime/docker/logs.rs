@@ -17,6 +17,8 @@ use super::lines::{Lines, is_partial};
 
 /// Number of entries beyond the wanted lines that are searched for the parts of split lines. They hold 4 MiB.
 const MAX_EXTRA_ENTRIES: u64 = 256;
+/// More lines than fit into a log of Podman, which reserves memory for as many as it is asked for.
+const MAX_PODMAN_LINES: u64 = 1 << 20;
 
 /// Opens the log of a container managed by this node.
 pub fn open(
@@ -26,14 +28,16 @@ pub fn open(
 ) -> BoxFuture<'static, Result<LogStream, String>> {
     Box::pin(async move {
         let client = engine.client().map_err(|e| e.to_string())?;
-        let found = client.inspect(&container).await.map_err(|e| e.to_string())?;
-        if label_of(&found, labels::NODE) != Some(&engine.config.node) {
-            return Err(format!("No such container: {container}"));
-        }
+        let found = match client.inspect(&container).await {
+            Ok(found) if label_of(&found, labels::NODE) == Some(&engine.config.node) => found,
+            Err(error) if !error.is_missing() => return Err(error.to_string()),
+            _ => return Err(format!("No such container: {container}")),
+        };
         let driver = found.host_config.and_then(|host| host.log_config?.typ);
         let lacks_newlines = driver.as_deref() == Some(LOCAL_LOG_DRIVER) && client.omits_newlines();
         let mut lines = Lines::new(options.timestamps, lacks_newlines);
         let tail_lines = match options.tail_lines {
+            Some(MAX_PODMAN_LINES..) if client.is_podman => None,
             Some(lines @ 1..) => {
                 Some(lines.saturating_add(extra_entries(&engine, &container, lines).await.unwrap_or(0)))
             }

@@ -46,6 +46,7 @@ mod parent_cgroup;
 mod paths;
 mod persistent;
 mod platform;
+mod podman;
 mod probe;
 mod probe_dial;
 mod probe_grpc;

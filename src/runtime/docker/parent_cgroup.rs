@@ -17,6 +17,7 @@ use skein_base::ids::Uid;
 
 use crate::{PODS_CGROUP, PODS_SLICE, cgroup_parents};
 
+use super::podman::MONITORS;
 use super::{Engine, lock};
 
 const ROOT: &str = "/sys/fs/cgroup";
@@ -68,6 +69,7 @@ async fn weigh_slice(unit: &str, weight: u64) -> Result<(), String> {
 pub async fn remove_of_pod(pod: Uid) {
     let [plain, slice] = cgroup_parents(pod);
     remove_slice(&slice).await;
+    remove_dirs(&format!("{plain}/{MONITORS}"));
     remove_dirs(&plain);
 }
 
@@ -148,6 +150,7 @@ impl CpuController {
     /// Returns the total weight of the containers in a cgroup; `None` if it has none.
     fn sum_below(&self, cgroup: &str) -> Option<u64> {
         let below = fs::read_dir(self.root.join(cgroup)).ok()?.flatten();
+        let below = below.filter(|entry| !entry.file_name().to_string_lossy().contains(MONITORS));
         let sum = below.filter_map(|entry| self.read(&entry.path())).reduce(u64::saturating_add)?;
         Some(sum * DEFAULT_WEIGHT / self.default)
     }

@@ -5,14 +5,19 @@ use std::path::Path;
 
 use skein_kubelet::action::architecture;
 
+use super::error::Error;
+
 /// The directory in which the kernel lists its emulators.
 const BINFMT: &str = "/proc/sys/fs/binfmt_misc";
 
 /// Returns whether a pull failed because the image has no manifest for this machine.
-pub fn is_mismatch(error: &str) -> bool {
-    ["no matching manifest for", "no match for platform", "cannot be used on this platform"]
-        .iter()
-        .any(|sign| error.contains(sign))
+pub fn is_mismatch(error: &Error) -> bool {
+    error.daemon_says(&[
+        "no matching manifest for",
+        "no match for platform",
+        "cannot be used on this platform",
+        "no image found in",
+    ])
 }
 
 /// Returns whether a node of architecture `node` runs programs for `image`, by itself or through an emulator. An

@@ -12,10 +12,10 @@ use std::io::{self, Write as _};
 use std::path::{Path, PathBuf};
 use std::time::SystemTime;
 
+use skein_base::image::split_registry;
 use skein_base::time::Wall;
 use skein_images::{Access, Digest};
 use skein_io::safe_fs::ignore_not_found;
-use skein_kubelet::pull_secrets::split_image;
 
 use super::Engine;
 use super::client::Client;
@@ -112,7 +112,7 @@ impl PulledImages {
     pub fn has_come_from(&self, id: &str, registry: &str) -> bool {
         let lines = self.lines(id).unwrap_or_default();
         let names = lines.lines().map(|line| line.trim_start_matches(ARRIVING).trim_start_matches(REQUESTED));
-        names.filter(|name| !name.starts_with('#')).any(|name| split_image(name).0 == registry)
+        names.filter(|name| !name.starts_with('#')).any(|name| split_registry(name).0 == registry)
             && !self.is_unproven(id, registry)
     }
 

@@ -15,12 +15,12 @@ use bollard::models::{
 use nix::unistd::{getegid, geteuid};
 
 use skein_io::safe_fs::{create_and_open, fd_path};
-use skein_kubelet::action::{ContainerSpec, PodRef, labels};
+use skein_kubelet::action::{ContainerSpec, PodEvent, PodRef, labels};
 
 use super::client::Client;
 use super::error::Error;
 use super::paths::failed;
-use super::{Engine, blocking, images, lock, volumes};
+use super::{Engine, blocking, images, lock, podman, volumes};
 
 /// The mode of a new staging directory. It stays if the image has nothing at the mount path.
 const UNTOUCHED: u32 = 0o1_000;
@@ -50,6 +50,12 @@ impl Engine {
         }
         let seeds = blocking(move || prepare(seeds)).await?;
         if seeds.is_empty() {
+            return Ok(());
+        }
+        if client.is_podman {
+            let paths: Vec<_> = seeds.iter().map(|seed| &seed.mount_path).collect();
+            let error = podman::unsupported(&format!("copying the image's files into the empty volumes at {paths:?}"));
+            self.report(pod, PodEvent::Warning { reason: "VolumeNotSeeded", message: error.to_string() }).await;
             return Ok(());
         }
         let name = format!("skein_seed_{}_{}", spec.name, pod.uid);

@@ -41,6 +41,10 @@ impl Store for DockerStore {
         self.0.upgrade().map(|engine| lock(&engine.host).image_store()).unwrap_or_default()
     }
 
+    fn checks_tags_for_free(&self) -> bool {
+        !self.connect().is_ok_and(|(_, client)| client.is_podman)
+    }
+
     fn find<'a>(&'a self, reference: &'a str) -> BoxFuture<'a, Result<Option<Held>, Error>> {
         Box::pin(async move {
             // The name comes from another node, and becomes part of a URL.
@@ -87,7 +91,7 @@ impl Store for DockerStore {
             let loaded = client.load(archive).await;
             engine.arrivals().finish(&client, arrival.filter(|_| loaded.is_ok())).await;
             loaded.map_err(|error| {
-                if error.to_string().contains("no space left on device") {
+                if error.daemon_says(&["no space left on device"]) {
                     Error::Disk { dir: self.dir(), source: io::ErrorKind::StorageFull.into() }
                 } else {
                     Error::Docker(format!("Docker failed to import the image: {error}"))

@@ -115,7 +115,7 @@ impl Session<'_> {
         engine.selinux.store(quirks::has_security_option(&info, "selinux"), Ordering::Relaxed);
         *lock(&engine.host) = daemon::Host::of(&info, &version);
         engine.slice_weighted.store(false, Ordering::Relaxed);
-        self.info = describe(info, lock(&engine.host).architecture.clone());
+        self.info = describe(info, client.is_podman, lock(&engine.host).architecture.clone());
         *lock(&engine.client) = Ok(client.clone());
         if let Err(error) = engine.ensure_network().await {
             tracing::warn!(%error, "failed to set up the pod network");
@@ -252,9 +252,13 @@ fn track_listing(engine: &Engine, pods: &[ListedPod]) {
     }
 }
 
-fn describe(info: SystemInfo, architecture: String) -> RuntimeInfo {
+fn describe(info: SystemInfo, is_podman: bool, architecture: String) -> RuntimeInfo {
     RuntimeInfo {
-        version: format!("docker://{}", info.server_version.unwrap_or_default()),
+        version: format!(
+            "{}://{}",
+            if is_podman { "podman" } else { "docker" },
+            info.server_version.unwrap_or_default()
+        ),
         os_image: info.operating_system.unwrap_or_default(),
         kernel: info.kernel_version.unwrap_or_default(),
         architecture,

@@ -17,6 +17,7 @@ use skein_io::safe_fs::ignore_not_found;
 
 use crate::docker::client::Client;
 use crate::docker::error::{Error, reason};
+use crate::docker::images::has_digest;
 use crate::docker::pulled::{ARRIVING, NAMESPACE, NOBODY, NODE_LOGIN, PulledImages};
 use crate::docker::{Engine, blocking, now};
 
@@ -69,7 +70,7 @@ impl Arrivals {
     /// announcement. Under the awaited name they would look new.
     pub async fn sparing_untagged(self, client: &Client) -> Self {
         let mut images = client.images().await.unwrap_or_default();
-        images.retain(|image| image.repo_tags.iter().all(|tag| tag.contains('@') || tag == "<none>:<none>"));
+        images.retain(|image| image.repo_tags.iter().all(|tag| has_digest(tag) || tag == "<none>:<none>"));
         Self { untagged: images.into_iter().map(|image| image.id).collect(), ..self }
     }
 

@@ -6,8 +6,9 @@ use std::path::{Path, PathBuf};
 
 use serde_json::Value;
 
+use skein_base::image::{HUB, Reference, split_registry};
 use skein_kubelet::action::RegistryAuth;
-use skein_kubelet::pull_secrets::{self, HUB, split_image};
+use skein_kubelet::pull_secrets;
 
 use crate::docker::error::reason;
 
@@ -77,7 +78,7 @@ impl Settings {
 
     /// Lists the places to pull `reference` from, in order. `of_pod` go to the image's own registry only.
     pub fn sources(&self, reference: &str, of_pod: &[RegistryAuth]) -> Vec<Source> {
-        let (registry, rest) = split_image(reference);
+        let (registry, rest) = split_registry(reference);
         let registry = registry.to_lowercase();
         let origin = || Source {
             logins: self.logins(of_pod, self.registries.logins.get(&registry), reference),
@@ -127,7 +128,7 @@ impl Settings {
 
 /// Returns the repository path of an image on a mirror, with its tag or digest.
 fn mirrored_path(mirror: &Mirror, registry: &str, rest: &str) -> String {
-    let (path, version) = rest.split_at(rest.find([':', '@']).unwrap_or(rest.len()));
+    let (path, version) = rest.split_at(Reference::parse(rest).repository.len());
     let path = if registry == HUB && !path.contains('/') { format!("library/{path}") } else { path.into() };
     let rule = mirror.rewrites.iter().find(|(expression, _)| expression.is_match(&path));
     let rewritten = rule.map(|(expression, replacement)| expression.replace_all(&path, replacement.as_str()));

@@ -4,9 +4,9 @@ use std::time::Instant;
 
 use futures_util::FutureExt as _;
 
+use skein_base::image::{Reference, split_registry};
 use skein_images::{Access, Digest, Found, Held, Imported, Listing, Policy, Pull, Want, canonical};
 use skein_kubelet::action::{PodEvent, PodRef, RegistryAuth, architecture};
-use skein_kubelet::pull_secrets::split_image;
 
 use crate::docker::client::Client;
 use crate::docker::error::Error;
@@ -45,7 +45,7 @@ impl Engine {
             Some(id) => self.held(client, id, reference).await.ok(),
             None => None,
         };
-        let local_name = &local_name(reference);
+        let local_name = &client.full_name(&local_name(reference));
         let (policy, listing) = (asker.policy, self.listing(client, reference, asker, present.as_ref()).boxed());
         let want =
             Want { reference, local_name, namespace: asker.namespace, present: present.as_ref(), policy, listing };
@@ -82,7 +82,7 @@ impl Engine {
         let mut digests = image.repo_digests.unwrap_or_default();
         digests.extend(pulled.digests(&id));
         let may_need_login =
-            pulled.is_unproven(&id, split_image(reference).0) || !self.node_logins(reference).await.is_empty();
+            pulled.is_unproven(&id, split_registry(reference).0) || !self.node_logins(reference).await.is_empty();
         Ok(Held {
             config: pulled.config(&id),
             architecture,
@@ -116,17 +116,22 @@ impl Engine {
     ) -> Option<Listing> {
         let images = self.images.get()?;
         for source in self.registry_settings().await.sources(reference, asker.logins) {
-            let path = split_image(&source.reference).1;
-            let tag = path.split_once(':').filter(|_| !path.contains('@')).map(|(_, tag)| tag);
+            let name = Reference::parse(&source.reference);
+            let tag = name.tag.filter(|_| name.digest.is_none());
             for login in source.logins.iter().filter(|_| !self.pulls.is_silent(&source.registry)) {
                 let listing = Listing {
-                    repository: path.split([':', '@']).next()?.into(),
+                    repository: name.path().into(),
                     registry: source.registry.clone(),
                     digest: String::new(),
                     login: login.as_ref().map(|login| format!("{}:{}", login.user, login.password)),
                     access: access_of(login.as_ref(), asker.logins, asker.namespace),
                     chosen_by: (!source.is_configured).then(|| asker.namespace.into()),
                 };
+                // Podman cannot be asked about a registry.
+                if client.is_podman {
+                    let Some(digest) = images.digest_of(&listing, name.digest.or(tag)?).await else { continue };
+                    return Some(Listing { digest: name.digest.map_or(digest, Into::into), ..listing });
+                }
                 // Docker Hub counts Docker's question as a pull, so it is not asked about an image that is current.
                 if let Some((tag, present)) = tag.zip(present)
                     && let Some(digest) = images.confirm_tag(&listing, tag, present).await
@@ -162,7 +167,7 @@ impl Engine {
             pulled.add(id, &name);
         }
         pulled.grant(id, &imported.access, is_new && image.repo_tags.as_ref().is_none_or(|tags| tags.len() <= 1));
-        let pinned = reference.contains('@').then(|| canonical(reference));
+        let pinned = Reference::parse(reference).digest.map(|_| canonical(reference));
         pulled.mark_imported(id, reference, &imported.config, &mut imported.digests.iter().chain(&pinned));
         if image.architecture.as_deref().is_some_and(|own| architecture(own) != imported.architecture) {
             pulled.mark_native(id);
@@ -183,9 +188,9 @@ pub fn access_of(login: Option<&RegistryAuth>, of_pod: &[RegistryAuth], namespac
 
 /// Returns the name with a tag under which an image from a member enters Docker.
 fn local_name(reference: &str) -> String {
-    let Some((named, digest)) = reference.split_once('@') else { return reference.into() };
-    let path = split_image(named).1.split(':').next().unwrap_or_default();
-    format!("{PINNED_REGISTRY}/{path}:{}", digest.rsplit(':').next().unwrap_or_default())
+    let name = Reference::parse(reference);
+    let Some(digest) = name.digest else { return reference.into() };
+    format!("{PINNED_REGISTRY}/{}:{}", name.path(), digest.rsplit(':').next().unwrap_or_default())
 }
 
 #[cfg(test)]

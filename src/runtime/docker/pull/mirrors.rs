@@ -5,8 +5,9 @@ use std::collections::BTreeMap;
 use regex::{Regex, RegexBuilder};
 use serde_yaml_ng::Value;
 
+use skein_base::image::canonical_registry;
 use skein_kubelet::action::RegistryAuth;
-use skein_kubelet::pull_secrets::{canonical, decode_auth};
+use skein_kubelet::pull_secrets::decode_auth;
 
 /// Maximum size of a compiled `rewrite` expression.
 const MAX_EXPRESSION_BYTES: usize = 1 << 20;
@@ -145,7 +146,7 @@ impl Parser<'_> {
 /// Reduces a key, which may be written as a URL, to the registry's name.
 fn registry_key(key: &str) -> String {
     let host = key.split_once("://").map_or(key, |(_, rest)| rest).trim().trim_end_matches('/');
-    canonical(&host.to_lowercase()).to_owned()
+    canonical_registry(&host.to_lowercase()).to_owned()
 }
 
 fn endpoint(text: &str) -> Result<Endpoint, String> {
@@ -164,7 +165,7 @@ fn endpoint(text: &str) -> Result<Endpoint, String> {
         })?,
     };
     let has_port = rest.split('/').next().is_some_and(|host| host.ends_with(&format!(":{port}")));
-    let host = if has_port { format!("{name}:{port}") } else { canonical(name).to_owned() };
+    let host = if has_port { format!("{name}:{port}") } else { canonical_registry(name).to_owned() };
     // Docker would take a bare word for a user of Docker Hub, and send the mirror's password there.
     let registry = if host.contains(['.', ':']) { host.clone() } else { format!("{host}:{port}") };
     Ok(Endpoint { host, registry, prefix })

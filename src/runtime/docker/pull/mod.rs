@@ -22,7 +22,7 @@ use super::error::Error;
 use super::{Engine, blocking, platform};
 
 /// Parts of the errors for a registry that does not answer.
-const NO_ANSWER: [&str; 9] = [
+const NO_ANSWER: [&str; 8] = [
     "i/o timeout",
     "handshake timeout",
     "timeout awaiting",
@@ -31,13 +31,20 @@ const NO_ANSWER: [&str; 9] = [
     "deadline exceeded",
     "no route to host",
     "network is unreachable",
-    queue::STALLED,
 ];
 
 /// Parts of the errors for a registry that cannot be reached, besides [`NO_ANSWER`]. Each has a space, so that an
 /// image's name cannot match.
-const NO_CONNECTION: [&str; 7] =
-    ["dial tcp", "proxyconnect tcp", "connection reset", ": EOF", "502 Bad Gateway", "503 Service", "504 Gateway"];
+const NO_CONNECTION: [&str; 8] = [
+    "dial tcp",
+    "proxyconnect tcp",
+    "connection reset",
+    "connection refused",
+    ": EOF",
+    "502 Bad Gateway",
+    "503 Service",
+    "504 Gateway",
+];
 
 /// Time after which a failure to connect counts as silence. A resolver without its upstream fails late, in many words.
 const SLOW_FAILURE: Duration = Duration::from_secs(5);
@@ -76,7 +83,7 @@ impl Engine {
             tracing::warn!("{problem}");
             self.warn(pod, "InvalidRegistryConfig", problem.clone()).await;
         }
-        let (mut origin_error, mut mirror_errors) = (None, Vec::new());
+        let (mut origin_error, mut mirror_errors, mut is_mismatch) = (None, Vec::new(), false);
         for source in settings.sources(reference, logins) {
             let previous = self.image(&client, &source.reference).await.ok().and_then(|image| image.id);
             let error = match self.pull_from(&client, &source, previous.as_deref(), has_fallback).await {
@@ -86,6 +93,7 @@ impl Engine {
                 }
                 Err(error) => error,
             };
+            is_mismatch |= platform::is_mismatch(&error);
             if !source.is_mirror {
                 origin_error = Some(error);
                 continue;
@@ -100,6 +108,9 @@ impl Engine {
         let is_offline =
             origin_error.as_ref().is_some_and(|error| is_unreachable(error) || has_fallback && error.is_limited());
         let message = origin_error.map(|error| error.to_string()).unwrap_or_default() + &mirror_errors.concat();
+        if is_mismatch && !(is_offline && has_fallback) {
+            return Err(Error::WrongPlatform(message));
+        }
         Err(if is_offline { Error::Offline(message) } else { Error::Refused { status: 500, message } })
     }
 
@@ -130,11 +141,11 @@ impl Engine {
             let Err(error) = pulled else {
                 return Ok(login.clone());
             };
-            if platform::is_mismatch(&error.to_string()) {
+            if platform::is_mismatch(&error) {
                 return Err(error);
             }
             let is_silent = is_silence(&error, started.elapsed());
-            first.get_or_insert(explained(&source.registry, error));
+            first.get_or_insert(explained(&source.registry, client.is_podman, error));
             if is_silent {
                 self.pulls.mark_silent(&source.registry);
                 break;
@@ -150,21 +161,22 @@ impl Engine {
 
 /// Returns whether a pull has failed without the registry's verdict. An unknown error counts as a refusal.
 fn is_unreachable(error: &Error) -> bool {
-    match error {
-        Error::Refused { message, .. } => NO_ANSWER.iter().chain(&NO_CONNECTION).any(|sign| message.contains(sign)),
-        other => matches!(other, Error::Stalled(_)),
-    }
+    // Podman reports only the last cause of an error.
+    let is_closed = matches!(error, Error::Refused { message, .. } if message == "EOF");
+    is_closed || is_silence(error, SLOW_FAILURE) || error.daemon_says(&NO_CONNECTION)
 }
 
 /// Returns whether a request that failed after `waited` shows that its registry does not answer.
 fn is_silence(error: &Error, waited: Duration) -> bool {
-    let text = error.to_string();
-    NO_ANSWER.iter().any(|sign| text.contains(sign)) || waited >= SLOW_FAILURE && text.contains("dial tcp")
+    let is_lookup = matches!(error, Error::Refused { message, .. } if message.starts_with("lookup "));
+    matches!(error, Error::Stalled(_))
+        || error.daemon_says(&NO_ANSWER)
+        || waited >= SLOW_FAILURE && (is_lookup || error.daemon_says(&["dial tcp"]))
 }
 
 /// Adds the remedy to an error that the node's administrator can fix.
-fn explained(registry: &str, error: Error) -> Error {
-    let text = error.to_string();
+fn explained(registry: &str, is_podman: bool, error: Error) -> Error {
+    let Error::Refused { message: text, .. } = &error else { return error };
     let has = |signs: &[&str]| signs.iter().any(|sign| text.to_lowercase().contains(sign));
     // The text quotes the image's name, which has no spaces.
     if has(&["toomanyrequests: ", "too many requests", "rate limit"]) {
@@ -174,10 +186,17 @@ fn explained(registry: &str, error: Error) -> Error {
         );
         return Error::Refused { status: 429, message };
     }
-    let message = if has(&["http response to https client"]) {
+    let is_plain = has(&["http response to https client"]);
+    let message = if is_plain && is_podman {
+        format!(
+            "{text}; add a [[registry]] with location = {registry:?} and insecure = true to \
+             /etc/containers/registries.conf and restart podman.service"
+        )
+    } else if is_plain {
         format!("{text}; add {registry:?} to \"insecure-registries\" in /etc/docker/daemon.json and reload Docker")
     } else if has(&["x509:", "certificate required", "bad certificate"]) {
-        format!("{text}; Docker reads ca.crt, client.cert and client.key from /etc/docker/certs.d/{registry}/")
+        let engine = if is_podman { "Podman" } else { "Docker" };
+        format!("{text}; {engine} reads ca.crt, client.cert and client.key from /etc/docker/certs.d/{registry}/")
     } else {
         return error;
     };
@@ -193,6 +212,9 @@ mod tests {
         for (said, expected) in [
             ("dial tcp: lookup r.example: no such host", true),
             ("request canceled while waiting for connection (Client.Timeout exceeded while awaiting headers)", true),
+            ("lookup r.example: no such host", true),
+            ("connection refused", true),
+            ("EOF", true),
             ("net/http: TLS handshake timeout", true),
             ("received unexpected HTTP status: 503 Service Unavailable", true),
             ("manifest for r.example/a:Client.Timeout not found", false),
@@ -221,11 +243,13 @@ mod tests {
             ("http: server gave HTTP response to HTTPS client", "add \"r.example\" to \"insecure-registries\""),
             ("x509: certificate signed by unknown authority", "/etc/docker/certs.d/r.example/"),
         ] {
-            let error = explained("r.example", Error::Refused { status: 500, message: said.into() });
+            let error = explained("r.example", false, Error::Refused { status: 500, message: said.into() });
             assert_eq!(error.is_limited(), remedy.contains("429"), "{said}");
             let text = error.to_string();
             assert!(text.contains(said) && text.contains(remedy), "{text}");
         }
-        assert!(explained("r", Error::Refused { status: 404, message: "manifest unknown".into() }).is_missing());
+        let plain = Error::Refused { status: 500, message: "http: server gave HTTP response to HTTPS client".into() };
+        assert!(explained("r", true, plain).to_string().contains("/etc/containers/registries.conf"));
+        assert!(explained("r", false, Error::Refused { status: 404, message: "manifest unknown".into() }).is_missing());
     }
 }

@@ -5,9 +5,9 @@
 
 use bollard::models::ContainerCreateBody;
 
+use skein_base::image::{Reference, split_registry};
 use skein_images::{Access, Listing};
 use skein_kubelet::action::PodRef;
-use skein_kubelet::pull_secrets::split_image;
 
 use crate::docker::client::Client;
 use crate::docker::error::Error;
@@ -26,7 +26,7 @@ impl Engine {
         id: &str,
         namespace: &str,
     ) -> Result<bool, Error> {
-        let (pulled, (registry, rest)) = (self.pulled(), split_image(&origin.reference));
+        let (pulled, registry) = (self.pulled(), split_registry(&origin.reference).0);
         if pulled.read(id)?.is_none() || pulled.access(id, true) == Access::Public || pulled.has_come_from(id, registry)
         {
             return Ok(true);
@@ -37,7 +37,7 @@ impl Engine {
         }
         let listing = Listing {
             registry: registry.into(),
-            repository: rest.split([':', '@']).next().unwrap_or_default().into(),
+            repository: Reference::parse(&origin.reference).path().into(),
             login: origin.login.as_ref().map(|login| format!("{}:{}", login.user, login.password)),
             chosen_by: (!origin.is_configured).then(|| namespace.into()),
             ..Listing::default()

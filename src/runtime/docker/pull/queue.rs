@@ -31,9 +31,6 @@ const SILENT_MIRROR_PAUSE: Duration = Duration::from_secs(30);
 /// Interval between checks of a silent pull.
 const POLL_INTERVAL: Duration = Duration::from_secs(1);
 
-/// The start of the error for a stuck pull.
-pub const STALLED: &str = "nothing arrived from";
-
 /// The pulls of a node.
 #[derive(Debug)]
 pub struct PullQueue {
@@ -176,7 +173,7 @@ impl Turn<'_> {
         match stage {
             _ if idle < limit => Ok(()),
             Stage::Unpacking => Err(Error::Timeout { what: "make progress on an image", limit }),
-            _ => Err(Error::Stalled(format!("{STALLED} {} for {} s", self.registry, limit.as_secs()))),
+            _ => Err(Error::Stalled(format!("nothing arrived from {} for {} s", self.registry, limit.as_secs()))),
         }
     }
 }

@@ -76,6 +76,7 @@ pub async fn run(mut config: Config, join_options: Option<JoinOptions>) -> anyho
         shutdown: &shutdown,
     };
     let handle = wiring::start(&context, listener).await?;
+    notify_systemd(&handle, config.node_name.clone(), &tasks, &shutdown);
     graceful_shutdown::wait(&stop_signals).await?;
     stop_signals.stop_requested.cancel();
     // If the handover times out, the other voters elect a new leader as they would after a crash.
@@ -215,19 +216,6 @@ fn check_feature_level(boot: &BootState) -> anyhow::Result<()> {
         bail!("this agent cannot be part of its cluster: {}", features::too_old_message(features::LEVEL, level));
     }
     Ok(())
-}
-
-fn log_startup(config: &Config, boot: &BootState, address: Ipv4Addr) {
-    let cluster = &boot.identity.cluster[..16];
-    let node = &config.node_name;
-    let action = if boot.fresh { "founded a cluster" } else { "resuming" };
-    tracing::info!(cluster, node, %address, pods = %boot.identity.pod_range, services = %config.services, "{action}");
-    if !preflight::memory_cgroup() {
-        tracing::warn!(
-            "the kernel's memory cgroup is off, so memory limits are not enforced: \
-             boot with cgroup_enable=memory cgroup_memory=1"
-        );
-    }
 }
 
 /// Notifies systemd once the node is Ready, or after `READY_TIMEOUT` with a status that says it is not.

@@ -50,7 +50,7 @@ async fn apply_manifests(handle: &Handle, node: &str, manifests: Manifests) -> B
     for (file, mut change) in changes {
         let done = async {
             if let Change::Create { object, .. } = &mut change {
-                classify(&view, object)?;
+                classify(&view, object).map_err(|failure| failure.to_string())?;
             }
             handle.commit(change, false).await.map_err(|refused| refused.to_string())
         };

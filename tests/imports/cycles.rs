@@ -1,12 +1,27 @@
-//! The files of the API server form layers: none imports a file that imports it. A parent is above its children.
+//! The API server's files and the agent's modules form layers without cycles. A parent is above its children.
 
 use std::collections::{BTreeMap, BTreeSet};
 
 use crate::sources::{paths_used, shipped_sources};
 
+type Imports = BTreeMap<String, BTreeSet<String>>;
+
 #[test]
 fn api_files_have_no_import_cycle() {
-    let mut imports = imports_within("api");
+    assert_acyclic(imports_within("api"));
+}
+
+#[test]
+fn agent_modules_have_no_import_cycle() {
+    let top = |module: &String| module.split("::").nth(1).unwrap_or("crate").to_owned();
+    let mut imports: Imports = BTreeMap::new();
+    for (file, imported) in imports_within("agent") {
+        imports.entry(top(&file)).or_default().extend(imported.iter().map(top).filter(|other| *other != top(&file)));
+    }
+    assert_acyclic(imports);
+}
+
+fn assert_acyclic(mut imports: Imports) {
     // In the transitive closure, a file that is part of a cycle imports itself.
     loop {
         let before = imports.clone();
@@ -23,13 +38,13 @@ fn api_files_have_no_import_cycle() {
 }
 
 /// Returns the modules of a crate that each of its modules imports. A parent imports its children.
-fn imports_within(name: &str) -> BTreeMap<String, BTreeSet<String>> {
+fn imports_within(name: &str) -> Imports {
     let module = |path: &str| {
         let path = path.trim_end_matches(".rs").trim_end_matches("/mod").trim_end_matches("/lib");
         path.replacen(name, "crate", 1).replace('/', "::")
     };
     let files: BTreeMap<_, _> = shipped_sources(name).into_iter().map(|(path, code)| (module(&path), code)).collect();
-    let mut imports: BTreeMap<String, BTreeSet<String>> = files.keys().map(|f| (f.clone(), BTreeSet::new())).collect();
+    let mut imports: Imports = files.keys().map(|f| (f.clone(), BTreeSet::new())).collect();
     for (file, code) in &files {
         if let Some(children) = file.rsplit_once("::").and_then(|(parent, _)| imports.get_mut(parent)) {
             children.insert(file.clone());

@@ -6,6 +6,7 @@ mod comments;
 mod cycles;
 mod frozen;
 mod sources;
+mod wording;
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::fs;
@@ -51,6 +52,15 @@ const CONFINED: &[(&str, &str)] =
 
 /// The modules of crates that have several layers, each with the sibling modules that it may import.
 const MODULES: &[(&str, &[&str])] = &[
+    ("agent/bootstrap", &[]),
+    ("agent/doctor", &[]),
+    ("agent/peer", &[]),
+    ("agent/traffic", &[]),
+    ("agent/driver", &["bootstrap"]),
+    ("agent/metrics", &["driver"]),
+    ("agent/admin", &["bootstrap", "doctor", "driver", "traffic"]),
+    ("agent/ports", &["admin"]),
+    ("agent/inbound", &["admin", "bootstrap", "doctor", "peer", "ports"]),
     ("consensus/election", &[]),
     ("consensus/membership", &[]),
     ("state/store", &[]),
@@ -140,6 +150,8 @@ fn modules_import_only_the_siblings_below_them() {
     for (module, allowed) in MODULES {
         let own = module.rsplit('/').next().unwrap();
         for (path, code) in shipped_sources(module) {
+            // From a module's root, `super` reaches its siblings too.
+            let code = if path == format!("{module}/mod.rs") { code.replace("super::", "crate::") } else { code };
             let inline = code.split("crate::").skip(1).filter_map(identifier);
             let used = paths_used(&code).into_iter().filter_map(|path| identifier(path.strip_prefix("crate::")?));
             let forbidden = inline.chain(used).filter(|name| name != own && !allowed.contains(&name.as_str()));

@@ -1,4 +1,4 @@
-//! The agent's side of pushed images and of fetching ahead. [`skein_node::images`] decides; the tasks here act.
+//! A node's side of pushed images and of fetching ahead. [`skein_node::images`] decides; the tasks here act.
 
 mod catalog;
 mod keeper;

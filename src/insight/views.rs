@@ -3,7 +3,7 @@
 use serde_json::Value;
 
 use skein_object::Selector;
-use skein_object::typed::{Entries, LabelSelector, List, Reference};
+use skein_object::typed::{Condition, Entries, LabelSelector, List, Reference};
 use skein_state::store::Entry;
 
 skein_object::views! {
@@ -38,6 +38,12 @@ skein_object::views! {
     /// A HorizontalPodAutoscaler.
     pub struct Autoscaler in "api.autoscaling.v2.HorizontalPodAutoscaler" {
         "spec" => spec: AutoscalerSpec<'a>,
+        "status" => status: AutoscalerStatus<'a>,
+    }
+
+    pub struct AutoscalerStatus in "api.autoscaling.v2.HorizontalPodAutoscalerStatus" {
+        "desiredReplicas" => desired_replicas: u64,
+        "conditions" => conditions: List<'a, Condition<'a>>,
     }
 
     pub struct AutoscalerSpec in "api.autoscaling.v2.HorizontalPodAutoscalerSpec" {
@@ -101,5 +107,12 @@ impl Webhook<'_> {
     /// Returns whether a write proceeds if the webhook does not answer.
     pub fn is_optional(self) -> bool {
         self.failure_policy() == "Ignore"
+    }
+}
+
+impl<'a> Autoscaler<'a> {
+    /// Returns the status condition of the given type.
+    pub fn condition(self, kind: &str) -> Option<Condition<'a>> {
+        self.status().conditions().named(kind)
     }
 }

@@ -19,7 +19,9 @@ use super::host_device::Device;
 use super::persistent_source::PersistentSource;
 
 pub use super::pod_ref::PodRef;
-pub use super::probe_spec::{Healthcheck, ProbeHandler, ProbeId, ProbeKind, ProbeSpec};
+pub use skein_object::cause::kubelet::ProbeKind;
+
+pub use super::probe_spec::{Healthcheck, ProbeHandler, ProbeId, ProbeSpec};
 
 /// A step to run for one pod.
 #[derive(Clone, Debug, PartialEq)]

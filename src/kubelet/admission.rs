@@ -5,6 +5,7 @@ use std::collections::BTreeMap;
 use k8s_openapi::api::core::v1::{Node, NodeCondition, Pod};
 
 use skein_base::ids::Uid;
+use skein_object::cause::kubelet::Rejection;
 use skein_object::fit::{self, Misfit, Resources, Usage};
 use skein_object::{Key, Quantity, kinds, sysctl};
 use skein_state::store::Snapshot;
@@ -12,7 +13,6 @@ use skein_state::store::Snapshot;
 use super::Config;
 use super::device_plugins::DevicePlugins;
 use super::pod::{Refusal, Worker};
-use super::reasons::Rejection;
 use super::resources::Capacity;
 use super::sandbox::sysctls;
 

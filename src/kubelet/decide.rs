@@ -8,6 +8,7 @@ use k8s_openapi::api::core::v1::{Pod, PodSpec};
 use skein_base::features::Feature;
 use skein_base::time::{Mono, Now, Wall};
 use skein_object::NoteType::{Normal, Warning};
+use skein_object::cause::{Cause, Failure};
 use skein_object::container_options::WAITING;
 
 use super::action::{ContainerSpec, PodStep, SandboxSpec, VolumeSource, VolumeSpec};
@@ -15,7 +16,6 @@ use super::dependencies::{Leniency, Outcome};
 use super::launch::container_spec;
 use super::pod::{Context, PendingStep, Worker};
 use super::pull_secrets::credentials;
-use super::reasons::NoAddress;
 use super::restart::Policy;
 use super::sandbox::{needs_pause, runtime_handler, sandbox_spec};
 use super::slot::{ContainerSlot, Kill, NextStart, RestartMode, Role, Wait};
@@ -185,14 +185,15 @@ impl Worker {
         }
         let runtime = match runtime_handler(cx.view, spec) {
             Ok(runtime) => runtime,
-            Err(why) => return self.refuse_sandbox(cx, &why),
+            Err(why) => return self.refuse_sandbox(cx, why.into()),
         };
         let persistent = self.find_persistent(cx, pod)?;
         let volumes = self.resolve_volumes(cx, pod)?;
         if !self.host_network() && self.address.is_none() {
             self.address = cx.addresses.allocate(self.pod.uid);
             if self.address.is_none() {
-                return self.refuse_sandbox(cx, &NoAddress(cx.config.pod_range).to_string());
+                let why = Cause::NoPodAddress.saying(format!("no free address in {}", cx.config.pod_range));
+                return self.refuse_sandbox(cx, why);
             }
         }
         self.volumes.written = Some(volumes.clone());
@@ -200,7 +201,7 @@ impl Worker {
         let mut sandbox = sandbox_spec(cx.config, pod, spec, address, [volumes, persistent].concat());
         sandbox.volumes.extend(self.unclaimed_volume(pod));
         if let Err(why) = options::apply_to_sandbox(cx.view, pod, &mut sandbox) {
-            return self.refuse_sandbox(cx, &why);
+            return self.refuse_sandbox(cx, why.into());
         }
         let mut sandbox = SandboxSpec { at_most_once: self.slot.is_some(), runtime, ..sandbox };
         sandbox.may_defer = Feature::DeferredSandboxes.is_enabled(cx.config.level)
@@ -210,8 +211,8 @@ impl Worker {
     }
 
     /// Reports why the sandbox cannot be created, and schedules another try.
-    fn refuse_sandbox(&mut self, cx: &mut Context<'_>, why: &str) -> NextStep {
-        self.note(cx, Warning, "FailedCreatePodSandBox", format!("Failed to create pod sandbox: {why}"));
+    fn refuse_sandbox(&mut self, cx: &mut Context<'_>, why: Failure) -> NextStep {
+        self.note(cx, Warning, "FailedCreatePodSandBox", why.context("Failed to create pod sandbox"));
         self.sandbox_retry.fail(cx.now.mono);
         self.wake(self.sandbox_retry.pending(cx.now.mono)?);
         None
@@ -228,7 +229,7 @@ impl Worker {
         let has_waited = std::mem::replace(&mut self.volumes.waiting, found.is_err());
         if let Err(message) = &found {
             if has_waited {
-                self.note(cx, Warning, "FailedMount", message);
+                self.note(cx, Warning, "FailedMount", message.clone());
             }
             self.sandbox_retry.fail(cx.now.mono);
             self.wake(self.sandbox_retry.pending(cx.now.mono)?);
@@ -343,7 +344,7 @@ impl Worker {
         let slot = &self.slots[i];
         let (name, attempt) = (slot.name().to_owned(), slot.next_attempt());
         let user = slot.puller.user();
-        let built = self.pid_namespace_target(pod, slot).and_then(|pid_namespace_of| {
+        let built = self.pid_namespace_target(pod, slot).map_err(Failure::from).and_then(|pid_namespace_of| {
             let built = container_spec(cx.view, &self.downward_api(cx, pod), spec, &slot.container, attempt, user)?;
             Ok(ContainerSpec {
                 at_most_once: self.slot.is_some(),
@@ -359,10 +360,10 @@ impl Worker {
                 let pending = PendingStep::Start { container: name, attempt, hash: spec.hash.clone() };
                 Some((pending, PodStep::StartContainer(spec)))
             }
-            Err(message) => {
-                self.note_on(cx, &name, Warning, "Failed", format!("Error: {message}"));
+            Err(why) => {
+                self.note_on(cx, &name, Warning, "Failed", why.clone().context("Error"));
                 let slot = &mut self.slots[i];
-                slot.start_error = Some(("CreateContainerConfigError", message));
+                slot.start_error = Some(("CreateContainerConfigError", why.message));
                 slot.retry.fail(cx.now.mono);
                 // The fix may be a new image, so check the image again.
                 slot.puller.reset();
@@ -423,7 +424,7 @@ impl Worker {
             }
             Outcome::Wait(reason, message) => {
                 if before.is_none_or(|before| before.message != message) {
-                    self.note_on(cx, slot.name(), if reason == WAITING { Normal } else { Warning }, reason, &message);
+                    self.note_on(cx, slot.name(), if reason == WAITING { Normal } else { Warning }, reason, &*message);
                 }
                 let fingerprint = dependencies::fingerprint(cx.view, namespace, &slot.options);
                 self.slots[i].wait = Some(Wait { reason, message, fingerprint });

@@ -5,9 +5,9 @@
 use std::collections::BTreeMap;
 
 use skein_base::ids::Uid;
+use skein_object::cause::kubelet::Rejection;
 
 use super::pod::{Refusal, Worker};
-use super::reasons::Rejection;
 use super::resources::request;
 use super::slot::{ContainerSlot, Role};
 

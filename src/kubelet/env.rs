@@ -4,13 +4,14 @@ use std::collections::BTreeMap;
 
 use k8s_openapi::api::core::v1::{ConfigMap, Container, EnvFromSource, EnvVar, Secret, SecretKeySelector, Service};
 
+use skein_object::cause::Failure;
+use skein_object::cause::kubelet::{DataKind, Missing};
 use skein_object::container_options::HIDDEN_VARIABLE_PREFIX;
-use skein_object::{Key, Kind, kinds};
+use skein_object::{Key, kinds};
 use skein_state::store::Snapshot;
 
 use super::expansion;
 use super::fields::DownwardApi;
-use super::reasons::Missing;
 
 /// A resolved environment.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
@@ -25,7 +26,7 @@ impl Env {
     /// # Errors
     /// Returns upstream's message for a missing source. The container then waits with reason
     /// `CreateContainerConfigError`.
-    pub fn of(view: &Snapshot, downward: &DownwardApi<'_>, container: &Container) -> Result<Self, String> {
+    pub fn of(view: &Snapshot, downward: &DownwardApi<'_>, container: &Container) -> Result<Self, Failure> {
         let namespace = downward.pod.metadata.namespace.as_deref().unwrap_or_default();
         let links = downward.pod.spec.as_ref().and_then(|s| s.enable_service_links).unwrap_or(true);
         let mut env = Self { own: Vec::new(), services: services(view, namespace, links) };
@@ -92,22 +93,21 @@ impl Env {
         namespace: &str,
         container: &Container,
         var: &EnvVar,
-    ) -> Result<Option<String>, String> {
+    ) -> Result<Option<String>, Failure> {
         let Some(from) = &var.value_from else {
             return Ok(Some(self.expand(var.value.as_deref().unwrap_or_default())));
         };
         if let Some(field) = &from.field_ref {
-            return downward.field(&field.field_path).map(Some);
+            return Ok(Some(downward.field(&field.field_path)?));
         }
         if let Some(resource) = &from.resource_field_ref {
-            return downward.resource(resource, Some(container)).map(Some);
+            return Ok(Some(downward.resource(resource, Some(container))?));
         }
         if let Some(r) = &from.config_map_key_ref {
             let optional = r.optional.unwrap_or(false);
-            let map = require(config_map(view, namespace, &r.name), optional, &kinds::CONFIG_MAP, &r.name)?;
+            let map = require(config_map(view, namespace, &r.name), optional, DataKind::ConfigMap, &r.name)?;
             let value = map.as_ref().and_then(|m| m.data.as_ref()?.get(&r.key).cloned());
-            let missing =
-                || Missing::Key { kind: &kinds::CONFIG_MAP, namespace, name: &r.name, key: &r.key }.to_string();
+            let missing = || missing_key(DataKind::ConfigMap, namespace, &r.name, &r.key);
             return if value.is_none() && !optional { Err(missing()) } else { Ok(value) };
         }
         if let Some(r) = &from.secret_key_ref {
@@ -115,7 +115,7 @@ impl Env {
         }
         match &from.file_key_ref {
             Some(file) if file.optional == Some(true) => Ok(None),
-            Some(_) => Err(format!("fileKeyRef of the variable {} is not supported", var.name)),
+            Some(_) => Err(format!("fileKeyRef of the variable {} is not supported", var.name).into()),
             None => Ok(Some(String::new())),
         }
     }
@@ -142,35 +142,35 @@ pub(super) fn secret(view: &Snapshot, namespace: &str, name: &str) -> Result<Opt
 }
 
 /// Returns one value of a Secret; `None` if it is optional and missing.
-pub(super) fn secret_value(view: &Snapshot, namespace: &str, r: &SecretKeySelector) -> Result<Option<String>, String> {
+pub(super) fn secret_value(view: &Snapshot, namespace: &str, r: &SecretKeySelector) -> Result<Option<String>, Failure> {
     let optional = r.optional.unwrap_or(false);
-    let secret = require(secret(view, namespace, &r.name)?, optional, &kinds::SECRET, &r.name)?;
+    let secret = require(secret(view, namespace, &r.name)?, optional, DataKind::Secret, &r.name)?;
     let value = secret.as_ref().and_then(|s| s.data.as_ref()?.get(&r.key));
-    let missing = || Missing::Key { kind: &kinds::SECRET, namespace, name: &r.name, key: &r.key }.to_string();
+    let missing = || missing_key(DataKind::Secret, namespace, &r.name, &r.key);
     let value = value.map(|bytes| String::from_utf8_lossy(&bytes.0).into_owned());
     if value.is_none() && !optional { Err(missing()) } else { Ok(value) }
 }
 
-/// Returns upstream's "not found" error if `object` is `None` and not optional.
-pub(super) fn require<T>(
-    object: Option<T>,
-    optional: bool,
-    kind: &'static Kind,
-    name: &str,
-) -> Result<Option<T>, String> {
-    if object.is_none() && !optional { Err(Missing::Object(kind, name).to_string()) } else { Ok(object) }
+fn missing_key(kind: DataKind, namespace: &str, name: &str, key: &str) -> Failure {
+    Missing::Key { kind, namespace: namespace.into(), name: name.into(), key: key.into() }.into()
 }
 
-fn env_from(view: &Snapshot, namespace: &str, source: &EnvFromSource) -> Result<Vec<(String, String)>, String> {
+/// Returns upstream's "not found" error if `object` is `None` and not optional.
+pub(super) fn require<T>(object: Option<T>, optional: bool, kind: DataKind, name: &str) -> Result<Option<T>, Failure> {
+    if object.is_none() && !optional { Err(Missing::Object(kind, name.into()).into()) } else { Ok(object) }
+}
+
+fn env_from(view: &Snapshot, namespace: &str, source: &EnvFromSource) -> Result<Vec<(String, String)>, Failure> {
     let prefix = source.prefix.as_deref().unwrap_or_default();
     let mut out = Vec::new();
     if let Some(r) = &source.config_map_ref {
         let map =
-            require(config_map(view, namespace, &r.name), r.optional.unwrap_or(false), &kinds::CONFIG_MAP, &r.name)?;
+            require(config_map(view, namespace, &r.name), r.optional.unwrap_or(false), DataKind::ConfigMap, &r.name)?;
         out.extend(map.and_then(|m| m.data).into_iter().flatten());
     }
     if let Some(r) = &source.secret_ref {
-        let secret = require(secret(view, namespace, &r.name)?, r.optional.unwrap_or(false), &kinds::SECRET, &r.name)?;
+        let secret =
+            require(secret(view, namespace, &r.name)?, r.optional.unwrap_or(false), DataKind::Secret, &r.name)?;
         let data = secret.and_then(|s| s.data).into_iter().flatten();
         out.extend(data.map(|(k, v)| (k, String::from_utf8_lossy(&v.0).into_owned())));
     }
@@ -236,7 +236,7 @@ mod tests {
             capacity: Capacity::default(),
         };
         let container = &pod.spec.as_ref().unwrap().containers[0];
-        Env::of(&world::view(objects), &downward, container).map(|env| env.variables())
+        Env::of(&world::view(objects), &downward, container).map(|env| env.variables()).map_err(|why| why.message)
     }
 
     fn config() -> Value {

@@ -8,11 +8,11 @@ use k8s_openapi::api::core::v1::PodSpec;
 use skein_base::ids::Uid;
 use skein_base::time::Mono;
 use skein_object::NoteType::Warning;
+use skein_object::cause::{Cause, Failure};
 use skein_object::{Quantity, fit};
 
 use super::gauges::DiskUsage;
 use super::pod::{Context, Worker};
-use super::reasons::LowOn;
 use super::resources::limit;
 use super::slot::RestartMode;
 
@@ -38,9 +38,9 @@ impl Worker {
     }
 
     /// Evicts the pod: marks it failed and kills any container still running at `deadline`.
-    pub fn evict(&mut self, cx: &mut Context<'_>, reason: &'static str, message: String, deadline: Mono) {
-        self.note(cx, Warning, reason, &message);
-        self.failure = Some((reason, message));
+    pub fn evict(&mut self, cx: &mut Context<'_>, reason: &'static str, why: Failure, deadline: Mono) {
+        self.failure = Some((reason, why.message.clone()));
+        self.note(cx, Warning, reason, why);
         (self.evicted, self.dirty) = (true, true);
         self.schedule_kill_all(deadline, RestartMode::ByPolicy);
     }
@@ -53,7 +53,7 @@ pub(super) fn victim(
     shortage: Shortage,
     used: &BTreeMap<Uid, u64>,
     workers: &BTreeMap<Uid, Worker>,
-) -> Option<(Uid, String)> {
+) -> Option<(Uid, Failure)> {
     if workers.values().any(|worker| worker.evicted && worker.has_runtime_state) {
         return None;
     }
@@ -68,10 +68,10 @@ pub(super) fn victim(
     let [threshold, available, used] =
         [shortage.threshold, shortage.available, used[&uid]].map(|n| bytes(n / 1024 * 1024));
     let message = format!(
-        "{} Threshold quantity: {threshold}, available: {available}. The pod was using {used}, request is {requested}.",
-        LowOn(resource)
+        "The node was low on resource: {resource}. Threshold quantity: {threshold}, available: {available}. \
+         The pod was using {used}, request is {requested}."
     );
-    Some((uid, message))
+    Some((uid, Cause::LowOn(resource.into()).saying(message)))
 }
 
 /// Returns whether a pod has an ephemeral storage limit or a size limit on a disk-backed `emptyDir`.

@@ -59,7 +59,7 @@ impl Hidden<'_> {
     fn value(&self, variable: &EnvVar) -> Result<String, String> {
         let source = variable.value_from.as_ref().and_then(|from| from.secret_key_ref.as_ref());
         let source = source.ok_or_else(|| format!("the variable {} has no secretKeyRef", variable.name))?;
-        env::secret_value(self.view, self.namespace, source).map(Option::unwrap_or_default)
+        env::secret_value(self.view, self.namespace, source).map(Option::unwrap_or_default).map_err(|why| why.message)
     }
 }
 

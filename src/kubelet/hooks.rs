@@ -6,13 +6,14 @@ use k8s_openapi::api::core::v1::LifecycleHandler;
 
 use skein_base::time::Mono;
 use skein_object::NoteType::{Normal, Warning};
+use skein_object::cause::Cause;
+use skein_object::cause::kubelet::{FAILED_POST_START_HOOK, ProbeResult};
 use skein_state::store::Snapshot;
 
 use super::action::{PodStep, ProbeId, ProbeKind, ProbeSpec};
 use super::hidden::Hidden;
 use super::pod::{Context, Worker};
 use super::probes::{self, ProbeOutcome, ProbeTarget};
-use super::reasons::{FAILED_POST_START_HOOK, ProbeResult};
 use super::slot::{ContainerSlot, Hook, Kill, RestartMode};
 
 /// Timeout for a `postStart` hook. Upstream has none, but the runtime requires a bound.
@@ -118,7 +119,8 @@ impl Worker {
 
     fn note_probe(&self, cx: &mut Context<'_>, container: &str, probe: ProbeKind, result: ProbeResult, output: &str) {
         let kind = if result == ProbeResult::Killed { Normal } else { Warning };
-        self.note_on(cx, container, kind, result.reason(), result.message(probe, container, output));
+        let message = Cause::Probe(probe, result).saying(result.message(probe, container, output));
+        self.note_on(cx, container, kind, result.reason(), message);
     }
 
     /// Runs the postStart hook of a container that has just started.

@@ -5,6 +5,8 @@ use std::path::{Path, PathBuf};
 use k8s_openapi::api::core::v1::{AppArmorProfile, Container, Pod, PodSpec, SecurityContext};
 use sha2::{Digest, Sha256};
 
+use skein_object::cause::kubelet::RootUser;
+use skein_object::cause::{Cause, Failure};
 use skein_object::container_options::ContainerOptions;
 use skein_object::{Key, kinds, pod_security};
 use skein_state::store::Snapshot;
@@ -16,7 +18,6 @@ use super::env::Env;
 use super::fields::DownwardApi;
 use super::options;
 use super::persistent::is_read_only;
-use super::reasons::RootUser;
 use super::resources::resources;
 use super::volumes::is_kubelet_written;
 
@@ -34,7 +35,7 @@ pub(super) fn container_spec(
     container: &Container,
     attempt: u32,
     image_user: Option<&str>,
-) -> Result<ContainerSpec, String> {
+) -> Result<ContainerSpec, Failure> {
     let options = options::checked(view, downward.pod, &container.name)?;
     let env = Env::of(view, downward, container)?;
     let expand = |texts: &Option<Vec<String>>| texts.iter().flatten().map(|t| env.expand(t)).collect();
@@ -153,7 +154,7 @@ fn security(
     container: &Container,
     image_user: Option<&str>,
     options: &ContainerOptions,
-) -> Result<SecuritySpec, String> {
+) -> Result<SecuritySpec, Failure> {
     let none = SecurityContext::default();
     let own = container.security_context.as_ref().unwrap_or(&none);
     let pod = spec.security_context.clone().unwrap_or_default();
@@ -164,7 +165,8 @@ fn security(
     if own.run_as_non_root.or(pod.run_as_non_root) == Some(true)
         && let Some(problem) = verify_non_root(user, image_user, options)
     {
-        return Err(format!("{problem} (pod: {:?}, container: {})", full_name(of), container.name));
+        let message = format!("{problem} (pod: {:?}, container: {})", full_name(of), container.name);
+        return Err(Cause::RootUser(problem).saying(message));
     }
     let capabilities = own.capabilities.clone().unwrap_or_default();
     let seccomp = own.seccomp_profile.clone().or(pod.seccomp_profile);
@@ -209,14 +211,14 @@ fn apparmor_from_annotation(pod: &Pod, container: &Container) -> Option<Profile>
 }
 
 /// Returns the error for a `runAsNonRoot` container that may run as root (upstream's `verifyRunAsNonRoot`).
-fn verify_non_root(user: Option<i64>, image_user: &str, options: &ContainerOptions) -> Option<String> {
+fn verify_non_root(user: Option<i64>, image_user: &str, options: &ContainerOptions) -> Option<RootUser> {
     if let Some(own) = options.text("user") {
-        return options.may_run_as_root().then(|| RootUser::ByOption(own).to_string());
+        return options.may_run_as_root().then(|| RootUser::ByOption(own.into()));
     }
     match (user, image_user.parse::<i64>()) {
-        (Some(0), _) => Some(RootUser::BySpec.to_string()),
-        (None, Ok(0)) => Some(RootUser::ByImage.to_string()),
-        (None, Err(_)) => Some(RootUser::Named(image_user).to_string()),
+        (Some(0), _) => Some(RootUser::BySpec),
+        (None, Ok(0)) => Some(RootUser::ByImage),
+        (None, Err(_)) => Some(RootUser::Named(image_user.into())),
         _ => None,
     }
 }
@@ -252,6 +254,7 @@ mod tests {
         };
         let spec = pod.spec.as_ref().unwrap();
         container_spec(&world::view(&[]), &downward, spec, &spec.containers[0], 3, image_user)
+            .map_err(|why| why.message)
     }
 
     #[test]

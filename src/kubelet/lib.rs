@@ -60,7 +60,6 @@ mod pressure;
 mod probe_spec;
 mod probes;
 pub mod pull_secrets;
-pub mod reasons;
 mod resize;
 mod resources;
 mod restart;

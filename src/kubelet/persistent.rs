@@ -3,7 +3,9 @@
 use k8s_openapi::api::core::v1::{Pod, Volume as PodVolume};
 use serde_json::{Value, json};
 
-use skein_object::{kinds, typed};
+use skein_object::cause::Failure;
+use skein_object::cause::kubelet::{DataKind, Missing, mount_failure};
+use skein_object::typed;
 use skein_state::storage::disk::StorageNode;
 use skein_state::storage::{Claim, Volume, VolumeBinding, VolumeKind, drivers, items, text};
 use skein_state::store::Snapshot;
@@ -12,7 +14,6 @@ use skein_updates::rollback;
 use super::action::{VolumeSource, VolumeSpec};
 use super::env::secret;
 use super::persistent_source::is_persistent;
-use super::reasons::{Missing, MountFailure};
 use super::volumes::fs_group;
 
 pub use super::persistent_source::{CsiVolume, NfsShare, PersistentSource, StringMap};
@@ -26,11 +27,11 @@ pub(super) fn is_read_only(volume: &PodVolume) -> bool {
 ///
 /// # Errors
 /// Returns the `FailedMount` message for the first volume that is not ready.
-pub fn find(view: &Snapshot, node: &str, pod: &Pod) -> Result<Vec<VolumeSpec>, String> {
+pub fn find(view: &Snapshot, node: &str, pod: &Pod) -> Result<Vec<VolumeSpec>, Failure> {
     let volumes = pod.spec.iter().flat_map(|spec| spec.volumes.iter().flatten()).filter(|volume| is_persistent(volume));
     let found = volumes.map(|volume| {
         let found = VolumeResolver { view, node, pod, volume }.find();
-        found.map_err(|why| MountFailure { volume: &volume.name, why: &why }.to_string())
+        found.map_err(|why| mount_failure(&volume.name, why))
     });
     found.collect()
 }
@@ -43,7 +44,7 @@ struct VolumeResolver<'a> {
 }
 
 impl VolumeResolver<'_> {
-    fn find(&self) -> Result<VolumeSpec, String> {
+    fn find(&self) -> Result<VolumeSpec, Failure> {
         let Some(claim) = Claim::for_pod_volume(self.view, self.pod, self.volume)? else {
             return self.of_source(&json!(self.volume), None);
         };
@@ -59,10 +60,12 @@ impl VolumeResolver<'_> {
             return Err("volumeMode Block is not supported".into());
         }
         if volume.kind() == VolumeKind::Local {
-            return self.local(volume.name());
+            return Ok(self.local(volume.name())?);
         }
         if !StorageNode::of(self.view, self.node).is_some_and(|disk| volume.allows_node(&disk.node)) {
-            return Err(format!("the node affinity of volume {} does not allow node {}", volume.name(), self.node));
+            return Err(
+                format!("the node affinity of volume {} does not allow node {}", volume.name(), self.node).into()
+            );
         }
         self.of_source(&volume.object["spec"], Some(&volume))
     }
@@ -86,7 +89,7 @@ impl VolumeResolver<'_> {
     }
 
     /// Resolves `spec`: the PersistentVolume's spec, or the pod's inline volume if `volume` is `None`.
-    fn of_source(&self, spec: &Value, volume: Option<&Volume>) -> Result<VolumeSpec, String> {
+    fn of_source(&self, spec: &Value, volume: Option<&Volume>) -> Result<VolumeSpec, Failure> {
         if let Some(host) = spec.get("hostPath") {
             let source = VolumeSource::Host { path: text(&host["path"]).into(), kind: text(&host["type"]).into() };
             Ok(VolumeSpec { name: self.volume.name.clone(), source, group: None })
@@ -115,14 +118,14 @@ impl VolumeResolver<'_> {
         }
     }
 
-    fn csi(&self, spec: &Value, volume: Option<&Volume>) -> Result<VolumeSpec, String> {
+    fn csi(&self, spec: &Value, volume: Option<&Volume>) -> Result<VolumeSpec, Failure> {
         let (source, meta) = (&spec["csi"], &self.pod.metadata);
         let name = text(&source["driver"]);
         let driver = drivers::spec(self.view, name);
         // Without this check, anyone who can create a pod could mount any of the driver's volumes through its
         // attributes.
         if volume.is_none() && !items(&driver["volumeLifecycleModes"]).any(|mode| mode == "Ephemeral") {
-            return Err(format!("volume mode \"Ephemeral\" not supported by driver {name}"));
+            return Err(format!("volume mode \"Ephemeral\" not supported by driver {name}").into());
         }
         let own_handle = || format!("csi-{}-{}", meta.uid.as_deref().unwrap_or_default(), self.volume.name);
         let mut csi = CsiVolume {
@@ -164,7 +167,7 @@ impl VolumeResolver<'_> {
         Err(format!("volume {} is not attached to node {}: {why}", volume.name(), self.node))
     }
 
-    fn secret(&self, reference: &Value) -> Result<StringMap, String> {
+    fn secret(&self, reference: &Value) -> Result<StringMap, Failure> {
         driver_secret(self.view, reference, self.pod.metadata.namespace.as_deref().unwrap_or_default())
     }
 }
@@ -173,10 +176,10 @@ impl VolumeResolver<'_> {
 ///
 /// # Errors
 /// Returns a message if the Secret is missing or cannot be decrypted.
-pub fn driver_secret(view: &Snapshot, reference: &Value, namespace: &str) -> Result<StringMap, String> {
+pub fn driver_secret(view: &Snapshot, reference: &Value, namespace: &str) -> Result<StringMap, Failure> {
     let Some(name) = reference["name"].as_str() else { return Ok(StringMap::new()) };
     let namespace = reference["namespace"].as_str().unwrap_or(namespace);
-    let found = secret(view, namespace, name)?.ok_or_else(|| Missing::Object(&kinds::SECRET, name).to_string())?;
+    let found = secret(view, namespace, name)?.ok_or_else(|| Missing::Object(DataKind::Secret, name.into()))?;
     Ok(found.data.into_iter().flatten().map(|(name, value)| (name, String::from_utf8_lossy(&value.0).into())).collect())
 }
 

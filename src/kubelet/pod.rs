@@ -17,6 +17,7 @@ use k8s_openapi::api::core::v1::{Pod, PodSpec, PodStatus};
 
 use skein_base::ids::Revision;
 use skein_base::time::{Mono, Now, Wall};
+use skein_object::cause::Failure;
 use skein_object::{Key, Note, NoteType, hold, kinds};
 use skein_state::store::{Entry, Snapshot};
 
@@ -464,7 +465,7 @@ impl Worker {
     }
 
     /// Emits an Event about the pod.
-    pub fn note(&self, cx: &mut Context<'_>, kind: NoteType, reason: &'static str, message: impl Into<String>) {
+    pub fn note(&self, cx: &mut Context<'_>, kind: NoteType, reason: &'static str, message: impl Into<Failure>) {
         self.emit(cx, String::new(), kind, reason, message.into());
     }
 
@@ -475,16 +476,26 @@ impl Worker {
         container: &str,
         kind: NoteType,
         reason: &'static str,
-        message: impl Into<String>,
+        message: impl Into<Failure>,
     ) {
         let slot = self.slots.iter().find(|s| s.name() == container);
         self.emit(cx, slot.map(ContainerSlot::field_path).unwrap_or_default(), kind, reason, message.into());
     }
 
-    fn emit(&self, cx: &mut Context<'_>, field_path: String, kind: NoteType, reason: &'static str, message: String) {
+    fn emit(&self, cx: &mut Context<'_>, field_path: String, kind: NoteType, reason: &'static str, why: Failure) {
+        let Failure { message, cause } = why;
         let regarding = self.key.clone();
         let uid = self.pod.uid;
-        cx.out.push(Output::Note(Note { regarding, uid, field_path, kind, reason, message, component: "kubelet" }));
+        cx.out.push(Output::Note(Note {
+            regarding,
+            uid,
+            field_path,
+            kind,
+            reason,
+            message,
+            component: "kubelet",
+            cause,
+        }));
     }
 
     /// Returns the downward API values for the pod's environment and volumes.

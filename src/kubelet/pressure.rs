@@ -10,6 +10,7 @@ use std::time::Duration;
 
 use skein_base::ids::Uid;
 use skein_base::time::{Mono, Now};
+use skein_object::cause::Failure;
 
 use super::Options;
 use super::eviction::{self, Shortage};
@@ -121,7 +122,7 @@ impl Pressure {
     }
 
     /// Handles measured pod usage. Returns the pods to evict, each with its message.
-    pub fn on_usage(&mut self, now: Mono, usage: &PodUsage, workers: &BTreeMap<Uid, Worker>) -> Vec<(Uid, String)> {
+    pub fn on_usage(&mut self, now: Mono, usage: &PodUsage, workers: &BTreeMap<Uid, Worker>) -> Vec<(Uid, Failure)> {
         let disk_usage = match usage {
             PodUsage::Disk(disk_usage) => disk_usage,
             PodUsage::Memory(used) => {
@@ -132,7 +133,7 @@ impl Pressure {
         self.next[1] = now + DISK_MEASURE_INTERVAL;
         let over = disk_usage
             .iter()
-            .filter_map(|(uid, disk_usage)| Some((*uid, eviction::over_limit(workers.get(uid)?, disk_usage)?)));
+            .filter_map(|(uid, disk_usage)| Some((*uid, eviction::over_limit(workers.get(uid)?, disk_usage)?.into())));
         let over: Vec<_> = over.collect();
         if !over.is_empty() {
             return over;
@@ -159,7 +160,7 @@ impl Signal {
         resource: &str,
         used: &BTreeMap<Uid, u64>,
         workers: &BTreeMap<Uid, Worker>,
-    ) -> Option<(Uid, String)> {
+    ) -> Option<(Uid, Failure)> {
         let victim = eviction::victim(resource, self.shortage?, used, workers)?;
         self.hold_until = now + TRANSITION_PERIOD;
         Some(victim)

@@ -1,5 +1,6 @@
 //! Probes and health checks, as the kubelet describes them to a runtime.
 
+use skein_object::cause::kubelet::ProbeKind;
 use std::time::Duration;
 
 /// A single probe attempt.
@@ -24,21 +25,6 @@ pub struct ProbeId {
     pub attempt: u32,
     /// The probe kind.
     pub probe: ProbeKind,
-}
-
-/// The kind of a probe or lifecycle hook.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
-pub enum ProbeKind {
-    /// Delays the other probes until it succeeds.
-    Startup,
-    /// Restarts the container when it fails.
-    Liveness,
-    /// Takes the pod out of Services while it fails.
-    Readiness,
-    /// The `postStart` hook, run once through the probe mechanism.
-    PostStart,
-    /// The `preStop` hook, run once through the probe mechanism.
-    PreStop,
 }
 
 /// The check that a probe or hook performs.

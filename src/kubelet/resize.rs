@@ -66,7 +66,7 @@ impl Worker {
         self.dirty = true;
         if let Some((reason, message)) = &refusal {
             let reason = if *reason == "Infeasible" { "ResizeInfeasible" } else { "ResizeDeferred" };
-            self.note(cx, Warning, reason, message);
+            self.note(cx, Warning, reason, message.as_str());
             self.resize.pending = refusal;
             return;
         }
@@ -110,7 +110,7 @@ impl Worker {
         };
         self.resize.error = result.err();
         if let Some(error) = &self.resize.error {
-            self.note(cx, Warning, "ResizeError", error);
+            self.note(cx, Warning, "ResizeError", error.as_str());
             self.resize.retry.fail(cx.now.mono);
             return;
         }

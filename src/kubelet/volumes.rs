@@ -6,14 +6,15 @@ use std::collections::{BTreeMap, BTreeSet};
 use k8s_openapi::ByteString;
 use k8s_openapi::api::core::v1::{ConfigMap, DownwardAPIVolumeFile, KeyToPath, Pod, Volume, VolumeProjection};
 
-use skein_object::{Key, Kind, Quantity, kinds};
+use skein_object::cause::Failure;
+use skein_object::cause::kubelet::{DataKind, Missing, mount_failure};
+use skein_object::{Key, Quantity, kinds};
 use skein_state::store::Snapshot;
 
 use super::action::{FileSpec, VolumeSource, VolumeSpec};
 use super::env::{config_map, require, secret};
 use super::fields::DownwardApi;
 use super::persistent_source::is_persistent;
-use super::reasons::{Missing, MountFailure};
 use super::tokens::{TokenMinter, account_key};
 
 const DEFAULT_MODE: i32 = 0o644;
@@ -26,14 +27,13 @@ pub(super) fn volumes(
     view: &Snapshot,
     downward: &DownwardApi<'_>,
     minter: &mut TokenMinter<'_>,
-) -> Result<Vec<VolumeSpec>, String> {
+) -> Result<Vec<VolumeSpec>, Failure> {
     let spec = downward.pod.spec.as_ref();
     let volumes = spec.and_then(|s| s.volumes.as_ref()).into_iter().flatten();
     volumes
         .filter(|volume| !is_persistent(volume))
         .map(|volume| {
-            let source = source(view, downward, minter, volume)
-                .map_err(|why| MountFailure { volume: &volume.name, why: &why }.to_string())?;
+            let source = source(view, downward, minter, volume).map_err(|why| mount_failure(&volume.name, why))?;
             Ok(VolumeSpec { name: volume.name.clone(), source, group: fs_group(downward.pod) })
         })
         .collect()
@@ -120,7 +120,7 @@ fn source(
     downward: &DownwardApi<'_>,
     minter: &mut TokenMinter<'_>,
     volume: &Volume,
-) -> Result<VolumeSource, String> {
+) -> Result<VolumeSource, Failure> {
     let files = FileResolver { view, downward };
     if let Some(v) = &volume.empty_dir {
         let limit: Option<Quantity> = v.size_limit.as_ref().and_then(|q| q.0.parse().ok());
@@ -142,7 +142,7 @@ fn source(
         let parts: Result<Vec<_>, _> = sources.map(|s| files.of_projection(s, minter, v.default_mode)).collect();
         parts.map(|parts| parts.into_iter().flatten().collect())
     } else {
-        Err(format!("volume type {} is not supported", kind_of(volume)))
+        Err(format!("volume type {} is not supported", kind_of(volume)).into())
     };
     let mut files = files?;
     if fs_group(downward.pod).is_some() {
@@ -152,7 +152,7 @@ fn source(
     // The API rejects such paths, but an object that bypassed it must not escape the volume either.
     let escapes = |f: &&FileSpec| f.path.starts_with('/') || f.path.split('/').any(|part| part == "..");
     match files.iter().find(escapes) {
-        Some(file) => Err(format!("invalid path: must be relative and not contain '..': {}", file.path)),
+        Some(file) => Err(format!("invalid path: must be relative and not contain '..': {}", file.path).into()),
         None => Ok(VolumeSource::Files { files, secret: is_secret(volume) }),
     }
 }
@@ -180,10 +180,10 @@ impl FileResolver<'_> {
         items: Option<&[KeyToPath]>,
         optional: Option<bool>,
         mode: Option<i32>,
-    ) -> Result<Vec<FileSpec>, String> {
+    ) -> Result<Vec<FileSpec>, Failure> {
         let optional = optional.unwrap_or(false);
-        let map = require(config_map(self.view, self.namespace(), name), optional, &kinds::CONFIG_MAP, name)?;
-        pick(&map.map(contents).unwrap_or_default(), items, mode, optional, &kinds::CONFIG_MAP)
+        let map = require(config_map(self.view, self.namespace(), name), optional, DataKind::ConfigMap, name)?;
+        pick(&map.map(contents).unwrap_or_default(), items, mode, optional, DataKind::ConfigMap)
     }
 
     fn of_secret(
@@ -192,15 +192,15 @@ impl FileResolver<'_> {
         items: Option<&[KeyToPath]>,
         optional: Option<bool>,
         mode: Option<i32>,
-    ) -> Result<Vec<FileSpec>, String> {
+    ) -> Result<Vec<FileSpec>, Failure> {
         let optional = optional.unwrap_or(false);
-        let secret = require(secret(self.view, self.namespace(), name)?, optional, &kinds::SECRET, name)?;
+        let secret = require(secret(self.view, self.namespace(), name)?, optional, DataKind::Secret, name)?;
         let data = secret.and_then(|s| s.data).unwrap_or_default();
         let data = data.into_iter().map(|(k, ByteString(v))| (k, v)).collect();
-        pick(&data, items, mode, optional, &kinds::SECRET)
+        pick(&data, items, mode, optional, DataKind::Secret)
     }
 
-    fn of_pod(&self, items: Option<&[DownwardAPIVolumeFile]>, mode: Option<i32>) -> Result<Vec<FileSpec>, String> {
+    fn of_pod(&self, items: Option<&[DownwardAPIVolumeFile]>, mode: Option<i32>) -> Result<Vec<FileSpec>, Failure> {
         let file = |item: &DownwardAPIVolumeFile| {
             let text = match (&item.field_ref, &item.resource_field_ref) {
                 (Some(field), _) => self.downward.field(&field.field_path)?,
@@ -217,7 +217,7 @@ impl FileResolver<'_> {
         source: &VolumeProjection,
         minter: &mut TokenMinter<'_>,
         mode: Option<i32>,
-    ) -> Result<Vec<FileSpec>, String> {
+    ) -> Result<Vec<FileSpec>, Failure> {
         if let Some(s) = &source.config_map {
             self.of_config_map(&s.name, s.items.as_deref(), s.optional, mode)
         } else if let Some(s) = &source.secret {
@@ -228,9 +228,9 @@ impl FileResolver<'_> {
             let token = minter.token(self.view, self.downward.pod, s)?;
             Ok(vec![FileSpec { path: s.path.clone(), bytes: token.into_bytes(), mode: mode_bits(None, mode) }])
         } else if source.cluster_trust_bundle.is_some() {
-            Err("projected source clusterTrustBundle is not supported".to_owned())
+            Err("projected source clusterTrustBundle is not supported".into())
         } else if source.pod_certificate.is_some() {
-            Err("projected source podCertificate is not supported".to_owned())
+            Err("projected source podCertificate is not supported".into())
         } else {
             Ok(Vec::new())
         }
@@ -248,8 +248,8 @@ fn pick(
     items: Option<&[KeyToPath]>,
     mode: Option<i32>,
     optional: bool,
-    kind: &'static Kind,
-) -> Result<Vec<FileSpec>, String> {
+    kind: DataKind,
+) -> Result<Vec<FileSpec>, Failure> {
     let Some(items) = items.filter(|items| !items.is_empty()) else {
         let file =
             |(k, v): (&String, &Vec<u8>)| FileSpec { path: k.clone(), bytes: v.clone(), mode: mode_bits(None, mode) };
@@ -262,7 +262,7 @@ fn pick(
                 out.push(FileSpec { path: item.path.clone(), bytes: bytes.clone(), mode: mode_bits(item.mode, mode) });
             }
             None if optional => {}
-            None => return Err(Missing::Item(kind, &item.key).to_string()),
+            None => return Err(Missing::Item(kind, item.key.clone()).into()),
         }
     }
     Ok(out)
@@ -309,7 +309,7 @@ mod tests {
         };
         let mut tokens = Tokens::default();
         let mut minter = TokenMinter { issuer: None, node: "n1", now: Now::default(), tokens: &mut tokens };
-        volumes(&view, &downward, &mut minter).map(|mut v| v.remove(0))
+        volumes(&view, &downward, &mut minter).map(|mut v| v.remove(0)).map_err(|why| why.message)
     }
 
     fn files(list: &[(&str, &str, u32)]) -> Result<VolumeSource, String> {

@@ -14,6 +14,7 @@ use skein_control::controllers::{CollectedMetrics, MetricsRequest, Unsigned};
 use skein_kubelet::action::{Action, DnsSpec, Observation};
 use skein_kubelet::gauges::HostAction;
 use skein_object::Note;
+use skein_object::cause::Failure;
 use skein_routing::Routes;
 use skein_state::store::{Change, Committed, Rejected, Snapshot};
 
@@ -101,7 +102,7 @@ pub enum Input {
         /// The ID of the [`Review`].
         id: u64,
         /// The change as mutated by admission, or the reason it was denied.
-        result: Result<Change, String>,
+        result: Result<Change, Failure>,
     },
     /// The metrics requested by [`Effect::Measure`]. Those that could not be collected are omitted.
     Measured(CollectedMetrics),

@@ -7,7 +7,7 @@ use serde_json::{Value, json};
 
 use skein_base::ids::Uid;
 use skein_base::time::Now;
-use skein_object::{Key, Note, NoteType, kinds};
+use skein_object::{Key, Note, NoteType, cause, kinds};
 use skein_state::store::record::MAX_NAME_BYTES;
 use skein_state::store::{Author, Change, Precondition, WatchEvent};
 
@@ -95,7 +95,10 @@ impl Ledger {
     ) {
         let regarding = Key::cluster(&kinds::NODE, &self.name);
         let Some(uid) = self.store.snapshot().get(&regarding).map(|entry| entry.uid) else { return };
-        self.note(now, &Note { regarding, uid, field_path: String::new(), kind, reason, message, component });
+        self.note(
+            now,
+            &Note { regarding, uid, field_path: String::new(), kind, reason, message, component, cause: None },
+        );
     }
 
     fn create_event(&mut self, now: Now, note: &Note, fingerprint: Uid) -> Change {
@@ -138,10 +141,14 @@ fn event(key: &Key, note: &Note, host: &str, now: Now) -> Value {
     } else {
         json!({"component": note.component})
     };
+    let mut metadata = json!({"name": key.name, "namespace": key.namespace});
+    if let Some(cause) = &note.cause {
+        metadata["annotations"] = json!({cause::KEY: cause.encode()});
+    }
     let time = now.wall.to_string();
     json!({
         "apiVersion": "v1", "kind": "Event",
-        "metadata": {"name": key.name, "namespace": key.namespace},
+        "metadata": metadata,
         "involvedObject": involved, "reason": note.reason, "message": note.message, "type": note.kind.as_str(),
         "source": source, "count": 1, "firstTimestamp": time, "lastTimestamp": time, "eventTime": null,
         "reportingComponent": note.component, "reportingInstance": host,

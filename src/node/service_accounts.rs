@@ -6,6 +6,7 @@ use sha2::{Digest, Sha256};
 
 use skein_base::features::Feature;
 use skein_base::time::Now;
+use skein_object::cause::Cause;
 use skein_object::{Key, kinds, write};
 use skein_state::store::class::ROOT_CA;
 use skein_state::store::{Change, Rejected, Snapshot};
@@ -27,7 +28,7 @@ impl Node {
     /// Adds the service account, its image pull secrets and its credentials to a new pod.
     ///
     /// # Errors
-    /// [`Rejected::Forbidden`] if the pod names a service account that does not exist.
+    /// [`Rejected::Denied`] if the pod names a service account that does not exist.
     pub(super) fn with_credentials(&self, now: Now, change: Change) -> Result<Change, Rejected> {
         match change {
             Change::Create { key, object } if *key.kind == kinds::POD && self.may_use(Feature::ServiceAccounts) => {
@@ -57,7 +58,7 @@ fn admit_pod(view: &Snapshot, key: &Key, mut pod: Value, seed: i64) -> Result<Va
             let namespace = &key.namespace;
             let message =
                 format!("error looking up service account {namespace}/{name}: serviceaccount {name:?} not found");
-            return Err(Rejected::Forbidden { key: key.clone(), message });
+            return Err(Rejected::Denied { key: key.clone(), why: Cause::ServiceAccountMissing(name).saying(message) });
         }
     };
     let spec = &mut pod["spec"];
@@ -192,10 +193,10 @@ mod tests {
 
     #[test]
     fn missing_account_is_named_in_the_error() {
-        let Err(Rejected::Forbidden { message, .. }) = admitted(&Value::Null, &json!({"serviceAccountName": "robot"}))
-        else {
+        let Err(Rejected::Denied { why, .. }) = admitted(&Value::Null, &json!({"serviceAccountName": "robot"})) else {
             panic!("a pod with a missing service account must be rejected");
         };
-        assert_eq!(message, "error looking up service account shop/robot: serviceaccount \"robot\" not found");
+        assert_eq!(why.cause.as_deref(), Some(&Cause::ServiceAccountMissing("robot".into())));
+        assert_eq!(why.message, "error looking up service account shop/robot: serviceaccount \"robot\" not found");
     }
 }

@@ -10,6 +10,7 @@ use serde_json::{Map, Value, json};
 use super::kinds::{PRIORITY_CLASS, RUNTIME_CLASS};
 use super::validation::names;
 use super::{Kind, Quantity};
+use crate::cause::{Cause, Failure};
 
 /// The built-in PriorityClasses: name, value and description.
 pub const BUILT_IN: [(&str, i64, &str); 2] = [
@@ -75,27 +76,30 @@ pub fn built_in(name: &str) -> Option<Value> {
 ///
 /// # Errors
 /// The reason the pod is forbidden: a class does not exist, or the pod's values conflict with it.
-pub fn admit(pod: &mut Value, classes: &Classes<'_>) -> Result<(), String> {
+pub fn admit(pod: &mut Value, classes: &Classes<'_>) -> Result<(), Failure> {
     let Some(spec) = pod.get_mut("spec").and_then(Value::as_object_mut) else { return Ok(()) };
     priority(spec, classes)?;
-    runtime(spec, classes)
+    let class = runtime_class(spec, classes)?;
+    runtime(spec, &class)
 }
 
 /// Applies only the checks of [`admit`] that upstream runs before it validates a pod.
 ///
 /// # Errors
 /// The reason the pod is forbidden.
-pub fn check_before_validation(mut pod: Value, classes: &Classes<'_>) -> Result<(), String> {
+pub fn check_before_validation(mut pod: Value, classes: &Classes<'_>) -> Result<(), Failure> {
     let Some(spec) = pod.get_mut("spec").and_then(Value::as_object_mut) else { return Ok(()) };
     priority(spec, classes)?;
     // Upstream answers 500 for a name that it cannot look up, so that is left to validation.
     if !names::path_segment(spec.get("runtimeClassName").and_then(Value::as_str).unwrap_or_default()).is_empty() {
         return Ok(());
     }
-    match runtime(spec, classes) {
-        Err(why) if why != UNBACKED_OVERHEAD => Err(why),
-        _ => Ok(()),
+    let class = runtime_class(spec, classes)?;
+    // An overhead that no class defines is refused only after validation.
+    if spec.get("overhead").is_some_and(Value::is_object) && !class["overhead"]["podFixed"].is_object() {
+        return Ok(());
     }
+    runtime(spec, &class)
 }
 
 /// Returns the `globalDefault` PriorityClass. If both sides of a partition created one, the lower value wins.
@@ -104,12 +108,14 @@ pub fn default_class(classes: Vec<Value>) -> Option<Value> {
     defaults.min_by_key(|class| class["value"].as_i64().unwrap_or_default())
 }
 
-fn priority(spec: &mut Map<String, Value>, classes: &Classes<'_>) -> Result<(), String> {
+fn priority(spec: &mut Map<String, Value>, classes: &Classes<'_>) -> Result<(), Failure> {
     let named = spec.get("priorityClassName").and_then(Value::as_str).filter(|name| !name.is_empty());
     let class = match named {
         Some(name) => {
             let found = built_in(name).or_else(|| (classes.named)(&PRIORITY_CLASS, name));
-            found.ok_or_else(|| format!("no PriorityClass with name {name} was found"))?
+            found.ok_or_else(|| {
+                Cause::PriorityClassMissing(name.into()).saying(format!("no PriorityClass with name {name} was found"))
+            })?
         }
         None => default_class((classes.priorities)()).unwrap_or_default(),
     };
@@ -118,12 +124,14 @@ fn priority(spec: &mut Map<String, Value>, classes: &Classes<'_>) -> Result<(), 
     if let Some(given) = spec.get("priority").and_then(Value::as_i64).filter(|given| *given != value) {
         return Err(format!(
             "the integer value of priority ({given}) {COMPUTED} {value} from the given PriorityClass name"
-        ));
+        )
+        .into());
     }
     if let Some(given) = spec.get("preemptionPolicy").and_then(Value::as_str).filter(|given| *given != policy) {
         return Err(format!(
             "the string value of PreemptionPolicy ({given}) {COMPUTED} {policy} from the given PriorityClass name"
-        ));
+        )
+        .into());
     }
     match class["metadata"]["name"].as_str() {
         Some(name) => spec.insert("priorityClassName".into(), name.into()),
@@ -134,16 +142,16 @@ fn priority(spec: &mut Map<String, Value>, classes: &Classes<'_>) -> Result<(), 
     Ok(())
 }
 
-fn runtime(spec: &mut Map<String, Value>, classes: &Classes<'_>) -> Result<(), String> {
+fn runtime_class(spec: &Map<String, Value>, classes: &Classes<'_>) -> Result<Value, Failure> {
     let named = spec.get("runtimeClassName").and_then(Value::as_str).filter(|name| !name.is_empty());
-    let class = match named {
-        Some(name) => {
-            let missing = || format!("pod rejected: RuntimeClass {name:?} not found");
-            let implicit = IMPLICIT_RUNTIMES.contains(&name).then_some(Value::Null);
-            (classes.named)(&RUNTIME_CLASS, name).or(implicit).ok_or_else(missing)?
-        }
-        None => Value::Null,
-    };
+    let Some(name) = named else { return Ok(Value::Null) };
+    let missing =
+        || Cause::RuntimeClassMissing(name.into()).saying(format!("pod rejected: RuntimeClass {name:?} not found"));
+    let implicit = IMPLICIT_RUNTIMES.contains(&name).then_some(Value::Null);
+    (classes.named)(&RUNTIME_CLASS, name).or(implicit).ok_or_else(missing)
+}
+
+fn runtime(spec: &mut Map<String, Value>, class: &Value) -> Result<(), Failure> {
     overhead(spec, &class["overhead"]["podFixed"])?;
     select_nodes(spec, &class["scheduling"]["nodeSelector"])?;
     tolerate(spec, &class["scheduling"]["tolerations"]);
@@ -213,7 +221,7 @@ mod tests {
         };
         let priorities = || all.to_vec();
         let mut pod = json!({ "spec": spec });
-        admit(&mut pod, &Classes { named: &named, priorities: &priorities })?;
+        admit(&mut pod, &Classes { named: &named, priorities: &priorities }).map_err(|why| why.message)?;
         let again = admit(&mut pod.clone(), &Classes { named: &named, priorities: &priorities });
         assert_eq!(again, Ok(()), "an admitted pod must pass admission again");
         Ok(pod["spec"].take())
@@ -258,7 +266,10 @@ mod tests {
             (json!({"runtimeClassName": "nvidia"}), None),
             (json!({"overhead": {"a": "1"}}), None),
         ] {
-            assert_eq!(check_before_validation(json!({ "spec": spec }), &classes).err().as_deref(), why);
+            assert_eq!(
+                check_before_validation(json!({ "spec": spec }), &classes).err().map(|why| why.message).as_deref(),
+                why
+            );
         }
     }
 

@@ -4,6 +4,7 @@
 //! Objects are raw JSON here, so that no field is lost. Their structure comes from the upstream schema. Code that decides
 //! reads them through [`typed`] views. This crate is sans-IO: it must not read a clock or generate random numbers.
 
+pub mod cause;
 pub mod json;
 pub mod key;
 pub mod kinds;

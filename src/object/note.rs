@@ -3,6 +3,7 @@
 use skein_base::ids::Uid;
 
 use super::Key;
+use super::cause::Cause;
 
 /// An occurrence to report on an object. The node aggregates equal notes into one Event with a count.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -21,6 +22,16 @@ pub struct Note {
     pub message: String,
     /// The reporting component, as Kubernetes names it (`default-scheduler`, `kubelet`, `deployment-controller`).
     pub component: &'static str,
+    /// The cause, if code branches on more than `reason`.
+    pub cause: Option<Box<Cause>>,
+}
+
+impl Note {
+    /// Sets the cause.
+    #[must_use]
+    pub fn because(self, cause: Cause) -> Self {
+        Self { cause: Some(Box::new(cause)), ..self }
+    }
 }
 
 /// The `type` of an Event.

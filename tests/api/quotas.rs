@@ -46,6 +46,8 @@ async fn quota_is_never_exceeded_and_deletion_frees_it_at_once() {
     let text = "pods \"large\" is forbidden: exceeded quota: few, requested: requests.cpu=1100m, used: requests.cpu=0, \
                 limited: requests.cpu=1";
     assert_eq!((code, &status["reason"], &status["message"]), (403, &json!("Forbidden"), &json!(text)));
+    let cause = r#"{"QuotaExceeded":{"quota":"few","limits":"requests.cpu=1"}}"#;
+    assert_eq!(status["details"]["causes"], json!([{"reason": "skein.dev/cause", "message": cause}]));
 
     // Create all concurrently: none is visible yet when the others are admitted.
     let names: Vec<String> = (0..12).map(|n| format!("p{n}")).collect();
@@ -105,6 +107,8 @@ async fn controller_pods_are_counted_and_the_owner_reports_rejections() {
     let events = "/api/v1/namespaces/default/events?fieldSelector=reason=FailedCreate";
     let reported = cluster.until(events, |events| events["items"][0]["message"].is_string()).await;
     let message = reported["items"][0]["message"].as_str().unwrap_or_default();
+    let cause = &reported["items"][0]["metadata"]["annotations"]["skein.dev/cause"];
+    assert_eq!(cause, r#"{"QuotaExceeded":{"quota":"few","limits":"pods=2"}}"#);
     let end = "is forbidden: exceeded quota: few, requested: pods=1, used: pods=2, limited: pods=2";
     assert!(message.starts_with("Error creating: pods \"web-") && message.ends_with(end), "{message}");
     until_used(&cluster, &json!({"pods": "2", "count/replicasets.apps": "1"})).await;

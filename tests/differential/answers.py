@@ -76,7 +76,8 @@ def answer(response, value, usual_warnings=()):
     if succeeded(found):
         return found | ({"value": value} if value not in (None, {}) else {})
     found["reason"] = response.at("reason", default="")
-    causes = response.at("details", "causes") or []
+    # Skein adds its typed cause to a 403. Everything else in the answer has to be upstream's.
+    causes = [cause for cause in response.at("details", "causes") or [] if (response.code, cause.get("reason")) != (403, "skein.dev/cause")]
     if causes:
         rows = {(shortened(cause.get("field", "")), cause.get("reason", ""), shortened(cause.get("message", ""))) for cause in causes}
         return found | {"causes": sorted(map(list, rows))}

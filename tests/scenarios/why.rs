@@ -10,6 +10,7 @@ use skein_base::ids::RequestId;
 use skein_insight::{Finding, Rights, Scope, reference, why};
 use skein_kubelet::fake::Image;
 use skein_node::{Effect, Input, Request};
+use skein_object::cause::Failure;
 use skein_object::custom::Catalog;
 use skein_object::patch::PatchType;
 use skein_object::write::{self, FieldValidation, Part};
@@ -26,7 +27,7 @@ pub struct World {
     /// The members that the node last published.
     pub trust: TrustState,
     /// If set, the node's requests to admit a new pod are refused with this error, in place of the API server.
-    pub admission_error: Option<String>,
+    pub admission_error: Option<Failure>,
     next: RequestId,
 }
 

@@ -150,7 +150,7 @@ pub struct World {
     /// Injected bug: Lease writes sent to the leader always pass its version check.
     pub skip_version_check: bool,
     /// The webhooks' verdict on a change, or `None` if they do not answer.
-    pub webhook: fn(Change) -> Option<Result<Change, String>>,
+    pub webhook: fn(Change) -> Option<Result<Change, skein_object::cause::Failure>>,
 }
 
 /// Request ids from this value on belong to the scenario, and their responses are kept for it.

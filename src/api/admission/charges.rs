@@ -109,7 +109,7 @@ impl QuotaUsage {
         let more = self.beyond_rival(key.as_ref(), &request.cost).unwrap_or_else(|| request.increase.clone());
         let mut quotas = self.quotas.iter().filter(|(quota, ..)| quota.matches_class(request.cost.class.as_ref()));
         if let Some(why) = quotas.find_map(|(quota, _, used)| quota.exceeded(&more, used)) {
-            return Err(Status::forbidden(&request.key, &why));
+            return Err(Status::denied(&request.key, why));
         }
         self.add(key, &request.cost, &more);
         Ok(())

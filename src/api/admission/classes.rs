@@ -5,6 +5,7 @@ use serde_json::Value;
 
 use skein_node::classify;
 use skein_object::admission::Operation;
+use skein_object::cause::{Cause, Failure};
 use skein_object::classes::{self, Classes};
 use skein_object::kinds::{PERSISTENT_VOLUME_CLAIM, POD, PRIORITY_CLASS, SERVICE_ACCOUNT};
 use skein_object::validation::names;
@@ -32,7 +33,7 @@ impl Api {
         if *proposed.key.kind != POD {
             return Ok(());
         }
-        classify(&view, object).map_err(|why| Status::forbidden(proposed.key, &why))
+        classify(&view, object).map_err(|why| Status::denied(proposed.key, why))
     }
 
     /// Returns the answer to a create that failed validation with `invalid`. Upstream looks up a pod's service account
@@ -53,7 +54,7 @@ impl Api {
         let refusal = missing_account(&pod, &key.namespace, exists).or_else(|| {
             classes::check_before_validation(pod, &Classes { named: &named, priorities: &priorities }).err()
         });
-        refusal.map_or(invalid, |why| Status::forbidden(&key, &why))
+        refusal.map_or(invalid, |why| Status::denied(&key, why))
     }
 
     /// Allows a bound claim to grow only if its class allows volume expansion.
@@ -95,15 +96,15 @@ impl Api {
 }
 
 /// Returns the refusal of a pod whose service account does not exist. The default account is always created.
-fn missing_account(pod: &Value, namespace: &str, exists: impl Fn(&str) -> bool) -> Option<String> {
+fn missing_account(pod: &Value, namespace: &str, exists: impl Fn(&str) -> bool) -> Option<Failure> {
     let is_mirror = pod["metadata"]["annotations"]["kubernetes.io/config.mirror"].is_string();
     let name = pod["spec"]["serviceAccountName"].as_str().filter(|name| !is_mirror && *name != "default")?;
     let why = match names::path_segment(name) {
-        errors if !errors.is_empty() => format!("invalid resource name {name:?}: [{}]", errors.join(" ")),
+        errors if !errors.is_empty() => format!("invalid resource name {name:?}: [{}]", errors.join(" ")).into(),
         _ if exists(name) => return None,
-        _ => format!("serviceaccount {name:?} not found"),
+        _ => Cause::ServiceAccountMissing(name.into()).saying(format!("serviceaccount {name:?} not found")),
     };
-    Some(format!("error looking up service account {namespace}/{name}: {why}"))
+    Some(why.context(&format!("error looking up service account {namespace}/{name}")))
 }
 
 #[cfg(test)]
@@ -122,7 +123,10 @@ mod tests {
         ] {
             let refusal =
                 missing_account(&json!({"spec": {"serviceAccountName": name}}), "shop", |name| name == "robot");
-            assert_eq!(refusal, why.map(|why| format!("error looking up service account shop/{name}: {why}")));
+            assert_eq!(
+                refusal.map(|it| it.message),
+                why.map(|why| format!("error looking up service account shop/{name}: {why}"))
+            );
         }
     }
 }

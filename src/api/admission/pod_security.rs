@@ -44,7 +44,7 @@ impl Api {
         if let Some(notes) = notes {
             notes.add(annotations);
         }
-        refused.map_or(Ok(warnings), |why| Err(Status::forbidden(proposed.key, &why)))
+        refused.map_or(Ok(warnings), |why| Err(Status::denied(proposed.key, why)))
     }
 
     fn check_pod(&self, proposed: &ProposedWrite<'_>, objects: Objects<'_>) -> Result<Verdict, Status> {

@@ -8,6 +8,7 @@ use serde_json::Value;
 
 use skein_base::ids::Uid;
 use skein_object::admission::Operation;
+use skein_object::cause::Cause;
 use skein_object::kinds::{LIMIT_RANGE, POD, RESOURCE_QUOTA};
 use skein_object::quota::{Cost, Quota, is_counted, may_grow};
 use skein_object::write::Part;
@@ -48,7 +49,7 @@ impl Api {
         self.ranges(proposed)
             .into_iter()
             .find_map(breach)
-            .map_or(Ok(()), |why| Err(Status::forbidden(proposed.key, &why)))
+            .map_or(Ok(()), |why| Err(Status::denied(proposed.key, Cause::LimitRange.saying(why))))
     }
 
     fn ranges(&self, proposed: &ProposedWrite<'_>) -> Vec<LimitRange> {
@@ -84,7 +85,7 @@ impl Api {
         if *kind == POD
             && let Some(why) = concerned.iter().find_map(|quota| quota.missing_resources(objects.new))
         {
-            return Err(Status::forbidden(proposed.key, &why));
+            return Err(Status::denied(proposed.key, why));
         }
         if !concerned.iter().any(|quota| increase.keys().any(|name| quota.hard.contains_key(name))) {
             return Ok(None);

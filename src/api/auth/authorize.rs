@@ -8,6 +8,7 @@ use skein_auth::authorization::escalation::{self, EscalationError};
 use skein_auth::authorization::{Attributes, Decision, Rules, Versions};
 use skein_auth::trust::User;
 use skein_object::Key;
+use skein_object::cause::Cause;
 use skein_object::kinds::{CERTIFICATE_SIGNING_REQUEST, CLUSTER_ROLE, ROLE, SERVICE, Subresource};
 
 use crate::serving::request_info::RequestInfo;
@@ -150,7 +151,7 @@ pub(crate) fn refused(user: &User, info: &RequestInfo, reason: &str) -> Status {
         text = format!("{text}: {reason}");
     }
     if info.path.is_some() {
-        return Status::access_denied(format!("forbidden: {text}"), Details::default());
+        return Status::access_denied(format!("forbidden: {text}"), Details::default()).because(Cause::AccessDenied);
     }
     let dot = if attributes.group.is_empty() { "" } else { "." };
     let mut what = format!("{}{dot}{}", attributes.resource, attributes.group);
@@ -158,5 +159,5 @@ pub(crate) fn refused(user: &User, info: &RequestInfo, reason: &str) -> Status {
         what = format!("{what} {:?}", info.name);
     }
     let details = Details { name: info.name.clone(), group: info.group, kind: info.resource, ..Details::default() };
-    Status::access_denied(format!("{what} is forbidden: {text}"), details)
+    Status::access_denied(format!("{what} is forbidden: {text}"), details).because(Cause::AccessDenied)
 }

@@ -20,6 +20,7 @@ use skein_insight::Scope;
 use skein_insight::what_if::{self, ApiServer, Prediction, Refusal, Sandbox, Scenario, ScenarioError, Write};
 use skein_node::Review;
 use skein_object::Key;
+use skein_object::cause::Failure;
 use skein_object::custom::Catalog;
 use skein_object::write::Part;
 use skein_state::store::{Change, Snapshot};
@@ -137,7 +138,7 @@ impl ApiServer for SandboxServer {
         answer.map(|response| warnings(&response)).map_err(refusal)
     }
 
-    fn review(&mut self, view: &Snapshot, by: &'static str, change: Change) -> Result<Change, String> {
+    fn review(&mut self, view: &Snapshot, by: &'static str, change: Change) -> Result<Change, Failure> {
         self.inbox.snapshot.send_replace(view.clone());
         let reviewed = self.runtime.block_on(self.api.review(Review { id: 0, by, change }));
         // While a copy exists, each write to the sandbox has to copy the parts that it changes.
@@ -197,7 +198,7 @@ async fn handle(api: &Api, user: &User, key: &Key, request: Write) -> Result<Res
 fn refusal(status: Status) -> Refusal {
     // The cause of a refused eviction has the budget's figures.
     let cause = status.details.filter(|_| status.code == 429).and_then(|details| details.causes.into_iter().next());
-    Refusal { code: status.code, message: cause.map_or(status.message, |cause| cause.message) }
+    Refusal { code: status.code, message: cause.map_or(status.message, |cause| cause.message), cause: status.cause }
 }
 
 fn warnings(response: &Response<Body>) -> Vec<String> {

@@ -115,6 +115,7 @@ impl Notifier {
             reason: "NotificationFailed",
             message: error,
             component: "skein-notifier",
+            cause: None,
         });
     }
 }

@@ -39,6 +39,7 @@ impl From<Rejected> for Status {
                 Self::invalid(details)
             }
             Rejected::Forbidden { key, message } => Self::forbidden(&key, &message),
+            Rejected::Denied { key, why } => Self::denied(&key, why),
             Rejected::NotYet { key, message } | Rejected::NoLeader { key, message } => {
                 with_retry(Self::unavailable(message), &key)
             }

@@ -6,6 +6,7 @@ use axum::body::Body;
 use axum::http::{HeaderName, HeaderValue, Response, StatusCode, header};
 use serde::Serialize;
 
+use skein_object::cause::{self, Failure};
 use skein_object::{Key, Kind};
 
 /// An error response.
@@ -19,6 +20,8 @@ pub struct Status {
     pub message: String,
     /// The affected object and the causes.
     pub details: Option<Box<Details>>,
+    /// The typed cause, which a 403 sends as the last of `details.causes`.
+    pub cause: Option<Box<cause::Cause>>,
 }
 
 /// The `details` of a [`Status`].
@@ -76,13 +79,18 @@ impl Details {
 impl Status {
     /// Creates a status without details.
     pub(crate) fn new(code: u16, reason: &'static str, message: impl Into<String>) -> Self {
-        Self { code, reason, message: message.into(), details: None }
+        Self { code, reason, message: message.into(), details: None, cause: None }
     }
 
     /// Sets the details.
     pub(crate) fn with_details(mut self, details: Details) -> Self {
         self.details = Some(Box::new(details));
         self
+    }
+
+    /// Sets the typed cause.
+    pub(crate) fn because(self, cause: cause::Cause) -> Self {
+        Self { cause: Some(Box::new(cause)), ..self }
     }
 
     /// 400: the request is malformed.
@@ -99,6 +107,11 @@ impl Status {
     pub fn forbidden(key: &Key, message: &str) -> Self {
         let text = format!("{} {:?} is forbidden: {message}", key.kind, key.name);
         Self::new(403, "Forbidden", text).with_details(Details::of(key))
+    }
+
+    /// 403: admission refuses the object at `key`.
+    pub fn denied(key: &Key, why: Failure) -> Self {
+        Self { cause: why.cause, ..Self::forbidden(key, &why.message) }
     }
 
     /// A denial by an admission policy. The code follows from `reason` and defaults to 422.
@@ -295,11 +308,17 @@ impl Status {
 
     /// Serializes as compact JSON with upstream's field order and no trailing newline.
     pub fn json(&self) -> Vec<u8> {
+        let mut details = self.details.clone();
+        // kubectl prints the causes of an `Invalid` status in place of its message.
+        if let Some(typed) = self.cause.as_ref().filter(|_| self.code == 403 && self.reason != "Invalid") {
+            let entry = Cause { reason: cause::KEY.into(), message: typed.encode(), field: String::new() };
+            details.get_or_insert_default().causes.push(entry);
+        }
         document(&Document {
             status: "Failure",
             message: &self.message,
             reason: self.reason,
-            details: self.details.as_deref(),
+            details: details.as_deref(),
             code: self.code,
             ..Document::default()
         })
@@ -415,6 +434,16 @@ mod tests {
         let details = Details { causes: vec![cause("a"), cause("b")], ..Details::of_kind(&kinds::DEPLOYMENT, "web") };
         let status = Status::invalid(details);
         assert_eq!(status.message, "Deployment.apps \"web\" is invalid: [a: Required value, b: Required value]");
+    }
+
+    #[test]
+    fn a_typed_cause_is_sent_only_where_kubectl_does_not_print_it() {
+        let denial =
+            |reason| Status::denied_by_policy(&web(), reason, "no").because(cause::Cause::PolicyDenied("p".into()));
+        let causes = r#"[{"message":"no"},{"reason":"skein.dev/cause","message":"{\"PolicyDenied\":\"p\"}"}]"#;
+        assert!(text(&denial("Forbidden")).contains(causes));
+        assert!(!text(&denial("Invalid")).contains(cause::KEY));
+        assert!(!text(&Status { code: 403, ..denial("Invalid") }).contains(cause::KEY));
     }
 
     #[test]

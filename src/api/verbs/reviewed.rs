@@ -5,6 +5,7 @@ use serde_json::Value;
 use skein_auth::trust::User;
 use skein_node::Review;
 use skein_object::admission::Operation;
+use skein_object::cause::Failure;
 use skein_object::decode::zeros;
 use skein_object::write::{self, FieldValidation, Part, Rules, WriteError};
 use skein_object::{Key, schema};
@@ -26,12 +27,12 @@ impl Api {
     ///
     /// # Errors
     /// The message that a client would get for the denial or webhook failure.
-    pub async fn review(&self, review: Review) -> Result<Change, String> {
+    pub async fn review(&self, review: Review) -> Result<Change, Failure> {
         // Limit concurrency, since one controller may create hundreds of pods at once.
         let _permit = self.reviews.acquire().await.map_err(|_| "the agent is shutting down".to_owned())?;
         let late = || Status::timeout("request did not complete within the allotted timeout");
         let answer = tokio::time::timeout(REQUEST_TIMEOUT, reviewed(self, review)).await;
-        answer.unwrap_or_else(|_| Err(late())).map_err(|status| status.message)
+        answer.unwrap_or_else(|_| Err(late())).map_err(|Status { message, cause, .. }| Failure { message, cause })
     }
 }
 

@@ -10,7 +10,7 @@ use skein_object::{Key, Kind, kinds};
 use skein_state::store::{Entry, Snapshot, WatchEvent};
 
 use super::registry::{Keys, ROWS};
-use super::{Controller, node, pod, rollback};
+use super::{Controller, node, rollback};
 
 /// Returns the keys to reconcile after `event`, sorted and deduplicated. `view` must already reflect the event.
 pub fn affected(event: &WatchEvent, view: &Snapshot) -> Vec<(Controller, Key)> {
@@ -123,7 +123,7 @@ impl Triggers<'_> {
     /// Triggers the owner of a pod's owner when the pod is created, terminates or finishes: a Deployment counts the
     /// pods it waits for.
     fn pod(&mut self, event: &WatchEvent) {
-        let state = |side: &Option<Arc<Entry>>| side.as_ref().map(|pod| (pod.terminating, pod::finished(pod)));
+        let state = |side: &Option<Arc<Entry>>| side.as_ref().map(|pod| (pod.terminating, pod.is_finished()));
         if state(&event.old) == state(&event.new) {
             return;
         }

@@ -72,7 +72,7 @@ fn listed_disruptions(status: &Value, pods: &[&Arc<Entry>], now: Now) -> Ledger 
 
 fn healthy(pods: &[&Arc<Entry>], disrupted: &Ledger) -> i32 {
     let is_healthy = |pod: &&&Arc<Entry>| {
-        let counts = !pod.terminating && !pod::finished(pod) && !disrupted.contains_key(&pod.key.name);
+        let counts = !pod.terminating && !pod.is_finished() && !disrupted.contains_key(&pod.key.name);
         counts && pod.typed::<Pod>().is_some_and(|pod| pod::ready_since(&pod).is_some())
     };
     number(pods.iter().filter(is_healthy).count())

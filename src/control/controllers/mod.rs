@@ -85,6 +85,7 @@ pub use registry::Controller;
 pub use service_account_token::{Unsigned, holds_token};
 
 use skein_base::time::Now;
+use skein_object::cause::Cause;
 use skein_object::{Key, Note, NoteType, kinds};
 use skein_state::store::{Change, Entry, Snapshot, class};
 
@@ -141,9 +142,28 @@ pub fn account(controller: Controller) -> &'static str {
 pub fn refused(controller: Controller, view: &Snapshot, key: &Key, change: &Change, why: &str) -> Option<Note> {
     controller.row().refused?(view.get(key)?, change, why)
 }
-
 fn note(about: &Entry, kind: NoteType, component: &'static str, reason: &'static str, message: String) -> Note {
-    Note { regarding: about.key.clone(), uid: about.uid, field_path: String::new(), kind, reason, message, component }
+    Note {
+        regarding: about.key.clone(),
+        uid: about.uid,
+        field_path: String::new(),
+        kind,
+        reason,
+        message,
+        component,
+        cause: None,
+    }
+}
+
+/// Builds the Event on `owner` about what it did to its `dependent`.
+fn dependent_note(
+    owner: &Entry,
+    component: &'static str,
+    reason: &'static str,
+    dependent: &Key,
+    message: String,
+) -> Note {
+    note(owner, NoteType::Normal, component, reason, message).because(Cause::dependent(dependent))
 }
 
 /// Returns whether the object is a projection, which every node computes locally. A projection is neither deleted nor

@@ -6,6 +6,7 @@ use k8s_openapi::api::core::v1::{Pod, PodCondition};
 use serde_json::{Value, json};
 
 use skein_base::time::Wall;
+use skein_object::cause::kubelet::Rejection;
 use skein_object::time::KubeTime;
 use skein_object::{Key, Note, NoteType};
 use skein_state::store::{Change, Entry};
@@ -16,20 +17,15 @@ use super::{edit, note, owner};
 pub const FAILED_CREATE: &str = "FailedCreate";
 pub const ERROR_CREATING: &str = "Error creating: ";
 
-/// Returns whether the pod's phase is Succeeded or Failed.
-pub fn finished(entry: &Entry) -> bool {
-    entry.is_finished()
-}
-
 /// Returns whether the pod counts as a replica: neither finished nor terminating.
 pub fn active(entry: &Entry) -> bool {
-    !entry.terminating && !finished(entry)
+    !entry.terminating && !entry.is_finished()
 }
 
 /// Returns the time at which the kubelet rejected the pod, if it failed that way without starting a container.
 pub fn rejected_at(pod: &Pod) -> Option<Wall> {
     let status = pod.status.as_ref().filter(|status| status.phase.as_deref() == Some("Failed"))?;
-    let refused = status.message.as_ref().is_some_and(|message| message.starts_with("Pod was rejected: "));
+    let refused = status.reason.as_deref().and_then(Rejection::decode).is_some();
     status.start_time.as_ref().filter(|_| refused).map(Wall::of)
 }
 

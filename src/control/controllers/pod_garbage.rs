@@ -12,7 +12,7 @@ use skein_state::storage::items;
 use skein_state::store::{Change, DeleteOptions, Entry, Precondition, Snapshot, WatchEvent};
 use skein_updates::annotation::mentions;
 
-use super::{MAX_DEPENDENTS_PER_PLAN, Plan, edit, job, node, pod};
+use super::{MAX_DEPENDENTS_PER_PLAN, Plan, edit, job, node};
 
 /// Maximum number of finished pods to keep (upstream's `--terminated-pod-gc-threshold`).
 pub const MAX_FINISHED_PODS: usize = 12_500;
@@ -39,7 +39,7 @@ pub fn reconcile(view: &Snapshot, key: &Key, now: Now) -> Plan {
         Some(Some(node)) if entry.terminating && cannot_write(node) && has_stopped(entry) => {
             Plan { changes: force_delete(entry), ..Plan::default() }
         }
-        _ if pod::finished(entry) && !entry.terminating => {
+        _ if entry.is_finished() && !entry.terminating => {
             let changes = trim(view);
             if changes.is_empty() { clear_missing_node(entry) } else { Plan { changes, ..Plan::default() } }
         }

@@ -7,7 +7,7 @@ use k8s_openapi::api::core::v1::{Pod, PodAffinityTerm};
 use skein_object::Selector;
 use skein_state::store::Entry;
 
-use super::reason::Reason;
+use super::Reason;
 use super::view::{IncomingPod, NodeView, View};
 
 /// A set of topology domains: label values by topology key.

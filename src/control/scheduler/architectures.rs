@@ -7,10 +7,9 @@ use std::collections::VecDeque;
 
 use k8s_openapi::api::core::v1::{Node, Pod, PodSpec};
 
+use skein_object::cause::legacy;
 use skein_state::store::Entry;
 
-/// The part of a waiting container's message by which the kubelet reports the mismatch.
-const MISMATCH: &str = " has no build for linux/";
 /// Maximum number of mismatches remembered. The oldest is forgotten first.
 const MAX_MISMATCHES: usize = 256;
 
@@ -29,14 +28,14 @@ impl Mismatch {
     /// Returns the mismatch that keeps a pod from starting, if any.
     pub fn of(pod: &Entry) -> Option<Self> {
         let is_starting = pod.phase.as_deref() == Some("Pending") && pod.node.is_some() && !pod.terminating;
-        if !is_starting || !pod.mentions(MISMATCH) {
+        if !is_starting || !pod.mentions(legacy::NO_BUILD) {
             return None;
         }
         let object = pod.value();
         let lists = ["initContainerStatuses", "containerStatuses"].map(|list| object["status"][list].as_array());
         lists.into_iter().flatten().flatten().find_map(|status| {
-            let (_, rest) = status["state"]["waiting"]["message"].as_str()?.split_once(MISMATCH)?;
-            let architecture = rest.split(|c: char| !c.is_ascii_alphanumeric()).next()?.to_owned();
+            let architecture =
+                legacy::missing_architecture(status["state"]["waiting"]["message"].as_str()?)?.to_owned();
             let image = status["image"].as_str()?.to_owned();
             Some(Self { namespace: pod.key.namespace.to_string(), image, architecture })
         })

@@ -4,8 +4,8 @@ use k8s_openapi::api::core::v1::Pod;
 
 use skein_object::fit::{self, Misfit, PodRequirements, Usage};
 
+use super::Reason;
 use super::affinity::Affinity;
-use super::reason::Reason;
 use super::spread::Spread;
 use super::view::{NodeView, Reservation, View};
 use super::volumes::VolumeFilter;

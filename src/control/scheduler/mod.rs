@@ -14,7 +14,6 @@ mod indexes;
 mod node_images;
 mod preempt;
 mod queue;
-mod reason;
 mod rebalance;
 mod score;
 mod spread;
@@ -32,8 +31,8 @@ pub use architectures::Mismatch;
 pub use equivalence::equivalence_hash;
 pub use preempt::{Preemption, PreemptionError, preempt};
 pub use queue::{Rank, is_waiting};
-pub use reason::{Reason, without_preemption};
 pub use rebalance::{misplaced, replacement_node};
+pub use skein_object::cause::scheduler::Reason;
 pub use unschedulable::Unschedulable;
 pub use view::View;
 

@@ -25,8 +25,8 @@ use skein_object::fit::PodRequirements;
 use skein_object::{Key, Selector, disruption};
 use skein_state::store::Entry;
 
+use super::Reason;
 use super::filter::{Filter, is_unresolvable};
-use super::reason::Reason;
 use super::view::{Placement, View, priority};
 use super::{Unschedulable, start_index};
 

@@ -6,7 +6,7 @@ use k8s_openapi::api::core::v1::{Pod, PodSpec, TopologySpreadConstraint};
 
 use skein_object::{Selector, fit};
 
-use super::reason::Reason;
+use super::Reason;
 use super::view::{IncomingPod, NodeView, View};
 
 /// A pod's `DoNotSchedule` constraints, with precomputed counts.

@@ -18,10 +18,10 @@ use skein_object::time::KubeTime;
 use skein_object::{Key, Selector, kinds};
 use skein_state::store::{Entry, Snapshot, UNREACHABLE, WatchEvent};
 
+use super::Reason;
 use super::architectures::{Architectures, Mismatch};
 use super::indexes::{ANY, ByLabel, index_labels, pairs};
 use super::node_images;
-use super::reason::Reason;
 use super::workers::Workers;
 
 pub(super) const MAX_SCORE: i64 = 100;

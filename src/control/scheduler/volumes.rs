@@ -13,8 +13,8 @@ use skein_state::storage::disk::{self, StorageNode};
 use skein_state::storage::{Claim, Volume, VolumeBinding, VolumeKind, replicas};
 use skein_state::store::Snapshot;
 
+use super::Reason;
 use super::csi_capacity;
-use super::reason::Reason;
 use super::view::{NodeView, View};
 
 const SELECTED_NODE: &str = "volume.kubernetes.io/selected-node";

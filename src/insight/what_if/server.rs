@@ -5,6 +5,7 @@ use std::path::Path;
 use serde_json::Value;
 
 use skein_object::Key;
+use skein_object::cause::{Cause, Failure};
 use skein_object::custom::Catalog;
 use skein_state::store::{Change, Snapshot};
 
@@ -21,8 +22,8 @@ pub trait ApiServer {
     /// Admits an object that the controller with the ServiceAccount `by` creates. Returns it with any mutations.
     ///
     /// # Errors
-    /// The message of the denial.
-    fn review(&mut self, view: &Snapshot, by: &'static str, change: Change) -> Result<Change, String>;
+    /// The denial.
+    fn review(&mut self, view: &Snapshot, by: &'static str, change: Change) -> Result<Change, Failure>;
 
     /// Returns the custom kinds that are served in `view`.
     fn catalog(&mut self, view: &Snapshot) -> &Catalog;
@@ -57,4 +58,6 @@ pub struct Refusal {
     pub code: u16,
     /// The message.
     pub message: String,
+    /// The typed cause.
+    pub cause: Option<Box<Cause>>,
 }

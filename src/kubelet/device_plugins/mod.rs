@@ -148,5 +148,14 @@ fn note_on_node(cx: &mut Context<'_>, kind: NoteType, reason: &'static str, mess
     let regarding = Key::cluster(&kinds::NODE, &cx.config.node);
     let Some(uid) = cx.view.get(&regarding).map(|node| node.uid) else { return };
     let field_path = String::new();
-    cx.out.push(Output::Note(Note { regarding, uid, field_path, kind, reason, message, component: "kubelet" }));
+    cx.out.push(Output::Note(Note {
+        regarding,
+        uid,
+        field_path,
+        kind,
+        reason,
+        message,
+        component: "kubelet",
+        cause: None,
+    }));
 }

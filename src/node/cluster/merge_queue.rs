@@ -327,7 +327,16 @@ impl Cluster {
         let (kind, field_path) = (NoteType::Warning, String::new());
         ledger.note(
             now,
-            &Note { regarding, uid, field_path, kind, reason: "RecordRefused", message, component: "agent" },
+            &Note {
+                regarding,
+                uid,
+                field_path,
+                kind,
+                reason: "RecordRefused",
+                message,
+                component: "agent",
+                cause: None,
+            },
         );
     }
 }

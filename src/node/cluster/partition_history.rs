@@ -18,6 +18,7 @@ use serde_json::Value;
 use skein_base::ids::{NodeId, Uid};
 use skein_base::time::{Mono, Now, Wall};
 use skein_control::controllers::is_made_by_caretaker;
+use skein_object::cause::Cause;
 use skein_object::{Key, NoteType, kinds};
 use skein_state::store::record::{Body, Record};
 use skein_state::store::{Store, Verified, WatchEvent, displaced};
@@ -299,8 +300,10 @@ impl OpenPartition {
             Some("MergeConflict" | "MergeRepaired" | "MergeRefused") => &mut self.dropped,
             Some("AllocationMoved") => &mut self.moved,
             Some("SuccessfulDelete") if about["kind"] == "ReplicaSet" => {
-                let (message, namespace) = (text(&event["message"]), text(&about["namespace"]));
-                let pod = format!("{namespace}/{}", message.rsplit(' ').next().unwrap_or_default());
+                let Some(Cause::Dependent(_, pod)) = skein_object::typed::Event::of(event).cause() else {
+                    return false;
+                };
+                let pod = format!("{}/{pod}", text(&about["namespace"]));
                 self.counted.insert(key.clone());
                 self.stopped.insert(key.clone(), (text(&event["lastTimestamp"]), pod));
                 return true;

@@ -218,7 +218,10 @@ impl Cluster {
         tracing::warn!(inner = ?message, "member misbehaved");
         if let Some(uid) = ledger.store.snapshot().get(&regarding).map(|node| node.uid) {
             let (kind, field_path) = (NoteType::Warning, String::new());
-            ledger.note(now, &Note { regarding, uid, field_path, kind, reason, message, component: "agent" });
+            ledger.note(
+                now,
+                &Note { regarding, uid, field_path, kind, reason, message, component: "agent", cause: None },
+            );
         }
     }
 }

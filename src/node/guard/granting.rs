@@ -203,7 +203,7 @@ pub(super) fn secrets_in_register(registers: &Registers, worker: &NodeId) -> BTr
 /// Returns the Event about keys that a worker cannot be granted.
 pub(super) fn warning(regarding: Key, uid: Uid, message: String) -> Note {
     let (kind, field_path) = (NoteType::Warning, String::new());
-    Note { regarding, uid, field_path, kind, reason: "KeysNotGranted", message, component: "agent" }
+    Note { regarding, uid, field_path, kind, reason: "KeysNotGranted", message, component: "agent", cause: None }
 }
 
 #[cfg(test)]

@@ -16,6 +16,7 @@ use serde_json::Value;
 use skein_base::ids::Revision;
 use skein_base::time::{Mono, Now};
 use skein_object::admission::{Operation, RequestMatcher, served_versions};
+use skein_object::cause::Failure;
 use skein_object::kinds::{
     LIMIT_RANGE, MUTATING_ADMISSION_POLICY, MUTATING_WEBHOOK_CONFIGURATION, NAMESPACE, VALIDATING_ADMISSION_POLICY,
     VALIDATING_WEBHOOK_CONFIGURATION,
@@ -172,7 +173,7 @@ impl LeaderTasks {
 
 impl Node {
     /// Handles the result of a review: commits the mutated change, or records the denial.
-    pub(crate) fn reviewed(&mut self, now: Now, id: u64, result: Result<Change, String>) {
+    pub(crate) fn reviewed(&mut self, now: Now, id: u64, result: Result<Change, Failure>) {
         // A review requested in an earlier leadership period is no longer known.
         let Some(PendingReview { work, change, acting_as, .. }) = self.leader_tasks.reviews.pending.remove(&id) else {
             return;

@@ -14,6 +14,7 @@ use serde_json::{Value, json};
 
 use skein_base::time::{Mono, Now};
 use skein_control::scheduler::{self, Rank, View};
+use skein_object::cause::Cause;
 use skein_object::{Key, Note, NoteType, kinds};
 use skein_state::storage::{self, disk};
 use skein_state::store::{Change, Entry, Precondition, Snapshot, WatchEvent};
@@ -90,6 +91,7 @@ pub(super) struct SchedulingCycle {
 /// The result of a failed scheduling attempt.
 struct SchedulingFailure {
     reason: String,
+    cause: Cause,
     /// A hash of the pod's requirements, if they alone decide where it fits.
     requirements_hash: Option<u64>,
     /// The node nominated by preemption.
@@ -252,11 +254,7 @@ impl Placement {
 
 /// Returns whether a pod is unscheduled and needs a node.
 fn is_pending(pod: &Entry) -> bool {
-    pod.node.is_none() && !pod.terminating && !finished(pod)
-}
-
-fn finished(pod: &Entry) -> bool {
-    pod.is_finished()
+    pod.node.is_none() && !pod.terminating && !pod.is_finished()
 }
 
 /// Returns whether `event` may make a pod schedulable: a node was added or changed, a pod went away, or a claim was
@@ -266,7 +264,7 @@ fn may_free_capacity(event: &WatchEvent) -> bool {
         (kind, None, Some(_)) if kind == &kinds::NODE => true,
         (kind, Some(old), Some(new)) if kind == &kinds::NODE => scheduling_inputs(old) != scheduling_inputs(new),
         (kind, Some(old), None) if kind == &kinds::POD => old.node.is_some(),
-        (kind, Some(old), Some(new)) if kind == &kinds::POD => !finished(old) && finished(new),
+        (kind, Some(old), Some(new)) if kind == &kinds::POD => !old.is_finished() && new.is_finished(),
         _ => storage::is_storage_event(event),
     }
 }
@@ -349,7 +347,7 @@ impl LeaderTasks {
             }
             Err(mut why) => {
                 let node = self.try_preemption(now, ledger, cycle, &pod, &mut why);
-                let reason = why.to_string();
+                let (reason, cause) = (why.to_string(), why.to_cause());
                 // Do not cache the result: each pod with the same requirements needs its own preemption.
                 let requirements_hash =
                     if node.is_none() { scheduler::equivalence_hash(&cycle.view, &pod) } else { None };
@@ -360,7 +358,7 @@ impl LeaderTasks {
                     ledger,
                     cycle.acting_as,
                     entry,
-                    SchedulingFailure { reason, requirements_hash, node, is_nomination_changed },
+                    SchedulingFailure { reason, cause, requirements_hash, node, is_nomination_changed },
                 );
             }
         }
@@ -378,7 +376,10 @@ impl LeaderTasks {
                     self.on_binding_visible();
                 }
                 self.placement.forget(&key);
-                ledger.note(now, &note(entry, NoteType::Normal, "Scheduled", message));
+                ledger.note(
+                    now,
+                    &note(entry, NoteType::Normal, "Scheduled", message).because(Cause::Scheduled(node.into())),
+                );
                 true
             }
             Err(rejected) => {
@@ -399,7 +400,7 @@ impl LeaderTasks {
         entry: &Entry,
         failure: SchedulingFailure,
     ) {
-        let SchedulingFailure { reason, requirements_hash, node, is_nomination_changed } = failure;
+        let SchedulingFailure { reason, cause, requirements_hash, node, is_nomination_changed } = failure;
         let reason_hash = hash(&reason);
         let position = self.placement.position_of(&entry.key);
         let before = self.placement.unschedulable.get_mut(&position);
@@ -443,7 +444,7 @@ impl LeaderTasks {
         }
         // A new leader need not repeat its predecessor's Event.
         if !(known && is_first) {
-            ledger.note(now, &note(entry, NoteType::Warning, "FailedScheduling", reason));
+            ledger.note(now, &note(entry, NoteType::Warning, "FailedScheduling", reason).because(cause));
         }
     }
 }
@@ -479,6 +480,7 @@ pub(super) fn note(entry: &Entry, kind: NoteType, reason: &'static str, message:
         reason,
         message,
         component: "default-scheduler",
+        cause: None,
     }
 }
 

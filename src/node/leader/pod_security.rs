@@ -7,6 +7,7 @@ use std::sync::Arc;
 use serde_json::{Value, json};
 
 use skein_base::time::Now;
+use skein_object::cause::Failure;
 use skein_object::classes::{self, Classes};
 use skein_object::kinds::{NAMESPACE, POD, PRIORITY_CLASS};
 use skein_object::pod_security::{DEFAULT, Level, Rules, SYSTEM};
@@ -34,14 +35,14 @@ impl PodSecurityState {
     }
 
     /// Returns the reason if a pod is forbidden, in the words that a client would get.
-    fn forbidden(&self, view: &Snapshot, change: &Change) -> Option<String> {
+    fn forbidden(&self, view: &Snapshot, change: &Change) -> Option<Failure> {
         let Change::Create { key, object } = change else { return None };
         if *key.kind != POD {
             return None;
         }
         let labels = |name: &str| Some(Arc::clone(&view.get(&Key::cluster(&NAMESPACE, name))?.labels));
         let verdict = Rules::of(&key.namespace, labels).check_pod(object, &Value::Null, &self.dir);
-        verdict.refused.map(|why| format!("pods {:?} is forbidden: {why}", key.name))
+        verdict.refused.map(|why| why.context(&format!("pods {:?} is forbidden", key.name)))
     }
 
     /// Returns the initial object, with its labels, for a built-in namespace.
@@ -91,10 +92,10 @@ impl PodSecurityState {
 ///
 /// # Errors
 /// The reason why the pod is forbidden, in the words that a client would get.
-pub(super) fn apply_classes(view: &Snapshot, change: Change) -> Result<Change, String> {
+pub(super) fn apply_classes(view: &Snapshot, change: Change) -> Result<Change, Failure> {
     let Change::Create { key, mut object } = change else { return Ok(change) };
     if *key.kind == POD {
-        classify(view, &mut object).map_err(|why| format!("pods {:?} is forbidden: {why}", key.name))?;
+        classify(view, &mut object).map_err(|why| why.context(&format!("pods {:?} is forbidden", key.name)))?;
     }
     storage::admit(view, key.kind, &mut object);
     Ok(Change::Create { key, object })
@@ -104,7 +105,7 @@ pub(super) fn apply_classes(view: &Snapshot, change: Change) -> Result<Change, S
 ///
 /// # Errors
 /// The reason why the pod is forbidden.
-pub fn classify(view: &Snapshot, pod: &mut Value) -> Result<(), String> {
+pub fn classify(view: &Snapshot, pod: &mut Value) -> Result<(), Failure> {
     let named = |kind: &'static Kind, name: &str| Some(view.get(&Key::cluster(kind, name))?.value());
     let priorities = || view.list(&PRIORITY_CLASS, None).map(|class| class.value()).collect();
     classes::admit(pod, &Classes { named: &named, priorities: &priorities })
@@ -121,7 +122,7 @@ impl Node {
         acting_as: ActingAs,
         work: &Work,
         change: Change,
-    ) -> Result<(), Option<String>> {
+    ) -> Result<(), Option<Failure>> {
         if let Some(why) = self.leader_tasks.pod_security.forbidden(self.ledger.store.snapshot(), &change) {
             return Err(Some(why));
         }

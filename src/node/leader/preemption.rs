@@ -10,6 +10,7 @@ use serde_json::json;
 use skein_base::time::Now;
 use skein_control::scheduler::{self, Preemption, Unschedulable};
 use skein_object::NoteType;
+use skein_object::cause::Cause;
 use skein_object::disruption::Disruption;
 use skein_state::store::{Author, Change, DeleteOptions, Entry, Precondition};
 
@@ -74,7 +75,10 @@ impl LeaderTasks {
                 }
                 let uid = pod.metadata.uid.as_deref().unwrap_or_default();
                 let message = format!("Preempted by pod {uid} on node {node}");
-                ledger.note(now, &note(victim, NoteType::Normal, "Preempted", message));
+                ledger.note(
+                    now,
+                    &note(victim, NoteType::Normal, "Preempted", message).because(Cause::PreemptedBy(uid.into())),
+                );
                 tracing::info!(%key, node, "preempted for a more important pod");
             }
             Err(rejected) => {

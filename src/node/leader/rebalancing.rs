@@ -9,6 +9,7 @@ use std::time::Duration;
 
 use skein_base::time::{Mono, Now};
 use skein_control::scheduler;
+use skein_object::cause::Cause;
 use skein_object::{Key, NoteType, kinds};
 use skein_state::store::{Author, Change, DeleteOptions, Entry, Precondition, WatchEvent};
 
@@ -93,7 +94,8 @@ impl Node {
             let options = DeleteOptions { when: Precondition::same(&pod), ..DeleteOptions::default() };
             if self.ledger.write(now, Author::Leader, Change::Delete { key: pod.key.clone(), options }).is_ok() {
                 let message = format!("Deleted pod {} to have one on node {to}, which is back", pod.key.name);
-                self.ledger.note(now, &note(set, NoteType::Normal, "Rebalanced", message));
+                self.ledger
+                    .note(now, &note(set, NoteType::Normal, "Rebalanced", message).because(Cause::dependent(&pod.key)));
             }
             return;
         }

@@ -6,6 +6,7 @@ use std::time::Duration;
 
 use skein_base::time::{Backoff, Mono, Now};
 use skein_control::controllers::{self, Controller, Plan};
+use skein_object::cause::Failure;
 use skein_object::{Key, Note, write};
 use skein_state::store::{Change, Rejected, Snapshot, Store};
 
@@ -261,7 +262,7 @@ impl Node {
         acting_as: ActingAs,
         work: &Work,
         change: Change,
-    ) -> Result<(), (Change, Option<String>)> {
+    ) -> Result<(), (Change, Option<Failure>)> {
         let change = if acting_as == ActingAs::Caretaker { mark_caretaker_pod(change) } else { change };
         tracing::debug!(node = self.ledger.name, ?acting_as, controller = ?work.0, key = %work.1, about = %change.key(), "change");
         let view = self.ledger.store.snapshot();
@@ -289,11 +290,13 @@ impl WorkQueue {
     }
 
     /// Records a rejected change. `why` is set if the reason is worth reporting.
-    pub(super) fn refuse(&mut self, now: Now, ledger: &mut Ledger, work: &Work, change: &Change, why: Option<String>) {
-        tracing::debug!(controller = ?work.0, key = %work.1, about = %change.key(), why, "change refused");
+    pub(super) fn refuse(&mut self, now: Now, ledger: &mut Ledger, work: &Work, change: &Change, why: Option<Failure>) {
+        tracing::debug!(controller = ?work.0, key = %work.1, about = %change.key(), why = why.as_ref().map(|why| &why.message), "change refused");
         let view = ledger.store.snapshot();
-        if let Some(note) = why.and_then(|why| controllers::refused(work.0, view, &work.1, change, &why)) {
-            ledger.note(now, &note);
+        if let Some(Failure { message, cause }) = why
+            && let Some(note) = controllers::refused(work.0, view, &work.1, change, &message)
+        {
+            ledger.note(now, &Note { cause, ..note });
         }
         self.on_change_visible(work, now.mono);
     }
@@ -339,15 +342,16 @@ fn deployment_of(view: &Snapshot, (controller, key): &Work) -> Option<Work> {
 }
 
 /// Returns the reason for a rejection if it is worth reporting, which a stale snapshot is not.
-pub(super) fn reason(rejected: Rejected) -> Option<String> {
+pub(super) fn reason(rejected: Rejected) -> Option<Failure> {
     match rejected {
         Rejected::NotFound { .. } | Rejected::Stale { .. } => None,
-        rejected => Some(rejected.to_string()),
+        Rejected::Denied { key, why } => Some(why.context(&key.to_string())),
+        rejected => Some(rejected.to_string().into()),
     }
 }
 
 /// Defaults and validates an object created by a controller, on the same write path as clients' objects.
-fn default_and_validate(change: Change) -> Result<Change, String> {
+fn default_and_validate(change: Change) -> Result<Change, Failure> {
     match change {
         Change::Create { key, object } => {
             let written = write::create_value(key.kind, &key.namespace, object).map_err(|e| e.to_string())?;

@@ -214,8 +214,8 @@ fn json_patch(object: &Value, mut operations: Value) -> Result<Value, String> {
         operation.entry("path").or_insert_with(|| "".into());
         operation.entry("value").or_insert(Value::Null);
     }
-    match patch::apply_json(object, operations.to_string().as_bytes()).map_err(|error| error.to_string()) {
-        Err(why) if why.ends_with("test failed") => Ok(object.clone()),
+    match patch::apply_json(object, operations.to_string().as_bytes()) {
+        Err(patch::PatchError::TestFailed(_)) => Ok(object.clone()),
         patched => patched.map_err(|why| format!("JSON Patch: {why}")),
     }
 }

@@ -50,7 +50,7 @@ fn refusal(level: &str, annotation: &str) -> Option<String> {
     let pod = json!({"metadata": {"annotations": {ANNOTATION: annotation}},
         "spec": {"containers": [{"name": "web", "securityContext": context}]}});
     let rules = Rules::read("shop", |label| (label == ENFORCE).then_some(level), None);
-    let refused = rules.check_pod(&pod, &Value::Null, Path::new("/data")).refused;
+    let refused = rules.check_pod(&pod, &Value::Null, Path::new("/data")).refused.map(|why| why.message);
     assert_eq!(rules.check_container_options(annotation), refused, "the node and the API agree");
     refused
 }

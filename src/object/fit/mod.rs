@@ -89,7 +89,7 @@ fn is_sidecar(container: &k8s_openapi::api::core::v1::Container) -> bool {
 }
 
 /// A reason why a pod does not fit a node.
-#[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
+#[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord, serde::Serialize, serde::Deserialize)]
 pub enum Misfit {
     /// The node is cordoned.
     Unschedulable,

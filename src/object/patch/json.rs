@@ -86,7 +86,7 @@ impl Document {
             "add" | "replace" => value,
             "remove" => return self.remove(&path).map(drop).ok_or_else(|| missing(&path)),
             "test" if *self.get(&path).ok_or_else(|| missing(&path))? == value => return Ok(()),
-            "test" => return Err(PatchError::Inapplicable(format!("testing value {path} failed: test failed"))),
+            "test" => return Err(PatchError::TestFailed(path)),
             "move" | "copy" => {
                 let from = from.filter(|from| !from.is_empty()).ok_or_else(|| lacks("from"))?;
                 let source = if op == "move" { self.remove(&from) } else { self.get(&from).cloned() };

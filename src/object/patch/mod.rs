@@ -58,9 +58,12 @@ pub enum PatchError {
     /// The patch is not valid for its format.
     #[error("{0}")]
     Malformed(String),
-    /// The patch does not apply to the object, for example because a test fails or a path is missing.
+    /// The patch does not apply to the object, for example because a path is missing.
     #[error("{0}")]
     Inapplicable(String),
+    /// The value at this path is not the one that a `test` operation expects.
+    #[error("testing value {0} failed: test failed")]
+    TestFailed(String),
     /// The patch has too many operations or would make the object too large.
     #[error("{0}")]
     TooLarge(String),

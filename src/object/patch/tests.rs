@@ -75,7 +75,8 @@ fn json_patch_applies_in_order_or_reports_the_failing_operation() {
     ];
     for (operation, why) in inapplicable {
         let result = patched(PatchType::Json, &current, &json!([operation]));
-        assert_eq!(result, Err(PatchError::Inapplicable(why.to_owned())));
+        assert!(matches!(result, Err(PatchError::Inapplicable(_) | PatchError::TestFailed(_))));
+        assert_eq!(result.unwrap_err().to_string(), why);
     }
     for malformed in [json!({}), json!([1]), json!([{"op": "add", "path": 1, "value": 1}])] {
         let result = patched(PatchType::Json, &current, &malformed);

@@ -17,6 +17,7 @@ use std::sync::Arc;
 use serde_json::Value;
 
 use super::{Kind, container_options};
+use crate::cause::{Cause, Failure};
 
 pub use data_dir::{allows_data_dir, data_dir_error, writable_parent_error};
 pub use existing_pods::{ExistingPodsCheck, MAX_PODS};
@@ -48,7 +49,7 @@ pub struct Rules {
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Verdict {
     /// The reason for rejection, if the pod is rejected.
-    pub refused: Option<String>,
+    pub refused: Option<Failure>,
     /// Warnings for the client.
     pub warnings: Vec<String>,
     /// Annotations for the audit log.
@@ -99,7 +100,8 @@ impl Rules {
     pub fn check_pod(&self, pod: &Value, old: &Value, dir: &Path) -> Verdict {
         let mut verdict = self.check_pod_standards(pod, old);
         if verdict.refused.is_none() && !self.allows_data_dir {
-            verdict.refused = data_dir::check_volumes(&pod["spec"], &old["spec"], dir, self.may_write_root);
+            verdict.refused = data_dir::check_volumes(&pod["spec"], &old["spec"], dir, self.may_write_root)
+                .map(|why| Cause::ExposesAgent.saying(why));
         }
         verdict
     }
@@ -155,7 +157,8 @@ impl Rules {
         };
         if enforce {
             verdict.audit_annotations.push((ENFORCE_POLICY_ANNOTATION, enforced.to_string()));
-            verdict.refused = describe_violations(enforced).map(|what| format!("violates {what}"));
+            verdict.refused = describe_violations(enforced)
+                .map(|what| Cause::PodSecurity(enforced.to_string()).saying(format!("violates {what}")));
         }
         if let Some(what) = describe_violations(audit) {
             verdict.audit_annotations.push((AUDIT_VIOLATIONS_ANNOTATION, format!("would violate {what}")));

@@ -31,7 +31,7 @@ fn with_host_network() -> Value {
 fn pod_is_rejected_audited_and_warned_about() {
     let why = "PodSecurity \"baseline:latest\": host namespaces (hostNetwork=true)";
     let refused = rules(&[("enforce", "baseline")], None).check_pod(&with_host_network(), &Value::Null, data_dir());
-    assert_eq!(refused.refused, Some(format!("violates {why}")));
+    assert_eq!(refused.refused, Some(Cause::PodSecurity("baseline:latest".into()).saying(format!("violates {why}"))));
     assert_eq!(refused.warnings, Vec::<String>::new(), "a rejected pod gets no warning");
     assert_eq!(refused.audit_annotations, [(ENFORCE_POLICY_ANNOTATION, "baseline:latest".to_owned())]);
 

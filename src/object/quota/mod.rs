@@ -21,6 +21,7 @@ use serde_json::Value;
 use skein_base::time::Wall;
 
 use super::fit::{Resources, amounts};
+use crate::cause::{Cause, Failure};
 
 pub use cost::{Class, Cost, is_counted, may_grow};
 pub use ledger::{CHARGE_TTL, Charge, Ledger, ledger_of};
@@ -79,8 +80,8 @@ impl Quota {
         }
     }
 
-    /// Returns the error message if adding `more` to `used` would exceed the quota.
-    pub fn exceeded(&self, more: &Resources, used: &Resources) -> Option<String> {
+    /// Returns the refusal if adding `more` to `used` would exceed the quota.
+    pub fn exceeded(&self, more: &Resources, used: &Resources) -> Option<Failure> {
         let limit = |name: &String| self.hard.get(name).copied();
         let sum = |name: &String, amount: super::Quantity| {
             let mut sum = used.get(name).copied().unwrap_or_default();
@@ -97,13 +98,14 @@ impl Quota {
         };
         let text = || {
             let (name, requested, used, hard) = (&self.name, shown(more), shown(used), shown(&self.hard));
-            format!("exceeded quota: {name}, requested: {requested}, used: {used}, limited: {hard}")
+            let message = format!("exceeded quota: {name}, requested: {requested}, used: {used}, limited: {hard}");
+            Cause::QuotaExceeded { quota: name.clone(), limits: hard }.saying(message)
         };
         (!names.is_empty()).then(text)
     }
 
-    /// Returns the error message if `pod` omits requests or limits that this quota requires.
-    pub fn missing_resources(&self, pod: &Value) -> Option<String> {
+    /// Returns the refusal if `pod` omits requests or limits that this quota requires.
+    pub fn missing_resources(&self, pod: &Value) -> Option<Failure> {
         let spec = crate::json::typed::<Pod>(pod)?.spec?;
         let all = || spec.containers.iter().chain(spec.init_containers.iter().flatten());
         let missing = REQUIRED_RESOURCES.iter().filter(|name| self.hard.contains_key(**name)).filter_map(|name| {
@@ -113,7 +115,8 @@ impl Quota {
         });
         let mut missing: Vec<String> = missing.collect();
         missing.sort();
-        (!missing.is_empty()).then(|| format!("failed quota: {}: must specify {}", self.name, missing.join("; ")))
+        let message = || format!("failed quota: {}: must specify {}", self.name, missing.join("; "));
+        (!missing.is_empty()).then(|| Cause::QuotaNeedsResources(self.name.clone()).saying(message()))
     }
 }
 

@@ -111,12 +111,12 @@ fn quota_errors_match_upstream() {
     assert_eq!(quota.exceeded(&cost.usage, &quota.used(&tally, NOW)), None);
     tally.add(cost.clone());
     let text = "exceeded quota: q, requested: requests.cpu=600m, used: requests.cpu=600m, limited: requests.cpu=1";
-    assert_eq!(quota.exceeded(&cost.usage, &quota.used(&tally, NOW)).as_deref(), Some(text));
+    assert_eq!(quota.exceeded(&cost.usage, &quota.used(&tally, NOW)).unwrap().message, text);
     tally.remove(&cost);
     assert_eq!(tally, Tally::default());
 
     let text = "failed quota: q: must specify requests.cpu for: a; requests.memory for: a";
-    assert_eq!(quota.missing_resources(&pod(&json!({}))).as_deref(), Some(text));
+    assert_eq!(quota.missing_resources(&pod(&json!({}))).unwrap().message, text);
     assert_eq!(quota.missing_resources(&pod(&requests)), None);
 }
 
@@ -128,7 +128,7 @@ fn exceeded_resource_does_not_block_objects_that_do_not_use_it() {
     tally.add(Cost::of(&kinds::SERVICE, &node_port));
     let plain = Cost::of(&kinds::SERVICE, &json!({}));
     let text = "exceeded quota: q, requested: services=1, used: services=1, limited: services=1";
-    assert_eq!(quota.exceeded(&plain.usage, &quota.used(&tally, NOW)).as_deref(), Some(text));
+    assert_eq!(quota.exceeded(&plain.usage, &quota.used(&tally, NOW)).unwrap().message, text);
     assert_eq!(plain.increase_over(&Cost::of(&kinds::SERVICE, &node_port)), Resources::new());
 }
 

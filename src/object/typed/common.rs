@@ -5,6 +5,7 @@ use serde_json::Value;
 use skein_base::time::Wall;
 
 use super::{List, StringMap};
+use crate::cause::{self, Cause, legacy};
 
 crate::views! {
     /// An object of any kind.
@@ -141,10 +142,45 @@ crate::views! {
         "series" => series: EventSeries<'a>,
     }
 
+    /// A Status, with which the API server ends or refuses a request.
+    pub struct Outcome in "apimachinery.pkg.apis.meta.v1.Status" {
+        "status" => status: &'a str,
+        "message" => message: &'a str,
+        "details" => details: OutcomeDetails<'a>,
+    }
+
+    /// The details of an [`Outcome`].
+    pub struct OutcomeDetails in "apimachinery.pkg.apis.meta.v1.StatusDetails" {
+        "causes" => causes: List<'a, OutcomeCause<'a>>,
+    }
+
+    /// One cause in [`OutcomeDetails`].
+    pub struct OutcomeCause in "apimachinery.pkg.apis.meta.v1.StatusCause" {
+        "reason" => reason: &'a str,
+        "message" => message: &'a str,
+        "field" => field: &'a str,
+    }
+
     /// The repetitions of an [`Event`].
     pub struct EventSeries in "api.core.v1.EventSeries" {
         "count" => count: Option<u64>,
         "lastObservedTime" => last_observed_time: Option<Wall>,
+    }
+}
+
+impl Outcome<'_> {
+    /// Returns the typed cause of a 403.
+    pub fn cause(self) -> Option<Cause> {
+        let sent = self.details().causes().find(|it| it.reason() == cause::KEY);
+        sent.map_or_else(|| legacy::of_refusal(self.message()), |it| Cause::decode(it.message()))
+    }
+}
+
+impl Event<'_> {
+    /// Returns the typed cause.
+    pub fn cause(self) -> Option<Cause> {
+        let stored = self.metadata().annotation(cause::KEY);
+        stored.map_or_else(|| legacy::of_event(self.reason(), self.message().trim()), Cause::decode)
     }
 }
 

@@ -33,6 +33,12 @@ crate::views! {
         "allocatable" => allocatable: StringMap<'a>,
         "addresses" => addresses: List<'a, NodeAddress<'a>>,
         "nodeInfo" => node_info: NodeInfo<'a>,
+        "images" => images: List<'a, NodeImage<'a>>,
+    }
+
+    /// An image that a node has.
+    pub struct NodeImage in "api.core.v1.ContainerImage" {
+        "names" => names: List<'a, &'a str>,
     }
 
     /// An address of a node.
@@ -47,6 +53,7 @@ crate::views! {
         "containerRuntimeVersion" => container_runtime_version: &'a str,
         "kubeletVersion" => kubelet_version: &'a str,
         "kernelVersion" => kernel_version: &'a str,
+        "bootID" => boot_id: Option<&'a str>,
         "osImage" => os_image: &'a str,
     }
 

@@ -54,6 +54,7 @@ crate::views! {
     /// The exit of a container.
     pub struct Terminated in "api.core.v1.ContainerStateTerminated" {
         "exitCode" => exit_code: Option<i64>,
+        "containerID" => container_id: Option<&'a str>,
         "signal" => signal: Option<i64>,
         "reason" => reason: &'a str,
         "message" => message: &'a str,

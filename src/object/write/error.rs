@@ -85,6 +85,7 @@ impl From<PatchError> for WriteError {
         match error {
             PatchError::Malformed(why) => Self::BadRequest(why),
             PatchError::Inapplicable(why) => Self::Unprocessable(why),
+            PatchError::TestFailed(_) => Self::Unprocessable(error.to_string()),
             PatchError::TooLarge(why) => Self::TooLarge(why),
         }
     }

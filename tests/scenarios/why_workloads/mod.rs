@@ -1,5 +1,6 @@
 //! `why` for pods and workloads. The real scheduler, controllers and kubelet bring each cause about.
 
+mod causes;
 mod containers;
 mod controllers;
 mod endings;

@@ -23,7 +23,8 @@ use rand::rngs::SysRng;
 use serde_json::Value;
 
 use skein_object::Kind;
-use skein_object::admission::{Context, Hook, MatchError};
+use skein_object::admission::{Context, Hook, MatchError, WebhookTarget};
+use skein_object::cause::Cause;
 
 use crate::serving::state::Api;
 use crate::serving::status::Status;
@@ -170,7 +171,7 @@ impl Api {
         }
         if proposed.dry_run && !hook.supports_dry_run {
             let why = format!("admission webhook {:?} does not support dry run", hook.name);
-            return Err(Status::bad_request(why));
+            return Err(Status::bad_request(why).because(Cause::WebhookDenied(hook.name.clone())));
         }
         let called = call::call(self, hook, &review::envelope(hook, request)).await;
         match called.and_then(|answer| review.read(hook, &answer)) {
@@ -181,7 +182,12 @@ impl Api {
             }
             Err(why) => {
                 let text = format!("Internal error occurred: failed calling webhook {:?}: {why}", hook.name);
-                Err(Status::internal_error(text))
+                let service = match &hook.target {
+                    WebhookTarget::Service { namespace, name, .. } => Some((namespace.clone(), name.clone())),
+                    WebhookTarget::Url(_) => None,
+                };
+                Err(Status::internal_error(text)
+                    .because(Cause::WebhookUnreachable { hook: hook.name.clone(), service }))
             }
         }
     }

@@ -6,6 +6,7 @@ use serde_json::Value;
 
 use skein_object::Kind;
 use skein_object::admission::{Binding, Context, MutationError, Mutations, ObjectType, Policy};
+use skein_object::cause::{self, Failure};
 
 use crate::serving::state::Api;
 use crate::serving::status::{Cause, Details, Status};
@@ -21,7 +22,7 @@ pub(super) struct PolicyRounds {
     /// The bindings and parameter objects, by name, with which a policy ran in the first round.
     invoked: BTreeSet<(String, String)>,
     /// The reasons and messages of the failures that deny the request.
-    failures: Vec<(&'static str, String)>,
+    failures: Vec<(&'static str, Failure)>,
 }
 
 impl Api {
@@ -96,13 +97,11 @@ impl PolicyRounds {
     }
 
     fn status(&self, proposed: &ProposedWrite<'_>) -> Option<Status> {
-        let (reason, message) = self.failures.first()?.clone();
+        let (reason, first) = self.failures.first()?.clone();
         let cause =
-            |(_, why): &(_, String)| Cause { reason: String::new(), message: why.clone(), field: String::new() };
+            |(_, why): &(_, Failure)| Cause { reason: String::new(), message: why.to_string(), field: String::new() };
         let details = Details { causes: self.failures.iter().map(cause).collect(), ..Details::of(proposed.key) };
-        let mut status = Status::access_denied(message, details);
-        status.reason = reason;
-        Some(status)
+        Some(Status { reason, cause: first.cause, ..Status::access_denied(first.message, details) })
     }
 }
 
@@ -110,9 +109,9 @@ fn builtin_type(proposed: &ProposedWrite<'_>, form: &'static Kind) -> ObjectType
     if proposed.is_object() && !form.is_custom() { ObjectType::Builtin(form) } else { ObjectType::Other }
 }
 
-fn denial(policy: &Policy<Mutations>, binding: Option<&Binding>, why: &str) -> String {
-    match binding {
+fn denial(policy: &Policy<Mutations>, binding: Option<&Binding>, why: &str) -> Failure {
+    cause::Cause::PolicyDenied(policy.name.clone()).saying(match binding {
         Some(binding) => format!("policy '{}' with binding '{}' denied request: {why}", policy.name, binding.name),
         None => format!("policy {:?} denied request: {why}", policy.name),
-    }
+    })
 }

@@ -5,6 +5,7 @@ use serde_json::{Value, json};
 
 use skein_object::Kind;
 use skein_object::admission::Hook;
+use skein_object::cause::Cause;
 use skein_object::go_base64::STANDARD;
 use skein_object::validation::names::qualified_name;
 use skein_object::write::Part;
@@ -164,4 +165,5 @@ fn denial(name: &str, status: &Value) -> Status {
     let code =
         status["code"].as_u64().and_then(|code| u16::try_from(code).ok()).filter(|code| (400..600).contains(code));
     Status::refused_by_webhook(code.unwrap_or(400), text("reason").unwrap_or_default(), message)
+        .because(Cause::WebhookDenied(name.into()))
 }

@@ -5,6 +5,7 @@ use std::collections::BTreeMap;
 use serde_json::{Value, json};
 
 use skein_object::admission::{Binding, Context, Denied, Operation, Policy, Validations};
+use skein_object::cause::{Cause, Failure};
 
 use crate::serving::audit;
 use crate::serving::clock::now;
@@ -22,7 +23,7 @@ const MAX_AUDITED_FAILURES: usize = 50;
 #[derive(Default)]
 struct Outcome {
     /// The reason and message of the first denial.
-    denial: Option<(String, String)>,
+    denial: Option<(String, Failure)>,
     warnings: Vec<String>,
     audited: Vec<Value>,
     /// The distinct values of each audit annotation.
@@ -96,8 +97,8 @@ impl Outcome {
     }
 
     fn deny(&mut self, policy: &str, binding: Option<&Binding>, reason: &str, why: &str) {
-        let denial = || (reason.to_owned(), format!("{} denied request: {why}", source(policy, binding)));
-        self.denial.get_or_insert_with(denial);
+        let message = || format!("{} denied request: {why}", source(policy, binding));
+        self.denial.get_or_insert_with(|| (reason.to_owned(), Cause::PolicyDenied(policy.into()).saying(message())));
     }
 
     fn finish(self, proposed: &ProposedWrite<'_>) -> Result<Vec<String>, Status> {
@@ -108,7 +109,9 @@ impl Outcome {
             audit::annotate(FAILURES.into(), Value::Array(self.audited).to_string());
         }
         match self.denial {
-            Some((reason, message)) => Err(Status::denied_by_policy(proposed.key, &reason, &message)),
+            Some((reason, Failure { message, cause })) => {
+                Err(Status { cause, ..Status::denied_by_policy(proposed.key, &reason, &message) })
+            }
             None => Ok(self.warnings),
         }
     }

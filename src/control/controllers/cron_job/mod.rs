@@ -21,7 +21,7 @@ use skein_object::time::KubeTime;
 use skein_object::{Key, Note, NoteType};
 use skein_state::store::{Change, DeleteOptions, Entry, Precondition, Propagation, Snapshot};
 
-use super::{Plan, edit, is_namespace_active, note, owner};
+use super::{Plan, dependent_note, edit, is_namespace_active, note, owner};
 
 use runs::Run;
 
@@ -156,7 +156,8 @@ impl Sync<'_> {
             let why = "Jobs are named after their minute, so further runs in the same minute are skipped";
             self.warn("TooFrequent", format!("schedule {:?} asks for too many runs: {why}", self.spec.schedule));
         }
-        self.record_event(NoteType::Normal, "SuccessfulCreate", format!("Created job {}", key.name));
+        let message = format!("Created job {}", key.name);
+        self.plan.notes.push(dependent_note(self.entry, COMPONENT, "SuccessfulCreate", &key, message));
         let object = job(&self.entry.value()["spec"]["jobTemplate"], self.entry, &key, zone.format_time(due.at));
         self.plan.changes.push(Change::Create { key, object });
     }
@@ -165,7 +166,8 @@ impl Sync<'_> {
         let propagation = Some(Propagation::Background);
         let options = DeleteOptions { when: Precondition::same(job), propagation, ..DeleteOptions::default() };
         self.plan.changes.push(Change::Delete { key: job.key.clone(), options });
-        self.record_event(NoteType::Normal, "SuccessfulDelete", format!("Deleted job {}", job.key.name));
+        let message = format!("Deleted job {}", job.key.name);
+        self.plan.notes.push(dependent_note(self.entry, COMPONENT, "SuccessfulDelete", &job.key, message));
     }
 }
 

@@ -24,7 +24,7 @@ pub fn manage(sync: &mut DaemonSetSync<'_>, node: &str, node_pods: &NodePods) {
     if !node_pods.eligibility.should_continue_running {
         return delete_all(sync, live);
     }
-    let (finished, running): (Vec<&DaemonPod>, Vec<&DaemonPod>) = live.partition(|daemon| pod::finished(&daemon.entry));
+    let (finished, running): (Vec<&DaemonPod>, Vec<&DaemonPod>) = live.partition(|daemon| daemon.entry.is_finished());
     let is_free = finished.len() == node_pods.pods.len() || sync.surges && running.is_empty();
     let mut failures = 0;
     let mut is_ready = true;

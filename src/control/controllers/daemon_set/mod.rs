@@ -35,7 +35,7 @@ use skein_state::store::{Change, DeleteOptions, Entry, Precondition, Snapshot};
 use super::node::Nodes;
 use super::revisions::{POD_LABEL, Revisions};
 use super::rollback::gate;
-use super::{MAX_DEPENDENTS_PER_PLAN, Plan, edit, is_namespace_active, note, owner, pod};
+use super::{MAX_DEPENDENTS_PER_PLAN, Plan, dependent_note, edit, is_namespace_active, note, owner, pod};
 
 use eligibility::{NodeEligibility, NodeRequirements};
 
@@ -163,7 +163,7 @@ fn group_by_node(
         .collect();
     let mut strays = Vec::new();
     // A finished pod that is being deleted no longer occupies its node.
-    for entry in pods.into_iter().filter(|entry| !(entry.terminating && pod::finished(entry))) {
+    for entry in pods.into_iter().filter(|entry| !(entry.terminating && entry.is_finished())) {
         let daemon = DaemonPod { pod: entry.typed().unwrap_or_default(), entry };
         let pinned = || fit::only_node(daemon.pod.spec.as_ref()?).map(str::to_owned);
         let Some(name) = daemon.entry.node.clone().or_else(pinned) else { continue };
@@ -232,7 +232,8 @@ impl DaemonSetSync<'_> {
         }
         let key = create::free_key(self.view, self.entry, node, &self.created);
         let object = create::pod(self.template, self.entry, &key, &self.hash, node, failures);
-        self.record_event(NoteType::Normal, "SuccessfulCreate", format!("Created pod: {}", key.name));
+        let message = format!("Created pod: {}", key.name);
+        self.plan.notes.push(dependent_note(self.entry, COMPONENT, "SuccessfulCreate", &key, message));
         self.plan.changes.push(Change::Create { key: key.clone(), object });
         self.created.insert(key);
     }
@@ -252,7 +253,8 @@ impl DaemonSetSync<'_> {
         if !entry.terminating && self.deleted.insert(entry.uid) {
             let options = DeleteOptions { when: Precondition::same(entry), ..DeleteOptions::default() };
             self.plan.changes.push(Change::Delete { key: entry.key.clone(), options });
-            self.record_event(NoteType::Normal, "SuccessfulDelete", format!("Deleted pod: {}", entry.key.name));
+            let message = format!("Deleted pod: {}", entry.key.name);
+            self.plan.notes.push(dependent_note(self.entry, COMPONENT, "SuccessfulDelete", &entry.key, message));
         }
         true
     }

@@ -6,7 +6,6 @@ use k8s_openapi::api::apps::v1::DaemonSetSpec;
 use k8s_openapi::apimachinery::pkg::util::intstr::IntOrString;
 
 use crate::controllers::deployment::int_or_percent;
-use crate::controllers::pod;
 
 use super::{DaemonPod, DaemonSetSync, NodePods};
 
@@ -68,7 +67,7 @@ enum Stage<'a> {
 fn stage<'a>(sync: &DaemonSetSync<'_>, node_pods: &'a NodePods) -> Stage<'a> {
     let live: Vec<&DaemonPod> = node_pods.pods.iter().filter(|daemon| !daemon.entry.terminating).collect();
     match live[..] {
-        [only] if pod::finished(&only.entry) => Stage::Busy,
+        [only] if only.entry.is_finished() => Stage::Busy,
         [only] if !sync.is_current(only) && sync.is_available(only) => Stage::OldAvailable(only),
         [only] if !sync.is_current(only) => Stage::OldUnavailable(only),
         [only] if sync.is_available(only) => Stage::Done,

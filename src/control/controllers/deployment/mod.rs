@@ -30,6 +30,7 @@ use k8s_openapi::api::apps::v1::DeploymentStatus;
 use serde_json::Value;
 
 use skein_base::time::Now;
+use skein_object::cause::Cause;
 use skein_object::{Key, Note, NoteType, Selector, hold, kinds};
 use skein_state::store::{Change, Entry, Precondition, Snapshot};
 
@@ -278,7 +279,12 @@ impl<'a> DeploymentSync<'a> {
         if before != replicas {
             let direction = if before < replicas { "up" } else { "down" };
             let message = format!("Scaled {direction} replica set {} from {before} to {replicas}", set.name);
-            self.plan.notes.push(note(self.entry, NoteType::Normal, COMPONENT, "ScalingReplicaSet", message));
+            let note = note(self.entry, NoteType::Normal, COMPONENT, "ScalingReplicaSet", message);
+            self.plan.notes.push(if before < replicas {
+                note
+            } else {
+                note.because(Cause::ScaledDown(set.name.clone()))
+            });
         }
     }
 

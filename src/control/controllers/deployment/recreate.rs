@@ -2,7 +2,6 @@
 
 use skein_object::kinds;
 
-use super::super::pod;
 use super::DeploymentSync;
 
 impl DeploymentSync<'_> {
@@ -29,6 +28,6 @@ impl DeploymentSync<'_> {
     fn old_pods_run(&self) -> bool {
         let sets = self.older().map(|i| &self.sets[i]);
         let mut entries = sets.filter_map(|s| s.entry.as_ref());
-        entries.any(|e| self.view.controlled_by(e.uid, &kinds::POD).any(|p| !pod::finished(p)))
+        entries.any(|e| self.view.controlled_by(e.uid, &kinds::POD).any(|p| !p.is_finished()))
     }
 }

@@ -102,7 +102,7 @@ impl<'a> Metric<'a> {
             )
         });
         let Calculation { replicas, current } =
-            found.map_err(|why| (self.reason, format!("unable to get {name}: {why}")))?;
+            found.map_err(|why| (self.reason, format!("unable to get {name}: {why}").into()))?;
         let mut status: Value = json!({"type": self.spec.type_, self.part: {"metric": self.id, "current": current}});
         if let Some(object) = &self.spec.object {
             status[self.part]["describedObject"] = json!(object.described_object);

@@ -177,7 +177,7 @@ fn decide(
     let known = highest.filter(|wanted| failed.is_none() || wanted.replicas >= current);
     let Some(known) = known else {
         if let Some((reason, why)) = failed {
-            let message = format!("the HPA was unable to compute the replica count: {why}");
+            let message = why.clone().context("the HPA was unable to compute the replica count");
             status_builder.warn(plan, "ScalingActive", reason, message);
         }
         return (current, String::new());

@@ -3,7 +3,8 @@
 use serde_json::{Value, json};
 
 use skein_base::time::Now;
-use skein_object::{NoteType, Quantity};
+use skein_object::cause::Failure;
+use skein_object::{Note, NoteType, Quantity};
 use skein_state::store::{Change, Entry, Precondition};
 
 use super::{COMPONENT, Plan, note};
@@ -52,10 +53,11 @@ impl<'a> StatusBuilder<'a> {
     }
 
     /// Sets a condition to `False` and records a warning Event, once per reason.
-    pub fn warn(&mut self, plan: &mut Plan, condition_type: &str, reason: &'static str, message: String) {
+    pub fn warn(&mut self, plan: &mut Plan, condition_type: &str, reason: &'static str, why: impl Into<Failure>) {
+        let Failure { message, cause } = why.into();
         let known = self.old["conditions"].as_array().into_iter().flatten();
         if !known.clone().any(|condition| condition["type"] == condition_type && condition["reason"] == reason) {
-            plan.notes.push(note(self.entry, NoteType::Warning, COMPONENT, reason, message.clone()));
+            plan.notes.push(Note { cause, ..note(self.entry, NoteType::Warning, COMPONENT, reason, message.clone()) });
         }
         self.set_condition(condition_type, false, reason, message);
     }

@@ -65,7 +65,8 @@ fn calculate(pods: &str, used: &[i64], metric: &MetricSpec, current: i32) -> Res
         _ => pod(n, "Running", true, 8),
     });
     let (pods, measured): (Vec<_>, _) = (pods.collect(), measured(used));
-    let found = propose(metric, &Pods::of(pods.iter(), &measured, at(10_000)), current).map_err(|(_, why)| why)?;
+    let found =
+        propose(metric, &Pods::of(pods.iter(), &measured, at(10_000)), current).map_err(|(_, why)| why.message)?;
     Ok((found.replicas, found.status["resource"]["current"].clone()))
 }
 

@@ -13,11 +13,12 @@ use serde_json::{Value, json};
 
 use skein_base::time::{Now, Wall};
 use skein_object::Quantity;
+use skein_object::cause::{Cause, Failure};
 use skein_object::fit::amounts;
 use skein_object::time::KubeTime;
 use skein_state::store::Entry;
 
-use crate::controllers::pod::{finished, ready_since};
+use crate::controllers::pod::ready_since;
 
 use super::{CollectedMetrics, PodUsage};
 
@@ -45,7 +46,7 @@ pub(super) struct Proposal {
 }
 
 /// A failed metric: the condition reason and a message.
-pub(super) type MetricError = (&'static str, String);
+pub(super) type MetricError = (&'static str, Failure);
 
 /// A resource of one container, or of all containers.
 struct Source<'a> {
@@ -64,7 +65,7 @@ enum PodState {
 
 impl<'a> Pods<'a> {
     pub fn of<'b>(entries: impl Iterator<Item = &'b Arc<Entry>>, measured: &'a CollectedMetrics, now: Now) -> Self {
-        let all = entries.filter(|entry| !entry.terminating && !finished(entry));
+        let all = entries.filter(|entry| !entry.terminating && !entry.is_finished());
         let used = |entry: &Entry| measured.pods.get(&(entry.key.namespace.to_string(), entry.key.name.to_string()));
         Self { all: all.filter_map(|entry| Some((entry.typed()?, used(entry)))).collect(), now }
     }
@@ -91,7 +92,7 @@ impl<'a> Pods<'a> {
             };
             Sample { state, used: used.unwrap_or_default(), target_usage: Ok(target_usage) }
         });
-        replicas_for_samples(&rows.collect::<Vec<_>>(), None, current)
+        replicas_for_samples(&rows.collect::<Vec<_>>(), None, current).map_err(|why| why.message)
     }
 }
 
@@ -105,11 +106,11 @@ pub(super) fn propose(metric: &MetricSpec, pods: &Pods<'_>, current: i32) -> Res
             let source = Source { resource: &of.name, container: Some(&of.container) };
             (source, &of.target, "FailedGetContainerResourceMetric", "containerResource")
         }
-        _ => return Err(("InvalidMetricSourceType", format!("unknown metric source type {:?}", metric.type_))),
+        _ => return Err(("InvalidMetricSourceType", format!("unknown metric source type {:?}", metric.type_).into())),
     };
     let found = source.calculate(target, pods, current).map_err(|why| {
         let what = if target.average_value.is_some() { "usage" } else { "utilization" };
-        (reason, format!("failed to get {} {what}: {why}", source.resource))
+        (reason, why.context(&format!("failed to get {} {what}", source.resource)))
     })?;
     let mut status = json!({"type": metric.type_, part: {"name": source.resource, "current": found.current}});
     if let Some(container) = source.container {
@@ -132,12 +133,12 @@ pub(super) struct Calculation {
 struct Sample {
     state: PodState,
     used: f64,
-    target_usage: Result<f64, String>,
+    target_usage: Result<f64, Failure>,
 }
 
 /// Computes replicas from the samples of all pods. `share` is the target utilization in percent of requests, if the
 /// target is a utilization.
-fn replicas_for_samples(rows: &[Sample], share: Option<f64>, current: i32) -> Result<Calculation, String> {
+fn replicas_for_samples(rows: &[Sample], share: Option<f64>, current: i32) -> Result<Calculation, Failure> {
     if rows.is_empty() {
         return Err("no pods returned by selector while calculating replica count".into());
     }
@@ -173,7 +174,7 @@ fn replicas_for_samples(rows: &[Sample], share: Option<f64>, current: i32) -> Re
 }
 
 impl Source<'_> {
-    fn calculate(&self, target: &MetricTarget, pods: &Pods<'_>, current: i32) -> Result<Calculation, String> {
+    fn calculate(&self, target: &MetricTarget, pods: &Pods<'_>, current: i32) -> Result<Calculation, Failure> {
         let share = target.average_utilization.map(f64::from);
         let rows = pods.all.iter().map(|(pod, measured)| {
             let used = measured.and_then(|measured| self.used(measured));
@@ -200,7 +201,7 @@ impl Source<'_> {
     }
 
     /// Returns the pod's request for the resource. Fails unless every relevant container has one.
-    fn requested(&self, pod: &Pod) -> Result<f64, String> {
+    fn requested(&self, pod: &Pod) -> Result<f64, Failure> {
         let spec = pod.spec.as_ref();
         let sidecars = spec.and_then(|spec| spec.init_containers.as_ref()).into_iter().flatten();
         let sidecars = sidecars.filter(|container| container.restart_policy.as_deref() == Some("Always"));
@@ -211,7 +212,9 @@ impl Source<'_> {
             let request = amounts(container.resources.as_ref().and_then(|r| r.requests.as_ref()));
             let request = request.get(self.resource).ok_or_else(|| {
                 let name = pod.metadata.name.as_deref().unwrap_or_default();
-                format!("missing request for {} in container {} of Pod {name}", self.resource, container.name)
+                let (resource, container) = (self.resource.to_owned(), container.name.clone());
+                let message = format!("missing request for {resource} in container {container} of Pod {name}");
+                Cause::RequestMissing { resource, container }.saying(message)
             })?;
             sum += request.as_f64();
         }

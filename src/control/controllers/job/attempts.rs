@@ -46,7 +46,7 @@ pub struct Attempt {
 impl Attempt {
     /// Classifies a pod, and requeues `plan` for when the pod will be lost.
     pub fn of(entry: Arc<Entry>, spec: &JobSpec, nodes: &mut Nodes<'_>, plan: &mut Plan) -> Self {
-        let left = if pod::finished(&entry) { None } else { nodes.until_lost(&entry) };
+        let left = if entry.is_finished() { None } else { nodes.until_lost(&entry) };
         if let Some(left) = left.filter(|left| !left.is_zero()) {
             plan.requeue_after(left);
         }
@@ -83,7 +83,7 @@ impl Attempt {
 
     /// Returns whether the pod is terminating on a node that can still report the outcome.
     pub fn is_terminating(&self) -> bool {
-        self.entry.terminating && !pod::finished(&self.entry) && !self.lost
+        self.entry.terminating && !self.entry.is_finished() && !self.lost
     }
 
     /// Returns the pod's completion index, if it is valid for the Job.

@@ -6,9 +6,10 @@ use std::sync::Arc;
 use serde_json::{Value, json};
 use sha2::{Digest, Sha256};
 
-use skein_object::{Key, NoteType, kinds};
+use skein_object::{Key, kinds};
 use skein_state::store::{Change, Entry};
 
+use crate::controllers::dependent_note;
 use crate::controllers::{MAX_DEPENDENTS_PER_PLAN, is_namespace_active, names, pod as pods};
 
 use super::attempts::{Attempt, INDEX, State, free_indexes};
@@ -53,7 +54,8 @@ pub fn manage(sync: &mut Sync<'_>) {
     let mut named = BTreeSet::new();
     for (index, failures) in free {
         let key = free_key(sync, index, &named);
-        sync.record_event(NoteType::Normal, "SuccessfulCreate", format!("Created pod: {}", key.name));
+        let message = format!("Created pod: {}", key.name);
+        sync.plan.notes.push(dependent_note(sync.entry, super::COMPONENT, "SuccessfulCreate", &key, message));
         let mut pod = pod(&object["spec"]["template"], sync.entry, &key, index);
         if let Some(failures) = failures {
             failures.annotate(&mut pod["metadata"]["annotations"]);

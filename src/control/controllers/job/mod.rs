@@ -32,7 +32,7 @@ use skein_object::{Key, Note, NoteType, Selector, kinds};
 use skein_state::store::{Change, DeleteOptions, Entry, Precondition, Propagation, Snapshot};
 
 use super::node::Nodes;
-use super::{MAX_DEPENDENTS_PER_PLAN, Plan, edit, note, owner, pod};
+use super::{MAX_DEPENDENTS_PER_PLAN, Plan, dependent_note, edit, note, owner, pod};
 
 use attempts::{Attempt, State};
 use verdict::Verdict;
@@ -225,7 +225,8 @@ impl Sync<'_> {
     fn delete(&mut self, pod: &Entry) {
         let options = DeleteOptions { when: Precondition::same(pod), ..DeleteOptions::default() };
         self.plan.changes.push(Change::Delete { key: pod.key.clone(), options });
-        self.record_event(NoteType::Normal, "SuccessfulDelete", format!("Deleted pod: {}", pod.key.name));
+        let message = format!("Deleted pod: {}", pod.key.name);
+        self.plan.notes.push(dependent_note(self.entry, COMPONENT, "SuccessfulDelete", &pod.key, message));
     }
 
     fn record_event(&mut self, kind: NoteType, reason: &'static str, message: String) {

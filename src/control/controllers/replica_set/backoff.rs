@@ -25,7 +25,7 @@ const BATCH_WINDOW: Duration = Duration::from_secs(5);
 
 /// Returns the time until `set` may create pods again.
 pub fn remaining(view: &Snapshot, set: &Entry, spec: &ReplicaSetSpec, now: Now) -> Duration {
-    let ended = view.controlled_by(set.uid, &kinds::POD).filter(|pod| pod::finished(pod));
+    let ended = view.controlled_by(set.uid, &kinds::POD).filter(|pod| pod.is_finished());
     let mut refused: Vec<Wall> = ended.filter_map(|pod| pod::rejected_at(&pod.typed::<Pod>()?)).collect();
     refused.retain(|at| *at + RESET_AFTER > now.wall);
     refused.sort_unstable();

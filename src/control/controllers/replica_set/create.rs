@@ -7,10 +7,10 @@ use serde_json::{Value, json};
 
 use skein_base::ids::Uid;
 use skein_object::hold::{HOLD, PARTITION, SLOT, SLOT_OF, is_hold};
-use skein_object::{Key, NoteType, kinds};
+use skein_object::{Key, kinds};
 use skein_state::store::{Change, Entry, Snapshot};
 
-use crate::controllers::{edit, names, note, pod as pods};
+use crate::controllers::{dependent_note, edit, names, pod as pods};
 
 use super::{Plan, Replica, component};
 
@@ -35,13 +35,8 @@ pub fn missing(
     let mut named = BTreeSet::new();
     for free in orphaned.iter().copied().chain(fresh).take(count) {
         let key = names::free_pod(view, set, &(free as u64).to_be_bytes(), &named);
-        plan.notes.push(note(
-            set,
-            NoteType::Normal,
-            component(set),
-            "SuccessfulCreate",
-            format!("Created pod: {}", key.name),
-        ));
+        let message = format!("Created pod: {}", key.name);
+        plan.notes.push(dependent_note(set, component(set), "SuccessfulCreate", &key, message));
         plan.changes.push(Change::Create {
             object: pod(&object["spec"]["template"], set, &key, free, holder),
             key: key.clone(),

@@ -11,12 +11,12 @@ use k8s_openapi::api::core::v1::Pod;
 
 use skein_base::ids::Uid;
 use skein_base::time::Wall;
+use skein_object::kinds;
 use skein_object::time::KubeTime;
-use skein_object::{NoteType, kinds};
 use skein_state::store::{Change, DeleteOptions, Entry, Precondition, Snapshot};
 
 use crate::controllers::node::{NodeCertainty, Nodes};
-use crate::controllers::{image_volume, is_made_by_caretaker, note};
+use crate::controllers::{dependent_note, image_volume, is_made_by_caretaker};
 
 use super::{Plan, Replica, component, create, pod};
 
@@ -89,7 +89,7 @@ pub fn delete<'a>(plan: &mut Plan, set: &Entry, to_delete: impl Iterator<Item = 
         let options = DeleteOptions { when: Precondition::same(entry), ..DeleteOptions::default() };
         plan.changes.push(Change::Delete { key: entry.key.clone(), options });
         let message = format!("Deleted pod: {}", entry.key.name);
-        plan.notes.push(note(set, NoteType::Normal, component(set), "SuccessfulDelete", message));
+        plan.notes.push(dependent_note(set, component(set), "SuccessfulDelete", &entry.key, message));
     }
 }
 

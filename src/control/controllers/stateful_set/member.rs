@@ -50,7 +50,7 @@ pub struct Member {
 impl Member {
     /// Returns whether the pod has succeeded or failed.
     pub fn is_finished(&self) -> bool {
-        pod::finished(&self.entry)
+        self.entry.is_finished()
     }
 
     /// Returns whether the pod is ready, even if it is terminating.

@@ -3,12 +3,12 @@
 use std::ops::Range;
 use std::time::Duration;
 
-use skein_object::NoteType;
+use skein_object::{Key, NoteType};
 use skein_state::store::{Change, DeleteOptions, Entry, Precondition, Snapshot};
 
 use super::super::node::{NodeCertainty, Nodes};
 use super::super::revisions::Revision;
-use super::super::{MAX_DEPENDENTS_PER_PLAN, Plan, edit, is_namespace_active, note};
+use super::super::{MAX_DEPENDENTS_PER_PLAN, Plan, dependent_note, edit, is_namespace_active, note};
 use super::claims::Claims;
 use super::member::{Member, Members};
 use super::params::StatefulSetParams;
@@ -205,7 +205,7 @@ impl StatefulSetSync<'_, '_> {
         }
         let is_old = self.params.rolling && ordinal < self.params.partition;
         let object = create::pod(self.entry, ordinal, if is_old { self.current } else { self.update });
-        self.record_event("SuccessfulCreate", "create", &key.name);
+        self.record_event("SuccessfulCreate", "create", &key);
         self.plan.changes.push(Change::Create { key, object });
     }
 
@@ -228,20 +228,20 @@ impl StatefulSetSync<'_, '_> {
         }
         let mut object = entry.value();
         create::identify(&mut object["metadata"]["labels"], &entry.key.name, ordinal);
-        self.record_event("SuccessfulUpdate", "update", &entry.key.name);
+        self.record_event("SuccessfulUpdate", "update", &entry.key);
         self.plan.changes.push(edit::update(entry, object));
     }
 
     fn delete(&mut self, member: &Member, grace_seconds: Option<i64>) {
         let entry = &member.entry;
         let options = DeleteOptions { when: Precondition::same(entry), grace_seconds, ..DeleteOptions::default() };
-        self.record_event("SuccessfulDelete", "delete", &entry.key.name);
+        self.record_event("SuccessfulDelete", "delete", &entry.key);
         self.plan.changes.push(Change::Delete { key: entry.key.clone(), options });
     }
 
-    fn record_event(&mut self, reason: &'static str, verb: &str, pod: &str) {
-        let message = format!("{verb} Pod {pod} in StatefulSet {} successful", self.entry.key.name);
-        self.plan.notes.push(note(self.entry, NoteType::Normal, COMPONENT, reason, message));
+    fn record_event(&mut self, reason: &'static str, verb: &str, pod: &Key) {
+        let message = format!("{verb} Pod {} in StatefulSet {} successful", pod.name, self.entry.key.name);
+        self.plan.notes.push(dependent_note(self.entry, COMPONENT, reason, pod, message));
     }
 
     /// Returns whether the pod's node is reachable from this side of a partition.

@@ -278,7 +278,7 @@ impl Cluster {
         match &pod.node {
             Some(node) if !self.nodes.iter().any(|n| n == node) => false,
             Some(_) if pod.terminating => !grace_over,
-            Some(_) => !pod::finished(pod) && !broken && !ready(&value),
+            Some(_) => !pod.is_finished() && !broken && !ready(&value),
             None => !pod.terminating && self.has_node_for(pod),
         }
     }

@@ -7,7 +7,7 @@ use serde_json::{Value, json};
 use skein_object::{Key, kinds};
 use skein_state::store::{Change, Propagation, RETURNING, UNREACHABLE};
 
-use crate::controllers::{Controller, affected, pod, reconcile, reconcile_as_caretaker};
+use crate::controllers::{Controller, affected, reconcile, reconcile_as_caretaker};
 
 use super::cluster::Cluster;
 use super::objects::{ready, set_image};
@@ -422,7 +422,7 @@ fn random_changes_converge_to_one_pod_per_node() {
             let name = ["n1", "n2", "n3", "n4"][c.draw(4)];
             match (c.draw(5), pods.get(c.draw(pods.len().max(1)))) {
                 (0, Some(pod)) => c.delete(&pod.key, Propagation::Background),
-                (1, Some(pod)) if !pod::finished(pod) && pod.node.is_some() => {
+                (1, Some(pod)) if !pod.is_finished() && pod.node.is_some() => {
                     c.status(&pod.key, json!({"phase": "Failed"}));
                 }
                 (2, _) => c.edit(&key, |set| set_image(set, &format!("nginx:{iteration}"))),

@@ -20,11 +20,15 @@ use super::reporter::Reporter;
 pub fn refusals(reporter: &mut Reporter<'_>, simulation: &Simulation<'_>) {
     let view = simulation.sandbox.view();
     let mut reported = BTreeSet::new();
-    for ((_, key), (refused, message)) in &simulation.controllers.refused {
+    for ((_, key), (refused, why)) in &simulation.controllers.refused {
         let deployment = view.get(key).and_then(|set| view.by_uid_of(&kinds::DEPLOYMENT, set.controller?));
         let subject = deployment.map_or(key, |deployment| &deployment.key);
         if reported.insert(subject) {
-            reporter.add_refusal(subject, refused, &Refusal { code: 403, message: message.clone() });
+            reporter.add_refusal(
+                subject,
+                refused,
+                &Refusal { code: 403, message: why.message.clone(), cause: why.cause.clone() },
+            );
         }
     }
 }

@@ -8,6 +8,7 @@ use serde_json::Value;
 
 use skein_base::time::{Mono, Now};
 use skein_control::controllers::{self, Controller, MAX_DEPENDENTS_PER_PLAN};
+use skein_object::cause::Failure;
 use skein_object::pod_security::Rules;
 use skein_object::typed::{Object, Workload};
 use skein_object::{Key, kinds, write};
@@ -39,7 +40,7 @@ pub struct Controllers {
     timers: BTreeMap<Work, Mono>,
     idle_waits: BTreeMap<Work, u8>,
     /// The first refused object of each key's last plan, and the reason.
-    pub refused: BTreeMap<Work, (Key, String)>,
+    pub refused: BTreeMap<Work, (Key, Failure)>,
     /// Whether an object has released its quota since the last retry of refused plans.
     has_freed_quota: bool,
 }
@@ -169,14 +170,14 @@ fn reaches_deadline(sandbox: &Sandbox, key: &Key, wait: Duration) -> bool {
 }
 
 /// Commits a controller's change. Fails with the reason if a user would see it in an Event.
-fn apply(sandbox: &mut Sandbox, server: &mut dyn ApiServer, by: Controller, change: Change) -> Result<(), String> {
+fn apply(sandbox: &mut Sandbox, server: &mut dyn ApiServer, by: Controller, change: Change) -> Result<(), Failure> {
     let change = match change {
         Change::Create { key, object } => admit(sandbox.view(), server, by, key, object)?,
         other => other,
     };
     match sandbox.commit(change) {
         Ok(_) | Err(Rejected::NotFound { .. } | Rejected::Stale { .. }) => Ok(()),
-        Err(rejected) => Err(rejected.to_string()),
+        Err(rejected) => Err(rejected.to_string().into()),
     }
 }
 
@@ -186,9 +187,9 @@ fn admit(
     by: Controller,
     key: Key,
     object: Value,
-) -> Result<Change, String> {
+) -> Result<Change, Failure> {
     let mut object = write::create_value(key.kind, &key.namespace, object).map_err(|error| error.to_string())?.object;
-    let forbidden = |key: &Key, why: String| format!("pods {:?} is forbidden: {why}", key.name);
+    let forbidden = |key: &Key, why: Failure| why.context(&format!("pods {:?} is forbidden", key.name));
     if *key.kind == kinds::POD {
         skein_node::classify(view, &mut object).map_err(|why| forbidden(&key, why))?;
     }

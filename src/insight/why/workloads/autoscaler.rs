@@ -5,52 +5,27 @@ use std::time::Duration;
 use serde_json::json;
 
 use skein_object::Key;
-use skein_object::typed::{Condition, List, Reference};
+use skein_object::cause::Cause;
+use skein_object::typed::Condition;
 use skein_state::store::Entry;
 
-use super::cause::{ask, between, kubectl};
+use super::cause::{ask, kubectl};
 use super::refusal::cite;
-use super::{groups, owners};
+use super::{events, groups, owners};
 use crate::finding::{Finding, Severity};
 use crate::scope::Scope;
 use crate::text;
+use crate::views::Autoscaler;
 
 /// Time that new pods get to report their first metrics.
 const METRICS_GRACE: Duration = Duration::from_secs(120);
-
-skein_object::views! {
-    /// A HorizontalPodAutoscaler.
-    struct Autoscaler in "api.autoscaling.v2.HorizontalPodAutoscaler" {
-        "spec" => spec: Spec<'a>,
-        "status" => status: Status<'a>,
-    }
-
-    /// The spec of an [`Autoscaler`].
-    struct Spec in "api.autoscaling.v2.HorizontalPodAutoscalerSpec" {
-        "minReplicas" => min_replicas: u64,
-        "maxReplicas" => max_replicas: u64,
-        "scaleTargetRef" => scale_target_ref: Reference<'a>,
-    }
-
-    /// The status of an [`Autoscaler`].
-    struct Status in "api.autoscaling.v2.HorizontalPodAutoscalerStatus" {
-        "desiredReplicas" => desired_replicas: u64,
-        "conditions" => conditions: List<'a, Condition<'a>>,
-    }
-}
-
-impl<'a> Autoscaler<'a> {
-    fn condition(self, kind: &str) -> Option<Condition<'a>> {
-        self.status().conditions().named(kind)
-    }
-}
 
 /// Explains an autoscaler. If it lacks metrics, the problems of its target's pods follow.
 pub fn explain(scope: &Scope<'_>, entry: &Entry) -> Vec<Finding> {
     let (object, key) = (entry.value(), &entry.key);
     let autoscaler = Autoscaler::of(&object);
     let Some(finding) = obstacle(scope, entry) else {
-        let (min, max) = (autoscaler.spec().min_replicas(), autoscaler.spec().max_replicas());
+        let (min, max) = (autoscaler.spec().min_replicas().unwrap_or(0), autoscaler.spec().max_replicas());
         let (name, replicas) = (text::name(key), autoscaler.status().desired_replicas());
         let Some(active) = autoscaler.condition("ScalingActive") else {
             return vec![Finding::info("Progressing", key, format!("{name} has not read its metrics yet."))];
@@ -72,7 +47,8 @@ pub fn obstacle(scope: &Scope<'_>, entry: &Entry) -> Option<Finding> {
     let Some(condition) = is_false("AbleToScale").or_else(|| is_false("ScalingActive")) else {
         return at_maximum(key, autoscaler);
     };
-    let (cause, reason, command) = classify(key, autoscaler, target(scope, key, autoscaler).as_ref(), condition);
+    let cause = events::cause_of(&events::about(scope, entry), condition.reason(), condition.message());
+    let (cause, reason, command) = classify(key, autoscaler, target(scope, key, autoscaler).as_ref(), condition, cause);
     let since = condition.last_transition_time();
     let is_early = since.is_some_and(|since| scope.now.since(since) < METRICS_GRACE);
     let severity = match cause {
@@ -89,12 +65,12 @@ fn classify(
     autoscaler: Autoscaler<'_>,
     target: Option<&Key>,
     condition: Condition<'_>,
+    cause: Option<Cause>,
 ) -> (&'static str, String, String) {
     let reference = autoscaler.spec().scale_target_ref();
     let name = format!("{} {}", reference.kind(), reference.name());
-    let (message, target) = (condition.message(), target.unwrap_or(key));
-    if let Some(resource) = between(message, "missing request for ", " ") {
-        let container = between(message, " in container ", " ").unwrap_or_default();
+    let target = target.unwrap_or(key);
+    if let Some(Cause::RequestMissing { resource, container }) = cause {
         let reason = format!("the container {container} of {name} has no {resource} request to compare its use with");
         return ("AutoscalerNeedsRequests", reason, owners::edit(target));
     }

@@ -1,6 +1,7 @@
 //! Events as evidence.
 
 use skein_base::time::Wall;
+use skein_object::cause::{Cause, legacy};
 use skein_object::typed;
 use skein_state::store::Entry;
 
@@ -17,6 +18,8 @@ pub struct Event {
     pub reason: String,
     /// The message.
     pub message: String,
+    /// The typed cause.
+    pub cause: Option<Cause>,
     /// The container that the Event is about, or an empty string.
     pub container: String,
     /// Whether its type is `Warning`.
@@ -36,6 +39,7 @@ impl Event {
         Self {
             reason: event.reason().to_owned(),
             message: event.message().trim().to_owned(),
+            cause: event.cause(),
             container: event.involved_object().field_path().split(['{', '}']).nth(1).unwrap_or_default().to_owned(),
             is_warning: event.kind() == "Warning",
             count: event.series().count().or(event.count()).unwrap_or(1),
@@ -49,6 +53,14 @@ impl Event {
         let age = text::duration(now.since(self.at.unwrap_or(now)));
         format!("Event {} ({times}{age} ago): {}", self.reason, self.message)
     }
+}
+
+/// Returns the cause of the `message` in a status, which has no field for it, from the Event that repeats the message.
+/// That Event may have expired, or be hidden from the user.
+pub fn cause_of(events: &[Event], reason: &str, message: &str) -> Option<Cause> {
+    let message = Some(message.trim()).filter(|it| !it.is_empty())?;
+    let event = events.iter().find(|event| event.reason == reason && event.message.ends_with(message));
+    event.and_then(|event| event.cause.clone()).or_else(|| legacy::of_event(reason, message))
 }
 
 /// Lists the Events about an object that the user may see, newest first.

@@ -7,14 +7,14 @@ use memchr::memmem::Finder;
 use serde_json::Value;
 
 use skein_base::ids::Revision;
-use skein_kubelet::reasons::LowOn;
 use skein_object::Key;
+use skein_object::cause::Cause;
 use skein_object::disruption::TARGET;
 use skein_object::kinds::{DAEMON_SET, DEPLOYMENT, EVENT, JOB, NODE, POD, REPLICA_SET};
 use skein_object::typed::{self, Condition, Metadata, Node, Object, Pod, Workload};
 use skein_state::store::Entry;
 
-use super::cause::{ask, between, kubectl, some_of};
+use super::cause::{ask, kubectl, some_of};
 use super::events::{self, Event};
 use super::owners;
 use crate::finding::{Finding, Severity};
@@ -104,7 +104,10 @@ impl<'a> Traces<'a> {
     }
 
     fn node(&self) -> Option<&str> {
-        let scheduled = || self.event("Scheduled")?.message.rsplit(' ').next();
+        let scheduled = || match &self.event("Scheduled")?.cause {
+            Some(Cause::Scheduled(node)) => Some(node.as_str()),
+            _ => None,
+        };
         Pod::of(&self.last).spec().node_name().or_else(scheduled)
     }
 
@@ -128,7 +131,10 @@ impl<'a> Traces<'a> {
             ("NodeMissing", format!("its node {node} does not exist"))
         } else if status.reason() == "Evicted" || self.event("Evicted").is_some() {
             let message = self.event("Evicted").map_or(status.message(), |event| &event.message);
-            let resource = LowOn::decode(message).map_or("the pod's share of the disk", |LowOn(resource)| resource);
+            let resource = match events::cause_of(&self.events, "Evicted", message) {
+                Some(Cause::LowOn(resource)) => resource,
+                _ => "the pod's share of the disk".into(),
+            };
             ("Evicted", format!("node {node} evicted it when {resource} ran out"))
         } else if told == "EvictionByEvictionAPI" {
             return Some(("Drained", Severity::Info, format!("it was evicted from node {node}, as by kubectl drain")));
@@ -139,7 +145,10 @@ impl<'a> Traces<'a> {
     }
 
     fn preemptor(&self) -> String {
-        let uid = self.event("Preempted").and_then(|event| between(&event.message, "by pod ", " ")?.parse().ok());
+        let uid = self.event("Preempted").and_then(|event| match &event.cause {
+            Some(Cause::PreemptedBy(uid)) => uid.parse().ok(),
+            _ => None,
+        });
         let pod = uid.and_then(|uid| self.scope.snapshot.by_uid(uid)).filter(|pod| self.scope.may_get(&pod.key));
         pod.map_or("a pod of higher priority".into(), |pod| format!("{}, of higher priority,", text::name(&pod.key)))
     }
@@ -193,11 +202,11 @@ impl<'a> Traces<'a> {
 
     /// Returns whether a ReplicaSet deleted the pod although its Deployment had not just scaled it down.
     fn was_surplus(&self, set: &Entry, deletion: &Event) -> bool {
-        let scaled = format!("Scaled down replica set {} ", set.key.name);
+        let scaled = Some(Cause::ScaledDown(set.key.name.clone()));
         let is_cause = |event: &Event| {
             let is_in_time =
                 event.at.zip(deletion.at).is_none_or(|(at, deleted)| deleted.since(at) < MAX_SCALING_DELAY);
-            is_in_time && event.message.starts_with(&scaled)
+            is_in_time && event.cause == scaled
         };
         let deployment = owners::controller(self.scope, set).filter(|it| *it.key.kind == DEPLOYMENT);
         deployment.is_some_and(|deployment| !events::about(self.scope, deployment).iter().any(is_cause))
@@ -253,9 +262,6 @@ fn mentions<'a>(scope: &Scope<'a>, key: &Key) -> Vec<&'a Arc<Entry>> {
 
 /// Returns whether a controller's Event tells of creating or deleting the object at `key`.
 fn is_about_child(event: &Event, key: &Key) -> bool {
-    let words: Vec<_> = event.message.split(' ').take(3).collect();
-    let [_, kind, name] = words[..] else { return false };
     ["SuccessfulCreate", "SuccessfulDelete", "Rebalanced"].contains(&event.reason.as_str())
-        && name == key.name
-        && kind.trim_end_matches(':').eq_ignore_ascii_case(key.kind.kind)
+        && event.cause == Some(Cause::dependent(key))
 }

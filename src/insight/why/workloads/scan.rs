@@ -48,7 +48,7 @@ pub fn symptoms(pod: &Entry) -> u64 {
     if pod.node.is_some() {
         values(&EXIT_CODE, status, b',').for_each(|code| code.hash(&mut hasher));
         // The message of a crash back-off has the delay and the pod's name.
-        let errors = values(&WAITING, status, b'}').filter(|message| !message.starts_with(b"back-off "));
+        let errors = values(&WAITING, status, b'}').filter(|state| !state.ends_with(br#""reason":"CrashLoopBackOff""#));
         errors.for_each(|error| error.hash(&mut hasher));
     } else {
         values(&MESSAGE, status, b'"').for_each(|message| message.hash(&mut hasher));

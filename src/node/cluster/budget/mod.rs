@@ -77,7 +77,10 @@ impl Node {
     pub(crate) fn report_over_budget(&mut self, now: Now, about: Key, reason: &'static str, message: String) {
         let Some(uid) = self.ledger.store.snapshot().get(&about).map(|entry| entry.uid) else { return };
         let (kind, field_path) = (NoteType::Warning, String::new());
-        self.ledger.note(now, &Note { regarding: about, uid, field_path, kind, reason, message, component: "agent" });
+        self.ledger.note(
+            now,
+            &Note { regarding: about, uid, field_path, kind, reason, message, component: "agent", cause: None },
+        );
     }
 
     /// Starts a new term if tombstones keep a write from fitting, because only a new term drops them.

@@ -110,5 +110,8 @@ impl LockHints {
 fn report(now: Now, ledger: &mut Ledger, regarding: Key, message: String) {
     let Some(uid) = ledger.store.snapshot().get(&regarding).map(|entry| entry.uid) else { return };
     let (kind, field_path) = (NoteType::Warning, String::new());
-    ledger.note(now, &Note { regarding, uid, field_path, kind, reason: POSSIBLE_LOCK, message, component: "agent" });
+    ledger.note(
+        now,
+        &Note { regarding, uid, field_path, kind, reason: POSSIBLE_LOCK, message, component: "agent", cause: None },
+    );
 }

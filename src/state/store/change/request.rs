@@ -223,6 +223,14 @@ pub enum Rejected {
         /// The reason.
         message: String,
     },
+    /// Admission refuses the object, for a cause that callers branch on.
+    #[error("{key}: {why}")]
+    Denied {
+        /// The object.
+        key: Key,
+        /// The refusal.
+        why: skein_object::cause::Failure,
+    },
     /// The change needs a leader and a quorum of voters, which are currently unavailable. Nothing was written.
     #[error("{key}: {message}")]
     NoLeader {

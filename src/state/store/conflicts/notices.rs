@@ -32,7 +32,7 @@ impl Notices {
     /// Queues a warning about an object, unless an identical one is already queued.
     pub fn add(&mut self, key: &Key, uid: Uid, field_path: String, reason: &'static str, message: String) {
         let (regarding, kind) = (key.clone(), NoteType::Warning);
-        let note = Note { regarding, uid, field_path, kind, reason, message, component: COMPONENT };
+        let note = Note { regarding, uid, field_path, kind, reason, message, component: COMPONENT, cause: None };
         if !self.0.contains(&note) {
             self.0.push(note);
         }

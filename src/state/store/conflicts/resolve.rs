@@ -167,7 +167,16 @@ impl Store {
         let mut warn = |about: &Key, uid: Uid, reason: &'static str, message: String| {
             let (regarding, kind) = (about.clone(), NoteType::Warning);
             let field_path = String::new();
-            resolution.notes.push(Note { regarding, uid, field_path, kind, reason, message, component: COMPONENT });
+            resolution.notes.push(Note {
+                regarding,
+                uid,
+                field_path,
+                kind,
+                reason,
+                message,
+                component: COMPONENT,
+                cause: None,
+            });
         };
         let (kind, name, created) = (key.kind.singular, &key.name, parts.birth.created);
         if let (true, Some(by)) = (class::represents_data(key.kind), by) {
@@ -307,6 +316,7 @@ impl Store {
                 reason,
                 message,
                 component: COMPONENT,
+                cause: None,
             });
         }
     }

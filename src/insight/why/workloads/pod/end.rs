@@ -2,7 +2,8 @@
 
 use std::time::Duration;
 
-use skein_kubelet::reasons::{LowOn, Rejection};
+use skein_object::cause::Cause as Reported;
+use skein_object::cause::kubelet::Rejection;
 use skein_object::disruption::TARGET;
 
 use super::subject::Pod;
@@ -39,7 +40,7 @@ pub fn failed(pod: &Pod<'_>) -> Cause {
 }
 
 fn evicted(pod: &Pod<'_>, message: &str) -> Cause {
-    let Some(LowOn(resource)) = LowOn::decode(message) else {
+    let Some(Reported::LowOn(resource)) = pod.cause_of("Evicted", message) else {
         return Cause::new(
             "EvictedForStorageLimit",
             EVICTED,
@@ -47,7 +48,7 @@ fn evicted(pod: &Pod<'_>, message: &str) -> Cause {
         )
         .command(pod.edit());
     };
-    let resource = if resource == "memory" { resource } else { "disk space" };
+    let resource = if resource == "memory" { "memory" } else { "disk space" };
     let cause = Cause::new("EvictedForPressure", EVICTED, format!("node {} ran low on {resource}", pod.node_name()))
         .evidence("Pods that use more than they request are evicted first.");
     if pod.scope.may_get(&pod.node()) { cause.command(ask(&pod.node())) } else { cause }

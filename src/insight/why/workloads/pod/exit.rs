@@ -6,8 +6,8 @@
 use std::time::Duration;
 
 use skein_kubelet::action::ProbeKind;
-use skein_kubelet::reasons::{FAILED_POST_START_HOOK, ProbeResult, probe_name};
 use skein_object::Quantity;
+use skein_object::cause::kubelet::{FAILED_POST_START_HOOK, ProbeResult, probe_name};
 use skein_object::container_options::{self, ANNOTATION};
 use skein_object::kinds::CRON_JOB;
 use skein_object::typed::Terminated;

@@ -1,5 +1,6 @@
 //! Images that cannot be had.
 
+use skein_object::cause::legacy;
 use skein_object::kinds::{POD, SECRET};
 use skein_object::typed::Reference;
 
@@ -30,7 +31,7 @@ pub fn explain(pod: &Pod<'_>, container: &Container<'_>) -> Option<Cause> {
 }
 
 fn pull_failure(pod: &Pod<'_>, image: &str, message: &str) -> Cause {
-    let error = message.split_once("ErrImagePull: ").map_or(message, |(_, error)| error);
+    let error = legacy::pull_error(message);
     let kind = PullError::of(error, image);
     let (name, before, after) = wording(kind);
     let cause = Cause::new(name, BLOCKED, format!("{before} {image} {after}").trim_end());

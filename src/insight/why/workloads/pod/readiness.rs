@@ -5,7 +5,7 @@ use std::time::Duration;
 use serde_json::Value;
 
 use skein_kubelet::action::ProbeKind;
-use skein_kubelet::reasons::ProbeResult;
+use skein_object::cause::kubelet::ProbeResult;
 use skein_object::typed::{Condition, Node, Probe, ReadinessGate};
 
 use super::start::WORK_GRACE;

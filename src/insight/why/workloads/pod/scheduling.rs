@@ -5,6 +5,7 @@ use std::time::Duration;
 use serde_json::{Value, json};
 
 use skein_control::scheduler::{self, Reason};
+use skein_object::cause::{Cause as Reported, legacy};
 use skein_object::fit::Misfit;
 use skein_object::kinds::{NODE, PERSISTENT_VOLUME_CLAIM};
 use skein_object::typed::{Container, Reference};
@@ -44,15 +45,15 @@ pub fn explain(pod: &Pod<'_>, is_detailed: bool) -> Cause {
             now,
         )
     } else {
-        claim_fault(pod, PENDING).unwrap_or_else(|| refused(pod, &Reason::decode_all(message), is_detailed))
+        claim_fault(pod, PENDING).unwrap_or_else(|| refused(pod, &reasons(pod), is_detailed))
     };
     // The remark on preemption repeats the reasons in other words.
-    cause.evidence(format!("The scheduler says: {}", scheduler::without_preemption(message))).since(since)
+    cause.evidence(format!("The scheduler says: {}", legacy::without_preemption(message))).since(since)
 }
 
 /// Returns the fault of the first claim that the pod cannot use.
 pub fn claim_fault(pod: &Pod<'_>, state: State) -> Option<Cause> {
-    let reasons = Reason::decode_all(pod.condition("PodScheduled").message());
+    let reasons = reasons(pod);
     pod.entry.ties.iter().find_map(|name| {
         let key = pod.sibling(&PERSISTENT_VOLUME_CLAIM, name);
         if (pod.scope.get(&key).is_absent() && pod.spec().claims().any(|claim| claim.claim_name() == &**name))
@@ -67,6 +68,13 @@ pub fn claim_fault(pod: &Pod<'_>, state: State) -> Option<Cause> {
         let command = found.command.or_else(|| Some(ask(&key)));
         Some(Cause { evidence: found.evidence, command, is_listed_elsewhere: true, ..cause })
     })
+}
+
+fn reasons(pod: &Pod<'_>) -> Vec<Reason> {
+    match pod.cause_of("FailedScheduling", pod.condition("PodScheduled").message()) {
+        Some(Reported::Unschedulable(reasons)) => reasons,
+        _ => Vec::new(),
+    }
 }
 
 fn gated(pod: &Pod<'_>) -> Cause {

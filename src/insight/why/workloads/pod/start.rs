@@ -2,8 +2,9 @@
 
 use std::time::Duration;
 
-use skein_kubelet::reasons::{Missing, MountFailure, NoAddress, RootUser};
 use skein_object::Key;
+use skein_object::cause::Cause as Reported;
+use skein_object::cause::kubelet::Missing;
 use skein_object::container_options::{DEPENDENCY_FAILED, WAITING};
 use skein_object::kinds::{CONFIG_MAP, SECRET};
 use skein_object::typed::{Data, List, Reference};
@@ -45,7 +46,8 @@ pub fn refused(pod: &Pod<'_>, container: &Container<'_>) -> Option<Cause> {
     let (waiting, message) = container.waiting();
     let cause = match waiting {
         "CreateContainerConfigError" => {
-            missing_source(pod, message).unwrap_or_else(|| bad_config(pod, container, message))
+            let reported = pod.cause_of("Failed", message);
+            missing_source(pod, reported.as_ref()).unwrap_or_else(|| bad_config(pod, container, reported.as_ref()))
         }
         "CreateContainerError" | "RunContainerError" => runtime_error(pod, container, message),
         "WaitingForDevice" => return Some(missing_device(pod, container)),
@@ -79,8 +81,8 @@ pub fn runtime_error(pod: &Pod<'_>, container: &Container<'_>, message: &str) ->
     Cause::new(name, BLOCKED, reason).command(pod.edit())
 }
 
-fn bad_config(pod: &Pod<'_>, container: &Container<'_>, message: &str) -> Cause {
-    let cause = if RootUser::decode(message).is_some() {
+fn bad_config(pod: &Pod<'_>, container: &Container<'_>, reported: Option<&Reported>) -> Cause {
+    let cause = if let Some(Reported::RootUser(_)) = reported {
         let reason = format!("runAsNonRoot is set, but {} has no numeric user other than root", container.title());
         Cause::new("RunsAsRoot", BLOCKED, reason).evidence("Set securityContext.runAsUser to a number other than 0.")
     } else {
@@ -120,12 +122,13 @@ fn unleased(pod: &Pod<'_>) -> Cause {
 }
 
 /// Explains the ConfigMap, Secret or key that the kubelet reports as missing.
-fn missing_source(pod: &Pod<'_>, message: &str) -> Option<Cause> {
-    Some(match Missing::decode(message)? {
-        Missing::Object(kind, name) => missing_object(&pod.sibling(kind, name)),
-        Missing::Key { kind, name, key, .. } => missing_key(pod, &pod.sibling(kind, name), key),
+fn missing_source(pod: &Pod<'_>, reported: Option<&Reported>) -> Option<Cause> {
+    let Reported::Missing(missing) = reported? else { return None };
+    Some(match missing {
+        Missing::Object(kind, name) => missing_object(&pod.sibling(kind.kind(), name)),
+        Missing::Key { kind, name, key, .. } => missing_key(pod, &pod.sibling(kind.kind(), name), key),
         Missing::Item(kind, key) => {
-            let mut sources = mounted_sources(pod).into_iter().filter(|(object, _)| object.kind == kind);
+            let mut sources = mounted_sources(pod).into_iter().filter(|(object, _)| object.kind == kind.kind());
             let (object, _) = sources.find(|(_, source)| source.items().any(|item| item.key() == key))?;
             missing_key(pod, &object, key)
         }
@@ -168,10 +171,10 @@ pub fn creating(pod: &Pod<'_>) -> Cause {
     let (since, now) = (pod.changed("PodScheduled"), pod.scope.now);
     // Only the newest Event tells the step at which the pod is now.
     let event = pod.events().first();
-    let (step, message) = event.map_or(("", ""), |event| (&event.reason, &event.message));
+    let (step, reported) = event.map_or(("", None), |event| (&event.reason, event.cause.as_ref()));
     let cause = match step {
-        "FailedMount" | "FailedAttachVolume" => unmounted(pod, message),
-        "FailedCreatePodSandBox" => no_sandbox(pod, message),
+        "FailedMount" | "FailedAttachVolume" => unmounted(pod, reported),
+        "FailedCreatePodSandBox" => no_sandbox(pod, reported),
         "Pulling" => {
             let container = event.and_then(|event| pod.spec().all_containers().find(|it| it.name() == event.container));
             let image = container.map_or("", |container| container.image());
@@ -198,9 +201,12 @@ fn absent_source(pod: &Pod<'_>) -> Option<Cause> {
     keys.into_iter().find(|key| pod.scope.get(key).is_absent()).map(missing_object)
 }
 
-fn unmounted(pod: &Pod<'_>, message: &str) -> Cause {
-    missing_source(pod, message).or_else(|| claim_fault(pod, BLOCKED)).unwrap_or_else(|| {
-        let volume = MountFailure::decode(message).map_or("a volume".into(), |it| format!("the volume {}", it.volume));
+fn unmounted(pod: &Pod<'_>, reported: Option<&Reported>) -> Cause {
+    missing_source(pod, reported).or_else(|| claim_fault(pod, BLOCKED)).unwrap_or_else(|| {
+        let volume = match reported {
+            Some(Reported::MountFailed(volume)) => format!("the volume {volume}"),
+            _ => "a volume".into(),
+        };
         let cause = Cause::new("MountFailed", BLOCKED, format!("{volume} cannot be mounted"));
         if pod.entry.ties.is_empty() {
             return cause.command(pod.edit());
@@ -209,9 +215,9 @@ fn unmounted(pod: &Pod<'_>, message: &str) -> Cause {
     })
 }
 
-fn no_sandbox(pod: &Pod<'_>, message: &str) -> Cause {
+fn no_sandbox(pod: &Pod<'_>, reported: Option<&Reported>) -> Cause {
     let node = pod.node_name();
-    let cause = if NoAddress::decode(message).is_some() {
+    let cause = if reported == Some(&Reported::NoPodAddress) {
         Cause::new("NoPodAddress", BLOCKED, format!("node {node} has no free pod address"))
     } else {
         Cause::new("SandboxFailed", BLOCKED, format!("node {node} cannot set up the pod's sandbox and network"))

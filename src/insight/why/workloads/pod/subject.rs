@@ -6,7 +6,8 @@ use serde_json::Value;
 
 use skein_base::time::Wall;
 use skein_kubelet::action::ProbeKind;
-use skein_kubelet::reasons::ProbeResult;
+use skein_object::cause::Cause;
+use skein_object::cause::kubelet::ProbeResult;
 use skein_object::typed::{self, Condition, ContainerStatus, Metadata, PodSpec, PodStatus, Probe, ProbeAction};
 use skein_object::{Key, kinds};
 use skein_state::store::Entry;
@@ -107,9 +108,13 @@ impl<'a> Pod<'a> {
     /// Returns the newest Event that reports one of `results` for a container's probe.
     pub fn probe_event(&self, container: &Container<'_>, probe: ProbeKind, results: &[ProbeResult]) -> Option<&Event> {
         self.event(container, |event| {
-            let result = ProbeResult::decode(probe, container.name, &event.reason, &event.message);
-            result.is_some_and(|result| results.contains(&result))
+            matches!(event.cause, Some(Cause::Probe(kind, result)) if kind == probe && results.contains(&result))
         })
+    }
+
+    /// Returns the cause of a message in the pod's status, which the Event with `reason` repeats.
+    pub fn cause_of(&self, reason: &str, message: &str) -> Option<Cause> {
+        events::cause_of(self.events(), reason, message)
     }
 
     /// Formats an Event as evidence, or returns an empty string.

@@ -113,7 +113,8 @@ impl Client {
         let message = printable(&text(&response["message"]));
         match status {
             StatusCode::UNAUTHORIZED => anyhow!("{} does not accept the kubeconfig's credentials", self.server),
-            StatusCode::NOT_FOUND if message.is_empty() || message.starts_with("the server could not find") => {
+            // A missing object is named in the details, and an unknown path leaves them empty.
+            StatusCode::NOT_FOUND if message.is_empty() || response["details"] == serde_json::json!({}) => {
                 anyhow!("{} does not support this command: it needs a newer Skein", self.server)
             }
             _ if message.is_empty() => anyhow!("{} returned {status}", self.server),
@@ -316,7 +317,7 @@ fn tls(config: &ClientConfig) -> anyhow::Result<rustls::ClientConfig> {
     let mut roots = rustls::RootCertStore::empty();
     roots.add_parsable_certificates(match &config.ca {
         Some(pem) => CertificateDer::pem_slice_iter(pem).collect::<Result<_, _>>()?,
-        None => rustls_native_certs::load_native_certs().certs,
+        None => skein_http::tls::host_certificates(),
     });
     let builder = rustls::ClientConfig::builder_with_provider(Arc::new(rustls::crypto::ring::default_provider()))
         .with_safe_default_protocol_versions()?

@@ -14,6 +14,7 @@ use skein_compose::Project;
 use skein_insight::text::printable;
 use skein_io::MAX_CHUNK_BYTES;
 use skein_io::channel::{CLOSE, RESIZE, STATUS, STDERR, STDIN, STDOUT};
+use skein_object::typed::Outcome;
 
 use crate::client::WebSocket;
 
@@ -21,7 +22,6 @@ use super::args::Exec;
 use super::namespace::Namespace;
 use super::objects;
 use super::snapshot::Snapshot;
-use super::views::Outcome;
 
 const PROTOCOL: &str = "v5.channel.k8s.io";
 

@@ -6,7 +6,8 @@ use serde_json::{Value, json};
 
 use skein_compose::Project;
 use skein_compose::convert::{self, Conversion, Target, names};
-use skein_object::typed::{Metadata, Service, ServicePort};
+use skein_object::cause::legacy;
+use skein_object::typed::{Metadata, Outcome, Service, ServicePort};
 use skein_topology::labels::NETWORK_PREFIX;
 
 use crate::client::APPLY_PATCH;
@@ -14,7 +15,6 @@ use crate::client::APPLY_PATCH;
 use super::namespace::Namespace;
 use super::source;
 use super::target::Survey;
-use super::views::Outcome;
 use super::{objects, report};
 
 /// Runs the checks if the user is a tenant.
@@ -66,10 +66,6 @@ async fn taken_port<'a>(namespace: &Namespace<'_>, service: &'a Value) -> anyhow
     let (_, body) = namespace.client.raw(Method::PATCH, &path, APPLY_PATCH, service.to_string().into()).await?;
     let status: Value = serde_json::from_slice(&body).unwrap_or_default();
     // The server may order the ports differently, so the index in the cause's field is of no use.
-    let is_taken = |port: &ServicePort<'_>| {
-        let words =
-            format!("provided port {}/{} is already allocated", port.port().unwrap_or_default(), port.protocol());
-        Outcome::of(&status).message().ends_with(&words)
-    };
-    Ok(Service::of(service).spec().ports().find(is_taken))
+    let Some((number, protocol)) = legacy::taken_port(Outcome::of(&status).message()) else { return Ok(None) };
+    Ok(Service::of(service).spec().ports().find(|port| port.port() == Some(number) && port.protocol() == protocol))
 }

@@ -20,7 +20,6 @@ use super::selection::Selection;
 use super::session::Session;
 use super::snapshot::{Container, Poll};
 use super::target::{Survey, describe};
-use super::views::NodeMachine;
 use super::wait::{self, Verdict};
 use super::{record, report};
 
@@ -108,7 +107,7 @@ fn pullers<'a>(
         let containers = survey.snapshot.containers_of(std::slice::from_ref(service));
         let is_involved = |node: &&Value| {
             let (name, tagged) = (objects::name(node), format!("{}:latest", converted.image));
-            let mut stored = NodeMachine::of(Node::of(node).status().json()).images().flat_map(|image| image.names());
+            let mut stored = Node::of(node).status().images().flat_map(|image| image.names());
             converted.node.as_deref() == Some(name)
                 || containers.iter().any(|container| objects::node_of(container.pod) == Some(name))
                 || stored.any(|stored| stored == converted.image || stored == tagged)

@@ -11,7 +11,7 @@ use skein_object::typed::{self, ContainerStatus, ControllerRevision, Metadata, P
 use super::namespace::Namespace;
 use super::objects::{self, Kind, POD, REPLICA_SET, REVISION, WORKLOADS};
 use super::source;
-use super::views::{Exit, Options};
+use super::views::Options;
 
 /// The bounds of the interval between two polls.
 const MIN_POLL_INTERVAL: Duration = Duration::from_millis(50);
@@ -192,7 +192,7 @@ impl<'a> Container<'a> {
 
     /// Returns the ID that the container had at its latest exit.
     pub fn exited_id(&self) -> Option<&'a str> {
-        Exit::of(self.status.last_exit()?.json()).container_id()
+        self.status.last_exit()?.container_id()
     }
 
     /// Whether the container has exited and is not started again in this pod.

@@ -16,7 +16,6 @@ use super::namespace::{Namespace, list_everywhere, list_if_allowed};
 use super::objects::{self, CLAIM};
 use super::record;
 use super::snapshot::Snapshot;
-use super::views::NodeMachine;
 
 /// The kernel's identifier of this boot, which a node on this machine reports too.
 const BOOT_ID: &str = "/proc/sys/kernel/random/boot_id";
@@ -86,7 +85,7 @@ fn addresses(node: &Value) -> Vec<IpAddr> {
 /// one in `data_dir`, or have an address that this process has.
 fn local_node(nodes: &[Value], data_dir: &Path) -> Option<String> {
     let boot_id = std::fs::read_to_string(BOOT_ID).ok()?;
-    let boot_of = |node| NodeMachine::of(typed::Node::of(node).status().json()).node_info().boot_id();
+    let boot_of = |node| typed::Node::of(node).status().node_info().boot_id();
     let candidates = || nodes.iter().filter(|node| boot_of(*node) == Some(boot_id.trim()));
     candidates().next()?;
     let identity = join_token::identity(data_dir).ok();

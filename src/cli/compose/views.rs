@@ -3,45 +3,6 @@
 use skein_object::typed::List;
 
 skein_object::views! {
-    /// The container that an exit belongs to.
-    pub struct Exit in "api.core.v1.ContainerStateTerminated" {
-        "containerID" => container_id: Option<&'a str>,
-    }
-
-    /// The images and the boot in a node's status.
-    pub struct NodeMachine in "api.core.v1.NodeStatus" {
-        "images" => images: List<'a, StoredImage<'a>>,
-        "nodeInfo" => node_info: Boot<'a>,
-    }
-
-    /// An image that a node has.
-    pub struct StoredImage in "api.core.v1.ContainerImage" {
-        "names" => names: List<'a, &'a str>,
-    }
-
-    /// The boot of a node's kernel.
-    pub struct Boot in "api.core.v1.NodeSystemInfo" {
-        "bootID" => boot_id: Option<&'a str>,
-    }
-
-    /// A Status, with which the server ends or refuses a request.
-    pub struct Outcome {
-        "status" => status: &'a str,
-        "message" => message: &'a str,
-        "details" => details: Details<'a>,
-    }
-
-    /// The details of an [`Outcome`].
-    pub struct Details {
-        "causes" => causes: List<'a, Cause<'a>>,
-    }
-
-    /// A cause of an [`Outcome`].
-    pub struct Cause {
-        "reason" => reason: &'a str,
-        "message" => message: &'a str,
-    }
-
     /// The list of API groups, or of the resources of one version.
     pub struct Discovery {
         "groups" => groups: List<'a, Group<'a>>,

@@ -10,6 +10,7 @@ use skein_compose::Project;
 use skein_compose::load::units;
 use skein_compose::model::Model;
 use skein_insight::text::{count, printable, quote, string};
+use skein_object::cause::{legacy, scheduler};
 use skein_object::container_options::{DEPENDENCY_FAILED, image_volumes};
 use skein_object::typed::{Condition, Object, Pod, Service, Terminated, Waiting, Workload};
 use skein_updates::rollback::UPDATE_BLOCKED;
@@ -303,7 +304,9 @@ fn judge_container(container: &Container<'_>, awaited: &Awaited) -> Verdict {
 pub fn judge_start(container: &Container<'_>) -> Option<Verdict> {
     let scheduled = Pod::of(container.pod).condition("PodScheduled").filter(|scheduled| scheduled.is_false());
     if let Some(message) = scheduled.map(Condition::message) {
-        let limit = if message.contains("unbound") { CLAIM_TIMEOUT } else { SETTLE_TIME };
+        // These commands read no Events, so the condition is all that there is.
+        let reasons = legacy::scheduler_reasons(message);
+        let limit = if reasons.contains(&scheduler::Reason::ClaimUnbound) { CLAIM_TIMEOUT } else { SETTLE_TIME };
         return Some(Verdict::Failing(format!("fits on no node: {message}"), limit));
     }
     let (exit, message) =

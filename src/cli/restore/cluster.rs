@@ -8,7 +8,8 @@ use percent_encoding::{AsciiSet, NON_ALPHANUMERIC, utf8_percent_encode};
 use serde_json::{Value, json};
 use tokio::runtime::Runtime;
 
-use skein_object::typed::{List, Metadata, Object, ObjectList};
+use skein_object::cause::Cause;
+use skein_object::typed::{Metadata, Object, ObjectList, Outcome, OutcomeCause};
 use skein_object::{Key, Kind, kinds};
 use skein_recovery::restore::{Item, Objects};
 
@@ -27,24 +28,6 @@ pub const POLL_INTERVAL: Duration = Duration::from_millis(200);
 /// The characters that are escaped in a name. That of a Role may have almost any.
 const ESCAPED: &AsciiSet = &NON_ALPHANUMERIC.remove(b'-').remove(b'.');
 
-skein_object::views! {
-    /// The body of a refusal.
-    struct Status in "apimachinery.pkg.apis.meta.v1.Status" {
-        "details" => details: Details<'a>,
-    }
-
-    /// The details of a [`Status`].
-    struct Details in "apimachinery.pkg.apis.meta.v1.StatusDetails" {
-        "causes" => causes: List<'a, Cause<'a>>,
-    }
-
-    /// One cause in [`Details`].
-    struct Cause in "apimachinery.pkg.apis.meta.v1.StatusCause" {
-        "reason" => reason: &'a str,
-        "field" => field: &'a str,
-    }
-}
-
 /// The API server's refusal of a request.
 #[derive(Debug, thiserror::Error)]
 #[error("{message}")]
@@ -59,10 +42,15 @@ pub fn status_of(error: &anyhow::Error) -> Option<StatusCode> {
     error.downcast_ref::<Refusal>().map(|refusal| refusal.status)
 }
 
+/// Returns the cause for which the server has refused a request.
+pub fn cause_of(error: &anyhow::Error) -> Option<Cause> {
+    Outcome::of(&error.downcast_ref::<Refusal>()?.body).cause()
+}
+
 /// Returns the path of a field, if its invalid value is the only cause for which the server has refused a request.
 pub fn invalid_field(error: &anyhow::Error) -> Option<&str> {
-    let mut causes = Status::of(&error.downcast_ref::<Refusal>()?.body).details().causes();
-    causes.next().filter(|cause| causes.is_empty() && cause.reason() == "FieldValueInvalid").map(Cause::field)
+    let mut causes = Outcome::of(&error.downcast_ref::<Refusal>()?.body).details().causes();
+    causes.next().filter(|cause| causes.is_empty() && cause.reason() == "FieldValueInvalid").map(OutcomeCause::field)
 }
 
 /// The cluster's API.

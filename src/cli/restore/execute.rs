@@ -20,13 +20,6 @@ use super::volumes::{self, Staged};
 /// Number of tries for a write that loses a race, or whose new CRD is not served yet.
 const MAX_ATTEMPTS: usize = 50;
 
-skein_object::views! {
-    /// The metadata of a saved object, for the fields that are written back as they were.
-    struct SavedMetadata in "apimachinery.pkg.apis.meta.v1.ObjectMeta" {
-        "managedFields" => managed_fields: Option<&'a Value>,
-    }
-}
-
 /// Stages the data, then switches to the restored objects.
 pub fn run(cluster: &Cluster, plan: &Plan, source: &Source, live: &Objects) -> anyhow::Result<()> {
     for step in written(plan).filter(|step| *step.item.key.kind == kinds::STORAGE_CLASS) {
@@ -168,5 +161,6 @@ fn restore_ownership(cluster: &Cluster, item: &Item, plan: &Plan, backup: &Objec
         patch(json!({"ownerReferences": owners}))?;
     }
     // A list with one empty entry removes all managers.
-    patch(json!({"managedFields": SavedMetadata::of(saved.json()).managed_fields().unwrap_or(&json!([{}]))}))
+    let managers = saved.managed_fields().json();
+    patch(json!({"managedFields": if managers.is_empty() { json!([{}]) } else { json!(managers) }}))
 }

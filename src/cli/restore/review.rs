@@ -4,9 +4,10 @@ use hyper::{Method, StatusCode};
 
 use skein_insight::text::printable;
 use skein_object::Key;
+use skein_object::cause::Cause;
 use skein_recovery::restore::{Action, Item, Objects, Plan, Step, as_update, release_addresses};
 
-use super::cluster::{Cluster, collection, invalid_field, path, status_of};
+use super::cluster::{Cluster, cause_of, collection, invalid_field, path, status_of};
 use super::source::Source;
 use crate::prompt;
 
@@ -42,11 +43,15 @@ pub fn check(cluster: &Cluster, plan: &mut Plan, live: &Objects) -> anyhow::Resu
             // Earlier steps create what is not found, and free the name and the quota of a replaced object.
             let is_resolved = match status_of(&error) {
                 Some(StatusCode::CONFLICT | StatusCode::NOT_FOUND) => true,
-                // Only the wording tells these from a policy, which would refuse the real write too.
-                Some(StatusCode::FORBIDDEN) => {
-                    let message = error.to_string();
-                    message.ends_with(" found") || *action == Action::Replace && message.contains("exceeded quota")
-                }
+                Some(StatusCode::FORBIDDEN) => match cause_of(&error) {
+                    Some(
+                        Cause::ServiceAccountMissing(_)
+                        | Cause::PriorityClassMissing(_)
+                        | Cause::RuntimeClassMissing(_),
+                    ) => true,
+                    Some(Cause::QuotaExceeded { .. }) => *action == Action::Replace,
+                    _ => false,
+                },
                 _ => is_reassigned(&error),
             };
             if !is_resolved {

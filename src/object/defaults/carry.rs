@@ -7,7 +7,7 @@ use serde_json::{Value, json};
 use crate::{Kind, kinds};
 
 use super::core::spec_of;
-use super::fill::{Members, each, ensure_object, fill, fill_text, text_of};
+use super::frozen::fill::{Members, each, ensure_object, fill, fill_text, text_of};
 
 /// Copies cluster-assigned values that `new` omits from `old`, like upstream's `patchAllocatedValues`: a Service's IPs
 /// and node ports, a pod's priority and service account, and a namespace's finalizers. Call it for whole-object

@@ -7,7 +7,7 @@ use skein_base::time::Wall;
 use crate::Kind;
 
 use super::core::spec_of;
-use super::fill::{Members, each, ensure_object, fill, fill_number, fill_text, object_mut, resources, text_of};
+use super::frozen::fill::{Members, each, ensure_object, fill, fill_number, fill_text, object_mut, resources, text_of};
 use super::service;
 
 /// Default of a PodCertificateRequest's `maxExpirationSeconds`: one day.

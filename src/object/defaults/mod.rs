@@ -1,20 +1,17 @@
 //! Defaulting: the values that the API server adds to an object before validating and storing it, so that clients see
 //! every meaningful field and a second `kubectl apply` finds nothing to change. Defaulting is idempotent.
+//!
+//! Merge repair applies only the [`frozen`] defaults. A new one belongs in [`on_client_write`].
 
-mod admission;
-mod aggregation;
 mod apps;
 mod batch;
 mod carry;
 mod client;
 mod core;
-mod extensions;
-mod fill;
+pub mod frozen;
 mod pod;
 mod pod_writes;
-mod policy;
 mod service;
-mod storage;
 mod workloads;
 
 use serde_json::Value;
@@ -27,39 +24,8 @@ pub use batch::{CONTROLLER_UID, JOB_NAME, generate_selector};
 pub use carry::carry_over;
 pub(crate) use client::data_sources;
 pub use core::{empty_status, initial_status, name_unnamed, qos_class};
+pub use frozen::apply;
 pub use pod_writes::prepare_workload;
-
-/// Applies all defaults of `kind` to `object`: upstream's `SetDefaults_*`, plus those of its standard admission
-/// plugins. Unknown fields are kept, and values of the wrong type are left for validation to report.
-pub fn apply(kind: &'static Kind, object: &mut Value) {
-    match (kind.group, kind.plural) {
-        _ if kind.is_custom() => {}
-        ("apps" | "batch", _) | ("", "pods" | "podtemplates" | "replicationcontrollers") => {
-            workloads::apply(kind, object);
-        }
-        ("admissionregistration.k8s.io", _) => admission::apply(kind, object),
-        ("apiregistration.k8s.io" | "flowcontrol.apiserver.k8s.io", _) => aggregation::apply(kind, object),
-        ("apiextensions.k8s.io", _) => extensions::custom_resource_definition(object),
-        ("", "endpoints") => storage::endpoints(object),
-        ("", "limitranges") => policy::limit_range(object),
-        ("", "namespaces") => core::namespace(object),
-        ("", "nodes") => core::node(object),
-        ("", "persistentvolumes") => storage::volume(object),
-        ("", "persistentvolumeclaims") => storage::claim(object),
-        ("", "resourcequotas") => policy::quota(object),
-        ("", "secrets") => core::secret(object),
-        ("", "services") => service::service(object),
-        ("autoscaling", _) => policy::autoscaler(object),
-        ("discovery.k8s.io", _) => core::endpoint_slice(object),
-        ("networking.k8s.io", "ingressclasses") => storage::ingress_class(object),
-        ("networking.k8s.io", "networkpolicies") => storage::network_policy(object),
-        ("rbac.authorization.k8s.io", "rolebindings" | "clusterrolebindings") => policy::binding(object),
-        ("storage.k8s.io", "storageclasses") => storage::class(object),
-        ("storage.k8s.io", "csidrivers") => storage::driver(object),
-        ("scheduling.k8s.io", _) => policy::priority_class(object),
-        _ => {}
-    }
-}
 
 /// Applies the defaults that released builds did not have. Merge repair skips them, so that stored objects open
 /// unchanged.
@@ -69,8 +35,7 @@ pub fn on_client_write(kind: &'static Kind, object: &mut Value) {
         ("apps" | "batch", _) | ("", "pods" | "podtemplates" | "replicationcontrollers") => {
             workloads::on_client_write(kind, object);
         }
-        ("admissionregistration.k8s.io", _) => admission::on_client_write(kind, object),
-        ("apiregistration.k8s.io" | "flowcontrol.apiserver.k8s.io", _) => {}
+        ("admissionregistration.k8s.io" | "apiregistration.k8s.io" | "flowcontrol.apiserver.k8s.io", _) => {}
         _ => client::apply(kind, object),
     }
 }

@@ -6,7 +6,7 @@ use serde_json::{Value, json};
 use crate::decode::zeros::normalized_template;
 use crate::{Kind, Quantity, fit};
 
-use super::fill::{Members, each, ensure_object, fill, object_mut, resources};
+use super::frozen::fill::{Members, each, ensure_object, fill, object_mut, resources};
 
 /// The annotation that counts the changes to a DaemonSet's template.
 const TEMPLATE_GENERATION: &str = "deprecated.daemonset.template.generation";

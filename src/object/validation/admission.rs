@@ -3,16 +3,8 @@
 use crate::{Kind, kinds};
 
 use super::field::{Causes, Field};
-use super::{mutating, policies, webhooks};
-
-/// Checks a new object.
-pub(super) fn create(kind: &'static Kind, root: &Field<'_>, causes: &mut Causes) {
-    match kind {
-        k if *k == kinds::MUTATING_WEBHOOK_CONFIGURATION => webhooks::configuration(root, true, causes),
-        k if *k == kinds::VALIDATING_WEBHOOK_CONFIGURATION => webhooks::configuration(root, false, causes),
-        _ => {}
-    }
-}
+use super::frozen::admission::create;
+use super::{mutating, policies};
 
 /// Runs the checks that apply only to a client's write, which creates the object if `is_new`.
 pub(super) fn client(kind: &'static Kind, root: &Field<'_>, _is_new: bool, causes: &mut Causes) {

@@ -1,35 +1,13 @@
-//! Validation of HorizontalPodAutoscalers, in their stored form.
+//! Client-only validation of HorizontalPodAutoscalers, in their stored form.
 
 use super::field::{Causes, Field};
-use super::{names, pod};
-
-/// Each metric type with the field that describes it, in the order in which upstream looks for them.
-const SOURCES: [(&str, &str); 5] = [
-    ("Object", "object"),
-    ("External", "external"),
-    ("Pods", "pods"),
-    ("Resource", "resource"),
-    ("ContainerResource", "containerResource"),
-];
+use super::frozen::autoscaling::reference;
+use super::frozen::pod;
+use super::names;
 
 /// Maximum lengths of a stabilization window and of a policy's period, in seconds.
 const MAX_WINDOW_SECONDS: i64 = 3_600;
 const MAX_PERIOD_SECONDS: i64 = 1_800;
-
-/// Checks a HorizontalPodAutoscaler.
-pub(super) fn autoscaler(root: &Field<'_>, causes: &mut Causes) {
-    let spec = root.child("spec");
-    replicas(&spec, causes);
-    let target = spec.child("scaleTargetRef");
-    reference(&target, causes);
-    causes.strict(|causes| api_version(&target, target.child("kind").text() != "ReplicationController", causes));
-    spec.child("metrics").items().for_each(|item| metric(&item, causes));
-    for direction in ["scaleUp", "scaleDown"].map(|name| spec.child("behavior").child(name)) {
-        if direction.is_set() {
-            causes.strict(|causes| scaling_rules(&direction, causes));
-        }
-    }
-}
 
 /// Checks the status of a HorizontalPodAutoscaler.
 pub(super) fn status(root: &Field<'_>, causes: &mut Causes) {
@@ -38,29 +16,7 @@ pub(super) fn status(root: &Field<'_>, causes: &mut Causes) {
     }
 }
 
-fn replicas(spec: &Field<'_>, causes: &mut Causes) {
-    let (min, max) = (spec.child("minReplicas"), spec.child("maxReplicas"));
-    causes.not_negative(&min);
-    let needs_no_pod = |metric: Field<'_>| ["Object", "External"].contains(&metric.child("type").text());
-    if min.number() == Some(0) && !spec.child("metrics").items().any(needs_no_pod) {
-        let why = "must specify at least one Object or External metric to support scaling to zero replicas";
-        causes.forbidden(&spec.child("metrics"), why);
-    }
-    let most = max.number().unwrap_or_default();
-    if most < 1 {
-        causes.invalid_number(&max, "must be greater than 0");
-    }
-    if min.number().is_some_and(|least| most < least) {
-        causes.invalid_number(&max, "must be greater than or equal to `minReplicas`");
-    }
-}
-
-fn reference(reference: &Field<'_>, causes: &mut Causes) {
-    causes.named(&reference.child("kind"), names::path_segment);
-    causes.named(&reference.child("name"), names::path_segment);
-}
-
-fn api_version(reference: &Field<'_>, needs_group: bool, causes: &mut Causes) {
+pub(super) fn api_version(reference: &Field<'_>, needs_group: bool, causes: &mut Causes) {
     let version = reference.child("apiVersion");
     let text = version.text();
     if text.matches('/').count() > 1 {
@@ -70,31 +26,7 @@ fn api_version(reference: &Field<'_>, needs_group: bool, causes: &mut Causes) {
     }
 }
 
-fn metric(metric: &Field<'_>, causes: &mut Causes) {
-    let kind = metric.child("type");
-    let expected = SOURCES.iter().find(|(name, _)| *name == kind.text()).map(|(_, member)| *member);
-    if kind.text().is_empty() {
-        causes.required(&kind, "must specify a metric source type");
-    }
-    match expected {
-        None => causes.not_supported(&kind, &["ContainerResource", "External", "Object", "Pods", "Resource"]),
-        Some(member) if !metric.has(member) => {
-            causes.required(&metric.child(member), "must populate information for the given metric source");
-        }
-        Some(_) => {}
-    }
-    causes.strict(|causes| {
-        let present: Vec<_> = SOURCES.iter().map(|(_, member)| *member).filter(|member| metric.has(member)).collect();
-        if let Some(first) = present.first() {
-            source(first, &metric.child(first), causes);
-        }
-        for member in present.iter().filter(|member| present.len() > 1 && Some(**member) != expected) {
-            causes.forbidden(&metric.child(member), "must populate the given metric source only");
-        }
-    });
-}
-
-fn source(member: &str, source: &Field<'_>, causes: &mut Causes) {
+pub(super) fn source(member: &str, source: &Field<'_>, causes: &mut Causes) {
     if member == "object" {
         reference(&source.child("describedObject"), causes);
         api_version(&source.child("describedObject"), false, causes);
@@ -163,7 +95,7 @@ fn target_values(member: &str, target: &Field<'_>, causes: &mut Causes) {
     }
 }
 
-fn scaling_rules(rules: &Field<'_>, causes: &mut Causes) {
+pub(super) fn scaling_rules(rules: &Field<'_>, causes: &mut Causes) {
     let window = rules.child("stabilizationWindowSeconds");
     if window.number().is_some_and(|seconds| seconds < 0) {
         causes.invalid(&window, "must be greater than or equal to zero");

@@ -1,26 +1,12 @@
-//! Validation of Nodes, Namespaces and Leases.
+//! Client-only validation of Nodes, Namespaces and Leases.
 
 use std::collections::BTreeSet;
 
 use ipnet::IpNet;
 
 use super::field::{Causes, Field, quoted};
-use super::{names, pod};
-
-/// Checks a Node.
-pub(super) fn node(root: &Field<'_>, causes: &mut Causes) {
-    let ranges = root.child("spec").child("podCIDRs");
-    for range in ranges.items() {
-        causes.each(&range, names::cidr);
-    }
-    taints(root, causes);
-    causes.strict(|causes| {
-        if ranges.len() > 1 && !is_dual_stack(&ranges) {
-            causes.invalid(&ranges, "may specify no more than one CIDR for each IP family");
-        }
-        node_resources(&root.child("status"), causes);
-    });
-}
+use super::frozen::pod;
+use super::names;
 
 /// Returns whether `ranges` is a pair of CIDRs of different families.
 pub(super) fn is_dual_stack(ranges: &Field<'_>) -> bool {
@@ -46,7 +32,7 @@ pub(super) fn node_update(new: &Field<'_>, old: &Field<'_>, causes: &mut Causes)
     }
 }
 
-fn node_resources(status: &Field<'_>, causes: &mut Causes) {
+pub(super) fn node_resources(status: &Field<'_>, causes: &mut Causes) {
     for list in ["capacity", "allocatable"].map(|name| status.child(name)) {
         for (name, amount) in list.entries() {
             pod::resource_value(name, &amount.named(list.child(name).path), causes);
@@ -65,41 +51,6 @@ pub(super) fn node_status(new: &Field<'_>, causes: &mut Causes) {
             causes.duplicate_as(&address, &format!(r#"{{"Type":{kind},"Address":{text}}}"#), "");
         }
     }
-}
-
-fn taints(root: &Field<'_>, causes: &mut Causes) {
-    // Upstream reads taints from the spec but reports them under `metadata`.
-    let taints = root.child("spec").child("taints").named(root.child("metadata").child("taints").path);
-    let mut used = BTreeSet::new();
-    for taint in taints.items() {
-        let (key, value, effect) = (taint.child("key"), taint.child("value"), taint.child("effect"));
-        causes.invalid_each(&key, names::qualified_name(key.text()));
-        let errors = names::label_value(value.text());
-        if !errors.is_empty() {
-            causes.invalid(&value, &errors.join(";"));
-        }
-        pod::taint_effect(&effect, causes);
-        if !used.insert((key.text(), effect.text())) {
-            let value_text = format!(
-                r#"{{"Key":{},"Value":{},"Effect":{},"TimeAdded":{}}}"#,
-                quoted(key.text()),
-                quoted(value.text()),
-                quoted(effect.text()),
-                taint.value["timeAdded"]
-            );
-            causes.duplicate_as(&taint, &value_text, "taints must be unique by key and effect pair");
-        }
-    }
-}
-
-/// Checks a Lease.
-pub(super) fn lease(root: &Field<'_>, causes: &mut Causes) {
-    let spec = root.child("spec");
-    let seconds = spec.child("leaseDurationSeconds");
-    if seconds.number().is_some_and(|n| n <= 0) {
-        causes.invalid(&seconds, "must be greater than 0");
-    }
-    causes.not_negative(&spec.child("leaseTransitions"));
 }
 
 /// Checks the finalizers in a Namespace's spec.

@@ -2,14 +2,8 @@
 
 use crate::Kind;
 
-use super::extensions;
 use super::field::{Causes, Field};
-
-/// Checks a new object.
-pub(super) fn create(_kind: &'static Kind, root: &Field<'_>, causes: &mut Causes) {
-    extensions::definition_name(root, causes);
-    extensions::definition(root, causes);
-}
+use super::{extensions, frozen};
 
 /// Runs the checks that apply only to a client's write, which creates the object if `is_new`.
 pub(super) fn client(_kind: &'static Kind, root: &Field<'_>, is_new: bool, causes: &mut Causes) {
@@ -21,7 +15,7 @@ pub(super) fn client(_kind: &'static Kind, root: &Field<'_>, is_new: bool, cause
 /// Checks an update of everything but the status.
 pub(super) fn update(_kind: &'static Kind, new: &Field<'_>, old: &Field<'_>, causes: &mut Causes) {
     extensions::definition_update(new, old, causes);
-    extensions::definition(new, causes);
+    frozen::extensions::definition(new, causes);
 }
 
 /// Checks a status update.

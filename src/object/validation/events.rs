@@ -1,4 +1,4 @@
-//! Validation of Events. `events.k8s.io/v1` has stricter rules than the core API; both see the stored form.
+//! Client-only validation of Events. `events.k8s.io/v1` has stricter rules than the core API; both see the stored form.
 
 use super::field::{Causes, Field, same};
 use super::names;
@@ -7,25 +7,7 @@ use super::names;
 const MAX_WORD_BYTES: usize = 128;
 const MAX_MESSAGE_BYTES: usize = 1_024;
 
-/// Checks the rules that both groups share.
-pub(super) fn event(root: &Field<'_>, is_view: bool, causes: &mut Causes) {
-    let namespace = root.child("metadata").child("namespace").text();
-    let involved = root.child("involvedObject").child("namespace");
-    let fits = match (root.has("eventTime"), involved.text()) {
-        (false, "") => ["", "default"].contains(&namespace),
-        (false, other) => ["", other].contains(&namespace),
-        (true, "") => ["default", "kube-system"].contains(&namespace),
-        (true, _) => true,
-    };
-    if !fits {
-        causes.invalid_text(&involved, "does not match event.namespace");
-    }
-    if root.has("eventTime") {
-        causes.strict(|causes| reporter(root, is_view, causes));
-    }
-}
-
-fn reporter(root: &Field<'_>, is_view: bool, causes: &mut Causes) {
+pub(super) fn reporter(root: &Field<'_>, is_view: bool, causes: &mut Causes) {
     let controller = root.child("reportingComponent");
     let controller = if is_view { controller.named("reportingController") } else { controller };
     causes.present(&controller);

@@ -71,7 +71,7 @@ impl CauseReason {
 
 /// A value in an object, together with its field path.
 #[derive(Clone, Debug)]
-pub(super) struct Field<'a> {
+pub(crate) struct Field<'a> {
     pub(super) value: &'a Value,
     pub(super) path: String,
 }
@@ -154,10 +154,10 @@ impl<'a> Field<'a> {
 
 /// Validation errors, in the order in which they were found.
 #[derive(Debug, Default)]
-pub(super) struct Causes(pub(super) Vec<Cause>, Origin);
+pub(crate) struct Causes(pub(super) Vec<Cause>, Origin);
 
 /// A syntax check from [`super::names`].
-pub(super) type NameRule = fn(&str) -> Vec<String>;
+pub(crate) type NameRule = fn(&str) -> Vec<String>;
 
 /// The source of the object that is validated.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]

@@ -3,22 +3,11 @@
 use crate::{Kind, defaults, schema};
 
 use super::field::{Causes, Field, same_presence};
-use super::warnings as warn;
+use super::frozen::general::common;
 use super::{
-    autoscaling, certificates, claims, cluster, config, devices, endpoints, events, ingress, migration, network,
-    policy, quota, rbac, service, storage, volumes,
+    autoscaling, certificates, claims, cluster, config, devices, events, ingress, migration, network, policy, quota,
+    rbac, service, storage, volumes, warnings as warn,
 };
-
-/// Checks a new object.
-pub(super) fn create(kind: &'static Kind, root: &Field<'_>, causes: &mut Causes) {
-    common(kind, root, causes);
-    causes.strict(|causes| match kind.plural {
-        "events" if kind.is_view() => events::new_view(root, causes),
-        "ingresses" => ingress::one_class(root, causes),
-        "volumeattachments" => storage::new_attachment(root, causes),
-        _ => {}
-    });
-}
 
 /// Runs the checks that apply only to a client's write.
 pub(super) fn client(kind: &'static Kind, root: &Field<'_>, _is_new: bool, causes: &mut Causes) {
@@ -29,34 +18,8 @@ pub(super) fn client(kind: &'static Kind, root: &Field<'_>, _is_new: bool, cause
     }
 }
 
-/// Runs the rules common to create and update.
-fn common(kind: &'static Kind, root: &Field<'_>, causes: &mut Causes) {
-    match kind.plural {
-        "services" => service::service(root, causes),
-        "configmaps" => config::config_map(root, causes),
-        "secrets" => config::secret(root, causes),
-        "nodes" => cluster::node(root, causes),
-        "leases" => cluster::lease(root, causes),
-        "endpoints" => endpoints::endpoints(root, causes),
-        "endpointslices" => endpoints::slice(root, causes),
-        "events" => events::event(root, kind.is_view(), causes),
-        "poddisruptionbudgets" => policy::budget(root, causes),
-        "priorityclasses" => policy::priority_class(root, causes),
-        "roles" | "clusterroles" => rbac::role(root, kind.namespaced, causes),
-        "rolebindings" | "clusterrolebindings" => rbac::binding(root, kind.namespaced, causes),
-        "horizontalpodautoscalers" => autoscaling::autoscaler(root, causes),
-        "certificatesigningrequests" => certificates::signing_request(root, causes),
-        "persistentvolumes" => volumes::volume(root, causes),
-        "persistentvolumeclaims" => claims::claim(root, causes),
-        "storageclasses" => storage::class(root, causes),
-        "ingresses" => ingress::ingress(root, causes),
-        "networkpolicies" => network::policy(root, causes),
-        _ => causes.strict(|causes| client_only(kind, root, causes)),
-    }
-}
-
 /// Checks the kinds whose merged objects are never repaired.
-fn client_only(kind: &Kind, root: &Field<'_>, causes: &mut Causes) {
+pub(super) fn client_only(kind: &Kind, root: &Field<'_>, causes: &mut Causes) {
     match kind.plural {
         "namespaces" => cluster::namespace(root, causes),
         "runtimeclasses" => policy::runtime_class(root, causes),

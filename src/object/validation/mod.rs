@@ -1,7 +1,8 @@
 //! Semantic validation of objects and their updates. Rules and messages are upstream's (`pkg/apis/*/validation`).
 //! Structure and types have already been checked against the schema.
 //!
-//! Rules that earlier releases lacked apply only to clients, never to merges. A merge never evaluates CEL.
+//! Merge repair runs only the [`frozen`] rules, and never evaluates CEL. The rules in all other modules apply only to
+//! clients' writes.
 
 mod admission;
 mod aggregation;
@@ -18,6 +19,7 @@ mod endpoints;
 mod events;
 mod extensions;
 mod field;
+pub mod frozen;
 mod general;
 mod ingress;
 mod job_policies;
@@ -31,7 +33,6 @@ mod policies;
 mod policy;
 mod quota;
 mod rbac;
-mod selector;
 mod service;
 mod stateful_set;
 mod storage;
@@ -44,6 +45,7 @@ use serde_json::Value;
 
 pub(crate) use field::display_value;
 pub use field::{Cause, CauseReason, quoted};
+pub use frozen::on_stored;
 
 use super::Kind;
 use field::{Causes, Field};
@@ -85,20 +87,7 @@ pub fn status_warnings(kind: &'static Kind, new: &Value) -> Vec<String> {
 /// Validates a new object, which already has its defaults and its name. `kind` is that of the request, so it may be a
 /// view; `object` is in its stored form.
 pub fn on_create(kind: &'static Kind, object: &Value) -> Vec<Cause> {
-    create_rules(kind, object, Causes::default())
-}
-
-/// Like [`on_create`], but only with the rules that every build has. For merged objects and those made from stored
-/// templates.
-pub fn on_stored(kind: &'static Kind, object: &Value) -> Vec<Cause> {
-    create_rules(kind, object, Causes::of_stored())
-}
-
-fn create_rules(kind: &'static Kind, object: &Value, mut causes: Causes) -> Vec<Cause> {
-    let root = Field::root(object);
-    meta::on_create(kind, &root, &mut causes);
-    dispatch!(create(kind, &root, &mut causes));
-    causes.distinct()
+    frozen::create(kind, object, Causes::default())
 }
 
 /// Runs the extra checks for a client's create request, such as compiling CEL expressions. Merges skip them, because a

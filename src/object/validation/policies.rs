@@ -7,8 +7,9 @@ use crate::cel::{Purpose, is_reserved};
 use crate::custom::JsonPath;
 
 use super::field::{Causes, Field, quoted};
-use super::selector::label_selector;
-use super::webhooks::{conditions, expression, rule, selectors};
+use super::frozen::selector::label_selector;
+use super::frozen::webhooks::rule;
+use super::webhooks::{conditions, expression, selectors};
 use super::{meta, names};
 
 /// Maximum number of `auditAnnotations`.

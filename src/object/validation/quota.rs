@@ -8,7 +8,8 @@ use serde_json::Value;
 use crate::Quantity;
 
 use super::field::{Causes, Field, quoted};
-use super::{names, pod};
+use super::frozen::pod;
+use super::names;
 
 /// Standard quota resources, whose names have no domain prefix.
 const QUOTA_RESOURCES: [&str; 19] = [

@@ -1,8 +1,9 @@
 //! Client-only validation and warnings for StatefulSets.
 
-use super::apps::{amount, at_most_100_percent, number_or_percent};
 use super::field::{Causes, Field};
-use super::{meta, names};
+use super::frozen::apps::{amount, at_most_100_percent, number_or_percent};
+use super::frozen::meta;
+use super::names;
 
 /// Checks that a new StatefulSet's name is a DNS label, because it is part of its pods' hostnames. This replaces the
 /// errors of the general rule for names.

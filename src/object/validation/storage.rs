@@ -1,14 +1,11 @@
-//! Validation of `storage.k8s.io`: classes, CSI objects and attachments.
+//! Client-only validation of `storage.k8s.io`: classes, CSI objects and attachments.
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use crate::replication;
-
-use super::claims::setting;
 use super::field::{Causes, Field, quoted, same};
-use super::{names, selector, volumes};
-
-pub(super) use super::claims::claim;
+use super::frozen::selector;
+use super::frozen::storage::provisioner_name;
+use super::{names, volumes};
 
 /// Maximum number of a class's parameters, and maximum total size of a map of them, in bytes.
 const MAX_PARAMETERS: usize = 512;
@@ -18,46 +15,13 @@ const MAX_DRIVER_NAME_BYTES: usize = 63;
 const MAX_NODE_ID_BYTES: usize = 256;
 const MAX_ERROR_BYTES: usize = 1_024;
 
-/// Checks a StorageClass.
-pub(super) fn class(root: &Field<'_>, causes: &mut Causes) {
-    let provisioner = root.child("provisioner");
-    provisioner_name(&provisioner, causes);
-    let parameters = root.child("parameters");
-    if provisioner.text() == replication::LOCAL {
-        for (name, _) in parameters.value.as_object().into_iter().flatten() {
-            setting(name, &parameters.key(name), causes);
-        }
-    } else if provisioner.text() == replication::NFS {
-        if parameters.key("server").text().is_empty() {
-            causes.required(&parameters.key("server"), "");
-        }
-        if !parameters.key("path").text().starts_with('/') {
-            causes.invalid(&parameters.key("path"), "must be an absolute path");
-        }
-    }
-    if !root.child("reclaimPolicy").text().is_empty() {
-        causes.supported(&root.child("reclaimPolicy"), &["Delete", "Retain"]);
-    }
-    causes.supported(&root.child("volumeBindingMode"), &["Immediate", "WaitForFirstConsumer"]);
-    causes.strict(|causes| {
-        class_parameters(&parameters, causes);
-        topologies(&root.child("allowedTopologies"), causes);
-    });
-}
-
 /// Checks a StorageClass update.
 pub(super) fn class_update(new: &Field<'_>, old: &Field<'_>, causes: &mut Causes) {
     updates_forbidden(new, old, &["parameters", "provisioner", "reclaimPolicy"], causes);
     causes.immutable(&new.child("volumeBindingMode"), &old.child("volumeBindingMode"));
 }
 
-fn provisioner_name(name: &Field<'_>, causes: &mut Causes) {
-    if causes.present(name) {
-        super::meta::label_key(name, &name.text().to_lowercase(), causes);
-    }
-}
-
-fn class_parameters(parameters: &Field<'_>, causes: &mut Causes) {
+pub(super) fn class_parameters(parameters: &Field<'_>, causes: &mut Causes) {
     if parameters.len() > MAX_PARAMETERS {
         return causes.too_long(parameters, MAX_PARAMETERS);
     }
@@ -73,7 +37,7 @@ fn total_size(map: &Field<'_>, causes: &mut Causes) {
     }
 }
 
-fn topologies(terms: &Field<'_>, causes: &mut Causes) {
+pub(super) fn topologies(terms: &Field<'_>, causes: &mut Causes) {
     // As upstream, an empty term counts as a duplicate.
     let mut seen = BTreeSet::from([BTreeMap::new()]);
     for term in terms.items() {

@@ -1,61 +1,16 @@
-//! Validation of PersistentVolumes and their sources.
+//! Client-only validation of PersistentVolumes and their sources.
 
 use serde_json::Value;
 
 use crate::{kinds, schema};
 
 use super::field::{Causes, Field, same, same_presence};
-use super::{claims, names, pod, storage};
-
-/// The volume sources, in the order in which upstream looks for them.
-const SOURCES: [&str; 22] = [
-    "hostPath",
-    "gcePersistentDisk",
-    "awsElasticBlockStore",
-    "glusterfs",
-    "flocker",
-    "nfs",
-    "rbd",
-    "quobyte",
-    "cephfs",
-    "iscsi",
-    "cinder",
-    "fc",
-    "flexVolume",
-    "azureFile",
-    "vsphereVolume",
-    "photonPersistentDisk",
-    "portworxVolume",
-    "azureDisk",
-    "scaleIO",
-    "local",
-    "storageos",
-    "csi",
-];
+use super::frozen::volumes::{SOURCES, sources};
+use super::frozen::{claims, pod};
+use super::{names, storage};
 
 const CSI_SECRETS: [&str; 4] =
     ["controllerPublishSecretRef", "controllerExpandSecretRef", "nodePublishSecretRef", "nodeExpandSecretRef"];
-
-/// Checks a PersistentVolume.
-pub(super) fn volume(root: &Field<'_>, causes: &mut Causes) {
-    let spec = root.child("spec");
-    claims::access_modes(&spec.child("accessModes"), "", causes);
-    capacity(&spec.child("capacity"), causes);
-    let policy = spec.child("persistentVolumeReclaimPolicy");
-    causes.one_of(&policy, &["Delete", "Recycle", "Retain"]);
-    sources(&spec, causes);
-    causes.supported(&spec.child("volumeMode"), &["Block", "Filesystem"]);
-    causes.strict(|causes| {
-        node_affinity(&spec, causes);
-        let path = spec.child("hostPath").child("path").text();
-        if policy.text() == "Recycle" && path.starts_with('/') && path.split('/').all(|part| ["", "."].contains(&part))
-        {
-            causes.forbidden(&policy, "may not be 'recycle' for a hostPath mount of '/'");
-        }
-        causes.optional(&spec.child("storageClassName"), names::dns_subdomain);
-        attributes_class(&spec, causes);
-    });
-}
 
 /// Checks the volume spec inside a VolumeAttachment.
 pub(super) fn inline_spec(spec: &Field<'_>, causes: &mut Causes) {
@@ -80,22 +35,7 @@ pub(super) fn inline_spec(spec: &Field<'_>, causes: &mut Causes) {
     local_affinity(spec, causes);
 }
 
-fn capacity(capacity: &Field<'_>, causes: &mut Causes) {
-    if capacity.len() == 0 {
-        causes.required(capacity, "");
-    }
-    if !capacity.has("storage") || capacity.len() > 1 {
-        causes.not_supported_as(capacity, &capacity.value.to_string(), &["storage"]);
-    }
-    for (_, amount) in capacity.entries() {
-        if let Some(negative) = amount.quantity().filter(|q| q.is_negative()) {
-            causes.invalid_as(&amount, &negative.value().to_string(), "must be a valid resource quantity");
-        }
-        claims::positive(&amount, causes);
-    }
-}
-
-fn node_affinity(spec: &Field<'_>, causes: &mut Causes) {
+pub(super) fn node_affinity(spec: &Field<'_>, causes: &mut Causes) {
     let affinity = spec.child("nodeAffinity");
     if affinity.has("required") {
         pod::node_selector(&affinity.child("required"), causes);
@@ -113,7 +53,7 @@ fn local_affinity(spec: &Field<'_>, causes: &mut Causes) {
     }
 }
 
-fn attributes_class(spec: &Field<'_>, causes: &mut Causes) {
+pub(super) fn attributes_class(spec: &Field<'_>, causes: &mut Causes) {
     let class = spec.child("volumeAttributesClassName");
     if !class.is_set() {
         return;
@@ -127,26 +67,7 @@ fn attributes_class(spec: &Field<'_>, causes: &mut Causes) {
     }
 }
 
-fn sources(spec: &Field<'_>, causes: &mut Causes) {
-    let mut present = SOURCES.into_iter().filter(|name| spec.has(name));
-    match present.next() {
-        Some(name) => {
-            causes.strict(|causes| source(name, &renamed(spec, name, "gcePersistentDisk", "persistentDisk"), causes));
-        }
-        None => causes.required(spec, "must specify a volume type"),
-    }
-    // Upstream tolerates a FlexVolume beside an earlier source.
-    for name in present.filter(|name| *name != "flexVolume") {
-        causes.forbidden(&renamed(spec, name, "cephfs", "cephFS"), "may not specify more than 1 volume type");
-    }
-}
-
-/// Returns the source `name`. If it is `from`, its path ends in `to`, as in upstream's errors.
-fn renamed<'a>(spec: &Field<'a>, name: &str, from: &str, to: &str) -> Field<'a> {
-    spec.child(name).named(spec.child(if name == from { to } else { name }).path)
-}
-
-fn source(name: &str, source: &Field<'_>, causes: &mut Causes) {
+pub(super) fn source(name: &str, source: &Field<'_>, causes: &mut Causes) {
     let secret = source.child("secretRef");
     match name {
         "csi" => return csi(source, causes),

@@ -7,35 +7,9 @@ mod warnings;
 use crate::Kind;
 
 use super::field::{Causes, Field};
+use super::frozen::workloads::common_rules;
 use super::{apps, batch, names, pod, stateful_set};
 use warnings::Warnings;
-
-/// Checks a new object.
-pub(super) fn create(kind: &'static Kind, root: &Field<'_>, causes: &mut Causes) {
-    match kind.plural {
-        "controllerrevisions" => causes.strict(|causes| apps::revision_data(&root.child("data"), causes)),
-        "pods" => pod::on_create(root, causes),
-        "statefulsets" => causes.strict(|causes| stateful_set::name(root, causes)),
-        _ => {}
-    }
-    common_rules(kind, root, causes);
-}
-
-/// Runs the rules common to create and update. Those of a Pod are in [`pod`].
-fn common_rules(kind: &Kind, root: &Field<'_>, causes: &mut Causes) {
-    match kind.plural {
-        "controllerrevisions" => causes.strict(|causes| causes.not_negative(&root.child("revision"))),
-        "cronjobs" => batch::cron_job(root, causes),
-        "daemonsets" => apps::daemon_set(root, causes),
-        "deployments" => apps::deployment(root, causes),
-        "jobs" => batch::job(root, causes),
-        "podtemplates" => causes.strict(|causes| pod::template(&root.child("template"), causes)),
-        "replicasets" => apps::replica_set(root, causes),
-        "replicationcontrollers" => apps::replication_controller(root, causes),
-        "statefulsets" => apps::stateful_set(root, causes),
-        _ => {}
-    }
-}
 
 /// Runs the checks that apply only to a client's write, which creates the object if `is_new`.
 pub(super) fn client(kind: &'static Kind, root: &Field<'_>, is_new: bool, causes: &mut Causes) {

@@ -3,7 +3,7 @@
 use std::collections::BTreeSet;
 
 use crate::validation::field::{Causes, Field, quoted};
-use crate::validation::job_policies::parse_indexes;
+use crate::validation::frozen::job_policies::parse_indexes;
 
 /// Checks a status update. Errors that the old status has are tolerated.
 pub(in crate::validation) fn on_status(new: &Field<'_>, old: &Field<'_>, causes: &mut Causes) {

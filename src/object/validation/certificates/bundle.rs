@@ -3,9 +3,10 @@
 use std::collections::BTreeMap;
 
 use crate::validation::field::{Causes, Field, quoted};
+use crate::validation::frozen::certificates::signer_name;
 use crate::validation::names;
 
-use super::{pem, signer_name};
+use super::pem;
 
 /// Maximum size of a bundle, in bytes.
 const MAX_BUNDLE_BYTES: usize = 1 << 20;

@@ -1,51 +1,15 @@
-//! Validation of `certificates.k8s.io`, and the check of a TLS Secret's key pair.
+//! Client-only validation of `certificates.k8s.io`, and the check of a TLS Secret's key pair.
 
 mod bundle;
 mod pem;
 mod pod_request;
-mod signing_request;
-
-use super::field::{Causes, Field, quoted};
-use super::names;
+pub(super) mod signing_request;
 
 pub(super) use bundle::trust_bundle;
 pub(super) use pem::key_pair_fault;
 pub(super) use pod_request::{pod_request, pod_request_status};
-pub(super) use signing_request::{signing_request, signing_request_status};
+pub(super) use signing_request::signing_request_status;
 
-/// Maximum lengths of a signer's name and of its domain, in bytes.
-const MAX_SIGNER_BYTES: usize = 571;
-const MAX_DOMAIN_BYTES: usize = 253;
-
-/// Checks a signer name such as `example.com/signer`.
-fn signer_name(signer: &Field<'_>, causes: &mut Causes) {
-    const FORM: &str = "must be a fully qualified domain and path of the form 'example.com/signer-name'";
-    if !causes.present(signer) {
-        return;
-    }
-    let Some((domain, path)) = signer.text().split_once('/') else { return causes.invalid(signer, FORM) };
-    if !domain.contains('.') {
-        causes.invalid_as(signer, &quoted(domain), "should be a domain with at least two segments separated by dots");
-    }
-    causes.strict(|causes| {
-        if path.contains('/') {
-            return causes.invalid(signer, FORM);
-        }
-        if domain.len() > MAX_DOMAIN_BYTES {
-            causes.too_long(signer, MAX_DOMAIN_BYTES);
-        }
-        let labels = domain.split('.').map(|label| (label, names::dns_label(label)));
-        let segments = path.split('.').map(|label| (label, names::dns_subdomain(label)));
-        let faults = [(domain, labels.into_iter().find(is_faulty)), (path, segments.into_iter().find(is_faulty))];
-        for (part, (label, errors)) in faults.into_iter().filter_map(|(part, fault)| Some((part, fault?))) {
-            errors.iter().for_each(|why| {
-                causes.invalid_as(signer, &quoted(part), &format!("validating label {label:?}: {why}"));
-            });
-        }
-        causes.max_bytes(signer, MAX_SIGNER_BYTES);
-    });
-}
-
-fn is_faulty((_, errors): &(&str, Vec<String>)) -> bool {
+pub(super) fn is_faulty((_, errors): &(&str, Vec<String>)) -> bool {
     !errors.is_empty()
 }

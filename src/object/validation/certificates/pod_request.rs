@@ -5,9 +5,10 @@ use x509_parser::certificate::X509Certificate;
 use x509_parser::public_key::PublicKey;
 
 use crate::validation::field::{Causes, Field, quoted, same};
-use crate::validation::{meta, names};
+use crate::validation::frozen::certificates::signer_name;
+use crate::validation::{frozen, meta, names};
 
-use super::{pem, signer_name};
+use super::pem;
 
 /// Maximum sizes of a UID, of the request and of the issued chain, in bytes.
 const MAX_UID_BYTES: usize = 128;
@@ -29,7 +30,7 @@ pub(in crate::validation) fn pod_request(root: &Field<'_>, causes: &mut Causes) 
     let signer = spec.child("signerName");
     signer_name(&signer, causes);
     let annotations = spec.child("unverifiedUserAnnotations");
-    meta::annotations(&annotations, causes);
+    frozen::meta::annotations(&annotations, causes);
     for (key, _) in annotations.entries().filter(|(key, _)| !key.contains('/')) {
         causes.invalid_as(&annotations, &quoted(key), "must be a domain-prefixed key (such as \"acme.io/foo\")");
     }

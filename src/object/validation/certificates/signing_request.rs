@@ -1,71 +1,16 @@
-//! Validation of CertificateSigningRequests.
+//! Client-only validation of CertificateSigningRequests.
 
 use std::collections::BTreeSet;
 
 use crate::validation::field::{Causes, Field, quoted};
+use crate::validation::frozen::certificates::signing_request::NOT_PEM;
 
-use super::{pem, signer_name};
-
-const USAGES: &[&str] = &[
-    "any",
-    "cert sign",
-    "client auth",
-    "code signing",
-    "content commitment",
-    "crl sign",
-    "data encipherment",
-    "decipher only",
-    "digital signature",
-    "email protection",
-    "encipher only",
-    "ipsec end system",
-    "ipsec tunnel",
-    "ipsec user",
-    "key agreement",
-    "key encipherment",
-    "microsoft sgc",
-    "netscape sgc",
-    "ocsp signing",
-    "s/mime",
-    "server auth",
-    "signing",
-    "timestamping",
-];
+use super::pem;
 
 /// The conditions that record a decision. They are always true and are never removed.
 const DECISIONS: [&str; 3] = ["Approved", "Denied", "Failed"];
 
-const NOT_PEM: &str = "PEM block type must be CERTIFICATE REQUEST";
-
-/// Checks a CertificateSigningRequest.
-pub(in crate::validation) fn signing_request(root: &Field<'_>, causes: &mut Causes) {
-    let spec = root.child("spec");
-    let (request, usages, signer) = (spec.child("request"), spec.child("usages"), spec.child("signerName"));
-    if request.text().is_empty() {
-        causes.invalid(&request, NOT_PEM);
-    }
-    if usages.len() == 0 {
-        causes.required(&usages, "");
-    }
-    causes.strict(|causes| {
-        if let Some(fault) = request_fault(&request) {
-            causes.invalid(&request, fault);
-        }
-        usages.items().for_each(|usage| causes.supported(&usage, USAGES));
-        let mut seen = BTreeSet::new();
-        usages.items().filter(|usage| !seen.insert(usage.text())).for_each(|usage| causes.duplicate(&usage));
-        if signer.text() == "kubernetes.io/legacy-unknown" {
-            causes.invalid(&signer, "the legacy signerName is not allowed via this API version");
-        }
-    });
-    signer_name(&signer, causes);
-    let duration = spec.child("expirationSeconds");
-    if duration.number().is_some_and(|n| n < 600) {
-        causes.invalid(&duration, "may not specify a duration less than 600 seconds (10 minutes)");
-    }
-}
-
-fn request_fault(field: &Field<'_>) -> Option<&'static str> {
+pub(in crate::validation) fn request_fault(field: &Field<'_>) -> Option<&'static str> {
     let blocks = pem::blocks(&pem::bytes(field));
     let Some(block) = blocks.first().filter(|block| block.label == "CERTIFICATE REQUEST") else { return Some(NOT_PEM) };
     match pem::request(&block.contents) {

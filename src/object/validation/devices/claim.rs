@@ -3,7 +3,8 @@
 use std::collections::BTreeSet;
 
 use crate::validation::field::{Causes, Field};
-use crate::validation::{meta, names, pod, storage};
+use crate::validation::frozen::{meta, pod};
+use crate::validation::{names, storage};
 
 use super::{
     MAX_ITEMS, MAX_TAINTS, binding_conditions, conditions, configuration, expression, fully_qualified_name, list,

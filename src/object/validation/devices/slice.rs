@@ -1,7 +1,8 @@
 //! Validation of ResourceSlices.
 
 use crate::validation::field::{Causes, Field, quoted};
-use crate::validation::{names, pod, storage};
+use crate::validation::frozen::pod;
+use crate::validation::{names, storage};
 
 use super::capacity::capacity;
 use super::{

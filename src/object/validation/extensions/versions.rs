@@ -5,9 +5,10 @@ use std::collections::BTreeSet;
 use serde_json::Value;
 
 use crate::custom;
+use crate::validation::field::{Causes, Field};
+use crate::validation::frozen::extensions::label;
 
-use super::super::field::{Causes, Field};
-use super::{label, schema};
+use super::schema;
 
 const COLUMN_TYPES: &[&str] = &["boolean", "date", "integer", "number", "string"];
 const COLUMN_FORMATS: &[&str] = &["byte", "date", "date-time", "double", "float", "int32", "int64", "password"];
@@ -19,7 +20,7 @@ const MAX_WARNING_BYTES: usize = 256;
 const MAX_VERSIONS: usize = 256;
 
 /// Checks `spec.versions`.
-pub(super) fn check(spec: &Field<'_>, causes: &mut Causes) {
+pub(in crate::validation) fn check(spec: &Field<'_>, causes: &mut Causes) {
     let list = spec.child("versions");
     if list.len() > MAX_VERSIONS {
         return causes.too_many(&list, MAX_VERSIONS);

@@ -6,8 +6,9 @@ use serde_json::Value;
 
 use crate::container_options;
 use crate::validation::field::{Causes, Field, quoted};
+use crate::validation::frozen::pod::{all_containers, placement, volume};
 
-use super::{all_containers, is_windows, options, placement, volume};
+use super::{is_windows, options};
 
 /// Prefix of the annotation with a container's AppArmor profile.
 pub(in crate::validation) const APP_ARMOR: &str = "container.apparmor.security.beta.kubernetes.io/";
@@ -21,7 +22,7 @@ const DELETION_COST: &str = "controller.kubernetes.io/pod-deletion-cost";
 const TOLERATIONS: &str = "scheduler.alpha.kubernetes.io/tolerations";
 
 /// Checks the annotations of a pod or template with the given `spec`.
-pub(super) fn check(annotations: &Field<'_>, spec: &Field<'_>, causes: &mut Causes) {
+pub(in crate::validation) fn check(annotations: &Field<'_>, spec: &Field<'_>, causes: &mut Causes) {
     let containers: BTreeSet<_> = all_containers(spec).iter().map(|c| c.child("name").text()).collect();
     for (key, value) in annotations.entries() {
         if key == MIRROR && spec.child("nodeName").text().is_empty() {
@@ -69,7 +70,7 @@ fn seccomp(profile: &Field<'_>, causes: &mut Causes) {
 }
 
 /// Checks that the seccomp and AppArmor annotations of a new Pod agree with its security contexts.
-pub(super) fn match_fields(root: &Field<'_>, causes: &mut Causes) {
+pub(in crate::validation) fn match_fields(root: &Field<'_>, causes: &mut Causes) {
     let (annotations, spec) = (&root.value["metadata"]["annotations"], root.child("spec"));
     let pod = spec.child("securityContext");
     same_profile("seccomp", &annotations[POD_SECCOMP], &pod.child("seccompProfile"), causes);

@@ -1,9 +1,10 @@
 //! Validation of the projected sources `clusterTrustBundle` and `podCertificate`.
 
 use crate::validation::field::{Causes, Field, quoted};
-use crate::validation::{names, selector};
-
-use super::volume::{not_reserved, require_fields};
+use crate::validation::frozen::pod::enumerated;
+use crate::validation::frozen::pod::volume::{not_reserved, require_fields};
+use crate::validation::frozen::selector;
+use crate::validation::names;
 
 /// The fields of a `podCertificate` that name a file.
 pub(super) const CERTIFICATE_PATHS: [&str; 3] = ["credentialBundlePath", "keyPath", "certificateChainPath"];
@@ -53,7 +54,7 @@ pub(super) fn pod_certificate(source: &Field<'_>, causes: &mut Causes) {
         }
     }
     let types = ["RSA3072", "RSA4096", "ECDSAP256", "ECDSAP384", "ECDSAP521", "ED25519"];
-    super::enumerated(&source.child("keyType"), &types, causes);
+    enumerated(&source.child("keyType"), &types, causes);
     let domain = signer.text().split('/').next().unwrap_or_default();
     let is_built_in = domain == "kubernetes.io" || domain.ends_with(".kubernetes.io");
     let max = if is_built_in { MAX_BUILT_IN_LIFETIME_SECONDS } else { MAX_LIFETIME_SECONDS };

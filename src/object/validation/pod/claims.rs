@@ -5,9 +5,8 @@ use std::collections::{BTreeMap, BTreeSet};
 use serde_json::Value;
 
 use crate::validation::field::{Causes, Field, quoted};
+use crate::validation::frozen::pod::{all_containers, enumerated};
 use crate::validation::names;
-
-use super::all_containers;
 
 /// Maximum number of the pod's claims that an error message lists.
 const MAX_LISTED: usize = 32;
@@ -152,7 +151,7 @@ fn allocated(statuses: &Field<'_>, resources: Option<&Value>, causes: &mut Cause
         }
         let mut seen = BTreeSet::new();
         for device in status.child("resources").items() {
-            super::enumerated(&device.child("health"), &["Healthy", "Unhealthy", "Unknown"], causes);
+            enumerated(&device.child("health"), &["Healthy", "Unhealthy", "Unknown"], causes);
             if !seen.insert(device.child("resourceID").text()) {
                 causes.duplicate(&device.child("resourceID"));
             }

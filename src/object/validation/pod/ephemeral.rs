@@ -1,54 +1,9 @@
-//! Validation of ephemeral containers, which have a restricted set of fields and can only be added.
-
-use std::collections::BTreeSet;
+//! Client-only validation of ephemeral containers, which have a restricted set of fields and can only be added.
 
 use crate::validation::field::{Causes, Field};
-use crate::validation::meta;
+use crate::validation::{frozen, meta};
 
 use super::{annotations, identical};
-
-/// Fields that an ephemeral container may have (upstream's `allowedEphemeralContainerFields`).
-const ALLOWED: [&str; 17] = [
-    "name",
-    "image",
-    "command",
-    "args",
-    "workingDir",
-    "env",
-    "envFrom",
-    "volumeMounts",
-    "volumeDevices",
-    "terminationMessagePath",
-    "terminationMessagePolicy",
-    "imagePullPolicy",
-    "securityContext",
-    "stdin",
-    "stdinOnce",
-    "tty",
-    "targetContainerName",
-];
-
-/// Checks the rules specific to an ephemeral container. `targets` are the names of the pod's other containers.
-pub(super) fn ephemeral(container: &Field<'_>, targets: &BTreeSet<&str>, causes: &mut Causes) {
-    let target = container.child("targetContainerName");
-    if !target.text().is_empty() && !targets.contains(target.text()) {
-        causes.not_found(&target);
-    }
-    for name in container.entries().map(|(name, _)| name).filter(|name| !ALLOWED.contains(name)) {
-        let field = container.child(name);
-        let empty = field.value.as_object().is_some_and(serde_json::Map::is_empty);
-        if field.is_set() && !empty {
-            causes.forbidden(&field, "cannot be set for an Ephemeral Container");
-        }
-    }
-    for mount in container.child("volumeMounts").items() {
-        for name in ["subPath", "subPathExpr"] {
-            if !mount.child(name).text().is_empty() {
-                causes.forbidden(&mount.child(name), "cannot be set for an Ephemeral Container");
-            }
-        }
-    }
-}
 
 /// Checks an update of a Pod's ephemeral containers. Existing ones may not be changed or removed.
 pub(in crate::validation) fn on_ephemeral_containers(new: &Field<'_>, old: &Field<'_>, causes: &mut Causes) {
@@ -56,7 +11,7 @@ pub(in crate::validation) fn on_ephemeral_containers(new: &Field<'_>, old: &Fiel
     if old.value["metadata"]["annotations"][annotations::MIRROR].is_string() && new.value["spec"] != old.value["spec"] {
         return causes.forbidden(&new.named("[]"), "static pods do not support ephemeral containers");
     }
-    super::pod(new, causes);
+    frozen::pod::pod(new, causes);
     let (new, old) = (new.child("spec"), old.child("spec"));
     let list = new.child("ephemeralContainers");
     for before in old.child("ephemeralContainers").items() {

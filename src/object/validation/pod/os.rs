@@ -1,9 +1,8 @@
-//! Validation of what depends on a pod's operating system: `spec.os`, Windows options and user namespaces.
+//! Client-only validation of what depends on a pod's operating system: `spec.os`, Windows options and user namespaces.
 
 use crate::validation::field::{Causes, Field};
+use crate::validation::frozen::pod::all_containers;
 use crate::validation::names;
-
-use super::all_containers;
 
 const MAX_CREDENTIAL_SPEC_BYTES: usize = 64 << 10;
 const MAX_USER_BYTES: usize = 104;
@@ -29,28 +28,12 @@ const LINUX_ONLY: [&str; 16] = [
     "seLinuxChangePolicy",
 ];
 
-/// Checks `spec.os` and the fields that it rules out.
-pub(super) fn os(spec: &Field<'_>, causes: &mut Causes) {
-    let (os, name) = (spec.child("os"), spec.child("os").child("name"));
-    match name.text() {
-        _ if !os.is_set() => {}
-        "" => causes.required(&name, ""),
-        "linux" => causes.strict(|causes| {
-            for options in contexts(spec).map(|context| context.child("windowsOptions")).filter(Field::is_set) {
-                causes.forbidden(&options, "windows options cannot be set for a linux pod");
-            }
-        }),
-        "windows" => causes.strict(|causes| windows(spec, causes)),
-        _ => causes.not_supported(&name.named(os.path), &["linux", "windows"]),
-    }
-}
-
 /// Iterates over the security contexts of the pod and its containers.
-fn contexts<'a>(spec: &Field<'a>) -> impl Iterator<Item = Field<'a>> {
+pub(in crate::validation) fn contexts<'a>(spec: &Field<'a>) -> impl Iterator<Item = Field<'a>> {
     std::iter::once(spec.clone()).chain(all_containers(spec)).map(|owner| owner.child("securityContext"))
 }
 
-fn windows(spec: &Field<'_>, causes: &mut Causes) {
+pub(in crate::validation) fn windows(spec: &Field<'_>, causes: &mut Causes) {
     let in_contexts = contexts(spec).flat_map(|context| LINUX_ONLY.map(|name| context.child(name)));
     let pointers = ["hostUsers", "shareProcessNamespace"].map(|name| spec.child(name));
     let flags = ["hostPID", "hostIPC"].map(|name| spec.child(name)).into_iter().filter(Field::is_true);
@@ -101,7 +84,7 @@ pub(super) fn host_processes(spec: &Field<'_>, causes: &mut Causes) {
 }
 
 /// Checks the `windowsOptions` of a security context.
-pub(super) fn windows_options(options: &Field<'_>, causes: &mut Causes) {
+pub(in crate::validation) fn windows_options(options: &Field<'_>, causes: &mut Causes) {
     let (name, credentials) = (options.child("gmsaCredentialSpecName"), options.child("gmsaCredentialSpec"));
     if name.is_set() {
         causes.each(&name, names::dns_subdomain);

@@ -1,73 +1,14 @@
-//! Validation of the volume sources that name storage outside the pod: disks, network file systems and host paths.
+//! Client-only validation of the volume sources that name storage outside the pod: disks, network file systems and host
+//! paths.
 
 use crate::validation::field::{Causes, Field, quoted};
+use crate::validation::frozen::pod::volume::require_fields;
 use crate::validation::names;
-
-use super::volume::{descending, no_backsteps, require_fields};
 
 const MAX_DRIVER_NAME_BYTES: usize = 63;
 const MAX_TENANT_BYTES: usize = 64;
 
-/// Checks the volume source of the type `name`.
-pub(in crate::validation) fn plugin_source(name: &str, source: &Field<'_>, causes: &mut Causes) {
-    match name {
-        "cephfs" => require_fields(source, &["monitors"], causes),
-        "csi" => require_fields(source, &["driver"], causes),
-        "hostPath" => host_path(source, causes),
-        "iscsi" => require_fields(source, &["targetPortal", "iqn"], causes),
-        "nfs" => nfs(source, causes),
-        "rbd" => require_fields(source, &["monitors", "image"], causes),
-        _ => {}
-    }
-    causes.strict(|causes| match name {
-        "awsElasticBlockStore" => cloud_disk(source, "volumeID", causes),
-        "azureDisk" => azure_disk(source, causes),
-        "azureFile" => require_fields(source, &["secretName", "shareName"], causes),
-        "cinder" => with_secret(source, "volumeID", causes),
-        "csi" => csi(source, causes),
-        "fc" => fibre_channel(source, causes),
-        "flexVolume" => flex(source, causes),
-        "flocker" => flocker(source, causes),
-        "gcePersistentDisk" => cloud_disk(source, "pdName", causes),
-        "gitRepo" => {
-            require_fields(source, &["repository"], causes);
-            descending(&source.child("directory"), causes);
-        }
-        "glusterfs" => require_fields(source, &["endpoints", "path"], causes),
-        "iscsi" => iscsi(source, causes),
-        "photonPersistentDisk" => require_fields(source, &["pdID"], causes),
-        "portworxVolume" => require_fields(source, &["volumeID"], causes),
-        "quobyte" => quobyte(source, causes),
-        "scaleIO" => require_fields(source, &["gateway", "system", "volumeName"], causes),
-        "storageos" => {
-            with_secret(source, "volumeName", causes);
-            causes.optional(&source.child("volumeName"), names::dns_label);
-            causes.optional(&source.child("volumeNamespace"), names::dns_label);
-        }
-        "vsphereVolume" => require_fields(source, &["volumePath"], causes),
-        _ => {}
-    });
-}
-
-fn host_path(source: &Field<'_>, causes: &mut Causes) {
-    let path = source.child("path");
-    if path.text().is_empty() {
-        return causes.required(&path, "");
-    }
-    no_backsteps(&path, causes);
-    let types = ["", "BlockDevice", "CharDevice", "Directory", "DirectoryOrCreate", "File", "FileOrCreate", "Socket"];
-    causes.supported(&source.child("type"), &types);
-}
-
-fn nfs(source: &Field<'_>, causes: &mut Causes) {
-    require_fields(source, &["server", "path"], causes);
-    let path = source.child("path");
-    if !path.text().starts_with('/') {
-        causes.invalid_as(&path, &quoted(path.text()), "must be an absolute path");
-    }
-}
-
-fn cloud_disk(source: &Field<'_>, id: &str, causes: &mut Causes) {
+pub(in crate::validation) fn cloud_disk(source: &Field<'_>, id: &str, causes: &mut Causes) {
     require_fields(source, &[id], causes);
     one_byte(&source.child("partition"), "must be between 1 and 255, inclusive", causes);
 }
@@ -78,14 +19,14 @@ fn one_byte(number: &Field<'_>, why: &str, causes: &mut Causes) {
     }
 }
 
-fn with_secret(source: &Field<'_>, id: &str, causes: &mut Causes) {
+pub(in crate::validation) fn with_secret(source: &Field<'_>, id: &str, causes: &mut Causes) {
     require_fields(source, &[id], causes);
     if source.has("secretRef") {
         require_fields(&source.child("secretRef"), &["name"], causes);
     }
 }
 
-fn azure_disk(source: &Field<'_>, causes: &mut Causes) {
+pub(in crate::validation) fn azure_disk(source: &Field<'_>, causes: &mut Causes) {
     require_fields(source, &["diskName", "diskURI"], causes);
     causes.supported(&source.child("cachingMode"), &["None", "ReadOnly", "ReadWrite"]);
     let (kind, uri) = (source.child("kind"), source.child("diskURI"));
@@ -101,7 +42,7 @@ fn azure_disk(source: &Field<'_>, causes: &mut Causes) {
     }
 }
 
-fn csi(source: &Field<'_>, causes: &mut Causes) {
+pub(in crate::validation) fn csi(source: &Field<'_>, causes: &mut Causes) {
     let (driver, secret) = (source.child("driver"), source.child("nodePublishSecretRef"));
     if driver.text().len() > MAX_DRIVER_NAME_BYTES {
         causes.too_long(&driver, MAX_DRIVER_NAME_BYTES);
@@ -115,7 +56,7 @@ fn csi(source: &Field<'_>, causes: &mut Causes) {
     }
 }
 
-fn fibre_channel(source: &Field<'_>, causes: &mut Causes) {
+pub(in crate::validation) fn fibre_channel(source: &Field<'_>, causes: &mut Causes) {
     let (targets, lun) = (source.child("targetWWNs"), source.child("lun"));
     match (targets.len() > 0, source.child("wwids").len() > 0) {
         (false, false) => causes.required(&targets, "must specify either targetWWNs or wwids, but not both"),
@@ -130,7 +71,7 @@ fn fibre_channel(source: &Field<'_>, causes: &mut Causes) {
     }
 }
 
-fn flex(source: &Field<'_>, causes: &mut Causes) {
+pub(in crate::validation) fn flex(source: &Field<'_>, causes: &mut Causes) {
     require_fields(source, &["driver"], causes);
     for (key, option) in source.child("options").entries() {
         let domain = format!(".{}", key.split('/').next().unwrap_or(key).to_lowercase());
@@ -140,7 +81,7 @@ fn flex(source: &Field<'_>, causes: &mut Causes) {
     }
 }
 
-fn flocker(source: &Field<'_>, causes: &mut Causes) {
+pub(in crate::validation) fn flocker(source: &Field<'_>, causes: &mut Causes) {
     let name = source.child("datasetName");
     match (name.text().is_empty(), source.child("datasetUUID").text().is_empty()) {
         (true, true) => causes.required(source, "one of datasetName and datasetUUID is required"),
@@ -158,7 +99,7 @@ fn flocker(source: &Field<'_>, causes: &mut Causes) {
     }
 }
 
-fn iscsi(source: &Field<'_>, causes: &mut Causes) {
+pub(in crate::validation) fn iscsi(source: &Field<'_>, causes: &mut Causes) {
     let (target, initiator) = (source.child("iqn"), source.child("initiatorName"));
     if !target.text().is_empty() {
         iscsi_name(&target, causes);
@@ -202,7 +143,7 @@ fn is_iqn(text: &str) -> bool {
         && !name.contains(|c: char| c.is_ascii_whitespace() || ",;*&$|".contains(c))
 }
 
-fn quobyte(source: &Field<'_>, causes: &mut Causes) {
+pub(in crate::validation) fn quobyte(source: &Field<'_>, causes: &mut Causes) {
     const FORM: &str = "must be a host:port pair or multiple pairs separated by commas";
     let (registry, tenant) = (source.child("registry"), source.child("tenant"));
     let is_address = |pair: &str| {

@@ -1,33 +1,15 @@
-//! Validation of in-place pod resizes. Only CPU and memory may change, and the QoS class must stay the same.
-
-use std::collections::BTreeSet;
+//! Client-only validation of in-place pod resizes. Only CPU and memory may change, and the QoS class must stay the
+//! same.
 
 use crate::defaults;
 use crate::validation::field::{Causes, Field, quoted, same};
+use crate::validation::frozen;
+use crate::validation::frozen::pod::resize::RESIZABLE;
 
 use super::annotations::MIRROR;
 
-const RESIZABLE: [&str; 2] = ["cpu", "memory"];
-
-/// Checks the `resizePolicy` of a container of the pod with `spec`.
-pub(super) fn policies(spec: &Field<'_>, container: &Field<'_>, causes: &mut Causes) {
-    let (list, mut seen) = (container.child("resizePolicy"), BTreeSet::new());
-    for policy in list.items() {
-        let [resource, restart] = ["resourceName", "restartPolicy"].map(|name| policy.child(name).named(&list.path));
-        if !seen.insert(resource.text()) {
-            causes.strict(|causes| causes.duplicate_as(&policy, &quoted(resource.text()), ""));
-        }
-        causes.one_of(&resource, &RESIZABLE);
-        causes.one_of(&restart, &["NotRequired", "RestartContainer"]);
-        if spec.child("restartPolicy").text() == "Never" && restart.text() != "NotRequired" {
-            let why = "must be 'NotRequired' when `restartPolicy` is 'Never'";
-            causes.invalid_as(&restart, &quoted(restart.text()), why);
-        }
-    }
-}
-
 /// Checks that no resize restarts an init container that runs to completion.
-pub(super) fn never_restarts(container: &Field<'_>, causes: &mut Causes) {
+pub(in crate::validation) fn never_restarts(container: &Field<'_>, causes: &mut Causes) {
     for restart in container.child("resizePolicy").items().map(|policy| policy.child("restartPolicy")) {
         if restart.text() == "RestartContainer" {
             causes.invalid(&restart, "must not be set to 'RestartContainer' for non-sidecar initContainers");
@@ -43,7 +25,7 @@ pub(in crate::validation) fn on_resize(new: &Field<'_>, old: &Field<'_>, causes:
         let pods = if is_static { "static" } else { "windows" };
         return causes.forbidden(&new.named("[]"), &format!("{pods} pods cannot be resized"));
     }
-    super::pod(new, causes);
+    frozen::pod::pod(new, causes);
     let class = defaults::qos_class(old.value);
     if defaults::qos_class(new.value) != class {
         causes.invalid_as(&spec, &quoted(class), "Pod QOS Class may not change as a result of resizing");

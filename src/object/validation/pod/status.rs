@@ -3,9 +3,10 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use crate::validation::field::{Causes, Field, quoted};
+use crate::validation::frozen::pod::{all_containers, user_id};
 use crate::validation::names;
 
-use super::{all_containers, annotations, claims, restart};
+use super::{annotations, claims, restart};
 
 /// Checks a Pod status update.
 pub(in crate::validation) fn on_status(new: &Field<'_>, old: &Field<'_>, causes: &mut Causes) {
@@ -23,9 +24,9 @@ pub(in crate::validation) fn on_status(new: &Field<'_>, old: &Field<'_>, causes:
     for list in ["containerStatuses", "initContainerStatuses", "ephemeralContainerStatuses"] {
         stays_terminated(&status.child(list), &before.child(list), &old.child("spec"), causes);
         for user in status.child(list).items().map(|container| container.child("user").child("linux")) {
-            super::user_id(&user.child("uid"), causes);
-            super::user_id(&user.child("gid"), causes);
-            user.child("supplementalGroups").items().for_each(|group| super::user_id(&group, causes));
+            user_id(&user.child("uid"), causes);
+            user_id(&user.child("gid"), causes);
+            user.child("supplementalGroups").items().for_each(|group| user_id(&group, causes));
         }
     }
     claims::statuses(new, causes);

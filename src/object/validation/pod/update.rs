@@ -6,10 +6,11 @@ use serde_json::Value;
 
 use crate::kinds::POD;
 use crate::validation::field::{Causes, Field, same};
-use crate::validation::{meta, names};
+use crate::validation::frozen::pod::placement;
+use crate::validation::{frozen, meta, names};
 
+use super::annotations;
 use super::equality::{differences, identical};
-use super::{annotations, placement};
 
 const UPDATABLE: &str = "`spec.containers[*].image`,`spec.initContainers[*].image`,`spec.activeDeadlineSeconds`,\
      `spec.tolerations` (only additions to existing tolerations),\
@@ -18,7 +19,7 @@ const UPDATABLE: &str = "`spec.containers[*].image`,`spec.initContainers[*].imag
 /// Checks a Pod update.
 pub(in crate::validation) fn on_update(new: &Field<'_>, old: &Field<'_>, causes: &mut Causes) {
     meta::slot_is_immutable(new, old, causes);
-    super::pod(new, causes);
+    frozen::pod::pod(new, causes);
     annotations::immutable(new, old, causes);
     let (new, old) = (new.child("spec"), old.child("spec"));
     for list in ["containers", "initContainers"] {

@@ -1,7 +1,7 @@
 //! Warnings about pod fields that Kubernetes acts on and Skein does not.
 
 use crate::validation::field::Field;
-use crate::validation::pod::all_containers;
+use crate::validation::frozen::pod::all_containers;
 
 use super::warnings::Warnings;
 

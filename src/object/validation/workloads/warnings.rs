@@ -4,8 +4,9 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use crate::Quantity;
 use crate::validation::field::{Field, quoted};
+use crate::validation::frozen::pod::all_containers;
 use crate::validation::names;
-use crate::validation::pod::{APP_ARMOR, POD_SECCOMP, SECCOMP, all_containers};
+use crate::validation::pod::{APP_ARMOR, POD_SECCOMP, SECCOMP};
 use crate::validation::warnings::renamed_node_label;
 
 use super::overlaps;

@@ -1,7 +1,7 @@
-//! Validation of probes and lifecycle hooks, each of which must have exactly one handler.
+//! Frozen validation of probes and lifecycle hooks, each of which must have exactly one handler.
 
 use crate::validation::field::{Causes, Field};
-use crate::validation::names;
+use crate::validation::frozen::names;
 
 /// Checks the hooks and probes of a regular or sidecar container.
 pub(super) fn lifecycle_and_probes(container: &Field<'_>, grace: Option<i64>, causes: &mut Causes) {
@@ -77,7 +77,7 @@ fn sleep(action: &Field<'_>, grace: Option<i64>, causes: &mut Causes) {
 }
 
 /// Checks a port that is a number or the name of a container's port.
-pub(in crate::validation) fn port_number_or_name(port: &Field<'_>, causes: &mut Causes) {
+pub(crate) fn port_number_or_name(port: &Field<'_>, causes: &mut Causes) {
     if port.value.is_string() {
         causes.invalid_each(port, names::port_name(port.text()));
     } else {

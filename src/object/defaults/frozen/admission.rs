@@ -1,5 +1,5 @@
-//! Defaults of `admissionregistration.k8s.io`. All these fields are pointers upstream, so an empty string stays, and
-//! validation refuses it.
+//! Frozen defaults of `admissionregistration.k8s.io`. All these fields are pointers upstream, so an empty string stays,
+//! and validation refuses it.
 
 use serde_json::{Map, Value};
 
@@ -17,9 +17,6 @@ pub(super) fn apply(kind: &Kind, object: &mut Value) {
         _ => {}
     }
 }
-
-/// Applies the defaults that merge repair skips.
-pub(super) fn on_client_write(_kind: &Kind, _object: &mut Value) {}
 
 /// Sets the defaults of a MutatingWebhookConfiguration or ValidatingWebhookConfiguration.
 fn webhooks(object: &mut Value, mutating: bool) {

@@ -1,4 +1,4 @@
-//! Defaults of APIServices and of `flowcontrol.apiserver.k8s.io`.
+//! Frozen defaults of APIServices and of `flowcontrol.apiserver.k8s.io`.
 
 use serde_json::Value;
 

@@ -1,4 +1,4 @@
-//! Defaults of storage and networking kinds (`pkg/apis/{core,storage,networking}/v1/defaults.go`).
+//! Frozen defaults of storage and networking kinds (`pkg/apis/{core,storage,networking}/v1/defaults.go`).
 
 use serde_json::{Value, json};
 

@@ -1,7 +1,7 @@
-//! Validation of a FlowSchema's spec.
+//! Frozen validation of a FlowSchema's spec.
 
 use crate::validation::field::{Causes, Field};
-use crate::validation::names;
+use crate::validation::frozen::names;
 
 const MAX_PRECEDENCE: i64 = 10_000;
 const VERBS: &[&str] = &["create", "delete", "deletecollection", "get", "list", "patch", "proxy", "update", "watch"];

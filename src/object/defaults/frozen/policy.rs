@@ -1,4 +1,4 @@
-//! Defaults of RBAC, webhook, admission policy, autoscaler, limit and quota kinds.
+//! Frozen defaults of RBAC, webhook, admission policy, autoscaler, limit and quota kinds.
 
 use serde_json::{Value, json};
 

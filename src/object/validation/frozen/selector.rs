@@ -1,10 +1,11 @@
-//! Validation of label selectors in objects (`apis/meta/v1/validation`).
+//! Frozen validation of label selectors in objects (`apis/meta/v1/validation`).
 
-use super::field::{Causes, Field, quoted};
+use crate::validation::field::{Causes, Field, quoted};
+
 use super::{meta, names};
 
 /// Checks `matchLabels` and `matchExpressions`.
-pub(super) fn label_selector(selector: &Field<'_>, causes: &mut Causes) {
+pub(crate) fn label_selector(selector: &Field<'_>, causes: &mut Causes) {
     meta::labels(&selector.child("matchLabels"), causes);
     for expression in selector.child("matchExpressions").items() {
         let (operator, values) = (expression.child("operator"), expression.child("values"));

@@ -6,40 +6,40 @@ use serde_json::{Map, Value};
 use crate::Quantity;
 
 /// The fields of a JSON object.
-pub(super) type Members = Map<String, Value>;
+pub(crate) type Members = Map<String, Value>;
 
 /// Returns the field `name` for modification, if it is an object.
-pub(super) fn object_mut<'a>(members: &'a mut Members, name: &str) -> Option<&'a mut Members> {
+pub(crate) fn object_mut<'a>(members: &'a mut Members, name: &str) -> Option<&'a mut Members> {
     members.get_mut(name).and_then(Value::as_object_mut)
 }
 
 /// Like [`object_mut`], but inserts an empty object if the field is absent.
-pub(super) fn ensure_object<'a>(members: &'a mut Members, name: &str) -> Option<&'a mut Members> {
+pub(crate) fn ensure_object<'a>(members: &'a mut Members, name: &str) -> Option<&'a mut Members> {
     fill(members, name, Map::new());
     object_mut(members, name)
 }
 
 /// Iterates mutably over the objects in the list `name`.
-pub(super) fn each<'a>(members: &'a mut Members, name: &str) -> impl Iterator<Item = &'a mut Members> {
+pub(crate) fn each<'a>(members: &'a mut Members, name: &str) -> impl Iterator<Item = &'a mut Members> {
     members.get_mut(name).and_then(Value::as_array_mut).into_iter().flatten().filter_map(Value::as_object_mut)
 }
 
 /// Sets a field if it is absent or null.
-pub(super) fn fill(members: &mut Members, name: &str, value: impl Into<Value>) {
+pub(crate) fn fill(members: &mut Members, name: &str, value: impl Into<Value>) {
     if members.get(name).is_none_or(Value::is_null) {
         members.insert(name.to_owned(), value.into());
     }
 }
 
 /// Sets a string field if it is absent or empty.
-pub(super) fn fill_text(members: &mut Members, name: &str, text: &str) {
+pub(crate) fn fill_text(members: &mut Members, name: &str, text: &str) {
     if text_of(members, name).is_empty() && !has_wrong_type(members, name, Value::is_string) {
         members.insert(name.to_owned(), text.into());
     }
 }
 
 /// Sets a number field if it is absent or zero.
-pub(super) fn fill_number(members: &mut Members, name: &str, number: i64) {
+pub(crate) fn fill_number(members: &mut Members, name: &str, number: i64) {
     if members.get(name).and_then(Value::as_i64).unwrap_or_default() == 0
         && !has_wrong_type(members, name, Value::is_number)
     {
@@ -53,12 +53,12 @@ fn has_wrong_type(members: &Members, name: &str, right: fn(&Value) -> bool) -> b
 }
 
 /// Returns a string field, or `""` if there is none.
-pub(super) fn text_of<'a>(members: &'a Members, name: &str) -> &'a str {
+pub(crate) fn text_of<'a>(members: &'a Members, name: &str) -> &'a str {
     members.get(name).and_then(Value::as_str).unwrap_or_default()
 }
 
 /// Canonicalizes a resource list, rounding quantities up to thousandths as upstream stores them.
-pub(super) fn resources(members: &mut Members, name: &str) {
+pub(crate) fn resources(members: &mut Members, name: &str) {
     for value in object_mut(members, name).into_iter().flat_map(Map::values_mut) {
         canonical(value, Quantity::rounded_to_millis);
     }

@@ -1,4 +1,4 @@
-//! Defaults of kinds that extend the API.
+//! Frozen defaults of kinds that extend the API.
 
 use serde_json::{Value, json};
 

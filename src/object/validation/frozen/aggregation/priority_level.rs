@@ -1,4 +1,4 @@
-//! Validation of a PriorityLevelConfiguration's spec.
+//! Frozen validation of a PriorityLevelConfiguration's spec.
 
 use crate::validation::field::{Causes, Field};
 

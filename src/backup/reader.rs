@@ -65,11 +65,6 @@ impl Reader {
         Ok(data)
     }
 
-    /// Returns all those files, and their directories.
-    pub fn walk_state(&self, generation: &Generation) -> Result<Walk> {
-        self.walk_tree(generation.state.tree, STATE_PATH)
-    }
-
     /// Returns the entries of a claim's volume.
     pub fn walk(&self, generation: &Generation, claim: &Claim) -> Result<Walk> {
         let missing = || Error::NotFound(format!("generation {} has no data of claim {claim}", generation.id));

@@ -332,11 +332,6 @@ impl NamedKey {
     }
 }
 
-/// Returns whether `text` has the shape of a JWT, without verifying it.
-pub fn looks_like_jwt(text: &str) -> bool {
-    text.len() <= MAX_TOKEN_BYTES && text.split('.').count() == 3
-}
-
 /// Returns a JSON Web Key Set of `token_keys` and the identity keys of `members`.
 pub fn key_set<'a>(token_keys: &[TokenKey], members: impl Iterator<Item = &'a NodeId>) -> Value {
     let key = |id: &NodeId| {

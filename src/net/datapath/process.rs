@@ -17,7 +17,7 @@ use tokio_util::task::TaskTracker;
 use skein_base::ids::NodeId;
 use skein_base::transport::Protocol;
 use skein_io::{Call, Stream};
-use skein_routing::routes::Listen;
+use skein_topology::listen::Listen;
 
 use crate::dns;
 use crate::firewall::Firewall;

@@ -11,7 +11,8 @@ use std::path::{Path, PathBuf};
 use skein_io::safe_fs::ignore_not_found;
 use skein_kubelet::persistent::NfsShare;
 
-use crate::replication::{Index, Replica, SyncJob, no_freeze};
+use crate::precopy::no_freeze;
+use crate::replication::{Index, Replica, SyncJob};
 
 use super::nfs::TempMount;
 use super::socket;
@@ -88,7 +89,7 @@ impl BackupDir {
     /// Updates the backup of a volume through the agent at `socket`.
     pub fn fetch(&self, socket: &Path, volume: &str) -> io::Result<()> {
         let replica = self.replica(volume)?;
-        replica.receive(&socket::connect(socket, volume)?)
+        replica.receive(&socket::connect(socket, volume)?, &|_| {})
     }
 
     /// Returns the directory with a volume's files, if the backup has all of them.

@@ -1,15 +1,14 @@
 //! Metrics of the volumes whose primary is this node. Both collectors block on the disk.
 
-use std::collections::BTreeSet;
+use std::os::unix::fs::MetadataExt as _;
 use std::path::{Path, PathBuf};
-
-use walkdir::os::unix::MetadataExt as _;
 
 use skein_io::metrics::Metrics;
 use skein_state::storage::{Claim, VolumeBinding, replicas};
 use skein_state::store::Snapshot;
 
 use super::manager::VolumeManager;
+use super::precopy::scanner::inodes;
 
 /// The unit of `st_blocks`.
 const BLOCK_BYTES: u64 = 512;
@@ -99,10 +98,7 @@ fn collect_file_system(volume: &LocalVolume, metrics: &mut Metrics) {
 
 /// Sums the allocated blocks below `dir` as `du -x` does: links are not followed, and a file counts once.
 fn disk_usage(dir: &Path) -> u64 {
-    let mut linked = BTreeSet::new();
-    let files = walkdir::WalkDir::new(dir).same_file_system(true).into_iter().filter_map(|it| it.ok()?.metadata().ok());
-    let files = files.filter(|file| file.is_dir() || file.nlink() == 1 || linked.insert(file.ino()));
-    files.map(|file| file.blocks() * BLOCK_BYTES).sum()
+    inodes(walkdir::WalkDir::new(dir).same_file_system(true)).map(|file| file.blocks() * BLOCK_BYTES).sum()
 }
 
 #[cfg(test)]

@@ -7,7 +7,8 @@ use std::process::Command;
 
 use skein_kubelet::persistent::NfsShare;
 
-use crate::replication::{Index, Replica, SyncJob, no_freeze};
+use crate::precopy::no_freeze;
+use crate::replication::{Index, Replica, SyncJob};
 
 use super::backup::BackupDir;
 use super::nfs::{self, TempMount};

@@ -18,7 +18,8 @@ use skein_state::storage::replicas::FREEZE_FAILED;
 use skein_state::storage::{self, Claim, Volume, VolumeBinding, actions};
 use skein_updates::checkpoint::is_urgent;
 
-use crate::replication::{self, Index, Replica, SyncJob, SyncReport, Thaw};
+use crate::precopy::Thaw;
+use crate::replication::{self, Index, Replica, SyncJob, SyncReport};
 
 use super::manager::{POLL_INTERVAL, VolumeManager};
 use super::run_detached;
@@ -130,15 +131,10 @@ impl VolumeManager {
                 let (local_end, thread_end) = UnixStream::pair()?;
                 let work = move || {
                     set_niceness(SYNC_NICENESS);
-                    replica.receive_with(&thread_end, &|bytes| make_room(&replica, bytes))
+                    replica.receive(&thread_end, &|bytes| make_room(&replica, bytes))
                 };
-                self.relay(
-                    self.wait_while(&binding, |now| is_unchanged(&binding, now)),
-                    local_end,
-                    stream,
-                    run_detached(work),
-                )
-                .await
+                let changed = self.wait_while(&binding, |now| is_unchanged(&binding, now));
+                self.relay(changed, local_end, stream, run_detached(work)).await
             }
             (Ok(_), VolumeOp::Import | VolumeOp::Capture | VolumeOp::Trash) => Err(ErrorKind::Unsupported.into()),
             (Ok(_), VolumeOp::Discard) => {

@@ -10,8 +10,7 @@ use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::thread::JoinHandle;
 use std::time::{Duration, Instant};
 
-use crate::precopy::EntryKind;
-use crate::replication::with_path;
+use crate::precopy::{EntryKind, content, with_path};
 
 use super::wire::{
     self, BLOCK_BYTES, BUFFER_BYTES, Entry, MAX_LIVE_PASSES, MAX_PATH_BYTES, Message, PIECE_BYTES, SMALL_FILE_BYTES,
@@ -261,7 +260,7 @@ impl Content {
                 self.previous.read_exact(&mut bytes)?;
                 self.previous_offset = self.offset + length;
                 let differs = || Error::other("a block from the previous pass differs from what was sent");
-                (wire::hash(&bytes) == hash).then_some(bytes).ok_or_else(differs)
+                (content::hash(&bytes) == *hash).then_some(bytes).ok_or_else(differs)
             }
             _ => Err(invalid_message()),
         }

@@ -8,11 +8,10 @@ use std::path::{Path, PathBuf};
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::{Duration, Instant};
 
+use crate::precopy::content::{hash, is_zeros, read_padded, temp_file, try_clone};
 use crate::precopy::parallel;
-use crate::replication::{MAX_CLONES, MIN_CLONE_BYTES, temp_file};
 
-use super::walk::read_block;
-use super::wire::{BLOCK_BYTES, Hash, Message, PIECE_BYTES, blocks, hash, invalid_message, is_zeros};
+use super::wire::{BLOCK_BYTES, Hash, Message, PIECE_BYTES, blocks, invalid_message};
 
 /// Time after which the work is given up. The runtime has ended the freeze by then.
 const FREEZE_TIMEOUT: Duration = Duration::from_secs(6);
@@ -63,11 +62,7 @@ impl FrozenFiles {
 
     /// Preserves a file, given the hashes of the blocks that the client has of it.
     pub fn add(&mut self, path: &[u8], file: &File, size: u64, sent: &[Hash]) -> io::Result<()> {
-        if size >= MIN_CLONE_BYTES
-            && self.clones < MAX_CLONES
-            && let Ok(clone) = temp_file(&self.dir)
-            && rustix::fs::ioctl_ficlone(&clone, file).is_ok()
-        {
+        if let Some(clone) = try_clone(file, size, &self.dir, self.clones) {
             self.clones += 1;
             self.files.insert(path.to_vec(), FrozenFile::Clone(clone));
             return Ok(());
@@ -94,7 +89,7 @@ impl FrozenFiles {
         if is_zeros(&bytes) {
             return Ok(Block::Zeros);
         }
-        if let Some(known) = sent.get(number(range.0)).filter(|known| **known == hash(&bytes)) {
+        if let Some(known) = sent.get(number(range.0)).filter(|known| **known == Hash::from(hash(&bytes))) {
             return Ok(Block::Sent(*known));
         }
         let at = self.spooled.fetch_add(bytes.len() as u64, Ordering::Relaxed);
@@ -116,10 +111,16 @@ impl FrozenFiles {
             Block::Spooled(at) => Message::block(read_block(Some(&self.spool), (*at, range.1))?),
             // Prefer the live file, because the client's copy may be in a distant repository.
             Block::Sent(known) => Some(read_block(live, range)?)
-                .filter(|bytes| hash(bytes) == *known)
+                .filter(|bytes| hash(bytes) == **known)
                 .map_or(Message::Previous(*known), Message::block),
         }))
     }
+}
+
+/// Reads a block. It is padded with zeros if the file has shrunk or is gone.
+pub fn read_block(file: Option<&File>, (offset, length): (u64, usize)) -> io::Result<Vec<u8>> {
+    let mut block = vec![0; length];
+    file.map_or(Ok(()), |file| read_padded(file, offset, &mut block)).map(|()| block)
 }
 
 /// Returns the number of the block at `offset`.

@@ -1,13 +1,7 @@
 //! Captures: crash-consistent reads of a volume that is being written to, for a backup repository.
 //!
-//! A capture is a pre-copy in passes, like a sync, but the client pulls: it gets a listing, and asks only for the files
+//! A capture is a pre-copy, like a sync, but the client pulls: each pass is a listing, of which it reads only the files
 //! that its repository lacks.
-//!
-//! ```text
-//! list -> the client reads -> nothing has changed: done, without a freeze
-//!   ^                      -> little has changed: freeze, list, clone or spool the changes, thaw -> the client reads
-//!   +----------------------- much has changed
-//! ```
 //!
 //! Invariants:
 //! * *Point-in-time consistency*: the last listing was found unchanged after the reads, or was made during a freeze.
@@ -18,11 +12,10 @@
 mod client;
 mod frozen;
 mod server;
-mod walk;
 mod wire;
 
 #[cfg(test)]
-mod tests;
+pub(crate) mod tests;
 
 use std::io;
 use std::net::Shutdown;

@@ -3,23 +3,23 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::fs::{self, File, Metadata};
 use std::hash::{BuildHasher as _, RandomState};
-use std::io::{self, BufRead as _, BufReader, BufWriter, Error, Write};
+use std::io::{self, BufRead as _, BufReader, BufWriter, Error, ErrorKind, Write};
 use std::os::unix::fs::MetadataExt as _;
 use std::os::unix::net::UnixStream;
 use std::path::Path;
-use std::time::{Duration, Instant, SystemTime};
+use std::time::{Duration, SystemTime};
 
 use cap_std::fs::Dir;
 
 use skein_io::safe_fs;
 
-use crate::precopy::{Attributes, EntryKind, Stamp};
-use crate::replication::{Freeze, with_path, write_back};
+use crate::precopy::content::{hash, open, write_back};
+use crate::precopy::scanner::{Order, Unchanged, Visited, scan};
+use crate::precopy::{Attributes, EntryKind, Freeze, Policy, Stamp, run_frozen, with_path};
 use crate::trash;
 
-use super::frozen::{FrozenFiles, number};
-use super::walk::{Visited, open, read_block, walk};
-use super::wire::{self, BLOCK_BYTES, BUFFER_BYTES, Entry, Hash, MAX_LIVE_PASSES, Message, SMALL_FILE_BYTES};
+use super::frozen::{FrozenFiles, number, read_block};
+use super::wire::{self, BLOCK_BYTES, BUFFER_BYTES, Entry, Hash, MAX_PATH_BYTES, Message, SMALL_FILE_BYTES};
 
 /// Timeout for a silent client. It may be waiting for a slow upload.
 const IDLE_TIMEOUT: Duration = Duration::from_secs(3_600);
@@ -29,10 +29,6 @@ const DRAIN_TIMEOUT: Duration = Duration::from_secs(5);
 const RECENT_SECONDS: i64 = 600;
 /// Maximum number of block hashes: 16 MiB, for more data than a freeze can compare.
 const MAX_HASHES: usize = 1 << 20;
-/// If a freeze would surely spool more than this, another live pass comes first.
-const MAX_UNHASHED_BYTES: u64 = 32 << 20;
-/// After a first pass longer than this, many blocks may have changed, so another live pass comes first.
-const LONG_PASS: Duration = Duration::from_secs(60);
 /// Limit of the holes in a volume. A repository reads them as zeros, so one `truncate` could stall all backups.
 const MAX_HOLE_BYTES: u64 = 1 << 40;
 
@@ -40,7 +36,7 @@ const MAX_HOLE_BYTES: u64 = 1 << 40;
 pub fn serve(mut stream: &UnixStream, dir: &Path, volumes: &Path, freeze: Freeze<'_>) -> io::Result<()> {
     stream.set_read_timeout(Some(IDLE_TIMEOUT))?;
     stream.set_write_timeout(Some(IDLE_TIMEOUT))?;
-    let done = Server::new(dir, volumes, freeze).and_then(|mut server| server.run(stream));
+    let done = Server::new(dir).and_then(|mut server| server.run(stream, volumes, freeze));
     if let Err(error) = &done {
         stream.write_all(&super::refusal(&error.to_string()))?;
         stream.set_read_timeout(Some(DRAIN_TIMEOUT))?;
@@ -51,8 +47,6 @@ pub fn serve(mut stream: &UnixStream, dir: &Path, volumes: &Path, freeze: Freeze
 
 struct Server<'a> {
     dir: &'a Path,
-    volumes: &'a Path,
-    freeze: Freeze<'a>,
     root: Dir,
     /// A random key for fingerprints, so that collisions cannot be crafted.
     key: RandomState,
@@ -66,16 +60,13 @@ struct Server<'a> {
     sent: BTreeMap<Vec<u8>, Vec<Hash>>,
     hashes: usize,
     passes: usize,
-    started: Instant,
     frozen: Option<FrozenFiles>,
 }
 
 impl<'a> Server<'a> {
-    fn new(dir: &'a Path, volumes: &'a Path, freeze: Freeze<'a>) -> io::Result<Self> {
+    fn new(dir: &'a Path) -> io::Result<Self> {
         Ok(Self {
             dir,
-            volumes,
-            freeze,
             root: safe_fs::open_root(dir).map_err(with_path(dir.as_os_str().as_encoded_bytes()))?,
             key: RandomState::new(),
             listed: Vec::new(),
@@ -84,58 +75,58 @@ impl<'a> Server<'a> {
             sent: BTreeMap::new(),
             hashes: 0,
             passes: 0,
-            started: Instant::now(),
             frozen: None,
         })
     }
 
-    fn run(&mut self, stream: &UnixStream) -> io::Result<()> {
+    fn run(&mut self, stream: &UnixStream, volumes: &Path, freeze: Freeze<'_>) -> io::Result<()> {
         let (mut input, mut out) = (BufReader::new(stream), BufWriter::with_capacity(BUFFER_BYTES, stream));
-        self.list(&mut out)?;
+        let unhashed = Policy::CAPTURE.run_live(&mut || {
+            self.list(&mut out)?;
+            if !self.serve_reads(&mut input, &mut out)? {
+                return Ok(None);
+            }
+            self.changes()?.map_or_else(|| Message::Unchanged.write(&mut out).map(|()| None), |bytes| Ok(Some(bytes)))
+        })?;
+        if let Some(unhashed) = unhashed {
+            trash::make_room(volumes, unhashed);
+            let mut listing = Vec::new();
+            let (listed, frozen) = run_frozen(freeze, || {
+                self.frozen = Some(FrozenFiles::new(volumes)?);
+                self.list(&mut listing)
+            })?;
+            tracing::info!(dir = ?self.dir, ?frozen, "froze a volume for a backup");
+            listed.and_then(|()| out.write_all(&listing))?;
+        }
+        if self.serve_reads(&mut input, &mut out)? { Err(wire::invalid_message()) } else { Ok(()) }
+    }
+
+    /// Answers the reads of one pass. Returns whether the client then asks for another, rather than hanging up.
+    fn serve_reads(&mut self, input: &mut BufReader<&UnixStream>, out: &mut dyn Write) -> io::Result<bool> {
         loop {
             if input.buffer().is_empty() {
                 out.flush()?;
             }
             if input.fill_buf()?.is_empty() {
-                return Ok(());
+                return Ok(false);
             }
-            match Message::read(&mut input)? {
-                Message::Read(path, size, offset) => {
-                    self.read(&path, size, offset, &mut out).map_err(with_path(&path))?;
-                }
-                Message::NextPass if self.frozen.is_none() => self.next_pass(&mut out)?,
+            match Message::read(input)? {
+                Message::Read(path, size, offset) => self.read(&path, size, offset, out).map_err(with_path(&path))?,
+                Message::NextPass => return Ok(true),
                 _ => return Err(wire::invalid_message()),
             }
         }
     }
 
-    fn next_pass(&mut self, out: &mut dyn Write) -> io::Result<()> {
-        let Some(unhashed) = self.changes()? else { return Message::Unchanged.write(out) };
-        let was_long = self.passes == 1 && self.started.elapsed() > LONG_PASS;
-        if self.passes < MAX_LIVE_PASSES && (unhashed > MAX_UNHASHED_BYTES || was_long) {
-            return self.list(out);
-        }
-        trash::make_room(self.volumes, unhashed);
-        // The listing is buffered, so that the writers do not wait for the network.
-        let (thaw, mut listing) = ((self.freeze)()?, Vec::new());
-        let listed = FrozenFiles::new(self.volumes).and_then(|files| {
-            self.frozen = Some(files);
-            self.list(&mut listing)
-        });
-        let frozen = thaw()?;
-        tracing::info!(dir = ?self.dir, ?frozen, "froze a volume for a backup");
-        listed.and_then(|()| out.write_all(&listing))
-    }
-
     /// Returns how many bytes of changed files have no hashes; `None` if nothing has changed since the listing.
     fn changes(&self) -> io::Result<Option<u64>> {
         let (mut same, mut unhashed) = (0, None::<u64>);
-        let skipped = walk(&self.root, &mut |Visited { path, metadata, .. }| {
-            if self.position(path, metadata).is_some() {
+        let skipped = walk(&self.root, &mut |Visited { path, .. }, found| {
+            if self.position(path, found).is_some() {
                 same += 1;
             } else {
-                let hashed = self.sent.get(*path).map_or(0, Vec::len) as u64 * BLOCK_BYTES as u64;
-                unhashed = Some(unhashed.unwrap_or(0).saturating_add(metadata.len().saturating_sub(hashed)));
+                let hashed = self.sent.get(path).map_or(0, Vec::len) as u64 * BLOCK_BYTES as u64;
+                unhashed = Some(unhashed.unwrap_or(0).saturating_add(found.len().saturating_sub(hashed)));
             }
             Ok(true)
         })?;
@@ -147,8 +138,8 @@ impl<'a> Server<'a> {
     fn list(&mut self, out: &mut dyn Write) -> io::Result<()> {
         let (mut listed, mut count, mut same, mut holes) = (Vec::new(), 0, 0..0, 0_u64);
         let (is_frozen, device) = (self.frozen.is_some(), fs::metadata(self.dir)?.dev());
-        let skipped = walk(&self.root.try_clone()?, &mut |visited| {
-            let (position, found) = (self.position(visited.path, visited.metadata), visited.metadata);
+        let skipped = walk(&self.root.try_clone()?, &mut |visited, found| {
+            let position = self.position(visited.path, found);
             if position != Some(same.end) {
                 if !same.is_empty() {
                     Message::Same(same.start, same.end).write(out)?;
@@ -159,7 +150,7 @@ impl<'a> Server<'a> {
             if position.is_some() {
                 same.end += 1;
             } else {
-                match self.describe(visited, is_settled, device) {
+                match self.describe(visited, found, is_settled, device) {
                     Ok(entry) => Message::Entry(entry).write(out)?,
                     Err(error) if is_frozen => return Err(with_path(visited.path)(error)),
                     // The next pass finds an entry that was not listed.
@@ -185,21 +176,21 @@ impl<'a> Server<'a> {
     }
 
     /// Reads a new or changed entry, and during a freeze preserves its contents.
-    fn describe(&mut self, visited: &Visited<'_>, is_settled: bool, device: u64) -> io::Result<Entry> {
-        let Visited { path, fd_path, metadata } = *visited;
+    fn describe(&mut self, entry: Visited<'_>, found: &Metadata, is_settled: bool, device: u64) -> io::Result<Entry> {
+        let (path, fd_path) = (entry.path, &entry.fd_path());
         let sent = self.sent.remove(path).unwrap_or_default();
         self.hashes -= sent.len();
-        if let Some(frozen) = self.frozen.as_mut().filter(|_| metadata.is_file()) {
-            frozen.add(path, &open(&self.root, path)?, metadata.len(), &sent)?;
+        if let Some(frozen) = self.frozen.as_mut().filter(|_| found.is_file()) {
+            frozen.add(path, &open(&self.root, path)?, found.len(), &sent)?;
         }
         Ok(Entry {
             path: path.to_vec().into(),
-            kind: EntryKind::read(fd_path, metadata)?,
-            attributes: Attributes::read(fd_path, metadata)?,
-            changed: if is_settled && self.passes == 0 { (metadata.ctime(), metadata.ctime_nsec()) } else { now() },
+            kind: EntryKind::read(fd_path, found)?,
+            attributes: Attributes::read(fd_path, found)?,
+            changed: if is_settled && self.passes == 0 { (found.ctime(), found.ctime_nsec()) } else { now() },
             // Btrfs subvolumes repeat each other's inode numbers.
-            inode: metadata.ino() ^ (metadata.dev() ^ device).reverse_bits(),
-            links: metadata.nlink(),
+            inode: found.ino() ^ (found.dev() ^ device).reverse_bits(),
+            links: found.nlink(),
         })
     }
 
@@ -242,7 +233,7 @@ impl<'a> Server<'a> {
         for range in wire::blocks(size, offset) {
             let (bytes, sent) = (read_block(file, range)?, self.sent.get_mut(path));
             if let Some(sent) = sent.filter(|sent| sent.len() == number(range.0) && self.hashes < MAX_HASHES) {
-                sent.push(wire::hash(&bytes));
+                sent.push(hash(&bytes).into());
                 self.hashes += 1;
             }
             Message::block(bytes).write(out)?;
@@ -266,6 +257,29 @@ impl<'a> Server<'a> {
             [self.dir, &safe_fs::fd_path(&self.root)].map(|path| Some(fs::metadata(path).ok()?.ino()));
         if named == opened { Ok(()) } else { Err(Error::other("the volume was replaced during the backup")) }
     }
+}
+
+/// Visits all entries by their paths in a listing, the root first. `visit` returns whether to descend into a directory.
+///
+/// An unreadable entry is skipped, since a pod may have just replaced it. The first such error is returned as a value.
+fn walk(root: &Dir, visit: &mut dyn FnMut(Visited<'_>, &Metadata) -> io::Result<bool>) -> io::Result<Option<Error>> {
+    let (top, mut skipped) = (Visited { dir: root, name: b".", path: b"" }, None);
+    if !visit(top, &fs::metadata(top.fd_path())?)? {
+        return Err(Error::other("failed to read the attributes of the volume's directory"));
+    }
+    let mut skip = |path: &[u8], error| skipped = skipped.take().or(Some(with_path(path)(error)));
+    scan(root, Order::DepthFirst, Unchanged::new(), |dir, listing| {
+        let Ok(listing) = listing.map_err(|error| skip(&[dir, b"/"].concat()[2..], error)) else { return Ok(()) };
+        listing.for_each(|entry, found| {
+            let path = &entry.path[b"./".len()..];
+            if path.len() > MAX_PATH_BYTES {
+                return Err(with_path(path)(ErrorKind::InvalidFilename.into()));
+            }
+            let Ok(found) = found.map_err(|error| skip(path, error)) else { return Ok(false) };
+            Ok(visit(Visited { path, ..entry }, &found)? && found.is_dir())
+        })
+    })?;
+    Ok(skipped)
 }
 
 fn now() -> (i64, i64) {

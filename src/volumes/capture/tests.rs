@@ -7,12 +7,12 @@ use std::os::unix::fs::{FileExt as _, symlink};
 use std::path::{Path, PathBuf};
 use std::time::{Duration, Instant};
 
-use crate::replication::Thaw;
+use crate::precopy::Thaw;
 
 use super::wire::Message;
 use super::*;
 
-type Stored = BTreeMap<PathBuf, (Entry, Vec<u8>)>;
+pub type Stored = BTreeMap<PathBuf, (Entry, Vec<u8>)>;
 
 /// Creates a volume whose ctimes have settled.
 fn volume(files: &[(&str, &[u8])]) -> tempfile::TempDir {
@@ -26,7 +26,7 @@ fn volume(files: &[(&str, &[u8])]) -> tempfile::TempDir {
 }
 
 /// Starts a capture. `after_thaw` plays the pod that goes on writing.
-fn start(dir: &Path, after_thaw: fn(&Path)) -> Capture {
+pub fn start(dir: &Path, after_thaw: fn(&Path)) -> Capture {
     let ((near, far), dir) = (UnixStream::pair().unwrap(), dir.to_owned());
     std::thread::spawn(move || {
         let freeze = || -> io::Result<Thaw> {
@@ -41,7 +41,7 @@ fn start(dir: &Path, after_thaw: fn(&Path)) -> Capture {
     Capture::over(near, Instant::now() + Duration::from_secs(120)).unwrap()
 }
 
-fn store(capture: &Capture, parent: &Stored) -> Stored {
+pub fn store(capture: &Capture, parent: &Stored) -> Stored {
     let (pass, mut stored) = (capture.pass(), Stored::new());
     for (position, entry) in pass.entries().iter().enumerate() {
         let known = parent.get(entry.path());
@@ -54,7 +54,7 @@ fn store(capture: &Capture, parent: &Stored) -> Stored {
     stored
 }
 
-fn finish(mut capture: Capture, mut stored: Stored) -> Stored {
+pub fn finish(mut capture: Capture, mut stored: Stored) -> Stored {
     while let Some(next) = capture.next_pass().unwrap() {
         stored = store(&next, &stored);
         capture = next;
@@ -141,4 +141,16 @@ fn a_silent_primary_times_out() {
     let (near, _far) = UnixStream::pair().unwrap();
     let opened = Capture::over(near, Instant::now() + Duration::from_millis(50));
     assert_eq!(opened.err().unwrap().kind(), io::ErrorKind::TimedOut);
+}
+
+#[test]
+fn a_volume_that_keeps_growing_is_frozen_before_the_client_gives_up() {
+    let dir = volume(&[]);
+    let mut capture = start(dir.path(), |dir| fs::write(dir.join("thawed"), "").unwrap());
+    for pass in 1..=wire::MAX_LIVE_PASSES {
+        assert!(!dir.path().join("thawed").exists(), "pass {pass}");
+        fs::File::create(dir.path().join("film")).unwrap().set_len((40 << 20) + pass as u64).unwrap();
+        capture = capture.next_pass().unwrap().unwrap();
+    }
+    assert!(dir.path().join("thawed").exists() && capture.next_pass().unwrap().is_none());
 }

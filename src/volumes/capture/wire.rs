@@ -10,7 +10,7 @@ use minicbor::{Decode, Encode};
 
 use skein_io::Framing;
 
-use crate::precopy::{Attributes, EntryKind};
+use crate::precopy::{Attributes, EntryKind, content};
 
 /// The unit in which contents are sent, compared and spooled.
 pub const BLOCK_BYTES: usize = 32 << 10;
@@ -102,7 +102,7 @@ pub enum Message {
 impl Message {
     /// Returns the message that carries a block.
     pub fn block(bytes: Vec<u8>) -> Self {
-        if is_zeros(&bytes) { Self::Zeros } else { Self::Data(bytes.into()) }
+        if content::is_zeros(&bytes) { Self::Zeros } else { Self::Data(bytes.into()) }
     }
 
     pub fn frame(&self) -> Vec<u8> {
@@ -130,15 +130,6 @@ impl Message {
 pub fn blocks(size: u64, offset: u64) -> impl Iterator<Item = (u64, usize)> {
     let end = size.min(offset.saturating_add(PIECE_BYTES as u64));
     (offset..end).step_by(BLOCK_BYTES).map(move |at| (at, BLOCK_BYTES.min((end - at) as usize)))
-}
-
-pub fn hash(block: &[u8]) -> Hash {
-    Hash::from(*blake3::hash(block).as_bytes().first_chunk().expect("a BLAKE3 hash has 32 bytes"))
-}
-
-pub fn is_zeros(block: &[u8]) -> bool {
-    static ZEROS: [u8; BLOCK_BYTES] = [0; BLOCK_BYTES];
-    ZEROS.starts_with(block)
 }
 
 pub fn invalid_message() -> Error {

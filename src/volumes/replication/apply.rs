@@ -14,8 +14,8 @@ use rustix::io::Errno;
 
 use skein_io::safe_fs::{self, ignore_not_found};
 
-use super::wire::{FileOp, invalid_message, with_path};
-use crate::precopy::EntryKind;
+use super::wire::{FileOp, invalid_message};
+use crate::precopy::{EntryKind, with_path};
 
 /// Maximum number of files and directories that are fsynced individually.
 const MAX_INDIVIDUAL_FSYNCS: usize = 64;

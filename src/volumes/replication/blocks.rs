@@ -2,14 +2,13 @@
 
 use std::fs::File;
 use std::io;
-use std::os::unix::fs::FileExt as _;
 
 use rustix::fs::{SeekFrom, seek};
 use rustix::io::Errno;
 
 use super::index::{Rows, key};
 use super::wire::FileOp;
-use crate::precopy::parallel;
+use crate::precopy::{content, parallel};
 
 /// The unit of comparison and transfer: one PostgreSQL page. Its hash takes about 1/500 of that.
 const BLOCK_BYTES: usize = 8 << 10;
@@ -18,10 +17,8 @@ const SEGMENT_BYTES: u64 = 1 << 20;
 /// Number of segments per parallel batch. The changed data of a batch is held in memory.
 const BATCH_SEGMENTS: usize = 16;
 
-/// Half of a BLAKE3 hash.
-type Hash = [u8; 16];
 /// The hash of an all-zero block, which includes holes and anything past the end of the file.
-const ZEROS: Hash = [0; 16];
+const ZEROS: [u8; 16] = [0; 16];
 
 /// A segment number and its block hashes from the index.
 struct Segment {
@@ -73,7 +70,12 @@ impl Segment {
     fn compare(&self, file: &File, size: u64, bytes: &mut Vec<u8>) -> io::Result<Difference> {
         let start = self.number.saturating_mul(SEGMENT_BYTES);
         let length = usize::try_from(size.saturating_sub(start).min(SEGMENT_BYTES)).expect("a segment fits in memory");
-        read(file, start, length, bytes)?;
+        // Whole blocks are hashed, so the last one is padded with zeros.
+        if bytes.len() != length {
+            *bytes = vec![0; length.next_multiple_of(BLOCK_BYTES)];
+        }
+        content::read_padded(file, start, &mut bytes[..length])?;
+        let hash = |block| if content::is_zeros(block) { ZEROS } else { content::hash(block) };
         let hashes = Vec::from_iter(bytes.chunks(BLOCK_BYTES).map(hash));
         // For each changed block, whether it is now all zeros.
         let had = self.known.as_chunks().0.iter().chain(std::iter::repeat(&ZEROS));
@@ -107,29 +109,4 @@ fn next(rows: &Rows<'_>, path: &[u8], file: &File, size: u64, from: u64) -> io::
     }
     let known = rows.children(path, &from.to_be_bytes())?.next().transpose()?;
     Ok(known.and_then(|number| number.try_into().ok()).map(u64::from_be_bytes).into_iter().chain(data).min())
-}
-
-/// Reads whole blocks and pads with zeros, since the file may shrink concurrently.
-fn read(file: &File, start: u64, length: usize, bytes: &mut Vec<u8>) -> io::Result<()> {
-    let (blocks, mut have) = (length.next_multiple_of(BLOCK_BYTES), 0);
-    if bytes.len() != blocks || length != blocks {
-        *bytes = vec![0; blocks];
-    }
-    while have < length {
-        match file.read_at(&mut bytes[have..length], start + have as u64)? {
-            0 => break,
-            more => have += more,
-        }
-    }
-    bytes[have..length].fill(0);
-    Ok(())
-}
-
-fn hash(block: &[u8]) -> Hash {
-    static EMPTY: [u8; BLOCK_BYTES] = [0; BLOCK_BYTES];
-    if block == EMPTY {
-        ZEROS
-    } else {
-        *blake3::hash(block).as_bytes().first_chunk().expect("a BLAKE3 hash has 32 bytes")
-    }
 }

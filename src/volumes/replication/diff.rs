@@ -1,10 +1,8 @@
-//! One scan pass over a directory. Produces the operations that bring the indexed replica up to date.
+//! One pass of a sync or a checkpoint. Turns a scan into the operations that bring the indexed replica up to date.
 
 use std::collections::BTreeMap;
-use std::ffi::OsStr;
 use std::fs::{self, File, Metadata};
 use std::io::{self, ErrorKind, Write};
-use std::os::unix::ffi::{OsStrExt as _, OsStringExt as _};
 use std::os::unix::fs::MetadataExt as _;
 use std::path::Path;
 
@@ -13,15 +11,11 @@ use cap_std::fs::Dir;
 use skein_io::safe_fs::{self, ignore_not_found};
 
 use super::blocks;
-use super::digests::{DirDigests, Unchanged};
-use super::index::{IndexEntry, Rows, key, temp_file};
-use super::wire::{FileOp, Message, with_path};
-use crate::precopy::{Attributes, EntryKind, Stamp, parallel};
-
-/// File size from which a reflink clone is faster than reading.
-pub const MIN_CLONE_BYTES: u64 = 4 << 20;
-/// Maximum number of clones kept open.
-pub const MAX_CLONES: usize = 64;
+use super::digests::DirDigests;
+use super::index::{IndexEntry, Rows, key};
+use super::wire::{FileOp, Message};
+use crate::precopy::scanner::{Listing, Order, Unchanged, Visited, scan};
+use crate::precopy::{Attributes, EntryKind, Stamp, content, parallel, with_path};
 
 /// The conditions under which a directory is scanned.
 #[derive(Clone, Copy, PartialEq, Eq)]
@@ -78,7 +72,6 @@ pub struct Diff<'a, 'r> {
     result: PassResult,
     /// The first path of each hard-linked file, by device and inode number.
     linked: BTreeMap<(u64, u64), Vec<u8>>,
-    dirs: Vec<Vec<u8>>,
     /// Number of threads that read a file.
     threads: usize,
 }
@@ -86,15 +79,7 @@ pub struct Diff<'a, 'r> {
 impl<'a, 'r> Diff<'a, 'r> {
     pub fn new(rows: &'a mut Rows<'r>, out: &'a mut dyn Sink, mode: PassMode<'a>) -> Self {
         let threads = if matches!(mode, PassMode::Frozen(_) | PassMode::Idle) { parallel::count() } else { 1 };
-        Self {
-            rows,
-            out,
-            mode,
-            result: PassResult::default(),
-            linked: BTreeMap::new(),
-            dirs: vec![b".".to_vec()],
-            threads,
-        }
+        Self { rows, out, mode, result: PassResult::default(), linked: BTreeMap::new(), threads }
     }
 
     /// Scans the whole tree, in an order that depends only on the names.
@@ -103,13 +88,8 @@ impl<'a, 'r> Diff<'a, 'r> {
     }
 
     /// Scans the tree, skipping the `unchanged` directories.
-    pub fn run_skipping(mut self, root: &Dir, mut unchanged: Unchanged) -> io::Result<PassResult> {
-        while let Some(path) = self.dirs.pop() {
-            match unchanged.remove(&path) {
-                Some(subdirs) => self.dirs.extend(subdirs),
-                None => self.scan_dir(root, &path)?,
-            }
-        }
+    pub fn run_skipping(mut self, root: &Dir, unchanged: Unchanged) -> io::Result<PassResult> {
+        scan(root, Order::ByDirectory, unchanged, |path, listing| self.scan_dir(path, listing))?;
         Ok(self.result)
     }
 
@@ -122,39 +102,33 @@ impl<'a, 'r> Diff<'a, 'r> {
         Ok(before.ops + self.result.ops)
     }
 
-    fn scan_dir(&mut self, root: &Dir, path: &[u8]) -> io::Result<()> {
+    fn scan_dir(&mut self, path: &[u8], listing: io::Result<&mut Listing<'_>>) -> io::Result<()> {
         let before = self.result.ops;
-        let opened = match root.open_dir(OsStr::from_bytes(path)) {
+        let listing = match listing {
             Err(error) if matches!(error.kind(), ErrorKind::NotFound | ErrorKind::NotADirectory) => None,
             other => Some(other.map_err(with_path(path))?),
         };
-        let mut entries = BTreeMap::new();
-        if let Some(dir) = &opened {
-            for entry in fs::read_dir(safe_fs::fd_path(dir)).map_err(with_path(path))? {
-                let entry = entry.map_err(with_path(path))?;
-                entries.insert(entry.file_name().into_vec(), entry);
-            }
-        }
-        let is_gone =
-            |name: &io::Result<Vec<u8>>| !name.as_ref().is_ok_and(|name| name == b"." || entries.contains_key(name));
+        let is_listed = |name: &[u8]| name == b"." || listing.as_ref().is_some_and(|listing| listing.contains(name));
+        let is_gone = |name: &io::Result<Vec<u8>>| !name.as_deref().is_ok_and(is_listed);
         let gone: Vec<_> = self.rows.children(path, &[])?.filter(is_gone).collect::<io::Result<_>>()?;
         gone.iter().try_for_each(|name| self.remove(path, name))?;
-        let Some(dir) = opened else {
+        let Some(listing) = listing else {
             self.result.touched = true;
             return Ok(());
         };
         // Becomes `None` at the first entry that the next pass must recheck.
         let mut sum = Some(0);
-        for (name, entry) in entries {
-            let scanned = entry.metadata().and_then(|found| Ok((self.scan_entry(&dir, path, &name, &found)?, found)));
-            let scanned = ignore_not_found(scanned).map_err(with_path(&name))?;
+        listing.for_each(|entry, found| {
+            let scanned = found.and_then(|found| Ok((self.scan_entry(path, entry, &found)?, found)));
+            let scanned = ignore_not_found(scanned).map_err(with_path(entry.name))?;
             if scanned.is_none() {
-                self.remove(path, &name)?;
+                self.remove(path, entry.name)?;
             }
-            let stable = scanned.filter(|(is_stable, _)| *is_stable);
-            sum = sum.zip(stable).map(|(sum, (_, found))| self.result.digests.add(sum, &name, &found));
-        }
-        let itself = self.scan_dir_attributes(&dir, path, self.result.ops > before).map_err(with_path(path))?;
+            let stable = scanned.as_ref().filter(|(is_stable, _)| *is_stable);
+            sum = sum.zip(stable).map(|(sum, (_, found))| self.result.digests.add(sum, entry.name, found));
+            Ok(scanned.is_some_and(|(_, found)| found.is_dir()))
+        })?;
+        let itself = self.scan_dir_attributes(&listing.dir, path, self.result.ops > before).map_err(with_path(path))?;
         if let Some((sum, found)) = sum.zip(itself) {
             let sum = self.result.digests.add(sum, b".", &found);
             self.result.digests.insert(path, sum);
@@ -180,53 +154,45 @@ impl<'a, 'r> Diff<'a, 'r> {
 
     /// Syncs one entry. Returns whether the next pass can skip it while its metadata is unchanged. That never holds for
     /// a hard-linked file, whose first path depends on other directories.
-    fn scan_entry(&mut self, dir: &Dir, parent: &[u8], name: &[u8], found: &Metadata) -> io::Result<bool> {
-        let (key, path) = (key(parent, name), [parent, b"/", name].concat());
+    fn scan_entry(&mut self, parent: &[u8], entry: Visited<'_>, found: &Metadata) -> io::Result<bool> {
+        let key = key(parent, entry.name);
         let known = self.rows.entry(&key)?;
         let number = (found.is_file() && found.nlink() > 1).then(|| (found.dev(), found.ino()));
         let kind = if found.is_dir() {
-            self.dirs.push(path.clone());
             EntryKind::Dir
         } else if let Some(first) = number.and_then(|number| self.linked.get(&number)) {
             EntryKind::Link(first.clone().into())
         } else {
             let mut is_settled = true;
             if known.as_ref().is_none_or(|known| !known.is_unchanged(found)) {
-                let index_entry = self.read(dir, Path::new(OsStr::from_bytes(name)), &path, found, known.as_ref())?;
+                let index_entry = self.read(entry, found, known.as_ref())?;
                 self.record(&key, &index_entry)?;
                 is_settled = index_entry.stamp.is_some();
             }
-            self.linked.extend(number.map(|number| (number, path)));
+            self.linked.extend(number.map(|number| (number, entry.path.to_vec())));
             return Ok(is_settled && number.is_none());
         };
         if known.as_ref().is_none_or(|known| known.kind != kind) {
-            self.sync_kind(&path, known.as_ref(), &kind)?;
+            self.sync_kind(entry.path, known.as_ref(), &kind)?;
             self.record(&key, &IndexEntry { kind, attributes: None, stamp: None })?;
         }
         Ok(found.is_dir())
     }
 
     /// Reads an entry that may have changed, and sends the differences.
-    fn read(
-        &mut self,
-        dir: &Dir,
-        name: &Path,
-        path: &[u8],
-        found: &Metadata,
-        known: Option<&IndexEntry>,
-    ) -> io::Result<IndexEntry> {
-        let (fd_path, before) = (safe_fs::fd_path(dir).join(name), self.result.ops);
+    fn read(&mut self, entry: Visited<'_>, found: &Metadata, known: Option<&IndexEntry>) -> io::Result<IndexEntry> {
+        let (path, fd_path, before) = (entry.path, entry.fd_path(), self.result.ops);
         let (stamp, kind, attributes) =
             (self.stamp(found), EntryKind::read(&fd_path, found)?, Attributes::read(&fd_path, found)?);
         // Open the file before sending any operation. If it has vanished it gets removed, and a pass that modifies and
         // then removes a file cannot be replayed after a crash.
-        let file = found.is_file().then(|| open(dir, name)).transpose()?;
+        let file = found.is_file().then(|| content::open(entry.dir, entry.name)).transpose()?;
         self.sync_kind(path, known, &kind)?;
         if let Some(file) = file {
             let size = found.len();
             if stamp.is_some() {
                 // Start writeback: a write through `mmap` updates the ctime only if the page was clean.
-                write_back(&file)?;
+                content::write_back(&file)?;
             }
             match self.clone_of(&file, size) {
                 Some(clone) => self.result.clones.push((path.to_vec(), clone, attributes.clone())),
@@ -251,9 +217,7 @@ impl<'a, 'r> Diff<'a, 'r> {
 
     fn clone_of(&self, file: &File, size: u64) -> Option<File> {
         let PassMode::Frozen(spool) = self.mode else { return None };
-        let clone =
-            (size >= MIN_CLONE_BYTES && self.result.clones.len() < MAX_CLONES).then(|| temp_file(spool).ok())??;
-        rustix::fs::ioctl_ficlone(&clone, file).ok().map(|()| clone)
+        content::try_clone(file, size, spool, self.result.clones.len())
     }
 
     fn content(&mut self, path: &[u8], file: &File, size: u64) -> io::Result<()> {
@@ -295,21 +259,4 @@ impl<'a, 'r> Diff<'a, 'r> {
 fn send(out: &mut dyn Sink, mode: PassMode<'_>, found: &mut PassResult, path: &[u8], op: FileOp) -> io::Result<()> {
     (found.touched, found.ops) = (true, found.ops + 1);
     if mode == PassMode::Describe { Ok(()) } else { out.send(path, op) }
-}
-
-/// Opens a regular file for reading. Its type is checked first, since a pod may have replaced it with a device.
-pub fn open(dir: &Dir, name: &Path) -> io::Result<File> {
-    let found = safe_fs::open_path_nofollow(dir, name)?;
-    if found.metadata()?.is_file() { File::open(safe_fs::fd_path(&found)) } else { Err(ErrorKind::NotFound.into()) }
-}
-
-/// Starts writeback of a file's dirty pages. Unlike `fdatasync`, it waits neither for them nor for the disk cache,
-/// which would take minutes for many small files.
-#[allow(unsafe_code)]
-pub fn write_back(file: &File) -> io::Result<()> {
-    use nix::libc::{SYNC_FILE_RANGE_WAIT_BEFORE, SYNC_FILE_RANGE_WRITE, sync_file_range};
-    let descriptor = std::os::fd::AsRawFd::as_raw_fd(file);
-    // SAFETY: the call takes only integers, and the file is open.
-    let done = unsafe { sync_file_range(descriptor, 0, 0, SYNC_FILE_RANGE_WAIT_BEFORE | SYNC_FILE_RANGE_WRITE) };
-    Ok(nix::errno::Errno::result(done).map(drop)?)
 }

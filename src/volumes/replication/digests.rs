@@ -4,7 +4,6 @@
 //! that the index describes exactly. During the freeze, all cores recompute these digests without the index. Every file
 //! is still stat'ed: kernel notifications would be faster, but miss writes through `mmap`.
 
-use std::collections::BTreeMap;
 use std::ffi::OsStr;
 use std::fs::{self, Metadata};
 use std::hash::{BuildHasher as _, RandomState};
@@ -15,15 +14,13 @@ use cap_std::fs::Dir;
 
 use skein_io::safe_fs;
 
+use crate::precopy::scanner::Unchanged;
 use crate::precopy::{Stamp, parallel};
 
 /// Memory limit for the digests. Further directories are compared with the index.
 const MAX_DIGEST_BYTES: usize = 4 << 20;
 /// Memory used per directory in addition to its path.
 const ENTRY_OVERHEAD_BYTES: usize = 64;
-
-/// Directories that a pass can skip, each with the sorted paths of its subdirectories.
-pub type Unchanged = BTreeMap<Vec<u8>, Vec<Vec<u8>>>;
 
 /// The directory digests recorded by one pass.
 #[derive(Default)]

@@ -10,7 +10,7 @@ use std::path::Path;
 use minicbor::{Decode, Encode};
 use redb::{Database, ReadableTable as _, Table, TableDefinition};
 
-use crate::precopy::{Attributes, EntryKind, Stamp};
+use crate::precopy::{Attributes, EntryKind, Stamp, temp_file};
 
 const TABLE: TableDefinition<&[u8], &[u8]> = TableDefinition::new("rows-1");
 /// Size of the in-process cache. The kernel caches the rest.
@@ -50,13 +50,6 @@ impl Index {
         }
         Ok(done)
     }
-}
-
-/// Creates an unlinked temporary file.
-pub fn temp_file(dir: &Path) -> io::Result<File> {
-    let path = dir.join(format!("spool-{:x}", rand::random::<u64>()));
-    let file = File::create_new(&path)?;
-    fs::remove_file(path).map(|()| file)
 }
 
 /// The index entry for one name.

@@ -3,28 +3,21 @@
 //! Unlike a [`Replica`](super::Replica) it has no journal, so each change is written once. It is consistent only after
 //! [`Mirror::finish`], and must be deleted after an error or a crash.
 
-use std::collections::BTreeSet;
-use std::fs::File;
+use std::fs::{File, Metadata};
 use std::io::{self, ErrorKind};
 use std::os::unix::fs::MetadataExt as _;
-use std::path::{Path, PathBuf};
+use std::path::PathBuf;
 use std::sync::atomic::{AtomicBool, Ordering};
-use std::time::{Duration, Instant};
 
 use skein_io::safe_fs;
 
 use super::apply::Tree;
 use super::diff::{Diff, PassMode, Sink};
-use super::index::{Index, temp_file};
-use super::replica::reserve_bytes;
+use super::index::Index;
+use super::replica::{SPACE_CHECK_BYTES, free_and_reserve};
 use super::wire::FileOp;
+use crate::precopy::{Policy, scanner, temp_file};
 
-/// Maximum number of passes while the source is in use.
-const MAX_LIVE_PASSES: usize = 4;
-/// After a pass shorter than this, another would not shorten the final one.
-const SHORT_PASS: Duration = Duration::from_millis(300);
-/// Number of bytes between free space checks.
-const SPACE_CHECK_BYTES: u64 = 1 << 20;
 /// The assumed cost of a change that writes no file data.
 const METADATA_BYTES: u64 = 1 << 10;
 
@@ -48,7 +41,8 @@ impl Mirror {
     pub fn new(from: PathBuf, to: PathBuf, make_room: MakeRoom) -> io::Result<Self> {
         let spool = to.parent().unwrap_or(&to);
         let can_reflink = rustix::fs::ioctl_ficlone(temp_file(spool)?, temp_file(spool)?).is_ok();
-        let needed = needed_bytes(&from, can_reflink);
+        let bytes = |it: Metadata| METADATA_BYTES + if can_reflink && it.is_file() { 0 } else { it.blocks() * 512 };
+        let needed: u64 = scanner::inodes(walkdir::WalkDir::new(&from)).map(bytes).sum();
         make_room(needed);
         let (free, reserve) = free_and_reserve(&to)?;
         if free < needed + reserve {
@@ -61,14 +55,8 @@ impl Mirror {
 
     /// Copies the source while it is being written to, until little is left for [`Self::finish`].
     pub fn catch_up(&self, cancelled: &AtomicBool) -> io::Result<()> {
-        for _ in 0..MAX_LIVE_PASSES {
-            let started = Instant::now();
-            self.pass(PassMode::Live, cancelled)?;
-            if started.elapsed() < SHORT_PASS {
-                break;
-            }
-        }
-        Ok(())
+        // The writers go on until they are stopped, so even a pass that found no change does not end the copy.
+        Policy::CHECKPOINT.run_live(&mut || self.pass(PassMode::Live, cancelled).map(|()| Some(0))).map(drop)
     }
 
     /// Makes the copy equal to the source, which must have no writers, and durable.
@@ -115,18 +103,4 @@ impl Sink for MirrorSink<'_> {
     fn reflink(&mut self, path: &[u8], source: &File) -> io::Result<bool> {
         Ok(rustix::fs::ioctl_ficlone(self.tree.file(path).map_err(io::Error::other)?, source).is_ok())
     }
-}
-
-/// Estimates the disk usage of a copy. Files may vanish meanwhile, so errors are left to the copy itself.
-fn needed_bytes(dir: &Path, can_reflink: bool) -> u64 {
-    let mut linked = BTreeSet::new();
-    let all = walkdir::WalkDir::new(dir).into_iter().filter_map(|entry| entry.ok()?.path().symlink_metadata().ok());
-    all.filter(|found| !found.is_file() || found.nlink() == 1 || linked.insert(found.ino()))
-        .map(|found| METADATA_BYTES + if can_reflink && found.is_file() { 0 } else { found.blocks() * 512 })
-        .sum()
-}
-
-fn free_and_reserve(dir: &Path) -> io::Result<(u64, u64)> {
-    let disk = rustix::fs::statvfs(dir)?;
-    Ok((disk.f_bavail * disk.f_frsize, reserve_bytes(disk.f_blocks * disk.f_frsize)))
 }

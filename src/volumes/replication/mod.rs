@@ -1,13 +1,11 @@
 //! Asynchronous, block-level replication of a directory that is being written to. Volume replicas, moves, snapshots,
 //! clones and backups all use it.
 //!
-//! Each *sync* works like pre-copy live migration. The sender scans the directory against an index of what the replica
-//! holds and streams the differences. It repeats this while writers are active, then freezes them for one short final
-//! pass. The receiver journals the operations and applies them only after the commit.
+//! Each *sync* is a pre-copy, whose passes compare the directory with an index of what the replica holds and stream the
+//! differences. The receiver journals the operations and applies them only after the commit.
 //!
 //! ```text
 //! directory -> scan against the index -> operations ~~> journal -> commit -> apply -> replica
-//!              live passes, then one pass with the writers frozen
 //! ```
 //!
 //! A replica is a plain directory rather than a chunk repository like restic's. So a rename promotes it regardless of
@@ -22,8 +20,6 @@
 //!
 //! All functions block, so they must run on dedicated threads.
 
-#![allow(clippy::disallowed_methods)]
-
 mod apply;
 mod blocks;
 mod diff;
@@ -35,16 +31,14 @@ mod sender;
 mod wire;
 
 #[cfg(test)]
-mod tests;
+pub(crate) mod tests;
 
 pub(crate) use apply::Tree;
-pub(crate) use diff::{MAX_CLONES, MIN_CLONE_BYTES, open as open_file, write_back};
-pub(crate) use index::temp_file;
 pub(crate) use mirror::Mirror;
 pub(crate) use replica::reserve_bytes;
-pub(crate) use wire::{FileOp, with_path};
+pub(crate) use wire::FileOp;
 
 pub use index::Index;
 pub use replica::{Replica, ReplicaState};
-pub use sender::{Freeze, SyncJob, SyncReport, Thaw, no_freeze};
+pub use sender::{SyncJob, SyncReport};
 pub use wire::{fuzz, refusal};

@@ -23,12 +23,12 @@ use skein_io::safe_fs::{self, ignore_not_found};
 
 use super::apply::Tree;
 use super::diff::{Diff, PassMode};
-use super::index::{Index, temp_file};
-use super::wire::{FileOp, Message, VERSION, check_version, invalid_message, refusal, with_path};
-use crate::precopy::EntryKind;
+use super::index::Index;
+use super::wire::{FileOp, Message, VERSION, check_version, invalid_message, refusal};
+use crate::precopy::{EntryKind, temp_file, with_path};
 
 /// Number of bytes between free space checks.
-const SPACE_CHECK_BYTES: u64 = 1 << 20;
+pub const SPACE_CHECK_BYTES: u64 = 1 << 20;
 /// Minimum disk usage of a file.
 const PAGE: u64 = 4 << 10;
 /// Upper bound on the tenth of a disk that is kept free. It is above the threshold at which a node evicts pods.
@@ -42,6 +42,11 @@ const HUGE_FILE_BYTES: u64 = 1 << 40;
 /// Returns the space that is kept free on a disk of the given size.
 pub fn reserve_bytes(disk_bytes: u64) -> u64 {
     (disk_bytes / 10).clamp(MIN_RESERVE_BYTES, MAX_RESERVE_BYTES)
+}
+
+pub fn free_and_reserve(dir: &Path) -> io::Result<(u64, u64)> {
+    let disk = rustix::fs::statvfs(dir)?;
+    Ok((disk.f_bavail * disk.f_frsize, reserve_bytes(disk.f_blocks * disk.f_frsize)))
 }
 
 /// The state file of a complete replica.
@@ -147,16 +152,11 @@ impl Replica {
         tree.sync()
     }
 
-    /// Receives one sync.
+    /// Receives one sync. Calls `make_room` with the bytes still needed before each check of the free space.
     ///
     /// # Errors
     /// Fails if the sync does not complete. The sender is sent the reason too.
-    pub fn receive(&self, stream: &UnixStream) -> io::Result<()> {
-        self.receive_with(stream, &|_| {})
-    }
-
-    /// Like [`Self::receive`], but calls `make_room` with the bytes still needed before each check of the free space.
-    pub fn receive_with(&self, mut stream: &UnixStream, make_room: &dyn Fn(u64)) -> io::Result<()> {
+    pub fn receive(&self, mut stream: &UnixStream, make_room: &dyn Fn(u64)) -> io::Result<()> {
         self.run_protocol(&mut BufReader::with_capacity(64 << 10, stream), stream, make_room).inspect_err(|error| {
             fs::remove_dir_all(self.0.join("journal")).ok();
             // Wait for the sender to close after reading the error. Closing first could lose it in transit.
@@ -229,8 +229,7 @@ impl Replica {
         }
         incoming.checked_at = incoming.bytes;
         make_room(if is_deferred { incoming.bytes } else { 0 });
-        let disk = rustix::fs::statvfs(&self.0)?;
-        let (left, reserve) = (disk.f_bavail * disk.f_frsize, reserve_bytes(disk.f_blocks * disk.f_frsize));
+        let (left, reserve) = free_and_reserve(&self.0)?;
         if left < reserve + if is_deferred { incoming.bytes } else { 0 } {
             let why = format!(
                 "the replica's disk is too full: {} MiB are left, of which {} are kept free",

@@ -7,31 +7,16 @@ use std::os::unix::net::UnixStream;
 use std::path::Path;
 use std::time::{Duration, Instant};
 
-use cap_std::fs::Dir;
 use nix::sys::socket::{MsgFlags, recv};
 
 use skein_io::safe_fs;
 
 use super::diff::{Diff, PassMode};
 use super::digests::DirDigests;
-use super::index::{Index, Rows, temp_file};
+use super::index::{Index, Rows};
 use super::replica::Replica;
 use super::wire::{Message, check_version, invalid_message, refusal};
-
-/// Maximum number of live passes before the writers are frozen.
-const MAX_LIVE_PASSES: usize = 3;
-/// After a pass shorter than this, another live pass would not shorten the freeze.
-const SHORT_PASS: Duration = Duration::from_secs(2);
-
-/// A callback that freezes all writers of the directory.
-pub type Freeze<'a> = &'a dyn Fn() -> io::Result<Thaw>;
-/// A callback that thaws the writers. Returns the duration of the freeze, or an error if it did not hold throughout.
-pub type Thaw = Box<dyn FnOnce() -> io::Result<Duration>>;
-
-/// A no-op [`Freeze`] for a directory without writers.
-pub fn no_freeze() -> io::Result<Thaw> {
-    Ok(Box::new(|| Ok(Duration::ZERO)))
-}
+use crate::precopy::{Freeze, Policy, run_frozen, temp_file};
 
 /// The result of a sync.
 #[derive(Clone, Copy, Debug)]
@@ -78,11 +63,11 @@ impl SyncJob<'_> {
         self.copy_with(to, &|_| {})
     }
 
-    /// Like [`Self::copy`], with `make_room` as in [`Replica::receive_with`].
+    /// Like [`Self::copy`], with `make_room` as in [`Replica::receive`].
     pub fn copy_with(&self, to: &Replica, make_room: &(dyn Fn(u64) + Sync)) -> io::Result<SyncReport> {
         let (here, there) = UnixStream::pair()?;
         std::thread::scope(|scope| {
-            scope.spawn(move || to.receive_with(&there, make_room));
+            scope.spawn(move || to.receive(&there, make_room));
             self.send(&here)
         })
     }
@@ -92,18 +77,27 @@ impl SyncJob<'_> {
         let previous = refresh_index(rows, stream)?;
         let mut out = BufWriter::with_capacity(64 << 10, CountingWriter { stream, bytes: 0 });
         let mut report = SyncReport { as_of: Instant::now(), changed: false, sent: 0, frozen: Duration::ZERO };
-        for pass in 1.. {
-            report.as_of = Instant::now();
+        let mut digests = DirDigests::default();
+        let backlog = Policy::SYNC.run_live(&mut || {
+            (report.as_of, digests) = (Instant::now(), DirDigests::default());
             let scanned = Diff::new(rows, &mut out, PassMode::Live).run(&root)?;
             report.changed |= scanned.ops > 0;
+            digests = scanned.digests;
             out.write_all(&Message::EndPass.frame())?;
-            if !scanned.touched {
-                break;
-            }
-            if pass == MAX_LIVE_PASSES || report.as_of.elapsed() < SHORT_PASS {
-                self.frozen_pass(rows, (&root, &scanned.digests), &mut out, &mut report)?;
-                break;
-            }
+            Ok(scanned.touched.then_some(0))
+        })?;
+        if backlog.is_some() {
+            let mut spool = BufWriter::new(temp_file(self.spool)?);
+            let (scanned, frozen) = run_frozen(self.freeze, || {
+                report.as_of = Instant::now();
+                Diff::new(rows, &mut spool, PassMode::Frozen(self.spool)).run_skipping(&root, digests.unchanged(&root))
+            })?;
+            let (scanned, mut spool) = (scanned?, spool.into_inner()?);
+            spool.rewind()?;
+            io::copy(&mut spool, &mut out)?;
+            report.frozen = frozen;
+            report.changed |= Diff::new(rows, &mut out, PassMode::Live).finish(scanned)? > 0;
+            out.write_all(&Message::EndPass.frame())?;
         }
         // Fail if the source directory was deleted manually, rather than emptying the replica too.
         std::fs::metadata(self.dir)?;
@@ -115,27 +109,6 @@ impl SyncJob<'_> {
             rows.set(&[], &sync_id.to_be_bytes())?;
         }
         Ok(SyncReport { sent: out.get_ref().bytes, ..report })
-    }
-
-    /// Runs the frozen pass. Its output is spooled to a file, so that the writers do not wait for the network.
-    fn frozen_pass(
-        &self,
-        rows: &mut Rows<'_>,
-        (root, digests): (&Dir, &DirDigests),
-        out: &mut impl Write,
-        report: &mut SyncReport,
-    ) -> io::Result<()> {
-        let mut spool = BufWriter::new(temp_file(self.spool)?);
-        let thaw = (self.freeze)()?;
-        report.as_of = Instant::now();
-        let scanned =
-            Diff::new(rows, &mut spool, PassMode::Frozen(self.spool)).run_skipping(root, digests.unchanged(root));
-        report.frozen = thaw()?;
-        let (scanned, mut spool) = (scanned?, spool.into_inner()?);
-        spool.rewind()?;
-        io::copy(&mut spool, out)?;
-        report.changed |= Diff::new(rows, out, PassMode::Live).finish(scanned)? > 0;
-        out.write_all(&Message::EndPass.frame())
     }
 }
 

@@ -129,10 +129,3 @@ pub fn refusal(why: &str) -> Vec<u8> {
 pub fn invalid_message() -> io::Error {
     io::Error::new(ErrorKind::InvalidData, "a sync message is corrupt or unexpected")
 }
-
-/// Returns a closure that adds `path` to an error.
-pub fn with_path(path: &[u8]) -> impl Fn(io::Error) -> io::Error {
-    move |error| {
-        io::Error::new(error.kind(), format!("{:?}: {error}", String::from_utf8_lossy(&path[..path.len().min(200)])))
-    }
-}

@@ -22,7 +22,7 @@ use super::apply::Tree;
 use super::diff::{Diff, PassMode};
 use super::wire::{FileOp, Message};
 use super::*;
-use crate::precopy::EntryKind;
+use crate::precopy::{EntryKind, Freeze, Thaw, no_freeze};
 
 struct Pair {
     top: tempfile::TempDir,
@@ -50,7 +50,7 @@ impl Pair {
     }
 }
 
-fn listing(root: &Path) -> Vec<String> {
+pub fn listing(root: &Path) -> Vec<String> {
     let mut first = BTreeMap::new();
     let all = walkdir::WalkDir::new(root).sort_by_file_name().into_iter().map(|entry| {
         let path = entry.unwrap().into_path();
@@ -78,7 +78,7 @@ fn stopwatch() -> io::Result<Thaw> {
 fn receive(replica: &Replica, bytes: &[u8]) -> (io::Result<()>, UnixStream) {
     let (mut here, there) = UnixStream::pair().unwrap();
     here.write_all(bytes).and_then(|()| here.shutdown(std::net::Shutdown::Write)).unwrap();
-    (replica.receive(&there), here)
+    (replica.receive(&there, &|_| {}), here)
 }
 
 fn noise(random: &mut StdRng, length: usize) -> Vec<u8> {

@@ -9,6 +9,11 @@ use skein_object::Key;
 pub use skein_object::shell::{arguments, printable, quote};
 use skein_object::typed::{FromJson, Object};
 
+/// Quotes an unvalidated name as an operand of a command. One that would be read as a flag becomes a placeholder.
+pub fn operand(name: &str) -> String {
+    quote(if name.starts_with('-') { "NAME" } else { name })
+}
+
 /// Names an object in a sentence: `Deployment shop/web`, `Node n1`.
 pub fn name(key: &Key) -> String {
     let slash = if key.namespace.is_empty() { "" } else { "/" };

@@ -13,6 +13,8 @@ use serde::{Deserialize, Serialize};
 pub const KEY: &str = "skein.dev/cause";
 
 /// The cause of an Event or a refusal. It reveals nothing that its message does not.
+///
+/// Users and workers can write Events, so its names are no more trustworthy than the message.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub enum Cause {
     /// The user lacks the permission.

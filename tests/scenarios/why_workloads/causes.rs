@@ -43,3 +43,18 @@ fn events_carry_the_causes_that_released_builds_put_in_words() {
                     SuccessfulDelete";
     assert_eq!(Vec::from_iter(reasons).join(" "), expected);
 }
+
+#[test]
+fn a_reported_name_does_not_become_a_flag_of_the_command() {
+    let mut world = World::new();
+    world.create(&pod("files", &spec("app:1", "", "volumes: [{name: v, configMap: {name: '--as=x'}}]")));
+    world.create("{apiVersion: v1, kind: ResourceQuota, metadata: {name: team}, spec: {hard: {pods: 2}}}");
+    world.admission_error = Some(Cause::ServiceAccountMissing("--as=x".into()).saying("no"));
+    world.create(&web(1));
+    world.wait(10);
+    for (object, cause, kind) in
+        [("pod/files", "ConfigMapMissing", "configmap"), ("deploy/web", "ServiceAccountMissing", "serviceaccount")]
+    {
+        assert_eq!(fails(&world, object, cause, &[]).command, Some(format!("kubectl create {kind} NAME -n default")));
+    }
+}

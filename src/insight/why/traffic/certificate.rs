@@ -99,7 +99,7 @@ fn inspect(context: &Context<'_>, key: &Key, secret: &Value) -> (Finding, Option
 const REPLACE_ADVICE: &str = "The command replaces it with the files tls.crt and tls.key of the current directory.";
 
 fn replace(secret: &Key) -> String {
-    let (name, namespace) = (text::quote(&secret.name), text::quote(&secret.namespace));
+    let (name, namespace) = (text::operand(&secret.name), text::quote(&secret.namespace));
     format!(
         "kubectl create secret tls {name} -n {namespace} --cert=tls.crt --key=tls.key --dry-run=client -o yaml | kubectl apply -f -"
     )

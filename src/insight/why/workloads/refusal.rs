@@ -63,7 +63,7 @@ fn describe(cause: Option<Cause>, template: &Key) -> (&'static str, String, Stri
             ("LimitRangeViolated", reason, format!("kubectl describe limitranges -n {namespace}"))
         }
         Some(Cause::ServiceAccountMissing(account)) => {
-            let create = format!("kubectl create serviceaccount {} -n {namespace}", quote(&account));
+            let create = format!("kubectl create serviceaccount {} -n {namespace}", text::operand(&account));
             ("ServiceAccountMissing", format!("the service account {account} does not exist"), create)
         }
         Some(Cause::PriorityClassMissing(class)) => {

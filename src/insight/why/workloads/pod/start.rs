@@ -142,7 +142,7 @@ fn missing_object(key: &Key) -> Cause {
         .evidence(
             "The pod starts by itself once it exists. Give the command its data with --from-literal or --from-file.",
         )
-        .command(format!("kubectl create {what} {} -n {}", text::quote(name), text::quote(&key.namespace)))
+        .command(format!("kubectl create {what} {} -n {}", text::operand(name), text::quote(&key.namespace)))
 }
 
 fn missing_key(pod: &Pod<'_>, source: &Key, key: &str) -> Cause {

@@ -174,6 +174,8 @@ impl Api {
             return Err(Status::bad_request(why).because(Cause::WebhookDenied(hook.name.clone())));
         }
         let called = call::call(self, hook, &review::envelope(hook, request)).await;
+        // The message about a malformed answer does not name the Service, so its cause must not either.
+        let has_answered = called.is_ok();
         match called.and_then(|answer| review.read(hook, &answer)) {
             Ok(answer) => answer.map(|answer| Some((answer, new))),
             Err(why) if hook.ignores_failure => {
@@ -183,8 +185,10 @@ impl Api {
             Err(why) => {
                 let text = format!("Internal error occurred: failed calling webhook {:?}: {why}", hook.name);
                 let service = match &hook.target {
-                    WebhookTarget::Service { namespace, name, .. } => Some((namespace.clone(), name.clone())),
-                    WebhookTarget::Url(_) => None,
+                    WebhookTarget::Service { namespace, name, .. } if !has_answered => {
+                        Some((namespace.clone(), name.clone()))
+                    }
+                    _ => None,
                 };
                 Err(Status::internal_error(text)
                     .because(Cause::WebhookUnreachable { hook: hook.name.clone(), service }))

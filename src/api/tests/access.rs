@@ -237,12 +237,13 @@ async fn denial_uses_upstream_message() {
     let expected_message = "pods is forbidden: User \"jane\" cannot list resource \"pods\" in API group \"\" in the namespace \
                  \"default\"";
     assert_eq!((code, &status["message"]), (403, &json!(expected_message)));
-    assert_eq!(status["details"], json!({"kind": "pods"}));
+    let causes = json!([{"reason": "skein.dev/cause", "message": "\"AccessDenied\""}]);
+    assert_eq!(status["details"], json!({"kind": "pods", "causes": causes}));
     let (_, status) = call("PATCH", &format!("{DEPLOYMENTS}/web/scale")).await;
     let expected_message = "deployments.apps \"web\" is forbidden: User \"jane\" cannot patch resource \"deployments/scale\" in \
                  API group \"apps\" in the namespace \"default\"";
     assert_eq!(status["message"], expected_message);
-    assert_eq!(status["details"], json!({"name": "web", "group": "apps", "kind": "deployments"}));
+    assert_eq!(status["details"], json!({"name": "web", "group": "apps", "kind": "deployments", "causes": causes}));
     let (_, status) = call("GET", "/api/v1/nodes").await;
     let expected_message =
         "nodes is forbidden: User \"jane\" cannot list resource \"nodes\" in API group \"\" at the cluster scope";

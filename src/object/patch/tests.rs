@@ -75,7 +75,9 @@ fn json_patch_applies_in_order_or_reports_the_failing_operation() {
     ];
     for (operation, why) in inapplicable {
         let result = patched(PatchType::Json, &current, &json!([operation]));
-        assert!(matches!(result, Err(PatchError::Inapplicable(_) | PatchError::TestFailed(_))));
+        let tested = operation["path"].as_str().filter(|_| operation["op"] == "test");
+        let error = tested.map_or(PatchError::Inapplicable(why.into()), |path| PatchError::TestFailed(path.into()));
+        assert_eq!(result, Err(error));
         assert_eq!(result.unwrap_err().to_string(), why);
     }
     for malformed in [json!({}), json!([1]), json!([{"op": "add", "path": 1, "value": 1}])] {

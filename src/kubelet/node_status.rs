@@ -12,7 +12,7 @@ use skein_base::ids::Revision;
 use skein_base::time::Now;
 use skein_object::time::KubeTime;
 use skein_object::{Key, kinds};
-use skein_state::storage::disk::{RUNTIME_DOWN, VOLUMES_DAMAGED, WAL_UNWRITABLE};
+use skein_state::storage::disk::{VOLUMES_DAMAGED, WAL_UNWRITABLE, damaged_volumes_message, runtime_down_message};
 use skein_state::store::Snapshot;
 
 use super::action::RuntimeInfo;
@@ -217,7 +217,7 @@ impl NodeReport {
     fn conditions(&mut self, now: Now, runtime: &RuntimeState) -> Vec<NodeCondition> {
         let (ready, reason, message) = match runtime {
             _ if self.shutting_down => ("False", "KubeletNotReady", "node is shutting down".into()),
-            RuntimeState::Down(why) => ("False", "KubeletNotReady", format!("{RUNTIME_DOWN}: {why}")),
+            RuntimeState::Down(why) => ("False", "KubeletNotReady", runtime_down_message(why)),
             _ => ("True", "KubeletReady", "kubelet is posting ready status".into()),
         };
         let pressure = match &self.disk.error {
@@ -244,7 +244,7 @@ impl NodeReport {
         let lost = lost_records_message(&self.disk.lost).map(|what| (DATA_LOST, "True", "RecordsLost", what));
         let clock = self.clock.clone().map(|what| (CLOCK_SKEWED, "True", "DisagreesWithMembers", what));
         let network = self.network.clone().map(|what| (NETWORK_UNAVAILABLE, "True", "NoFreeAddress", what));
-        let damaged = Vec::from_iter(self.damaged_volumes.iter().map(String::as_str)).join(", ");
+        let damaged = damaged_volumes_message(&self.damaged_volumes);
         let damaged = (!damaged.is_empty()).then_some((VOLUMES_DAMAGED, "True", "Unusable", damaged));
         let transitions = self.transitions.get_or_insert_default();
         [

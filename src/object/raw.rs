@@ -152,7 +152,7 @@ impl Raw {
                 for (name, value) in members {
                     push_name(path, name);
                     if !seen.insert(name) {
-                        report(found, "duplicate field", path);
+                        report(found, DUPLICATE_FIELD, path);
                     }
                     value.collect_duplicates(path, found);
                     path.truncate(base);
@@ -172,6 +172,10 @@ impl Raw {
 
 /// Maximum number of field errors reported for one document, as upstream.
 const MAX_REPORTED: usize = 100;
+/// The start of upstream's warning about a field that the schema lacks.
+pub(crate) const UNKNOWN_FIELD: &str = "unknown field";
+/// The start of upstream's warning about a repeated field.
+pub(crate) const DUPLICATE_FIELD: &str = "duplicate field";
 
 /// Adds a message such as `unknown field "spec.x"` to `found`, unless it is already there or the limit is reached.
 pub(crate) fn report(found: &mut Vec<String>, what: &str, path: &str) {
@@ -179,6 +183,16 @@ pub(crate) fn report(found: &mut Vec<String>, what: &str, path: &str) {
     if found.len() < MAX_REPORTED && !found.contains(&text) {
         found.push(text);
     }
+}
+
+/// Returns the escaped path in a message that [`report`] wrote about `what`.
+pub(crate) fn reported_path<'a>(message: &'a str, what: &str) -> Option<&'a str> {
+    message.strip_prefix(what)?.strip_prefix(" \"")?.strip_suffix('"')
+}
+
+/// Returns whether a warning is about an unknown or duplicate field.
+pub fn is_field_warning(warning: &str) -> bool {
+    [UNKNOWN_FIELD, DUPLICATE_FIELD].iter().any(|what| reported_path(warning, what).is_some())
 }
 
 /// Joins the messages of [`Raw::yaml_checked`] into go-yaml's error.

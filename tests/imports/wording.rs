@@ -22,9 +22,8 @@ const EXEMPT: &[&str] = &[
     "control/controllers/replica_set/status.rs",
     "object/validation/",
     "routing/status/redaction.rs",
-    // The decoder reports unknown fields as upstream's warnings, which are text.
-    "api/verbs/admitted.rs",
-    "object/write/apply.rs",
+    // It writes and reads upstream's warnings about fields, which are text.
+    "object/raw.rs",
     // Released builds store these data in the message of a status.
     "object/container_options/image_volumes.rs",
     "state/storage/damage.rs",

@@ -6,8 +6,9 @@ use serde_json::Value;
 
 use skein_auth::trust::User;
 use skein_object::admission::Operation;
+use skein_object::cause::legacy;
 use skein_object::write::{self, ApplyOptions, FieldValidation, Part, Rules, WriteError, Written};
-use skein_object::{Key, view};
+use skein_object::{Key, raw, view};
 use skein_routing::status::{displacement_warning, taken_port};
 use skein_state::store::{Entry, Rejected};
 
@@ -75,8 +76,7 @@ impl Request<'_> {
             // A misspelled field is often why an object is invalid, so its warning goes with the refusal.
             if let Some(details) = status.details.as_mut().filter(|details| !details.causes.is_empty()) {
                 details.warnings = compute(rules.lenient()).map(|written| written.warnings).unwrap_or_default();
-                let about_fields = ["unknown field ", "duplicate field "];
-                details.warnings.retain(|warning| about_fields.iter().any(|start| warning.starts_with(start)));
+                details.warnings.retain(|warning| raw::is_field_warning(warning));
             }
             status
         })
@@ -243,7 +243,7 @@ impl Request<'_> {
                     key: proposed.key.clone(),
                     field: format!("spec.ports[{index}].port"),
                     value: number.to_string(),
-                    message: format!("provided port {number}/{protocol} is already allocated"),
+                    message: legacy::taken_port_message(number, protocol),
                 }));
             }
             written.warnings.extend(displacement_warning(&view, proposed.key, &written.object, current));

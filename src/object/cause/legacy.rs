@@ -73,6 +73,11 @@ pub fn of_refusal(message: &str) -> Option<Cause> {
     })
 }
 
+/// Returns the refusal that [`taken_port`] decodes.
+pub fn taken_port_message(number: impl std::fmt::Display, protocol: &str) -> String {
+    format!("provided port {number}/{protocol} is already allocated")
+}
+
 /// Returns the number and protocol of the port for which a Service was refused. That is a 422, which cannot carry a
 /// [`Cause`] because kubectl would print it.
 pub fn taken_port(message: &str) -> Option<(u64, &str)> {

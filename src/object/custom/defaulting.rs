@@ -43,7 +43,7 @@ impl Pruner {
                 let inner = schema.member(name).inspect(|inner| self.prune(value, inner, inner.embedded, false));
                 let is_known = inner.is_some() || preserves;
                 if !is_known {
-                    raw::report(&mut self.field_errors, "unknown field", &self.path);
+                    raw::report(&mut self.field_errors, raw::UNKNOWN_FIELD, &self.path);
                 }
                 self.path.truncate(base);
                 is_known

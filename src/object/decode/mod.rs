@@ -289,10 +289,10 @@ impl Decoder {
         for (name, value) in members {
             raw::push_name(&mut self.path, &name);
             match shape.named_field(&name) {
-                None => raw::report(&mut self.field_errors, "unknown field", &self.path),
+                None => raw::report(&mut self.field_errors, raw::UNKNOWN_FIELD, &self.path),
                 Some((declared, field)) => {
                     if seen.contains(&declared) {
-                        raw::report(&mut self.field_errors, "duplicate field", &self.path);
+                        raw::report(&mut self.field_errors, raw::DUPLICATE_FIELD, &self.path);
                     } else {
                         seen.push(declared);
                     }
@@ -400,7 +400,7 @@ impl Decoder {
             let stays_null = value == Raw::Null && self.context == "SubjectAccessReviewSpec";
             let value = if stays_null { Value::Null } else { self.element(value, inner, None)? };
             if out.insert(name, value).is_some() {
-                raw::report(&mut self.field_errors, "duplicate field", &self.path);
+                raw::report(&mut self.field_errors, raw::DUPLICATE_FIELD, &self.path);
             }
             self.path.truncate(base);
         }

@@ -7,7 +7,7 @@ use serde_json::{Map, Value, json};
 
 use crate::decode::{self, FieldValidation};
 use crate::managed::{self, Applied, ApplyError, WriteInfo};
-use crate::raw::{Raw, yaml_error};
+use crate::raw::{Raw, UNKNOWN_FIELD, reported_path, yaml_error};
 use crate::{Key, Kind, view};
 
 use super::parts::prepare_update;
@@ -163,8 +163,7 @@ fn read(
     let mut object = raw.clone().into_value();
     let (decoded, field_errors) = rules.typed(options.part, raw).map_err(reject)?;
     canonicalize(&mut object, &decoded);
-    let unknown = |error: &String| error.strip_prefix("unknown field \"").map(|f| f.trim_end_matches('"').to_owned());
-    if let Some(field) = field_errors.iter().find_map(unknown) {
+    if let Some(field) = field_errors.iter().find_map(|error| reported_path(error, UNKNOWN_FIELD)) {
         return Err(reject(format!(".{field}: field not declared in schema")));
     }
     let warnings = decode::apply_field_validation(repeated.clone(), options.validation).map_err(|_| {

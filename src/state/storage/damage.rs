@@ -56,7 +56,7 @@ pub fn of(claim: &Claim, primary: &StorageNode, volume: &str) -> Option<Damage> 
 
 /// Reads the condition if it is about `node`. After a promotion it is still about the former node for a moment.
 pub fn reported(claim: &Claim, node: &str) -> Option<Damage> {
-    let condition = condition(claim).filter(|it| text(&it["message"]).starts_with(&format!("On node {node} ")))?;
+    let condition = condition(claim).filter(|it| text(&it["message"]).starts_with(&message_prefix(node)))?;
     let cause = [Cause::Runtime, Cause::Node].into_iter().find(|cause| condition["reason"] == cause.reason());
     let since = serde_json::from_value(condition["lastTransitionTime"].clone()).ok()?;
     Some(Damage { cause: cause.unwrap_or(Cause::Volume), since: Wall::of(&since) })
@@ -66,10 +66,15 @@ pub fn reported(claim: &Claim, node: &str) -> Option<Damage> {
 pub fn report(claim: &Claim, node: &str, fault: Option<(Cause, &str)>, now: Wall) -> Option<Change> {
     let condition = fault.map(|(cause, why)| {
         let since = reported(claim, node).map_or(now, |damage| damage.since);
-        json!({"status": "True", "reason": cause.reason(), "message": format!("On node {node} {why}"),
+        json!({"status": "True", "reason": cause.reason(), "message": message_prefix(node) + why,
             "lastTransitionTime": since.to_string()})
     });
     set(claim, DAMAGED, condition, now)
+}
+
+/// Returns the start of the condition's message. Released builds store and read the node only there.
+fn message_prefix(node: &str) -> String {
+    format!("On node {node} ")
 }
 
 /// Returns the change with which the leader reports damage for a primary that cannot write, or withdraws such a report.

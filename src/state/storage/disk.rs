@@ -1,5 +1,6 @@
 //! A node as a volume host: its reachability, disk health and unallocated capacity.
 
+use std::collections::BTreeSet;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -20,9 +21,19 @@ pub const CAPACITY: &str = "skein.dev/volume-capacity";
 /// The reason of the Node condition `DiskPressure` while the node cannot write its WAL.
 pub const WAL_UNWRITABLE: &str = "DataDiskUnwritable";
 /// The start of the message of the Node condition `Ready` while the container runtime does not answer.
-pub const RUNTIME_DOWN: &str = "container runtime is down";
+const RUNTIME_DOWN: &str = "container runtime is down";
 /// The Node condition whose message lists the volumes that cannot be used there, separated by ", ". Absent while there are none.
 pub const VOLUMES_DAMAGED: &str = "VolumesDamaged";
+
+/// Returns the message that [`StorageNode::runtime_failure`] recognizes, in released builds too.
+pub fn runtime_down_message(why: &str) -> String {
+    format!("{RUNTIME_DOWN}: {why}")
+}
+
+/// Returns the message that [`StorageNode::lists_as_damaged`] decodes, in released builds too.
+pub fn damaged_volumes_message(volumes: &BTreeSet<String>) -> String {
+    Vec::from_iter(volumes.iter().map(String::as_str)).join(", ")
+}
 
 /// A parsed Node, seen as a volume host.
 #[derive(Clone, Debug)]

@@ -48,6 +48,7 @@ fn released_messages_have_their_stored_causes() {
         assert_eq!(of_event(reason, message).unwrap().encode(), stored);
     }
     assert_eq!(taken_port("Invalid value: 53: provided port 53/UDP is already allocated"), Some((53, "UDP")));
+    assert_eq!(taken_port(&taken_port_message(80, "TCP")), Some((80, "TCP")));
     assert_eq!(taken_port("Invalid value: 30080: provided port is already allocated"), None);
 }
 

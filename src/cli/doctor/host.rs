@@ -165,7 +165,8 @@ async fn docker_info(socket: &Path) -> io::Result<Docker> {
         response.split_once("\r\n\r\n").and_then(|(_, body)| serde_json::from_str(body).ok()).unwrap_or_default();
     let version = info["ServerVersion"].as_str().ok_or_else(|| io::Error::other("the response is not Docker's"))?;
     let is_rootless = items(&info["SecurityOptions"]).iter().any(|option| string(option).contains("rootless"));
-    Ok(Docker { version: version.into(), root_dir: string(&info["DockerRootDir"]).into(), is_rootless })
+    let is_podman = response.contains("\r\nLibpod-Api-Version:");
+    Ok(Docker { version: version.into(), root_dir: string(&info["DockerRootDir"]).into(), is_rootless, is_podman })
 }
 
 fn kernel() -> Kernel {

@@ -326,6 +326,8 @@ pub struct Docker {
     pub root_dir: String,
     /// Whether it runs without root.
     pub is_rootless: bool,
+    /// Whether it is Podman.
+    pub is_podman: bool,
 }
 
 /// The kernel's settings.

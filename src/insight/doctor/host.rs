@@ -81,14 +81,21 @@ fn sync(facts: &Facts) -> Check {
 
 fn docker(facts: &Facts) -> Check {
     let socket = &facts.docker_socket;
+    let is_podman =
+        if let Observed::Value(docker) = &facts.docker { docker.is_podman } else { socket.contains("podman") };
+    let (name, service, unit) =
+        if is_podman { ("Podman", "podman", "podman.socket") } else { ("Docker", "docker", "docker") };
     match &facts.docker {
         _ if facts.is_witness => Ok.of("docker", "a witness needs none"),
         Observed::Value(docker) if docker.is_rootless => {
-            Problem.of("docker", format!("Docker at {socket} is rootless: point --docker at a root daemon's socket"))
+            Problem.of("docker", format!("{name} at {socket} is rootless: point --docker at a root daemon's socket"))
         }
         Observed::Value(docker) if docker.root_dir.starts_with(SNAP_DIR) && !facts.data.starts_with(SNAP_DIR) => {
             Problem
                 .of("docker", format!("Docker from snap cannot see {}: use --data {SNAP_DIR}common/skein", facts.data))
+        }
+        Observed::Value(docker) if is_podman => {
+            Ok.of("docker", format!("Podman {} responds at {socket}", docker.version))
         }
         Observed::Value(docker) => Ok.of("docker", format!("version {} responds at {socket}", docker.version)),
         Observed::Absent if facts.agent == Agent::Older => {
@@ -96,14 +103,14 @@ fn docker(facts: &Facts) -> Check {
         }
         Observed::Denied => Skipped.of("docker", format!("only root can open {socket}")),
         Observed::TimedOut => Problem
-            .of("docker", format!("Docker accepts connections at {socket} but does not respond"))
-            .command("systemctl restart docker"),
+            .of("docker", format!("{name} accepts connections at {socket} but does not respond"))
+            .command(format!("systemctl restart {service}")),
         Observed::Absent => Problem
-            .of("docker", format!("Docker is not running: there is no socket {socket} (set another with --docker)"))
-            .command("systemctl enable --now docker"),
+            .of("docker", format!("{name} is not running: there is no socket {socket} (set another with --docker)"))
+            .command(format!("systemctl enable --now {unit}")),
         Observed::Failed(error) => Problem
-            .of("docker", format!("Docker is not running at {socket}: {error}"))
-            .command("systemctl start docker; journalctl -u docker -n 20"),
+            .of("docker", format!("{name} is not running at {socket}: {error}"))
+            .command(format!("systemctl start {unit}; journalctl -u {service} -n 20")),
     }
 }
 

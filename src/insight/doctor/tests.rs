@@ -146,6 +146,9 @@ fn faults_of_the_host_are_named() {
     only(Status::Problem, "3 of 1000 inodes", space(50 << 30, 3));
     only(Status::Warning, "900 ms", |facts| facts.sync = Observed::Value(Duration::from_millis(900)));
     only(Status::Problem, "does not respond", |facts| facts.docker = Observed::TimedOut);
+    only(Status::Problem, "Podman is not running", |it| {
+        (it.docker, it.docker_socket) = (Observed::Absent, "/run/podman/podman.sock".into());
+    });
     only(Status::Problem, "rootless", |it| {
         it.docker = Observed::Value(Docker { is_rootless: true, ..Docker::default() });
     });

@@ -147,6 +147,12 @@ fn a_handler_names_a_docker_runtime(driver: &mut DockerDriver) {
         PodEvent::SandboxFailed { message } => Some(message.clone()),
         _ => None,
     });
+    if host::is_podman() {
+        assert!(said.contains("Podman") && said.contains("the runtime \"kata\""), "{said}");
+        pod.sandbox_of(SandboxSpec { runtime: Some("runc".into()), ..pod.sandbox_spec() });
+        pod.start("web", 0, &Behaviour::Run);
+        return pod.remove();
+    }
     assert!(said.starts_with("no runtime for \"kata\" is configured") && said.contains(host::RUNTIME), "{said}");
     pod.sandbox_of(SandboxSpec { runtime: Some(host::RUNTIME.into()), ..pod.sandbox_spec() });
     pod.driver.restart_agent();
@@ -160,7 +166,7 @@ fn read_only_is_recursive_only_on_request(driver: &mut DockerDriver) {
     let top = driver.dir.join("top");
     fs::create_dir_all(top.join("disk")).expect("a directory");
     mount(Some("tmpfs"), &top.join("disk"), Some("tmpfs"), MsFlags::empty(), None::<&str>).expect("a mount");
-    let is_new = minor_api_version(driver) >= 44;
+    let is_new = minor_api_version(driver) >= 44 && !host::is_podman();
     let mut pod = Pod::new(driver, "reading");
     let source = VolumeSource::Host { path: top.display().to_string(), kind: String::new() };
     pod.plan.volumes = vec![VolumeSpec { name: "top".into(), source, group: None }];
@@ -171,7 +177,8 @@ fn read_only_is_recursive_only_on_request(driver: &mut DockerDriver) {
             vec![MountSpec { volume: "top".into(), path: "/t".into(), sub_path: String::new(), read_only: true }];
         spec.recursive_read_only.extend(required.map(|required| ("/t".into(), required)));
         if required == Some(true) && !is_new {
-            assert!(pod.fails_to_start(spec).1.contains("needs Docker 25"));
+            let why = if host::is_podman() { "does not support recursiveReadOnly" } else { "needs Docker 25" };
+            assert!(pod.fails_to_start(spec).1.contains(why));
             continue;
         }
         let (id, _) = pod.start_spec(spec);

@@ -17,6 +17,11 @@ pub const RUNTIME: &str = "second";
 
 const TEST_TIMEOUT: Duration = Duration::from_secs(600);
 
+/// Returns whether `testnet/engine` has put Podman in the place of dockerd.
+pub fn is_podman() -> bool {
+    std::env::var_os("SKEIN_PODMAN_SERVICE").is_some()
+}
+
 /// A test host, torn down on drop.
 pub struct TestHost {
     name: String,
@@ -52,6 +57,10 @@ impl TestHost {
             ip(&format!("-n {namespace} link set eth0 up"));
         }
         ip(&format!("-n {n} route add default via {there}"));
+        if is_podman() {
+            // As dockerd does.
+            ip(&format!("netns exec {n} iptables -P FORWARD DROP"));
+        }
     }
 
     /// Runs an ignored test of this binary in the namespace.
@@ -180,7 +189,10 @@ fn remove_containers(socket: &Path) {
     use bollard::query_parameters::{ListContainersOptionsBuilder, RemoveContainerOptionsBuilder};
     with_docker(socket, async |docker| {
         let all = ListContainersOptionsBuilder::default().all(true).build();
-        for container in docker.list_containers(Some(all)).await.unwrap_or_default() {
+        let mut containers = docker.list_containers(Some(all)).await.unwrap_or_default();
+        // Podman removes a pause container only after the others of its pod.
+        containers.sort_by_key(|it| it.image.as_ref().is_some_and(|image| image.contains("skein/pause")));
+        for container in containers {
             let force = RemoveContainerOptionsBuilder::default().force(true).v(true).build();
             let _ = docker.remove_container(&container.id.unwrap_or_default(), Some(force)).await;
         }

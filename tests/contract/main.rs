@@ -1,7 +1,8 @@
 //! Runs the runtime contract suite against a real dockerd in its own network namespace.
 //!
 //! Needs root, dockerd and a static busybox. Each outer test sets up the namespace and runs an inner test in it as a
-//! new process, because a namespace is best entered before a process has threads.
+//! new process, because a namespace is best entered before a process has threads. Under `testnet/engine podman` the
+//! daemon is Podman.
 
 #![allow(clippy::disallowed_methods, clippy::disallowed_types)]
 
@@ -12,6 +13,7 @@ mod faulty_daemon;
 mod host;
 mod images;
 mod network;
+mod podman;
 mod pods;
 mod pulls;
 mod registry;
@@ -59,9 +61,9 @@ fn the_contract_inside() {
 #[test]
 #[ignore = "run by docker_connects_and_equips_pods"]
 fn pods_inside() {
+    let of_engine = if host::is_podman() { podman::SCENARIOS } else { deferred::SCENARIOS };
     run(
-        &[network::SCENARIOS, pods::SCENARIOS, deferred::SCENARIOS, faulty_daemon::SCENARIOS, secrets::SCENARIOS]
-            .concat(),
+        &[network::SCENARIOS, pods::SCENARIOS, of_engine, faulty_daemon::SCENARIOS, secrets::SCENARIOS].concat(),
         |driver, scenario| {
             scenario(driver);
         },

@@ -241,7 +241,12 @@ fn only_logs_are_left_of_a_finished_pod(driver: &mut DockerDriver) {
     assert!(pod.driver.leftovers().len() > 4, "{:?}", pod.driver.leftovers());
     pod.act(PodStep::RemoveSandbox);
     pod.expect("SandboxRemoved", |e| (*e == PodEvent::SandboxRemoved).then_some(()));
-    let left = pod.driver.leftovers();
+    let mut left = pod.driver.leftovers();
+    if host::is_podman() {
+        // It keeps the pause container for as long as the other.
+        let pause = left.remove(left.iter().position(|name| name.starts_with("/skein_retired_")).expect("it is kept"));
+        assert_eq!(pod.driver.inspect(&pause[1..]).state.and_then(|state| state.running), Some(false));
+    }
     assert!(matches!(&left[..], [container, _dir] if container.contains("k8s_work_over")), "{left:?}");
     assert_eq!(log(pod.driver, &id, LogOptions::default()).as_deref(), Ok("done\n"));
     pod.remove();

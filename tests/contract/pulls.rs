@@ -7,6 +7,7 @@ use std::time::{Duration, Instant};
 use bollard::query_parameters::{ListImagesOptions, RemoveImageOptions, TagImageOptionsBuilder};
 use serde_json::json;
 
+use skein_base::image::familiar;
 use skein_kubelet::action::{ContainerSpec, ImageError, PodEvent, PodStep, RegistryAuth, architecture};
 use skein_kubelet::contract::{Behaviour, Driver, Pod};
 use skein_runtime::docker::remove_leftovers;
@@ -22,6 +23,7 @@ pub const SCENARIOS: &[(&str, DockerScenario)] = &[
     ("a_login_does_not_close_the_administrators_image", a_login_does_not_close_the_administrators_image),
     ("a_login_does_not_close_an_image_without_a_tag", a_login_does_not_close_an_image_without_a_tag),
     ("a_known_id_does_not_publish_the_nodes_image", a_known_id_does_not_publish_the_nodes_image),
+    ("a_short_name_is_not_another_registrys_image", a_short_name_is_not_another_registrys_image),
     ("a_present_image_waits_for_no_pull", a_present_image_waits_for_no_pull),
     ("a_mirror_serves_tags_and_digests", a_mirror_serves_tags_and_digests),
     ("the_origin_stands_in_for_mirrors_and_bad_files", the_origin_stands_in_for_mirrors_and_bad_files),
@@ -185,6 +187,17 @@ fn a_known_id_does_not_publish_the_nodes_image(driver: &mut DockerDriver) {
     pod.remove();
 }
 
+fn a_short_name_is_not_another_registrys_image(driver: &mut DockerDriver) {
+    let (registry, mut pod) = (Registry::start("short"), Pod::new(driver, "short"));
+    pull(&mut pod, &registry.image(), false, None).expect("an image");
+    pod.sandbox();
+    for image in ["short:1", "skein/short:1"] {
+        let spec = ContainerSpec { image: image.into(), ..pod.container("web", 0, &Behaviour::Run) };
+        assert!(!pod.fails_to_start(spec).0, "{image}");
+    }
+    pod.remove();
+}
+
 fn a_present_image_waits_for_no_pull(driver: &mut DockerDriver) {
     let registry = Registry::start("present");
     let mut pod = Pod::new(driver, "always");
@@ -307,7 +320,7 @@ fn only_pulled_images_are_removed(driver: &mut DockerDriver) {
     driver.block_on(remove_leftovers(&socket, &driver.dir.join("agent"))).expect("no mounts");
     let left = host::with_docker(&socket, async |docker| docker.list_images(None::<ListImagesOptions>).await);
     let left = left.expect("the daemon answers").expect("a list").into_iter().map(|image| image.repo_tags.join(" "));
-    let mut left = Vec::from_iter(left);
+    let mut left = Vec::from_iter(left.map(|names| familiar(&names).to_owned()));
     left.sort();
     assert_eq!(left, ["owners:1", IMAGE]);
 }

@@ -82,9 +82,9 @@ def upgrades(module: str, releases: list[str]) -> list[Job]:
     return [replace(python(module, builds=(AGENT, f"testnet/released {it}"), SKEIN_UPGRADE_FROM=it), name=f"{module}-{it}") for it in releases]
 
 
-def engine(suite: str) -> list[Job]:
+def engine(suite: str, names: str = "pods images") -> list[Job]:
     contract = ("testnet/engine", suite, "cargo", "test", "--quiet", "--locked", "--test=contract")
-    return [Job("contract", contract, Format.LIBTEST, Lane.ALONE), *modules("pods images", SKEIN_ENGINE=suite)]
+    return [Job("contract", contract, Format.LIBTEST, Lane.ALONE), *modules(names, SKEIN_ENGINE=suite)]
 
 
 # Jobs start in this order. The longest come first, so that the lanes finish together.
@@ -149,6 +149,7 @@ LONG = {
     "package": [script("tests/lint/deny"), script("tests/lint/workflows"), python("package/package", builds=(PACKAGES["x86_64"],))],
     "docker-trixie": engine("trixie"),
     "docker-sid": engine("sid"),
+    "podman": engine("podman", "podman"),
     "machines": [python("machine"), Job("kernel", ("tests/kernel/run",), lane=Lane.ALONE, env=PACKAGED_AGENT, builds=(PACKAGES["x86_64"],))],
     "cgroup2": [python("machines/cgroup2", lane=Lane.ALONE, builds=(PACKAGES["x86_64"],), **PACKAGED_AGENT)],
     **{it: [python("machines/arm64", lane=Lane.ALONE, builds=(PACKAGES["x86_64"], PACKAGES["arm64"]), SKEIN_GUEST=it, **PACKAGED_AGENT)]

@@ -13,7 +13,7 @@ use skein_base::time::Wall;
 use skein_host::clock;
 use skein_images::{UpdateStep, canonical};
 use skein_kubelet::pull_secrets;
-use skein_object::{Key, NoteType, kinds};
+use skein_object::{Key, NoteType, kinds, typed};
 use skein_runtime::docker::{RegistrySettings, Source, normalize_image};
 use skein_state::storage::{items, text};
 use skein_state::store::Entry;
@@ -256,8 +256,19 @@ impl Check<'_, '_> {
             let confirmed = (known.is_none() && releases.contains(&tagged)).then_some(tagged);
             return Ok(confirmed.ok_or_else(|| unknown("only workers run the image, and its tag has moved"))?);
         }
-        let release = self.registries.tagged_among(sources, &releases).await?;
+        // Each digest that Docker lists was once the tag's, so the baseline does not depend on the registry.
+        let release = if self.runs_podman(&node) {
+            self.registries.tagged_among(sources, &releases).await?
+        } else {
+            releases.last().cloned()
+        };
         Ok(release.ok_or_else(|| unknown(&format!("the image on node {node:?} is not from its registry")))?)
+    }
+
+    fn runs_podman(&self, node: &str) -> bool {
+        self.updater.handle.snapshot().get(&Key::cluster(&kinds::NODE, node)).is_some_and(|node| {
+            typed::Node::of(&node.value()).status().node_info().container_runtime_version().starts_with("podman://")
+        })
     }
 }
 

@@ -267,6 +267,13 @@ class Restore(unittest.TestCase):
         eventually("the copy's claim to go", lambda: len(names("-n", "shop", "pvc")) == 2)
         kubectl("create", "quota", "full", "-n", "shop", "--hard=requests.storage=400Mi")
         kubectl("wait", "-n", "shop", "quota/full", "--for=jsonpath={.status.used}")
+        # Under a quota that is already exceeded, the deleted claim could not be created again.
+        kubectl("create", "quota", "over", "-n", "shop", "--hard=requests.storage=399Mi")
+        kubectl("wait", "-n", "shop", "quota/over", "--for=jsonpath={.status.used}")
+        running = uid("pod/db-0"), uid(f"pvc/{CLAIM}")
+        self.assertRegex(refused("sts/db", "-n", "shop", "--yes"), "nothing was changed.*exceeded quota: over")
+        self.assertEqual((uid("pod/db-0"), uid(f"pvc/{CLAIM}")), running)
+        kubectl("delete", "quota", "over", "-n", "shop")
         self.assertIn("without a claim", agent("restore", f"pvc/{CLAIM}", "-n", "shop", "--yes"))
         kubectl("delete", "quota", "full", "-n", "shop")
         self.assert_restored()

@@ -107,8 +107,14 @@ impl Cluster {
 
     /// Reads the objects that a plan depends on.
     pub fn survey(&self, namespace: &str, items: &[Item]) -> anyhow::Result<Objects> {
-        let listed =
-            [&kinds::NODE, &kinds::PERSISTENT_VOLUME, &kinds::PERSISTENT_VOLUME_CLAIM, &kinds::POD, &kinds::SECRET];
+        let listed = [
+            &kinds::NODE,
+            &kinds::PERSISTENT_VOLUME,
+            &kinds::PERSISTENT_VOLUME_CLAIM,
+            &kinds::POD,
+            &kinds::SECRET,
+            &kinds::RESOURCE_QUOTA,
+        ];
         let mut live = self.list(&listed, namespace)?;
         for Item { key, manifest, .. } in items.iter().filter(|item| !listed.contains(&item.key.kind)) {
             live.extend(self.find(&path(key, manifest))?.map(|object| (key.clone(), object)));

@@ -139,6 +139,7 @@ fn restore_object(args: &Args, request: &Request, dir: &Path) -> anyhow::Result<
     let live = cluster.survey(&request.to, &source.selection.items)?;
     let mut plan = restore::plan(request, &source.selection.items, &source.objects, &source.saved, &live)?;
     review::check(&cluster, &mut plan, &live)?;
+    restore::check_quotas(&plan, &request.to, &live)?;
     review::print(&plan, &source);
     if args.options.dry_run {
         return Ok(());

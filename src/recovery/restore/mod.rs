@@ -7,6 +7,7 @@ mod claims;
 mod copy;
 mod manifest;
 mod plan;
+mod quota;
 mod references;
 mod request;
 mod select;
@@ -24,6 +25,7 @@ use skein_object::{Key, Kind, kinds};
 pub use claims::{Transfer, is_excluded, pods_using, volume_of};
 pub use manifest::{as_update, release_addresses};
 pub use plan::{Action, Plan, Step, plan};
+pub use quota::check_quotas;
 pub use request::{Request, parse_target};
 pub use select::{Item, Selection, select};
 

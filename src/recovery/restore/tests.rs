@@ -224,3 +224,14 @@ fn only_the_refused_address_is_released() {
     }
     assert_eq!(service, json!({"spec": {"ports": [{"nodePort": 30001}, {}, {}]}}));
 }
+
+#[test]
+fn a_claim_is_replaced_only_if_its_quota_admits_it_again() {
+    for (hard, scopes, fits) in [("3Gi", &[][..], true), ("2560Mi", &[], false), ("2560Mi", &["Terminating"], true)] {
+        let spec = json!({"hard": {"requests.storage": hard}, "scopes": scopes});
+        let quota = json!({"spec": spec, "status": {"used": {"requests.storage": "3Gi"}}});
+        let live = with(shop(), &[object(&kinds::RESOURCE_QUOTA, "disk", quota)]);
+        let plan = planned(&request("sts/db", None), &shop(), &live).unwrap();
+        assert_eq!(check_quotas(&plan, "shop", &live).is_ok(), fits, "{hard} {scopes:?}");
+    }
+}

@@ -96,7 +96,8 @@ pub enum StartError {
 impl StartError {
     /// Classifies the error of a start.
     pub fn of(error: &str) -> Self {
-        let is_exec = has_any(error, &["exec:", "exec "]);
+        // Podman looks for its init program on the host, not in the image.
+        let is_exec = has_any(error, &["exec:", "exec "]) && !error.contains("lookup init binary");
         if error.contains("exec format error") {
             Self::WrongArchitecture
         } else if is_exec && has_any(error, &["executable file not found", "no such file or directory"]) {
@@ -121,6 +122,13 @@ pub fn program(error: &str) -> Option<&str> {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn podmans_missing_init_is_not_blamed_on_the_image() {
+        let error = r#"exec: "catatonit": executable file not found in $PATH"#;
+        assert!(matches!(StartError::of(error), StartError::NotFound));
+        assert!(matches!(StartError::of(&format!("lookup init binary: {error}")), StartError::Other));
+    }
 
     #[test]
     fn an_image_name_is_not_taken_for_the_error() {

@@ -1,4 +1,4 @@
-//! What releases up to 0.2.0 say about certificates and routes only in words.
+//! Decodes the certificate and route errors of releases up to 0.2.0, which carry no typed cause.
 
 use crate::cause::OrderStep;
 

@@ -58,18 +58,20 @@ async fn upgrade_trusted(nodes: Vec<Node<'_>>, builds: &mut Builds, skipped: &mu
             skipped.unreachable.push(node.name);
             continue;
         };
-        let binary = builds.for_machine(&before.build.machine);
-        plan.push((
-            binary.with_context(|| format!("no node was upgraded, because of node {}", node.name))?,
-            node,
-            before,
-        ));
+        let binary = builds.for_machine(&before.build.machine).map_err(|error| not_started(error, &node.name))?;
+        plan.push((binary, node, before));
     }
     for (binary, node, before) in plan {
         let done = node.upgrade(&before, &binary).await;
         println!("{}: {}", node.name, done.with_context(|| format!("the upgrade stopped at node {}", node.name))?);
     }
     Ok(())
+}
+
+/// Explains why there is no build for `node`. A download that gets no response is not that node's fault.
+fn not_started(error: anyhow::Error, node: &str) -> anyhow::Error {
+    let culprit = if error.is::<skein_http::Error>() { String::new() } else { format!(", because of node {node}") };
+    error.context(format!("no node was upgraded{culprit}"))
 }
 
 /// Upgrades workers, reporting failures and continuing. No response from a worker may block another node's upgrade.
@@ -290,5 +292,12 @@ mod tests {
         std::fs::remove_dir_all(run).unwrap();
         assert_eq!(skipped.into_result().unwrap_err().to_string(), "these workers were not upgraded: liar, refuser");
         assert_eq!(stopped.unwrap_err().to_string(), "the upgrade stopped at node refuser");
+    }
+
+    #[test]
+    fn a_failed_download_blames_no_node() {
+        let refused = anyhow::Error::new(skein_http::Error::Proxy("no".into())).context("https://example.com");
+        assert_eq!(not_started(refused, "n1").to_string(), "no node was upgraded");
+        assert_eq!(not_started(anyhow!("no build"), "n1").to_string(), "no node was upgraded, because of node n1");
     }
 }

@@ -3,7 +3,7 @@
 use std::io;
 use std::time::Duration;
 
-/// A request without a whole response. No message holds the URL's path or anything of a proxy's URL.
+/// A request without a whole response. No message holds the URL's path or a proxy's login.
 #[derive(Debug, thiserror::Error)]
 pub enum Error {
     /// The URL cannot be requested, or a redirect is not allowed.

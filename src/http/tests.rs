@@ -167,6 +167,24 @@ async fn an_error_of_the_proxy_hides_its_login() {
 }
 
 #[tokio::test]
+async fn a_proxy_that_opens_no_tunnel_is_named() {
+    let endless = "a".repeat(9_000);
+    for (answer, expected) in [
+        ("HTTP/1.1 502 No\r\ncontent-length: 2\r\n\r\nno", "refused the tunnel with 502 Bad Gateway"),
+        ("HTTP/1.0 407\n\n", "refused the tunnel with 407 Proxy Authentication Required; check the user"),
+        ("SSH-2.0 200\r\n\r\n", "opened no tunnel: its answer is not HTTP"),
+        (endless.as_str(), "opened no tunnel: its answer is too long"),
+    ] {
+        let proxy = Server::plain(answer).await;
+        let error = get(&client(Some(&proxy)), "https://outside.test").await.unwrap_err().to_string();
+        assert!(
+            error.starts_with(&format!("failed to connect through the proxy: {} {expected}", proxy.address)),
+            "{error}"
+        );
+    }
+}
+
+#[tokio::test]
 async fn private_names_and_addresses_bypass_the_proxy() {
     let (server, proxy) = (Server::plain(OK).await, Server::plain(OK).await);
     get(&client(Some(&proxy)), &server.url("http")).await.unwrap();

@@ -40,8 +40,13 @@ pub enum Error {
     #[error("{0}")]
     Stalled(String),
     /// An image's registry cannot be reached or limits its rate, and no mirror has the image.
-    #[error("{0}")]
-    Offline(String),
+    #[error("{message}")]
+    Offline {
+        /// The errors of the registry and its mirrors.
+        message: String,
+        /// Whether a mirror has the image, but no manifest for this machine.
+        is_mismatch: bool,
+    },
     /// An image has no manifest for this machine.
     #[error("{0}")]
     WrongPlatform(String),
@@ -91,6 +96,11 @@ impl Error {
     /// Returns whether a registry responded with 429 Too Many Requests.
     pub fn is_limited(&self) -> bool {
         matches!(self, Self::Refused { status: 429, .. })
+    }
+
+    /// Returns whether a registry or a mirror has an image only for other machines.
+    pub fn is_wrong_platform(&self) -> bool {
+        matches!(self, Self::WrongPlatform(_) | Self::Offline { is_mismatch: true, .. })
     }
 
     /// Returns whether the daemon refused with one of `signs` in its message. It has no codes for most causes.

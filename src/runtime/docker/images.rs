@@ -77,7 +77,7 @@ pub async fn ensure(engine: &Engine, pod: &PodRef, request: &Request) -> PodEven
             let message = format!("Container image {image:?} is not present with pull policy of Never");
             failed(ImageError::NeverPull, message)
         }
-        Err(Error::WrongPlatform(why)) => no_build(why),
+        Err(error) if error.is_wrong_platform() => no_build(error.to_string()),
         Err(error) => failed(ImageError::PullFailed, error.to_string()),
     }
 }
@@ -132,7 +132,9 @@ async fn find_or_pull(
         before: before.as_ref().map(|image| &image.id[..]),
     };
     let is_pulled = match pull(engine, &client, pod, reference, request, &asker).await {
-        Err(Error::Offline(why)) if request.always => fall_back(engine, &client, pod, reference, asker, why).await?,
+        Err(why @ Error::Offline { .. }) if request.always => {
+            fall_back(engine, &client, pod, reference, asker, why).await?
+        }
         pulled => pulled? || request.always,
     };
     let found = look().await?.ok_or_else(|| Error::InvalidResponse("the image is missing after its pull".into()))?;
@@ -166,7 +168,9 @@ async fn pull(
         || request.always && of_members.as_ref().is_some_and(|pull| pull.is_offered);
     let pulled = pull_from_registry(engine, client, pod, reference, asker, has_fallback).await;
     pulled.map(|()| true).map_err(|error| match (failure, error) {
-        (Some(failure), Error::Offline(why)) => Error::Offline(format!("{failure}; the registry: {why}")),
+        (Some(failure), Error::Offline { message, is_mismatch }) => {
+            Error::Offline { message: format!("{failure}; the registry: {message}"), is_mismatch }
+        }
         (Some(failure), Error::WrongPlatform(why)) => Error::WrongPlatform(format!("{failure}; the registry: {why}")),
         (Some(failure), error) => refused(format!("{failure}; the registry: {error}")),
         (None, error) => error,
@@ -181,7 +185,7 @@ async fn fall_back(
     pod: &PodRef,
     reference: &str,
     asker: Asker<'_>,
-    why: String,
+    why: Error,
 ) -> Result<bool, Error> {
     let mut is_imported = false;
     if let Some(pull) = engine.pull_from_members(client, reference, &Asker { policy: Policy::Offline, ..asker }).await?
@@ -191,7 +195,7 @@ async fn fall_back(
     }
     let found = find(engine, client, reference).await?;
     if !found.is_some_and(|(_, found)| engine.pulled().is_open_to(&found.id, asker.namespace)) {
-        return Err(Error::Offline(why));
+        return Err(why);
     }
     let message = format!("Using the cluster's copy of {reference:?}, which may be out of date: {why}");
     engine.report(pod, PodEvent::Warning { reason: "RegistryUnreachable", message }).await;

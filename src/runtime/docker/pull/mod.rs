@@ -108,10 +108,7 @@ impl Engine {
         let is_offline =
             origin_error.as_ref().is_some_and(|error| is_unreachable(error) || has_fallback && error.is_limited());
         let message = origin_error.map(|error| error.to_string()).unwrap_or_default() + &mirror_errors.concat();
-        if is_mismatch && !(is_offline && has_fallback) {
-            return Err(Error::WrongPlatform(message));
-        }
-        Err(if is_offline { Error::Offline(message) } else { Error::Refused { status: 500, message } })
+        Err(failure(message, is_offline, is_mismatch))
     }
 
     /// Tries each set of credentials in order and returns the one that worked. On failure returns the first error,
@@ -156,6 +153,15 @@ impl Engine {
 
     async fn warn(&self, pod: &PodRef, reason: &'static str, message: String) {
         self.report(pod, PodEvent::Warning { reason, message }).await;
+    }
+}
+
+/// Classifies a pull that has failed at all sources. An outage takes precedence, since the cluster's copy may help then.
+fn failure(message: String, is_offline: bool, is_mismatch: bool) -> Error {
+    match (is_offline, is_mismatch) {
+        (true, _) => Error::Offline { message, is_mismatch },
+        (false, true) => Error::WrongPlatform(message),
+        (false, false) => Error::Refused { status: 500, message },
     }
 }
 
@@ -223,6 +229,14 @@ mod tests {
             ("x509: certificate signed by unknown authority", false),
         ] {
             assert_eq!(is_unreachable(&Error::Refused { status: 500, message: said.into() }), expected, "{said}");
+        }
+    }
+
+    #[test]
+    fn an_outage_does_not_hide_a_mirrors_wrong_platform() {
+        for (is_offline, is_mismatch) in [(true, true), (true, false), (false, true), (false, false)] {
+            let error = failure(String::new(), is_offline, is_mismatch);
+            assert_eq!((matches!(error, Error::Offline { .. }), error.is_wrong_platform()), (is_offline, is_mismatch));
         }
     }
 

@@ -478,7 +478,7 @@ impl Settings {
             kubelet_port: self.kubelet_port.unwrap_or(KUBELET_PORT),
             pods: range(self.pods, PODS),
             services: range(self.services, SERVICES),
-            docker: self.docker.unwrap_or_else(|| DOCKER.into()),
+            docker: self.docker.map_or_else(|| DOCKER.into(), socket_path),
             audit_log: self.audit_log.unwrap_or(AUDIT_LOG_MIB),
             pod_security: self.pod_security,
             pids_limit: self.pids_limit,
@@ -514,6 +514,11 @@ impl Settings {
             min_free_disk: self.least_disk.as_deref().map(|text| size("least-disk", text)).transpose()?,
         })
     }
+}
+
+/// Returns the path in [`Settings::docker`], which may be written as in `DOCKER_HOST`.
+pub fn socket_path(setting: PathBuf) -> PathBuf {
+    setting.to_str().and_then(|text| text.strip_prefix("unix://")).map(PathBuf::from).unwrap_or(setting)
 }
 
 impl Config {
@@ -627,6 +632,13 @@ mod tests {
         assert_eq!(config.api_address().to_string(), "10.96.0.1");
         assert_eq!(config.dns_address().to_string(), "10.96.0.10");
         assert_eq!(config.pod_range(1).map(|r| r.to_string()).as_deref(), Some("10.240.1.0/24"));
+    }
+
+    #[test]
+    fn dockers_socket_may_be_a_unix_url() {
+        for yaml in ["docker: /run/d.sock", "docker: unix:///run/d.sock"] {
+            assert_eq!(settings(yaml).complete("host").expect("is valid").docker, Path::new("/run/d.sock"));
+        }
     }
 
     #[test]

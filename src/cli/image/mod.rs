@@ -64,7 +64,7 @@ pub fn run(args: &Args, settings_file: Option<PathBuf>) -> anyhow::Result<()> {
         Command::Push { names } => {
             // Only root may be able to read a node's settings, and a laptop has none.
             let settings = Settings::read(&settings_file.unwrap_or_else(|| config::FILE.into())).unwrap_or_default();
-            let docker = LocalDocker::find(settings.docker.as_deref());
+            let docker = LocalDocker::find(settings.docker.map(config::socket_path).as_deref());
             let mut report = |line: &str| drop(findings::print(&format!("{line}\n")));
             runtime.block_on(upload::until_interrupted(async {
                 for name in names {

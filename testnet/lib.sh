@@ -160,10 +160,16 @@ make_host() {
 
 # Runs a command on a host's network with its Docker and kubeconfig.
 on() {
-  local node=$1 dir
+  local node=$1 dir cli=${agent%/*}
   dir=$(folder "$node")
   shift
-  PATH="$run/bin:$CARGO_TARGET_DIR/${profile/dev/debug}:$PATH" DOCKER_HOST="unix://$dir/docker.sock" \
+  if [ -n "${SKEIN_AGENT:-}" ]; then
+    # The binary may have another name, and commands with different binaries may run at once.
+    cli=$run/cli/$(realpath -m "$agent" | sha256sum | cut -c1-16)
+    mkdir -p "$cli"
+    ln -sfr "$agent" "$cli/agent"
+  fi
+  PATH="$run/bin:$cli:$PATH" DOCKER_HOST="unix://$dir/docker.sock" \
     KUBECONFIG="$dir/data/kubeconfig" SKEIN_DATA="$dir/data" SKEIN_CONFIG=/dev/null nsenter --net="/run/netns/$(ns "$node")" "$@"
 }
 

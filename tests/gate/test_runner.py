@@ -96,6 +96,15 @@ class Runner(unittest.TestCase):
         script = 'pid=$(setsid --fork "$0" -c "$1"); while [ -e "/proc/$pid" ]; do sleep 0.1; done'
         self.assertGreater(run(Job("detached", ("sh", "-c", script, sys.executable, busy))).cpu_seconds, 0.45)
 
+    def test_a_command_on_a_host_finds_the_chosen_agent(self):
+        script = '. testnet/lib.sh; run=$0; nsenter() { shift; "$@"; }; on n1 agent'
+        with tempfile.TemporaryDirectory() as directory:
+            agent = Path(directory, "agent-x86_64")
+            agent.write_text("#!/bin/sh\necho chosen\n")
+            agent.chmod(0o755)
+            result = run(Job("on", ("env", f"SKEIN_AGENT={agent}", "bash", "-c", script, directory)))
+        self.assertEqual(result.output, ["chosen"])
+
 
 if __name__ == "__main__":
     unittest.main(verbosity=2)

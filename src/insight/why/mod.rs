@@ -42,6 +42,7 @@ pub fn explain(scope: &Scope<'_>, key: &Key) -> Option<Report> {
             .unwrap_or_else(|| other::explain(scope, entry)),
     };
     findings.extend(scope.get(key).found().into_iter().flat_map(|entry| image_updates::explain(scope, entry)));
+    findings.extend(scope.get(key).found().and_then(|entry| workloads::seeds::explain(scope, entry)));
     for lock in scope.get(key).found().into_iter().flat_map(|entry| locks::explain(scope, entry)) {
         findings.retain(|finding| *finding != lock && !(finding.cause == "Healthy" && finding.object == lock.object));
         findings.push(lock);
@@ -82,6 +83,7 @@ pub fn all_problems(scope: &Scope<'_>, namespace: Option<&str>) -> Vec<Finding> 
         cluster::problems,
         storage::problems,
         workloads::problems,
+        workloads::seeds::problems,
         traffic::problems,
         image_updates::problems,
         locks::problems,

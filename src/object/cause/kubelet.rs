@@ -9,6 +9,8 @@ use crate::{Kind, kinds};
 
 /// The `reason` of the Event about a failed `postStart` hook.
 pub const FAILED_POST_START_HOOK: &str = "FailedPostStartHook";
+/// The `reason` of the Event about empty volumes that the runtime cannot fill with the image's files.
+pub const VOLUME_NOT_SEEDED: &str = "VolumeNotSeeded";
 
 /// The reason why a node refuses a pod that is bound to it.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]

@@ -16,6 +16,7 @@ use nix::unistd::{getegid, geteuid};
 
 use skein_io::safe_fs::{create_and_open, fd_path};
 use skein_kubelet::action::{ContainerSpec, PodEvent, PodRef, labels};
+use skein_object::cause::kubelet::VOLUME_NOT_SEEDED;
 
 use super::client::Client;
 use super::error::Error;
@@ -55,7 +56,7 @@ impl Engine {
         if client.is_podman {
             let paths: Vec<_> = seeds.iter().map(|seed| &seed.mount_path).collect();
             let error = podman::unsupported(&format!("copying the image's files into the empty volumes at {paths:?}"));
-            self.report(pod, PodEvent::Warning { reason: "VolumeNotSeeded", message: error.to_string() }).await;
+            self.report(pod, PodEvent::Warning { reason: VOLUME_NOT_SEEDED, message: error.to_string() }).await;
             return Ok(());
         }
         let name = format!("skein_seed_{}_{}", spec.name, pod.uid);

@@ -7,4 +7,5 @@ mod endings;
 mod listing;
 mod locks;
 mod scheduling;
+mod seeds;
 mod support;

@@ -13,6 +13,7 @@ mod refusal;
 mod rollbacks;
 mod rollout;
 mod scan;
+pub(super) mod seeds;
 
 use std::collections::BTreeSet;
 

@@ -192,7 +192,7 @@ fn outcome_of(pod: &Value, poll: &Poll) -> Option<Result<String, String>> {
         // An image whose ID is not known counts as changed.
         return Some(Ok(if id.is_empty() { objects::uid(pod) } else { id }.to_owned()));
     }
-    match wait::judge_start(&Container { service: String::new(), index: 1, pod, spec, status })? {
+    match wait::judge_start(&Container { service: String::new(), index: 1, pod, spec, status, events: &[] })? {
         Verdict::Failing(reason, limit) if poll.elapsed() >= limit => Some(Err(reason)),
         _ if of_pod.phase() == "Failed" => Some(Err(format!("failed: {}", of_pod.message()))),
         _ => None,

@@ -6,7 +6,10 @@ use anyhow::ensure;
 use serde_json::Value;
 
 use skein_compose::Project;
-use skein_object::typed::{self, ContainerStatus, ControllerRevision, Metadata, Pod, Terminated, Workload};
+use skein_object::cause::{Cause, legacy, scheduler};
+use skein_object::typed::{
+    self, Condition, ContainerStatus, ControllerRevision, Event, Metadata, ObjectList, Pod, Terminated, Workload,
+};
 
 use super::namespace::Namespace;
 use super::objects::{self, Kind, POD, REPLICA_SET, REVISION, WORKLOADS};
@@ -32,6 +35,8 @@ pub struct Snapshot {
     pub pods: Vec<Value>,
     /// The ReplicaSets and ControllerRevisions.
     pub revisions: Vec<Value>,
+    /// The scheduler's Events about pods that fit on no node. See [`Self::with_events`].
+    pub events: Vec<Value>,
 }
 
 /// One container of a service.
@@ -46,6 +51,8 @@ pub struct Container<'a> {
     pub spec: typed::Container<'a>,
     /// The container's status, which is empty if it has none.
     pub status: ContainerStatus<'a>,
+    /// The [`Snapshot::events`], of which some may be about the pod.
+    pub events: &'a [Value],
 }
 
 impl Snapshot {
@@ -57,7 +64,17 @@ impl Snapshot {
     /// # Errors
     /// Fails if the server refuses.
     pub async fn read(namespace: &Namespace<'_>) -> anyhow::Result<Self> {
-        namespace.list(&Self::KINDS).await.map(Self::of)
+        Ok(Self::of(namespace.list(&Self::KINDS).await?).with_events(namespace).await)
+    }
+
+    /// Adds the scheduler's Events if a pod fits on no node, and the user may read them.
+    pub async fn with_events(mut self, namespace: &Namespace<'_>) -> Self {
+        if self.pods.iter().any(|pod| scheduling_failure(pod).is_some()) {
+            let events = objects::collection("v1", &namespace.name, "events");
+            let list = namespace.client.get(&format!("{events}?fieldSelector=reason%3DFailedScheduling")).await;
+            self.events = ObjectList::of(&list.unwrap_or_default()).items().json().to_vec();
+        }
+        self
     }
 
     /// Sorts the objects of [`Self::KINDS`].
@@ -110,7 +127,7 @@ impl Snapshot {
             for (pod, index) in current.iter().chain(&old).zip(1..) {
                 let status = Pod::of(pod).status().container_statuses().find(|it| it.name() == spec.name());
                 let status = status.unwrap_or(ContainerStatus::of(&Value::Null));
-                containers.push(Container { service: service.clone(), index, pod, spec, status });
+                containers.push(Container { service: service.clone(), index, pod, spec, status, events: &self.events });
             }
         }
         containers
@@ -169,7 +186,24 @@ pub fn is_observed(workload: &Value) -> bool {
     Workload::of(workload).status().observed_generation() >= Workload::of(workload).metadata().generation()
 }
 
+/// Returns the scheduler's message about a pod that fits on no node.
+fn scheduling_failure(pod: &Value) -> Option<&str> {
+    Pod::of(pod).condition("PodScheduled").filter(|scheduled| scheduled.is_false()).map(Condition::message)
+}
+
 impl<'a> Container<'a> {
+    /// Returns the scheduler's message and reasons if the pod fits on no node. The reasons come from the Event that
+    /// repeats the message, which may be late, expired or hidden from the user.
+    pub fn unschedulable(&self) -> Option<(&'a str, Vec<scheduler::Reason>)> {
+        let message = scheduling_failure(self.pod)?;
+        let mut events = self.events.iter().map(Event::of);
+        let event = events.find(|it| it.involved_object().uid() == objects::uid(self.pod) && it.message() == message);
+        Some(match event.and_then(Event::cause) {
+            Some(Cause::Unschedulable(reasons)) => (message, reasons),
+            _ => (message, legacy::scheduler_reasons(message)),
+        })
+    }
+
     /// Returns the name that logs show, such as `web-1`.
     pub fn name(&self) -> String {
         format!("{}-{}", self.service, self.index)

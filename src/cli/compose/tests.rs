@@ -9,6 +9,8 @@ use serde_json::{Value, json};
 use skein_compose::Project;
 use skein_compose::convert::{Target, convert, names};
 use skein_compose::load::{Options, load};
+use skein_object::cause::scheduler::Reason;
+use skein_object::cause::{self, Cause};
 use skein_object::container_options::ANNOTATION;
 
 use super::down::VolumeScope;
@@ -40,7 +42,7 @@ fn snapshot(options: &Value, status: &Value) -> Snapshot {
     pod["metadata"]["annotations"] = workload["spec"]["template"]["metadata"]["annotations"].clone();
     pod["status"] = json!({"containerStatuses": [status]});
     pod["status"]["containerStatuses"][0]["name"] = "web".into();
-    Snapshot { workloads: vec![workload], pods: vec![pod], revisions: vec![set] }
+    Snapshot { workloads: vec![workload], pods: vec![pod], revisions: vec![set], events: Vec::new() }
 }
 
 fn verdict(snapshot: &Snapshot, goal: Goal) -> Verdict {
@@ -102,6 +104,26 @@ fn dependents_stop_first_and_a_cycle_ends() {
     let chain = [waiting("db", "absent"), waiting("web", "app"), waiting("app", "db")];
     assert_eq!(order(&chain), [["web"], ["app"], ["db"]]);
     assert_eq!(order(&[waiting("a", "b"), waiting("b", "a")]), [["a", "b"]]);
+}
+
+#[test]
+fn the_schedulers_reasons_come_from_its_event_before_its_words() {
+    let limit = |message: &str, event: Option<(&str, Reason)>| {
+        let mut snapshot = snapshot(&json!({}), &json!({}));
+        snapshot.pods[0]["status"]["conditions"] =
+            json!([{"type": "PodScheduled", "status": "False", "message": message}]);
+        snapshot.events.extend(event.map(|(uid, reason)| {
+            let metadata = json!({"annotations": {cause::KEY: Cause::Unschedulable(vec![reason]).encode()}});
+            json!({"metadata": metadata, "involvedObject": {"uid": uid}, "message": message})
+        }));
+        let Verdict::Failing(_, limit) = verdict(&snapshot, Goal::Started) else { panic!("{message}") };
+        limit.as_secs()
+    };
+    let unbound = Reason::ClaimUnbound.to_string();
+    assert_eq!(limit(&unbound, None), 60);
+    assert_eq!(limit(&unbound, Some(("Pod/web-1-a", Reason::NoNodes))), 5);
+    assert_eq!(limit("other words", Some(("Pod/web-1-a", Reason::ClaimUnbound))), 60);
+    assert_eq!(limit("other words", Some(("Pod/another", Reason::ClaimUnbound))), 5);
 }
 
 #[test]

@@ -10,7 +10,7 @@ use skein_compose::Project;
 use skein_compose::load::units;
 use skein_compose::model::Model;
 use skein_insight::text::{count, printable, quote, string};
-use skein_object::cause::{legacy, scheduler};
+use skein_object::cause::scheduler;
 use skein_object::container_options::{DEPENDENCY_FAILED, image_volumes};
 use skein_object::typed::{Condition, Object, Pod, Service, Terminated, Waiting, Workload};
 use skein_updates::rollback::UPDATE_BLOCKED;
@@ -106,7 +106,7 @@ pub async fn until(namespace: &Namespace<'_>, awaited: &[Awaited], timeout: Opti
         let open = match watch.read().await.map(Snapshot::of) {
             Ok(snapshot) => {
                 reached = start.elapsed();
-                history.review(namespace, &snapshot, awaited, reached)?
+                history.review(namespace, &snapshot.with_events(namespace).await, awaited, reached)?
             }
             Err(error) if start.elapsed() > reached + OUTAGE_TIMEOUT => return Err(error),
             Err(error) => vec![format!("{error:#}")],
@@ -302,10 +302,7 @@ fn judge_container(container: &Container<'_>, awaited: &Awaited) -> Verdict {
 
 /// Judges a container that has not been able to start. Returns `None` if it has.
 pub fn judge_start(container: &Container<'_>) -> Option<Verdict> {
-    let scheduled = Pod::of(container.pod).condition("PodScheduled").filter(|scheduled| scheduled.is_false());
-    if let Some(message) = scheduled.map(Condition::message) {
-        // These commands read no Events, so the condition is all that there is.
-        let reasons = legacy::scheduler_reasons(message);
+    if let Some((message, reasons)) = container.unschedulable() {
         let limit = if reasons.contains(&scheduler::Reason::ClaimUnbound) { CLAIM_TIMEOUT } else { SETTLE_TIME };
         return Some(Verdict::Failing(format!("fits on no node: {message}"), limit));
     }

@@ -65,10 +65,10 @@ impl<'a> Backends<'a> {
         }
         let referrer = (gateway::GROUP, from.entry.key.kind.kind, from.namespace());
         if namespace != from.namespace() && !self.is_granted(referrer, (kind, namespace, name)) {
-            return Err((
-                "RefNotPermitted",
-                format!("no ReferenceGrant permits a reference to {kind} {namespace}/{name}").into(),
-            ));
+            let cause =
+                Cause::ReferenceNotPermitted { kind: kind.into(), namespace: namespace.into(), name: name.into() };
+            let message = format!("no ReferenceGrant permits a reference to {kind} {namespace}/{name}");
+            return Err(("RefNotPermitted", cause.saying(message)));
         }
         Ok((namespace, name))
     }

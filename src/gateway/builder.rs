@@ -182,17 +182,18 @@ impl Builder<'_> {
     }
 
     /// Loads the certificate from a Secret and returns the name by which sites refer to it.
-    pub fn certificate(&mut self, namespace: &str, name: &str) -> Result<String, String> {
+    pub fn certificate(&mut self, namespace: &str, name: &str) -> Result<String, Failure> {
         let full_name = format!("{namespace}/{name}");
+        let unusable = |message: String| Cause::CertificateUnusable(namespace.into(), name.into()).saying(message);
         if !self.web.certificates.contains_key(&full_name) {
             let Some(secret) = self.reader.get(&kinds::SECRET, namespace, name) else {
                 let why =
                     self.order_state.any_refusal(&full_name).map(|refusal| format!(": {refusal}")).unwrap_or_default();
-                return Err(format!("Secret {full_name} does not exist{why}"));
+                return Err(unusable(format!("Secret {full_name} does not exist{why}")));
             };
             let secret = secret.value();
             let pair = TlsPair::of(&secret);
-            pair.load().map_err(|why| format!("Secret {full_name}: {why}"))?;
+            pair.load().map_err(|why| unusable(format!("Secret {full_name}: {why}")))?;
             self.web.certificates.insert(full_name.clone(), pair);
             self.web.previous_certificates.extend(previous_pair(&secret).map(|pair| (full_name.clone(), pair)));
         }

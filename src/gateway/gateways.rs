@@ -219,7 +219,7 @@ impl Listener {
         for to in items(&self.spec["tls"]["certificateRefs"]) {
             let secret = builder.backends.permitted(gateway, to, "Secret");
             match secret
-                .and_then(|(namespace, name)| builder.certificate(namespace, name).map_err(|why| (INVALID, why.into())))
+                .and_then(|(namespace, name)| builder.certificate(namespace, name).map_err(|why| (INVALID, why)))
             {
                 Ok(name) => found.push(name),
                 Err(("InvalidKind", why)) => self.secured = Err((INVALID, why)),

@@ -2,7 +2,9 @@ use std::borrow::Cow;
 
 use serde_json::{Value, json};
 
+use skein_base::time::Wall;
 use skein_base::transport::Protocol;
+use skein_object::cause::Cause;
 use skein_routing::fixtures::{named, node, settle, upsert, view, web, yaml_object};
 use skein_state::reader::{Reader, items, text};
 use skein_state::store::Snapshot;
@@ -164,6 +166,20 @@ fn listener_status_reports_errors() {
         let rival = yaml_object("Service", "dns", "type: LoadBalancer, ports: [{port: 53}]");
         let view = cluster([rival, gateway(&format!("{{name: l, {listener}}}, {HTTP}"))]);
         assert_eq!(faults(&named(&view, "door")["status"]["listeners"][0]), expected);
+    }
+}
+
+#[test]
+fn a_refused_reference_names_its_object_in_a_cause() {
+    let secure = "{name: l, port: 81, protocol: HTTPS, tls: {certificateRefs: [{name: s}]}}";
+    let foreign = route("r", "rules: [{backendRefs: [{name: web, port: 80, namespace: bank}]}]");
+    let view = cluster([gateway(&format!("{secure}, {HTTP}")), foreign]);
+    let causes = Reader::track(&view, |reader| skein_routing::status::plan(reader, Wall::from_secs(0))).0.causes;
+    for expected in [
+        Cause::CertificateUnusable("shop".into(), "s".into()),
+        Cause::ReferenceNotPermitted { kind: "Service".into(), namespace: "bank".into(), name: "web".into() },
+    ] {
+        assert!(causes.values().any(|cause| *cause == expected), "{causes:?}");
     }
 }
 

@@ -86,7 +86,8 @@ fn secret(builder: &mut Builder, namespace: &str, name: &str) -> Result<(Option<
     }
     let secret = builder.reader.get(&kinds::SECRET, namespace, name).ok_or("the Secret does not exist")?.value();
     let (pem, has_certificate) = (data(&secret, "ca.crt"), !data(&secret, "tls.crt").is_empty());
-    let certificate = has_certificate.then(|| builder.certificate(namespace, name)).transpose()?;
+    let certificate =
+        has_certificate.then(|| builder.certificate(namespace, name)).transpose().map_err(|why| why.message)?;
     if CertificateDer::from_pem_slice(pem.as_bytes()).is_err() {
         return if has_certificate { Ok((None, certificate)) } else { Err("it has no certificate in ca.crt".into()) };
     }

@@ -84,6 +84,17 @@ pub enum Cause {
     BackendServiceMissing(String, String),
     /// The Service of a route's backend, by namespace and name, lacks the port.
     BackendPortMissing(String, String),
+    /// No ReferenceGrant permits the reference to an object of the core group.
+    ReferenceNotPermitted {
+        /// The kind of the object, such as `Secret`.
+        kind: String,
+        /// The namespace of the object.
+        namespace: String,
+        /// The name of the object.
+        name: String,
+    },
+    /// The TLS Secret of this namespace and name does not exist, or holds no valid certificate and key.
+    CertificateUnusable(String, String),
     /// Another rule has the same match and takes precedence.
     RuleShadowed,
     /// Another load balancer has the address, or the port on it.

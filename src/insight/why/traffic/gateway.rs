@@ -3,6 +3,7 @@
 use serde_json::{Value, json};
 
 use skein_gateway::{CLASS, CONTROLLER};
+use skein_object::cause::Cause;
 use skein_object::typed::{Condition, List};
 use skein_object::{Key, gateway, kinds};
 use skein_state::store::Entry;
@@ -13,7 +14,7 @@ use crate::text;
 use crate::why::support;
 
 use super::certificate::{self, SecretUse};
-use super::context::{Context, mentions};
+use super::context::Context;
 use super::views::{Gateway, GatewayAddress, GatewayClass, GatewayStatus, ListenerStatus};
 
 /// The hop at which a connection arrives.
@@ -59,8 +60,13 @@ pub fn secrets(key: &Key, object: &Value) -> Vec<SecretUse> {
 }
 
 /// Explains a reference into another namespace that no ReferenceGrant permits.
-pub fn not_permitted(from: &Key, message: &str) -> Finding {
-    let target = mentions(message).into_iter().next();
+pub fn not_permitted(from: &Key, cause: Option<&Cause>) -> Finding {
+    let target = match cause {
+        Some(Cause::ReferenceNotPermitted { kind, namespace, name }) => {
+            kinds::by_api_version("v1", kind).map(|kind| Key::new(kind, namespace, name))
+        }
+        _ => None,
+    };
     let what = target.as_ref().map_or_else(|| "an object".to_owned(), text::name);
     let summary =
         format!("{} may not use {what}, because no ReferenceGrant in that namespace permits it.", text::name(from));
@@ -121,10 +127,11 @@ fn whole(context: &Context<'_>, key: &Key, status: GatewayStatus<'_>) -> Option<
 fn listener(context: &Context<'_>, key: &Key, status: ListenerStatus<'_>) -> Option<Finding> {
     let (reason, message) =
         failure(status.conditions(), "Accepted").or_else(|| failure(status.conditions(), "ResolvedRefs"))?;
-    match (reason, mentions(message).first()) {
-        ("RefNotPermitted", _) => Some(not_permitted(key, message).hop(HOP)),
-        ("InvalidCertificateRef", Some(secret)) => {
-            (!context.scope.may_get(secret)).then(|| certificate::unusable(context, key, message))
+    match (reason, context.cause(key, message)) {
+        ("RefNotPermitted", cause) => Some(not_permitted(key, cause).hop(HOP)),
+        (_, Some(Cause::CertificateUnusable(namespace, name))) => {
+            let secret = Key::new(&kinds::SECRET, namespace, name);
+            (!context.scope.may_get(&secret)).then(|| certificate::unusable(context, key, message))
         }
         _ => {
             let (listener, message) = (status.name(), context.redact(&key.namespace, message));

@@ -148,7 +148,8 @@ fn of_note(context: &Context<'_>, key: &Key, ingress: &Value, note: &Note) -> Op
         "BackendNotFound" => return Some(backend::not_found(context, key, &note.message, cause)),
         "CertificateFailed" | "CertificateIncomplete" | "CertificateNotRenewed" => return None,
         "InvalidCertificate" => {
-            let is_hidden = mentions(&note.message).first().is_some_and(|secret| !context.scope.may_get(secret));
+            let Cause::CertificateUnusable(namespace, name) = cause? else { return None };
+            let is_hidden = !context.scope.may_get(&Key::new(&kinds::SECRET, namespace, name));
             return is_hidden.then(|| certificate::unusable(context, key, &note.message));
         }
         "PortUnavailable" if cause != Some(&Cause::AddressTaken) => {

@@ -11,6 +11,7 @@ use std::net::Ipv4Addr;
 use std::time::Duration;
 
 use skein_base::time::Wall;
+use skein_object::cause::Failure;
 use skein_object::container_options::ContainerOptions;
 
 use super::device_plugins::{Assignment, PluginEvent};
@@ -482,7 +483,7 @@ pub enum PodEvent {
         message: String,
     },
     /// The sandbox was not created because a persistent volume failed to mount.
-    MountFailed(String),
+    MountFailed(Failure),
     /// All processes of the containers named by [`HostAction::Kill`](super::gauges::HostAction::Kill) are gone.
     Killed,
     /// The sandbox died unexpectedly.

@@ -29,9 +29,9 @@ impl Worker {
                 }
             }
             PodEvent::SandboxFailed { message } => self.sandbox_failed(cx, &message),
-            PodEvent::MountFailed(message) => {
+            PodEvent::MountFailed(why) => {
                 if self.complete_step(|d| *d == PendingStep::Sandbox).is_some() {
-                    self.note(cx, Warning, "FailedMount", message);
+                    self.note(cx, Warning, "FailedMount", why);
                     self.sandbox_retry.fail(cx.now.mono);
                 }
             }

@@ -1,8 +1,12 @@
 //! ConfigMaps and Secrets that appear late or change.
 
+use std::time::Duration;
+
 use serde_json::{Value, json};
 
-use crate::action::{PodStep, VolumeSource};
+use skein_object::cause::Cause;
+
+use crate::action::{Observation, PodEvent, PodStep, VolumeSource};
 
 use super::harness::{Harness, web};
 
@@ -33,6 +37,19 @@ fn pod_waits_for_missing_config_map() {
     harness.apply(config("hello"));
     harness.secs(1);
     assert_eq!(harness.status("web")["phase"], "Running");
+}
+
+#[test]
+fn the_cause_of_the_runtimes_mount_error_reaches_the_event() {
+    let mut harness = Harness::new();
+    harness.pod("web", web());
+    while harness.actions.is_empty() {
+        harness.run(Duration::from_millis(1));
+    }
+    let (pod, cause) = (harness.actions[0].1.pod.clone(), Cause::MountFailed("data".into()));
+    harness.inject(Observation::Pod { pod, event: PodEvent::MountFailed(cause.clone().saying("no")) });
+    let (_, note) = harness.notes.iter().find(|(_, note)| note.reason == "FailedMount").expect("an Event");
+    assert_eq!(note.cause.as_deref(), Some(&cause));
 }
 
 #[test]

@@ -3,16 +3,18 @@
 use skein_io::safe_fs;
 use skein_kubelet::action::{PodEvent, PodRef, VolumeSource, VolumeSpec};
 use skein_kubelet::persistent::PersistentSource;
+use skein_object::cause::Failure;
+use skein_object::cause::kubelet::mount_failure;
 
 use super::error::Error;
 use super::{Engine, blocking};
 
 impl Engine {
     /// Mounts the persistent volumes among `volumes`. Errors are `FailedMount` messages.
-    pub(super) async fn mount_persistent(&self, pod: &PodRef, volumes: &[VolumeSpec]) -> Result<(), String> {
+    pub(super) async fn mount_persistent(&self, pod: &PodRef, volumes: &[VolumeSpec]) -> Result<(), Failure> {
         for volume in volumes {
             let mounted = self.mount_one(pod, volume).await;
-            mounted.map_err(|why| format!("MountVolume.SetUp failed for volume {:?} : {why}", volume.name))?;
+            mounted.map_err(|why| mount_failure(&volume.name, why.to_string().into()))?;
         }
         Ok(())
     }

@@ -18,10 +18,10 @@ impl Engine {
         if let Some(plugins) = self.device_plugins.get()
             && let Err(error) = plugins.prepare_volumes(&mut spec.volumes).await
         {
-            return PodEvent::MountFailed(error.to_string());
+            return PodEvent::MountFailed(error.to_string().into());
         }
-        if let Err(message) = self.mount_persistent(pod, &spec.volumes).await {
-            return PodEvent::MountFailed(message);
+        if let Err(why) = self.mount_persistent(pod, &spec.volumes).await {
+            return PodEvent::MountFailed(why);
         }
         match self.try_create_sandbox(pod, spec).await {
             Ok(sandbox) => PodEvent::SandboxReady(sandbox),

@@ -7,6 +7,7 @@ use bollard::models::ImageInspect;
 use skein_base::image::Reference;
 use skein_images::{Found, Policy, canonical};
 use skein_kubelet::action::{ImageError, PodEvent, PodRef, RegistryAuth};
+use skein_object::cause::legacy;
 
 use super::client::Client;
 use super::error::Error;
@@ -63,8 +64,7 @@ pub async fn ensure(engine: &Engine, pod: &PodRef, request: &Request) -> PodEven
         return failed(ImageError::InvalidName, message);
     };
     let node = lock(&engine.host).architecture.clone();
-    let no_build =
-        |why| failed(ImageError::WrongPlatform, format!("image {image:?} has no build for linux/{node}: {why}"));
+    let no_build = |why: String| failed(ImageError::WrongPlatform, legacy::no_build_message(image, &node, &why));
     match find_or_pull(engine, pod, &reference, request).await {
         Ok(Some((found, _))) if !is_runnable(engine, &found).await => {
             no_build(format!("it is built for linux/{}", found.architecture))

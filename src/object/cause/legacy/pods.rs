@@ -66,6 +66,11 @@ pub fn pull_error(message: &str) -> &str {
     message.split_once("ErrImagePull: ").map_or(message, |(_, error)| error)
 }
 
+/// Returns the message that [`missing_architecture`] decodes. A container's status has no field for a [`Cause`].
+pub fn no_build_message(image: &str, architecture: &str, why: &str) -> String {
+    format!("image {image:?}{NO_BUILD}{architecture}: {why}")
+}
+
 /// Returns the architecture for which the image of a waiting container has no build.
 pub fn missing_architecture(message: &str) -> Option<&str> {
     message.split_once(NO_BUILD)?.1.split(|c: char| !c.is_ascii_alphanumeric()).next()

@@ -106,3 +106,10 @@ fn the_output_of_a_probe_is_not_taken_for_another_probe() {
         }
     }
 }
+
+#[test]
+fn a_missing_architecture_keeps_the_released_wording() {
+    let message = no_build_message("web:1", "arm64", "no matching manifest");
+    assert_eq!(message, "image \"web:1\" has no build for linux/arm64: no matching manifest");
+    assert_eq!(missing_architecture(&message), Some("arm64"));
+}

@@ -27,6 +27,8 @@ use tokio_tungstenite::tungstenite::protocol::Role;
 use url::{Position, Url};
 
 use skein_insight::text::printable;
+use skein_object::cause::Cause;
+use skein_object::typed::{Outcome, OutcomeCause};
 
 use super::client_config::ClientConfig;
 
@@ -56,6 +58,32 @@ pub type Body = UnsyncBoxBody<Bytes, io::Error>;
 
 /// A connection that was upgraded to the WebSocket protocol.
 pub type WebSocket = WebSocketStream<TokioIo<Upgraded>>;
+
+/// The API server's refusal of a request.
+#[derive(Debug, thiserror::Error)]
+#[error("{message}")]
+pub struct Refusal {
+    /// The status of the response.
+    pub status: StatusCode,
+    message: String,
+    body: Value,
+}
+
+impl Refusal {
+    /// Returns the typed cause of a 403.
+    pub fn cause(&self) -> Option<Cause> {
+        Outcome::of(&self.body).cause()
+    }
+
+    /// Returns the path of a field, if its invalid value is the only cause.
+    pub fn invalid_field(&self) -> Option<&str> {
+        let mut causes = Outcome::of(&self.body).details().causes();
+        causes
+            .next()
+            .filter(|cause| causes.is_empty() && cause.reason() == "FieldValueInvalid")
+            .map(OutcomeCause::field)
+    }
+}
 
 /// An API client that authenticates as the kubeconfig's user.
 pub struct Client {
@@ -104,22 +132,23 @@ impl Client {
     pub async fn send(&self, method: Method, path: &str, document: &Value) -> anyhow::Result<Value> {
         let body = if document.is_null() { Vec::new() } else { serde_json::to_vec(document)? };
         let (status, body) = self.request(method, path, body.into()).await?;
-        if status.is_success() { Ok(serde_json::from_slice(&body)?) } else { Err(self.refusal(status, &body)) }
+        if status.is_success() { Ok(serde_json::from_slice(&body)?) } else { Err(self.refusal(status, &body).into()) }
     }
 
     /// Turns a response that is not a success into an error with the server's message.
-    pub fn refusal(&self, status: StatusCode, body: &[u8]) -> anyhow::Error {
-        let response: Value = serde_json::from_slice(body).unwrap_or_default();
-        let message = printable(&text(&response["message"]));
-        match status {
-            StatusCode::UNAUTHORIZED => anyhow!("{} does not accept the kubeconfig's credentials", self.server),
+    pub fn refusal(&self, status: StatusCode, body: &[u8]) -> Refusal {
+        let body: Value = serde_json::from_slice(body).unwrap_or_default();
+        let message = printable(&text(&body["message"]));
+        let message = match status {
+            StatusCode::UNAUTHORIZED => format!("{} does not accept the kubeconfig's credentials", self.server),
             // A missing object is named in the details, and an unknown path leaves them empty.
-            StatusCode::NOT_FOUND if message.is_empty() || response["details"] == serde_json::json!({}) => {
-                anyhow!("{} does not support this command: it needs a newer Skein", self.server)
+            StatusCode::NOT_FOUND if message.is_empty() || body["details"] == serde_json::json!({}) => {
+                format!("{} does not support this command: it needs a newer Skein", self.server)
             }
-            _ if message.is_empty() => anyhow!("{} returned {status}", self.server),
-            _ => anyhow!("{message}"),
-        }
+            _ if message.is_empty() => format!("{} returned {status}", self.server),
+            _ => message,
+        };
+        Refusal { status, message, body }
     }
 
     /// Gets a JSON document.
@@ -164,7 +193,7 @@ impl Client {
         match self.request(Method::GET, path, Bytes::new()).await? {
             (StatusCode::NOT_FOUND, _) => Ok(None),
             (status, body) if status.is_success() => Ok(Some(serde_json::from_slice(&body)?)),
-            (status, body) => Err(self.refusal(status, &body)),
+            (status, body) => Err(self.refusal(status, &body).into()),
         }
     }
 
@@ -239,7 +268,7 @@ impl Client {
     pub async fn apply(&self, path: &str, manager: &str, object: &Value) -> anyhow::Result<Value> {
         let path = format!("{path}?fieldManager={manager}&force=true");
         let (status, body) = self.raw(Method::PATCH, &path, APPLY_PATCH, serde_json::to_vec(object)?.into()).await?;
-        if status.is_success() { Ok(serde_json::from_slice(&body)?) } else { Err(self.refusal(status, &body)) }
+        if status.is_success() { Ok(serde_json::from_slice(&body)?) } else { Err(self.refusal(status, &body).into()) }
     }
 
     async fn switch(&self, head: Builder, protocol: &str) -> anyhow::Result<TokioIo<Upgraded>> {
@@ -260,7 +289,7 @@ impl Client {
         let response = self.connection().await?.send_request(request).await.with_context(|| self.unreachable())?;
         match response.status() {
             status if is_expected(status) => Ok(response),
-            status => Err(self.refusal(status, &response.into_body().collect().await?.to_bytes())),
+            status => Err(self.refusal(status, &response.into_body().collect().await?.to_bytes()).into()),
         }
     }
 

@@ -121,7 +121,7 @@ async fn start(subject: &Subject<'_>, proposal: &Proposal) -> anyhow::Result<()>
     let request = subject.client.raw(Method::PATCH, &path, "application/json-patch+json", patch.into());
     match tokio::time::timeout(REQUEST_TIMEOUT, request).await.context("the agent did not answer")?? {
         (StatusCode::OK, _) => Ok(()),
-        (status, body) => Err(subject.client.refusal(status, &body)),
+        (status, body) => Err(subject.client.refusal(status, &body).into()),
     }
 }
 

@@ -119,7 +119,7 @@ async fn find(client: &Client, args: &Args, name: Option<&str>) -> anyhow::Resul
             found.push((Key::new(kind, string(&metadata["namespace"]), string(&metadata["name"])), object.clone()));
         }
     }
-    if refusals.len() == KINDS.len() { Err(refusals.remove(0)) } else { Ok(found) }
+    if refusals.len() == KINDS.len() { Err(refusals.remove(0).into()) } else { Ok(found) }
 }
 
 async fn check(client: &Client, mut workloads: Workloads) -> anyhow::Result<Workloads> {
@@ -177,7 +177,7 @@ async fn request(client: &Client, key: &Key, patch: Option<&Value>) -> anyhow::R
 }
 
 fn parse(client: &Client, (status, body): (StatusCode, Bytes)) -> anyhow::Result<Value> {
-    if status.is_success() { Ok(serde_json::from_slice(&body)?) } else { Err(client.refusal(status, &body)) }
+    if status.is_success() { Ok(serde_json::from_slice(&body)?) } else { Err(client.refusal(status, &body).into()) }
 }
 
 /// Gets or patches `key`, in which an empty name or namespace stands for all.

@@ -229,7 +229,7 @@ fn runner_node(dir: &Path, name: &str) -> anyhow::Result<Value> {
 fn patch(dir: &Path, name: &str, patch: &Value) -> anyhow::Result<()> {
     let (client, body) = (local_client(dir)?, patch.to_string().into());
     let (status, body) = client::wait(client.raw(Method::PATCH, &path(name), "application/merge-patch+json", body))?;
-    if status.is_success() { Ok(()) } else { Err(client.refusal(status, &body)) }
+    if status.is_success() { Ok(()) } else { Err(client.refusal(status, &body).into()) }
 }
 
 fn path(name: &str) -> String {

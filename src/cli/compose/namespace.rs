@@ -47,7 +47,7 @@ impl<'a> Namespace<'a> {
                 self.client.namespace.as_deref().filter(|own| own != name).unwrap_or("NAMESPACE")
             ),
             (status, body) if status.is_success() => serde_json::from_slice(&body)?,
-            (status, body) => return Err(self.client.refusal(status, &body)),
+            (status, body) => return Err(self.client.refusal(status, &body).into()),
         };
         let owner = match objects::annotation(&object, names::PROJECT) {
             Some(owner) => owner.into(),
@@ -127,9 +127,8 @@ impl<'a> Namespace<'a> {
         let body = serde_json::to_vec(patch)?.into();
         match self.client.raw(Method::PATCH, &path, "application/merge-patch+json", body).await? {
             (status, _) if status.is_success() => Ok(()),
-            (status, body) => {
-                Err(self.client.refusal(status, &body).context(format!("failed to change {}", objects::title(object))))
-            }
+            (status, body) => Err(anyhow::Error::new(self.client.refusal(status, &body))
+                .context(format!("failed to change {}", objects::title(object)))),
         }
     }
 
@@ -148,9 +147,8 @@ impl<'a> Namespace<'a> {
         match self.client.raw(Method::DELETE, &objects::path(object), JSON, body).await? {
             (StatusCode::NOT_FOUND | StatusCode::CONFLICT, _) => Ok(()),
             (status, _) if status.is_success() => Ok(()),
-            (status, body) => {
-                Err(self.client.refusal(status, &body).context(format!("failed to delete {}", objects::title(object))))
-            }
+            (status, body) => Err(anyhow::Error::new(self.client.refusal(status, &body))
+                .context(format!("failed to delete {}", objects::title(object)))),
         }
     }
 }
@@ -175,7 +173,7 @@ async fn try_list(client: &Client, path: &str) -> anyhow::Result<Option<Vec<Valu
         (StatusCode::FORBIDDEN, _) => Ok(None),
         (StatusCode::NOT_FOUND, _) => Ok(Some(Vec::new())),
         (status, body) if status.is_success() => Ok(Some(take_items(serde_json::from_slice(&body)?))),
-        (status, body) => Err(client.refusal(status, &body)),
+        (status, body) => Err(client.refusal(status, &body).into()),
     }
 }
 

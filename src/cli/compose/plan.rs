@@ -6,11 +6,11 @@ use hyper::{Method, StatusCode};
 use serde_json::Value;
 
 use skein_compose::convert::names;
-use skein_insight::text::{count, printable};
+use skein_insight::text::count;
 use skein_object::cause::Cause;
-use skein_object::typed::{Data, Metadata, Outcome};
+use skein_object::typed::{Data, Metadata};
 
-use crate::client::APPLY_PATCH;
+use crate::client::{APPLY_PATCH, Refusal};
 
 use super::namespace::Namespace;
 use super::objects::{self, CLAIM};
@@ -94,14 +94,18 @@ async fn compare(
         (Ok(_), None) => Ok(Action::Create),
         (Ok(result), Some(existing)) => Ok(difference(existing, &result)),
         // The change may only be to an immutable field.
-        (Err((StatusCode::UNPROCESSABLE_ENTITY, ..)), Some(_)) if !is_namespace && objects::kind(wanted) != CLAIM.1 => {
+        (Err(Refusal { status: StatusCode::UNPROCESSABLE_ENTITY, .. }), Some(_))
+            if !is_namespace && objects::kind(wanted) != CLAIM.1 =>
+        {
             try_stand_in(namespace, wanted, &namespace.name).await.map(|()| Action::Replace)
         }
         // A user whose rights end at the namespace takes it as it is.
-        (Err((StatusCode::FORBIDDEN, ..)), Some(_)) if is_namespace && !namespace.allows("patch").await? => {
+        (Err(Refusal { status: StatusCode::FORBIDDEN, .. }), Some(_))
+            if is_namespace && !namespace.allows("patch").await? =>
+        {
             Ok(Action::Keep)
         }
-        (Err((.., message)), _) => bail!("{message}"),
+        (Err(refusal), _) => bail!(refusal),
     }
 }
 
@@ -113,12 +117,15 @@ async fn try_stand_in(namespace: &Namespace<'_>, object: &Value, within: &str) -
     (stand_in["metadata"]["name"], stand_in["metadata"]["namespace"]) = (alias.as_str().into(), within.into());
     match dry_run(namespace, &stand_in).await? {
         // The rights and the quota of the stand-in are not the object's.
-        Err((
-            StatusCode::FORBIDDEN,
-            Some(Cause::AccessDenied | Cause::QuotaExceeded { .. } | Cause::QuotaNeedsResources(_)),
-            _,
-        )) => Ok(()),
-        Err((.., message)) => bail!("{}", message.replace(&alias, name)),
+        Err(refusal @ Refusal { status: StatusCode::FORBIDDEN, .. })
+            if matches!(
+                refusal.cause(),
+                Some(Cause::AccessDenied | Cause::QuotaExceeded { .. } | Cause::QuotaNeedsResources(_))
+            ) =>
+        {
+            Ok(())
+        }
+        Err(refusal) => bail!("{}", refusal.to_string().replace(&alias, name)),
         Ok(_) => Ok(()),
     }
 }
@@ -141,23 +148,17 @@ pub async fn knows_container_options(namespace: &Namespace<'_>, workload: &Value
 pub async fn applied_template(namespace: &Namespace<'_>, wanted: &Value) -> anyhow::Result<Option<Value>> {
     match dry_run(namespace, wanted).await? {
         Ok(mut result) => Ok(Some(result["spec"]["template"].take())),
-        Err((StatusCode::UNPROCESSABLE_ENTITY | StatusCode::FORBIDDEN, ..)) => Ok(None),
-        Err((.., message)) => bail!("cannot apply {}: {message}", objects::title(wanted)),
+        Err(Refusal { status: StatusCode::UNPROCESSABLE_ENTITY | StatusCode::FORBIDDEN, .. }) => Ok(None),
+        Err(refusal) => bail!("cannot apply {}: {refusal}", objects::title(wanted)),
     }
 }
-
-/// The code, the cause and the message of a refusal.
-type Refusal = (StatusCode, Option<Cause>, String);
 
 async fn dry_run(namespace: &Namespace<'_>, object: &Value) -> anyhow::Result<Result<Value, Refusal>> {
     let path = format!("{}?fieldManager={}&force=true&dryRun=All", objects::path(object), names::MANAGER);
     let client = namespace.client;
     Ok(match client.raw(Method::PATCH, &path, APPLY_PATCH, serde_json::to_vec(object)?.into()).await? {
         (status, body) if status.is_success() => Ok(serde_json::from_slice(&body)?),
-        (status, body) => {
-            let cause = Outcome::of(&serde_json::from_slice(&body).unwrap_or_default()).cause();
-            Err((status, cause, printable(&client.refusal(status, &body).to_string())))
-        }
+        (status, body) => Err(client.refusal(status, &body)),
     })
 }
 

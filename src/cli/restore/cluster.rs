@@ -9,11 +9,11 @@ use serde_json::{Value, json};
 use tokio::runtime::Runtime;
 
 use skein_object::cause::Cause;
-use skein_object::typed::{Metadata, Object, ObjectList, Outcome, OutcomeCause};
+use skein_object::typed::{Metadata, Object, ObjectList};
 use skein_object::{Key, Kind, kinds};
 use skein_recovery::restore::{Item, Objects};
 
-use crate::client::{Client, JSON};
+use crate::client::{Client, JSON, Refusal};
 use crate::compose::import::{self, Archive};
 use crate::progress::Progress;
 
@@ -28,15 +28,6 @@ pub const POLL_INTERVAL: Duration = Duration::from_millis(200);
 /// The characters that are escaped in a name. That of a Role may have almost any.
 const ESCAPED: &AsciiSet = &NON_ALPHANUMERIC.remove(b'-').remove(b'.');
 
-/// The API server's refusal of a request.
-#[derive(Debug, thiserror::Error)]
-#[error("{message}")]
-struct Refusal {
-    status: StatusCode,
-    message: String,
-    body: Value,
-}
-
 /// Returns the status with which the server has refused a request; `None` for another error.
 pub fn status_of(error: &anyhow::Error) -> Option<StatusCode> {
     error.downcast_ref::<Refusal>().map(|refusal| refusal.status)
@@ -44,13 +35,12 @@ pub fn status_of(error: &anyhow::Error) -> Option<StatusCode> {
 
 /// Returns the cause for which the server has refused a request.
 pub fn cause_of(error: &anyhow::Error) -> Option<Cause> {
-    Outcome::of(&error.downcast_ref::<Refusal>()?.body).cause()
+    error.downcast_ref::<Refusal>()?.cause()
 }
 
 /// Returns the path of a field, if its invalid value is the only cause for which the server has refused a request.
 pub fn invalid_field(error: &anyhow::Error) -> Option<&str> {
-    let mut causes = Outcome::of(&error.downcast_ref::<Refusal>()?.body).details().causes();
-    causes.next().filter(|cause| causes.is_empty() && cause.reason() == "FieldValueInvalid").map(OutcomeCause::field)
+    error.downcast_ref::<Refusal>()?.invalid_field()
 }
 
 /// The cluster's API.
@@ -72,8 +62,7 @@ impl Cluster {
         let response = self.runtime.block_on(async { tokio::time::timeout(REQUEST_TIMEOUT, request).await });
         let (status, body) = response.context("the agent does not answer")??;
         if !status.is_success() {
-            let message = self.client.refusal(status, &body).to_string();
-            bail!(Refusal { status, message, body: serde_json::from_slice(&body).unwrap_or_default() });
+            bail!(self.client.refusal(status, &body));
         }
         Ok(serde_json::from_slice(&body)?)
     }

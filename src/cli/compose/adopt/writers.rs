@@ -31,7 +31,7 @@ pub async fn stop(claims: &Claims<'_>, dir: &Path) -> anyhow::Result<()> {
         let (path, patch) = (format!("{workloads}/deployments/{name}"), r#"{"spec":{"replicas":0}}"#);
         let (status, body) = client.raw(Method::PATCH, &path, "application/merge-patch+json", patch.into()).await?;
         if !status.is_success() {
-            return Err(client.refusal(status, &body));
+            return Err(client.refusal(status, &body).into());
         }
     }
     let pods = format!("/api/v1/namespaces/{namespace}/pods");

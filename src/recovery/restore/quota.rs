@@ -14,24 +14,25 @@ pub fn check_quotas(plan: &Plan, namespace: &str, live: &Objects) -> Result<(), 
     if !plan.steps.iter().any(|step| step.action == Action::Replace) {
         return Ok(());
     }
+    let (mut deleted, mut created) = (Vec::new(), Vec::new());
+    for step in plan.steps.iter().filter(|step| is_counted(step.item.key.kind)) {
+        let key = &step.item.key;
+        if matches!(step.action, Action::Replace | Action::Delete) {
+            deleted.extend(live.get(key).map(|object| Cost::of(key.kind, object)));
+        }
+        if matches!(step.action, Action::Replace | Action::Create) {
+            created.push(Cost::of(key.kind, &step.item.manifest));
+        }
+    }
     for (_, object) in list(live, &kinds::RESOURCE_QUOTA, namespace) {
         let object: ResourceQuota = json::typed(object).unwrap_or_default();
         let mut used = amounts(object.status.as_ref().and_then(|status| status.used.as_ref()));
         let (quota, mut needed) = (Quota::of(object), Resources::new());
-        for step in plan.steps.iter().filter(|step| is_counted(step.item.key.kind)) {
-            let usage = |object| {
-                let cost = Cost::of(step.item.key.kind, object);
-                if quota.matches_class(cost.class.as_ref()) { cost.usage } else { Resources::new() }
-            };
-            if matches!(step.action, Action::Replace | Action::Delete) {
-                for (name, amount) in live.get(&step.item.key).map(usage).unwrap_or_default() {
-                    used.entry(name).and_modify(|used| *used -= amount);
-                }
-            }
-            if matches!(step.action, Action::Replace | Action::Create) {
-                quota.add(&mut needed, &usage(&step.item.manifest));
-            }
+        let counts = |cost: &&Cost| quota.matches_class(cost.class.as_ref());
+        for (name, amount) in deleted.iter().filter(counts).flat_map(|cost| &cost.usage) {
+            used.entry(name.clone()).and_modify(|used| *used -= *amount);
         }
+        quota.add(&mut needed, created.iter().filter(counts).flat_map(|cost| &cost.usage));
         if let Some(refusal) = quota.exceeded(&needed, &used) {
             return Err(RestoreError::Refused(format!(
                 "nothing was changed, since the restored objects would be refused: {refusal}; raise the quota first"

@@ -82,8 +82,12 @@ crate::views! {
         "observedGeneration" => observed_generation: Option<i64>,
     }
 
-    /// A reference to an object, or to one of its keys.
-    pub struct Reference in "api.core.v1.ObjectReference" | "api.core.v1.SecretKeySelector" {
+    /// A reference to an object, or to some of its keys.
+    pub struct Reference
+        in "api.core.v1.ObjectReference"
+        | "api.core.v1.SecretKeySelector"
+        | "api.core.v1.ConfigMapVolumeSource"
+    {
         "apiVersion" => api_version: &'a str,
         "kind" => kind: &'a str,
         "namespace" => namespace: &'a str,
@@ -91,6 +95,7 @@ crate::views! {
         "uid" => uid: &'a str,
         "fieldPath" => field_path: &'a str,
         "key" => key: &'a str,
+        "items" => items: List<'a, Reference<'a>>,
         "optional" => optional: bool,
     }
 

@@ -146,6 +146,7 @@ crate::views! {
     /// The Secret behind a [`PodVolume`].
     pub struct SecretSource in "api.core.v1.SecretVolumeSource" {
         "secretName" => secret_name: &'a str,
+        "items" => items: List<'a, Reference<'a>>,
         "optional" => optional: bool,
     }
 

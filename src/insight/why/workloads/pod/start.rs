@@ -2,12 +2,12 @@
 
 use std::time::Duration;
 
-use skein_object::Key;
 use skein_object::cause::Cause as Reported;
 use skein_object::cause::kubelet::Missing;
 use skein_object::container_options::{DEPENDENCY_FAILED, WAITING};
 use skein_object::kinds::{CONFIG_MAP, SECRET};
 use skein_object::typed::{Data, List, Reference};
+use skein_object::{Key, Kind};
 
 use super::docker::{self, StartError};
 use super::scheduling::claim_fault;
@@ -24,22 +24,6 @@ pub const WORK_GRACE: Duration = Duration::from_secs(300);
 const LEASE_GRACE: Duration = Duration::from_secs(45);
 /// Time that a volume gets to be created, moved or attached.
 const MOUNT_GRACE: Duration = Duration::from_secs(30);
-
-skein_object::views! {
-    /// A volume, or one source of a projected volume.
-    struct Holder in "api.core.v1.Volume" {
-        "configMap" => config_map: Source<'a>,
-        "secret" => secret: Source<'a>,
-    }
-
-    /// The ConfigMap or Secret behind a [`Holder`].
-    struct Source in "api.core.v1.ConfigMapVolumeSource" | "api.core.v1.SecretVolumeSource" {
-        "name" => name: Option<&'a str>,
-        "secretName" => secret_name: Option<&'a str>,
-        "optional" => optional: bool,
-        "items" => items: List<'a, Reference<'a>>,
-    }
-}
 
 /// Explains a container that the kubelet or the runtime refuses to create.
 pub fn refused(pod: &Pod<'_>, container: &Container<'_>) -> Option<Cause> {
@@ -129,7 +113,7 @@ fn missing_source(pod: &Pod<'_>, reported: Option<&Reported>) -> Option<Cause> {
         Missing::Key { kind, name, key, .. } => missing_key(pod, &pod.sibling(kind.kind(), name), key),
         Missing::Item(kind, key) => {
             let mut sources = mounted_sources(pod).into_iter().filter(|(object, _)| object.kind == kind.kind());
-            let (object, _) = sources.find(|(_, source)| source.items().any(|item| item.key() == key))?;
+            let (object, _) = sources.find(|(_, items)| items.clone().any(|item| item.key() == key))?;
             missing_key(pod, &object, key)
         }
     })
@@ -154,16 +138,22 @@ fn missing_key(pod: &Pod<'_>, source: &Key, key: &str) -> Cause {
         .command(kubectl("edit", source))
 }
 
-/// Lists the ConfigMaps and Secrets that the pod's volumes require.
-fn mounted_sources<'p>(pod: &'p Pod<'_>) -> Vec<(Key, Source<'p>)> {
-    let volumes = pod.spec().volumes();
-    let holders = volumes.flat_map(|it| it.projected().sources().json().iter().chain([it.json()])).map(Holder::of);
-    let sources = holders.flat_map(|holder| [(holder.config_map(), &CONFIG_MAP), (holder.secret(), &SECRET)]);
-    let required = sources.filter(|(source, _)| !source.optional()).filter_map(|(source, kind)| {
-        let name = source.name().or(source.secret_name())?;
-        Some((pod.sibling(kind, name), source))
-    });
-    required.collect()
+/// Lists the ConfigMaps and Secrets that the pod's volumes require, each with the items that it selects.
+fn mounted_sources<'p>(pod: &'p Pod<'_>) -> Vec<(Key, List<'p, Reference<'p>>)> {
+    let required = |kind: &'static Kind, source: Option<Reference<'p>>| {
+        source.filter(|it| !it.optional() && !it.name().is_empty()).map(|it| (pod.sibling(kind, it.name()), it.items()))
+    };
+    let mut sources = Vec::new();
+    for volume in pod.spec().volumes() {
+        for projection in volume.projected().sources() {
+            sources.extend(required(&CONFIG_MAP, projection.config_map()));
+            sources.extend(required(&SECRET, projection.secret()));
+        }
+        sources.extend(required(&CONFIG_MAP, volume.config_map()));
+        let secret = volume.secret().filter(|it| !it.optional() && !it.secret_name().is_empty());
+        sources.extend(secret.map(|it| (pod.sibling(&SECRET, it.secret_name()), it.items())));
+    }
+    sources
 }
 
 /// Explains a pod whose containers wait without an error of their own.

@@ -26,7 +26,14 @@ use crate::client::Client;
 use crate::progress::Progress;
 
 use super::objects;
-use super::views::Placement;
+
+skein_object::views! {
+    /// The server's answer about the import into a claim.
+    pub struct Placement {
+        "node" => node: &'a str,
+        "isBound" => is_bound: bool,
+    }
+}
 
 /// The field manager of the import's annotations. They must outlast an `up` that knows nothing of the import.
 const IMPORT_MANAGER: &str = "skein-import";

@@ -50,10 +50,4 @@ skein_object::views! {
     pub struct ImageVolumes {
         "shareWith" => share_with: List<'a, &'a str>,
     }
-
-    /// The server's answer about the import into a claim.
-    pub struct Placement {
-        "node" => node: &'a str,
-        "isBound" => is_bound: bool,
-    }
 }

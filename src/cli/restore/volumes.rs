@@ -11,14 +11,8 @@ use skein_state::storage::IMPORT;
 
 use super::cluster::{Cluster, wait};
 use super::source::Source;
+use crate::compose::import::Placement;
 use crate::progress;
-
-skein_object::views! {
-    /// The server's choice of the place for an import.
-    struct Placement {
-        "node" => node: &'a str,
-    }
-}
 
 /// A claim whose data is complete on a node.
 pub struct Staged<'a> {

@@ -14,7 +14,7 @@ use crate::text;
 use crate::why::support;
 
 use super::certificate::{self, SecretUse};
-use super::context::Context;
+use super::context::{Context, mentions};
 use super::views::{Gateway, GatewayAddress, GatewayClass, GatewayStatus, ListenerStatus};
 
 /// The hop at which a connection arrives.
@@ -60,12 +60,13 @@ pub fn secrets(key: &Key, object: &Value) -> Vec<SecretUse> {
 }
 
 /// Explains a reference into another namespace that no ReferenceGrant permits.
-pub fn not_permitted(from: &Key, cause: Option<&Cause>) -> Finding {
+pub fn not_permitted(from: &Key, message: &str, cause: Option<&Cause>) -> Finding {
     let target = match cause {
         Some(Cause::ReferenceNotPermitted { kind, namespace, name }) => {
             kinds::by_api_version("v1", kind).map(|kind| Key::new(kind, namespace, name))
         }
-        _ => None,
+        // Another controller's status has only its message.
+        _ => mentions(message).into_iter().next(),
     };
     let what = target.as_ref().map_or_else(|| "an object".to_owned(), text::name);
     let summary =
@@ -128,10 +129,13 @@ fn listener(context: &Context<'_>, key: &Key, status: ListenerStatus<'_>) -> Opt
     let (reason, message) =
         failure(status.conditions(), "Accepted").or_else(|| failure(status.conditions(), "ResolvedRefs"))?;
     match (reason, context.cause(key, message)) {
-        ("RefNotPermitted", cause) => Some(not_permitted(key, cause).hop(HOP)),
+        ("RefNotPermitted", cause) => Some(not_permitted(key, message, cause).hop(HOP)),
         (_, Some(Cause::CertificateUnusable(namespace, name))) => {
             let secret = Key::new(&kinds::SECRET, namespace, name);
             (!context.scope.may_get(&secret)).then(|| certificate::unusable(context, key, message))
+        }
+        ("InvalidCertificateRef", None) if mentions(message).first().is_some_and(|it| context.scope.may_get(it)) => {
+            None
         }
         _ => {
             let (listener, message) = (status.name(), context.redact(&key.namespace, message));

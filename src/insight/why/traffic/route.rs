@@ -104,7 +104,7 @@ fn acceptance(context: &Context<'_>, key: &Key, parent: &Key, status: ParentStat
 fn references(context: &Context<'_>, key: &Key, status: ParentStatus<'_>) -> Option<Finding> {
     let finding = match failure(status.conditions(), "ResolvedRefs")? {
         ("BackendNotFound", message) => backend::not_found(context, key, message, context.cause(key, message)),
-        ("RefNotPermitted", message) => gateway::not_permitted(key, context.cause(key, message)),
+        ("RefNotPermitted", message) => gateway::not_permitted(key, message, context.cause(key, message)),
         (_, message) => Finding::problem(
             "BackendRefused",
             key,

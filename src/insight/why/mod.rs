@@ -42,10 +42,10 @@ pub fn explain(scope: &Scope<'_>, key: &Key) -> Option<Report> {
             .unwrap_or_else(|| other::explain(scope, entry)),
     };
     findings.extend(scope.get(key).found().into_iter().flat_map(|entry| image_updates::explain(scope, entry)));
-    findings.extend(scope.get(key).found().and_then(|entry| workloads::seeds::explain(scope, entry)));
-    for lock in scope.get(key).found().into_iter().flat_map(|entry| locks::explain(scope, entry)) {
-        findings.retain(|finding| *finding != lock && !(finding.cause == "Healthy" && finding.object == lock.object));
-        findings.push(lock);
+    let unseeded = scope.get(key).found().and_then(|entry| workloads::seeds::explain(scope, entry));
+    for found in scope.get(key).found().into_iter().flat_map(|entry| locks::explain(scope, entry)).chain(unseeded) {
+        findings.retain(|finding| *finding != found && !(finding.cause == "Healthy" && finding.object == found.object));
+        findings.push(found);
     }
     let notes = if *key.kind == kinds::NAMESPACE { notes::list(scope, Some(&key.name)) } else { Vec::new() };
     Some(Report { notes, ..report(findings) })

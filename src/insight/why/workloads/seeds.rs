@@ -39,12 +39,13 @@ pub fn problems(scope: &Scope<'_>, namespace: Option<&str>) -> Vec<Finding> {
 }
 
 fn unseeded(scope: &Scope<'_>, pod: &Entry, about: &Key) -> Option<Finding> {
-    if *pod.key.kind != POD || pod.terminating {
+    if *pod.key.kind != POD || pod.terminating || pod.is_finished() {
         return None;
     }
     let events = scope.events(pod).into_iter().filter(|event| event.mentions(VOLUME_NOT_SEEDED));
     let event = events.map(|event| Event::of(event)).find(|event| event.reason == VOLUME_NOT_SEEDED)?;
-    let summary = format!("{} has started with an empty volume that hides the image's files.", text::name(about));
+    let name = text::name(about);
+    let summary = format!("{name} has an empty volume that was not filled with the image's files, if there are any.");
     let finding = Finding::warning(VOLUME_NOT_SEEDED, about, summary)
         .evidence(event.line(scope.now))
         .evidence("If the program needs those files, copy them into the volume, or start it on a node with Docker.");

@@ -35,7 +35,7 @@ pub struct Snapshot {
     pub pods: Vec<Value>,
     /// The ReplicaSets and ControllerRevisions.
     pub revisions: Vec<Value>,
-    /// The scheduler's Events about pods that fit on no node. See [`Self::with_events`].
+    /// The scheduler's Events about pods that fit on no node. See [`Self::scheduling_events`].
     pub events: Vec<Value>,
 }
 
@@ -64,17 +64,15 @@ impl Snapshot {
     /// # Errors
     /// Fails if the server refuses.
     pub async fn read(namespace: &Namespace<'_>) -> anyhow::Result<Self> {
-        Ok(Self::of(namespace.list(&Self::KINDS).await?).with_events(namespace).await)
+        namespace.list(&Self::KINDS).await.map(Self::of)
     }
 
-    /// Adds the scheduler's Events if a pod fits on no node, and the user may read them.
-    pub async fn with_events(mut self, namespace: &Namespace<'_>) -> Self {
-        if self.pods.iter().any(|pod| scheduling_failure(pod).is_some()) {
-            let events = objects::collection("v1", &namespace.name, "events");
-            let list = namespace.client.get(&format!("{events}?fieldSelector=reason%3DFailedScheduling")).await;
-            self.events = ObjectList::of(&list.unwrap_or_default()).items().json().to_vec();
-        }
-        self
+    /// Lists the scheduler's Events, if the user may read them. Returns `None` if every pod fits on a node.
+    pub async fn scheduling_events(&self, namespace: &Namespace<'_>) -> Option<Vec<Value>> {
+        self.pods.iter().find_map(scheduling_failure)?;
+        let events = objects::collection("v1", &namespace.name, "events");
+        let list = namespace.client.get(&format!("{events}?fieldSelector=reason%3DFailedScheduling")).await;
+        Some(ObjectList::of(&list.unwrap_or_default()).items().json().to_vec())
     }
 
     /// Sorts the objects of [`Self::KINDS`].

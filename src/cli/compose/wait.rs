@@ -21,6 +21,8 @@ use super::snapshot::{Container, Snapshot, is_observed};
 use super::watch::Watch;
 use super::{objects, report};
 
+/// Minimum time between two lists of the scheduler's Events.
+const EVENTS_INTERVAL: Duration = Duration::from_secs(5);
 /// The time for which a fault must last if it can also be a race between controllers.
 pub const SETTLE_TIME: Duration = Duration::from_secs(5);
 
@@ -102,11 +104,17 @@ pub fn goals(project: Option<&Project>, services: &[String], goal: Goal) -> Vec<
 pub async fn until(namespace: &Namespace<'_>, awaited: &[Awaited], timeout: Option<Duration>) -> anyhow::Result<()> {
     let (start, mut history, mut reached) = (Instant::now(), History::default(), Duration::ZERO);
     let mut watch = Watch::new(namespace, &Snapshot::KINDS);
+    let (mut events, mut events_due) = (Vec::new(), Duration::ZERO);
     loop {
         let open = match watch.read().await.map(Snapshot::of) {
             Ok(snapshot) => {
                 reached = start.elapsed();
-                history.review(namespace, &snapshot.with_events(namespace).await, awaited, reached)?
+                if reached >= events_due
+                    && let Some(listed) = snapshot.scheduling_events(namespace).await
+                {
+                    (events, events_due) = (listed, reached + EVENTS_INTERVAL);
+                }
+                history.review(namespace, &Snapshot { events: events.clone(), ..snapshot }, awaited, reached)?
             }
             Err(error) if start.elapsed() > reached + OUTAGE_TIMEOUT => return Err(error),
             Err(error) => vec![format!("{error:#}")],

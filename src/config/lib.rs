@@ -153,7 +153,7 @@ pub struct Settings {
     /// Address range of all Services [default: 10.96.0.0/16]
     #[arg(long, env = "SKEIN_SERVICES", value_name = "CIDR")]
     pub services: Option<Ipv4Net>,
-    /// Path of Docker's socket [default: /var/run/docker.sock]
+    /// Path of Docker's socket, with or without unix:// [default: /var/run/docker.sock]
     #[arg(long, env = "SKEIN_DOCKER", value_name = "PATH")]
     pub docker: Option<PathBuf>,
     /// Size in MiB of each of the audit log's two files; 0 disables the log [default: 10]

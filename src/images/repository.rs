@@ -1,17 +1,19 @@
 //! A read-only client for one repository, after the OCI distribution specification.
 
+use std::iter::once;
+
 use base64::prelude::{BASE64_STANDARD, Engine as _};
 use bytes::Bytes;
-use hyper::header::{ACCEPT, AUTHORIZATION};
+use hyper::header::{ACCEPT, AUTHORIZATION, WWW_AUTHENTICATE};
 use hyper::{Method, Request, Response, StatusCode};
 use serde_json::Value;
-use url::Url;
+use url::{Origin, Url};
 
 use crate::image::Digest;
 use crate::traits::Http;
 
 /// Maximum number of requests for one document, with redirects and challenges.
-const MAX_REQUESTS: usize = 5;
+const MAX_REQUESTS: usize = 12;
 /// Maximum number of pages in a list of tags.
 const MAX_PAGES: usize = 200;
 /// Maximum size of all those pages.
@@ -46,7 +48,8 @@ pub struct Repository<'a> {
     /// `USER:PASSWORD`.
     login: Option<&'a str>,
     chosen_by: Option<&'a str>,
-    authorization: Option<String>,
+    /// The `Authorization` for each server that has asked for one. No other server gets it.
+    authorizations: Vec<(Origin, String)>,
 }
 
 impl<'a> Repository<'a> {
@@ -65,14 +68,17 @@ impl<'a> Repository<'a> {
     /// Creates the client for the repository at a [URL](Self::url). `chosen_by` goes to [`Http::send`], also for
     /// redirects and token realms.
     pub fn new(http: &'a dyn Http, base: Url, login: Option<&'a str>, chosen_by: Option<&'a str>) -> Self {
-        Self { http, base, login, chosen_by, authorization: None }
+        Self { http, base, login, chosen_by, authorizations: Vec::new() }
     }
 
     /// Returns the digest of a tag. It asks with HEAD, which Docker Hub does not count as a pull.
     pub async fn digest(&mut self, tag: &str) -> Result<Digest, RegistryError> {
         let url = join(&self.base, &format!("manifests/{tag}"))?;
-        let response = self.fetch(Method::HEAD, url.clone()).await?;
-        match header(&response, "docker-content-digest").and_then(|digest| digest.parse().ok()) {
+        let announced = match self.fetch(Method::HEAD, url.clone()).await {
+            Err(RegistryError::Status(StatusCode::METHOD_NOT_ALLOWED | StatusCode::NOT_IMPLEMENTED)) => None,
+            response => header(&response?, "docker-content-digest").and_then(|digest| digest.parse::<Digest>().ok()),
+        };
+        match announced {
             Some(digest) => Ok(digest),
             None => Ok(Digest::of(self.fetch(Method::GET, url).await?.body())),
         }
@@ -124,31 +130,45 @@ impl<'a> Repository<'a> {
     async fn fetch(&mut self, method: Method, mut url: Url) -> Result<Response<Bytes>, RegistryError> {
         let accept = if url.path().rsplit('/').nth(1) == Some("manifests") { MANIFEST_TYPES } else { JSON };
         for _ in 0..MAX_REQUESTS {
-            let is_own = url.origin() == self.base.origin();
-            let response = self.send(&method, &url, accept, self.authorization.as_deref().filter(|_| is_own)).await?;
-            match (response.status(), header(&response, "www-authenticate"), header(&response, "location")) {
-                (StatusCode::UNAUTHORIZED, Some(challenge), _) if is_own && self.authorization.is_none() => {
-                    self.authorization = Some(self.authorize(challenge).await?);
-                }
-                (status, _, Some(location)) if status.is_redirection() => url = join(&url, location)?,
-                _ => return successful(response),
+            let (origin, is_own) = (url.origin(), url.origin() == self.base.origin());
+            let authorization = self.authorizations.iter().find(|(to, _)| *to == origin).map(|(_, it)| it.clone());
+            let response = self.send(&method, &url, accept, authorization.as_deref()).await?;
+            if let Some(location) = redirect(&response) {
+                url = join(&url, location)?;
+            } else if response.status() != StatusCode::UNAUTHORIZED {
+                return successful(response);
+            } else if authorization.is_some() {
+                return Err(refusal(is_own));
+            } else {
+                let answer = self.authorize(&url, &response, is_own).await?;
+                self.authorizations.push((origin, answer));
             }
         }
         Err(RegistryError::Invalid("too many redirects"))
     }
 
-    /// Answers a challenge, with the login itself or with a token for it.
-    async fn authorize(&self, challenge: &str) -> Result<String, RegistryError> {
-        let refused = || RegistryError::Status(StatusCode::UNAUTHORIZED);
-        let basic = self.login.map(|login| format!("Basic {}", BASE64_STANDARD.encode(login)));
-        let Some(parameters) = challenge.strip_prefix("Bearer ") else { return basic.ok_or_else(refused) };
-        let parameter = |name: &str| parameters.split_once(&format!("{name}=\""))?.1.split('"').next();
-        let mut url = parameter("realm").and_then(|realm| Url::parse(realm).ok()).ok_or_else(refused)?;
-        for name in ["service", "scope"] {
-            url.query_pairs_mut().extend_pairs(parameter(name).map(|value| (name, value)));
+    /// Answers the challenge in the response for `url`, with the login itself or with a token for it. A server to which
+    /// the registry has redirected gets only an anonymous token.
+    async fn authorize(&self, url: &Url, response: &Response<Bytes>, is_own: bool) -> Result<String, RegistryError> {
+        let basic = self.login.filter(|_| is_own).map(|login| format!("Basic {}", BASE64_STANDARD.encode(login)));
+        let Some(parameters) = bearer_challenge(response) else { return basic.ok_or_else(|| refusal(is_own)) };
+        let mut url = token_url(&parameters, url).ok_or_else(|| refusal(is_own))?;
+        let realm = url.origin();
+        for _ in 0..MAX_REQUESTS {
+            let login = basic.as_deref().filter(|_| url.origin() == realm);
+            let response = self.send(&Method::GET, &url, JSON, login).await?;
+            if let Some(location) = redirect(&response) {
+                url = join(&url, location)?;
+            } else if response.status() == StatusCode::UNAUTHORIZED {
+                return Err(refusal(is_own));
+            } else {
+                let answer = json(&successful(response)?)?;
+                let mut tokens = ["token", "access_token"].into_iter().filter_map(|name| answer[name].as_str());
+                let token = tokens.find(|token| !token.is_empty()).ok_or_else(|| refusal(is_own))?;
+                return Ok(format!("Bearer {token}"));
+            }
         }
-        let answer = json(&successful(self.send(&Method::GET, &url, JSON, basic.as_deref()).await?)?)?;
-        Ok(format!("Bearer {}", answer["token"].as_str().or(answer["access_token"].as_str()).ok_or_else(refused)?))
+        Err(RegistryError::Invalid("too many redirects"))
     }
 
     async fn send(
@@ -169,6 +189,47 @@ impl<'a> Repository<'a> {
         let request = request.body(Bytes::new()).map_err(|_| RegistryError::Invalid("an invalid link or token"))?;
         self.http.send(request, self.chosen_by).await.map_err(RegistryError::Unreachable)
     }
+}
+
+fn redirect(response: &Response<Bytes>) -> Option<&str> {
+    header(response, "location").filter(|_| response.status().is_redirection())
+}
+
+/// Returns the error for a 401. Only the registry's own can be cured with a login.
+fn refusal(is_own: bool) -> RegistryError {
+    if is_own {
+        RegistryError::Status(StatusCode::UNAUTHORIZED)
+    } else {
+        RegistryError::Invalid("a redirect to a server that refuses anonymous requests")
+    }
+}
+
+/// Returns the parameters of the `Bearer` challenge, which may be one of several (RFC 9110, section 11.6.1).
+fn bearer_challenge(response: &Response<Bytes>) -> Option<Vec<(&str, &str)>> {
+    let mut values = response.headers().get_all(WWW_AUTHENTICATE).into_iter().filter_map(|value| value.to_str().ok());
+    values.find_map(|value| {
+        let mut is_quoted = false;
+        let mut items = value.split(move |c: char| {
+            is_quoted ^= c == '"';
+            c == ',' && !is_quoted
+        });
+        let (_, first) =
+            items.find_map(|item| item.trim().split_once(' ').filter(|it| it.0.eq_ignore_ascii_case("bearer")))?;
+        let parameters = once(first).chain(items).filter_map(|item| item.split_once('='));
+        Some(parameters.map(|(name, value)| (name.trim(), value.trim().trim_matches('"'))).collect())
+    })
+}
+
+/// Returns where to get a token for the request to `asked`. Like Docker, it names a scope if the challenge has none.
+fn token_url(parameters: &[(&str, &str)], asked: &Url) -> Option<Url> {
+    let parameter = |name: &str| parameters.iter().find(|it| it.0.eq_ignore_ascii_case(name)).map(|it| it.1);
+    let repository = asked.path().strip_prefix("/v2/").and_then(|path| path.rsplitn(3, '/').nth(2));
+    let pull = repository.map(|name| format!("repository:{name}:pull"));
+    let scopes = parameter("scope").or(pull.as_deref()).unwrap_or_default().split_whitespace();
+    let mut url = Url::parse(parameter("realm")?).ok()?;
+    let service = parameter("service").map(|service| ("service", service));
+    url.query_pairs_mut().extend_pairs(service).extend_pairs(scopes.map(|scope| ("scope", scope)));
+    Some(url)
 }
 
 fn successful(response: Response<Bytes>) -> Result<Response<Bytes>, RegistryError> {
@@ -197,4 +258,86 @@ fn json(response: &Response<Bytes>) -> Result<Value, RegistryError> {
 
 fn join(base: &Url, link: &str) -> Result<Url, RegistryError> {
     base.join(link).map_err(|_| RegistryError::Invalid("an invalid link"))
+}
+
+#[cfg(test)]
+mod tests {
+    use futures_util::future::BoxFuture;
+
+    use super::*;
+
+    const OWN: &str = "https://a.example/v2/team/app/tags/list?n=1000";
+    const MOVED: &str = "https://b.example/v2/moved/tags/list";
+    const OWN_TOKEN: &str = "https://a.example/token?scope=repository%3Ateam%2Fapp%3Apull";
+    const MOVED_TOKEN: &str = "https://auth.example/?service=b&scope=repository%3Amoved%3Apull";
+    const LOGIN: &str = "Basic dTpw";
+
+    /// A URL and an `Authorization`, and the status and the content of the response: a challenge, a location or a body.
+    type Route<'a> = (&'a str, &'a str, u16, &'a str);
+
+    /// A registry with a login, which redirects to one that wants an anonymous token.
+    const REDIRECT: [Route<'static>; 6] = [
+        (OWN, "", 401, r#"Bearer realm="https://a.example/token""#),
+        (OWN_TOKEN, LOGIN, 200, r#"{"token": "a"}"#),
+        (OWN, "Bearer a", 307, MOVED),
+        (MOVED, "", 401, r#"Basic realm="x, y", bearer Realm="https://auth.example/", service=b"#),
+        (MOVED_TOKEN, "", 200, r#"{"token": "", "access_token": "b"}"#),
+        (MOVED, "Bearer b", 200, r#"{"tags": ["1"]}"#),
+    ];
+
+    /// Answers by the first route that fits, and panics at any other request. Status 0 is a forbidden address.
+    struct Routes<'r>(Vec<Route<'r>>);
+
+    impl Http for Routes<'_> {
+        fn send<'a>(
+            &'a self,
+            request: Request<Bytes>,
+            chosen_by: Option<&'a str>,
+        ) -> BoxFuture<'a, Result<Response<Bytes>, String>> {
+            let url = request.uri().to_string();
+            let login = request.headers().get(AUTHORIZATION).map_or("", |value| value.to_str().unwrap());
+            assert_eq!(chosen_by, Some("ns"), "the address of {url} goes unchecked");
+            let route = self.0.iter().find(|route| route.0 == url && route.1 == login);
+            let &(_, _, status, content) = route.unwrap_or_else(|| panic!("{url} was asked with {login:?}"));
+            let name = if status == 401 { "www-authenticate" } else { "location" };
+            let response =
+                Response::builder().status(status).header(name, content).body(Bytes::from(content.to_owned()));
+            Box::pin(std::future::ready(response.map_err(|_| "forbidden".to_owned())))
+        }
+    }
+
+    /// Lists the tags behind [`REDIRECT`] with some routes changed, or returns the error.
+    async fn tags(changes: &[Route<'_>]) -> String {
+        let http = Routes([changes, &REDIRECT[..]].concat());
+        let base = Repository::url("https", "a.example", "team/app").unwrap();
+        let tags = Repository::new(&http, base, Some("u:p"), Some("ns")).tags().await;
+        tags.map_or_else(|error| error.to_string(), |tags| tags.concat())
+    }
+
+    #[tokio::test]
+    async fn a_second_registry_gets_an_anonymous_token_and_no_login() {
+        assert_eq!(tags(&[]).await, "1");
+        for refusal in [(MOVED, "", 401, "Basic realm=b"), (MOVED_TOKEN, "", 401, ""), (MOVED, "Bearer b", 401, "")] {
+            assert_eq!(tags(&[refusal]).await, "sent a redirect to a server that refuses anonymous requests");
+        }
+    }
+
+    #[tokio::test]
+    async fn a_token_server_may_redirect_but_the_login_stays() {
+        let elsewhere = "https://c.example/token";
+        assert_eq!(tags(&[(OWN_TOKEN, LOGIN, 302, elsewhere), (elsewhere, "", 200, r#"{"token": "a"}"#)]).await, "1");
+    }
+
+    #[tokio::test]
+    async fn address_rules_and_https_hold_at_every_hop() {
+        for (change, expected) in [
+            ((MOVED, "", 0, ""), "cannot be reached: forbidden"),
+            ((MOVED_TOKEN, "", 0, ""), "cannot be reached: forbidden"),
+            ((MOVED, "", 401, "Bearer realm=http://auth.example/"), "sent a link to another server without HTTPS"),
+            ((MOVED_TOKEN, "", 302, "http://auth.example/"), "sent a link to another server without HTTPS"),
+            ((MOVED, "", 307, OWN), "sent too many redirects"),
+        ] {
+            assert_eq!(tags(&[change]).await, expected);
+        }
+    }
 }

@@ -9,7 +9,6 @@ use futures_util::stream::{FuturesUnordered, StreamExt as _};
 use tokio::sync::Semaphore;
 use tokio::time::{sleep, timeout};
 
-use skein_base::time::Wall;
 use skein_host::clock;
 use skein_images::{UpdateStep, canonical};
 use skein_kubelet::pull_secrets;
@@ -17,7 +16,9 @@ use skein_object::{Key, NoteType, kinds, typed};
 use skein_runtime::docker::{RegistrySettings, Source, normalize_image};
 use skein_state::storage::{items, text};
 use skein_state::store::Entry;
-use skein_updates::images::{Answer, CHECK, Container, Reference, Release, State, Track, Workload, rows};
+use skein_updates::images::{
+    Answer, CHECK, Container, Dates, Reference, Release, Search, State, Step, Track, Workload, rows,
+};
 
 use super::Updater;
 use super::registries::{Failure, Holds, Registries};
@@ -31,10 +32,11 @@ const INSPECT_TIMEOUT: Duration = Duration::from_secs(10);
 /// The pause after a check that could not be recorded, and so is due again.
 const WRITE_BACKOFF: Duration = Duration::from_secs(60);
 
-/// The result for one container. The baseline counts even if the registry is down.
+/// The result for one container. The baseline and the dates count even if the check fails.
 struct Outcome {
     container: Container,
     baseline: Option<Release>,
+    dates: Dates,
     answer: Result<Answer, Failure>,
 }
 
@@ -117,10 +119,11 @@ fn offset(updater: &Updater) -> Duration {
 async fn record(updater: &Updater, entry: &Entry, before: &Workload, outcomes: &[Outcome]) -> Option<()> {
     let now = clock::now().wall;
     let edit = |workload: &mut Workload| {
-        for Outcome { container, baseline, answer } in outcomes {
+        for Outcome { container, baseline, dates, answer } in outcomes {
             workload.history_mut(container).set_baseline(baseline.clone());
             let (current, min_age) = (workload.current(container), workload.min_age());
             let history = workload.history_mut(container);
+            history.built = dates.clone();
             history.error = answer.as_ref().err().map(|failure| failure.message.clone());
             if let (Ok(answer), Some(current)) = (answer, current) {
                 history.observe(&current, answer.clone(), min_age, now);
@@ -138,6 +141,7 @@ async fn record(updater: &Updater, entry: &Entry, before: &Workload, outcomes: &
         let (kind, reason, news) = match (new.state, &new.available) {
             (State::Failed, _) => (NoteType::Warning, "UpdateCheckFailed", new.detail),
             (State::Backwards, _) => (NoteType::Warning, "TagMovedBackwards", new.detail),
+            (State::OtherForm, _) if old.detail != new.detail => (NoteType::Warning, "UpdateNotFollowed", new.detail),
             (_, Some(release)) if old.available != new.available => {
                 (NoteType::Normal, "UpdateAvailable", format!("{release} is available"))
             }
@@ -157,12 +161,13 @@ impl Check<'_, '_> {
             // Pods that are still starting cannot tell which release they run.
             if !self.pods.is_empty() && workload.current(container).is_some() || workload.is_rolled_out() {
                 let answer = Err(format!("the check took more than {CHECK_TIMEOUT:?}").into());
-                outcomes.push(Outcome { container: container.clone(), baseline: workload.baseline(container), answer });
+                let (baseline, dates) = (workload.baseline(container), workload.dates(container));
+                outcomes.push(Outcome { container: container.clone(), baseline, dates, answer });
             }
         }
         let all = async {
-            for Outcome { container, baseline, answer } in &mut outcomes {
-                *answer = self.container(container, baseline, &settings).await;
+            for Outcome { container, baseline, dates, answer } in &mut outcomes {
+                *answer = self.container(container, baseline, dates, &settings).await;
             }
         };
         timeout(CHECK_TIMEOUT, all).await.ok();
@@ -173,6 +178,7 @@ impl Check<'_, '_> {
         &mut self,
         container: &Container,
         baseline: &mut Option<Release>,
+        dates: &mut Dates,
         settings: &RegistrySettings,
     ) -> Result<Answer, Failure> {
         if container.is_never_pulled || !self.updater.images.pushed(&container.declared).is_empty() {
@@ -192,36 +198,38 @@ impl Check<'_, '_> {
                 baseline.insert(running).clone()
             }
         };
-        self.newest(container, tag, &current, &sources).await
+        self.newest(container, &current, dates, &sources).await
     }
 
     async fn newest(
         &mut self,
         container: &Container,
-        like: &str,
         current: &Release,
+        dates: &mut Dates,
         sources: &[Source],
     ) -> Result<Answer, Failure> {
-        let mut tags = vec![like.to_owned()];
-        let tag = match &container.track {
-            Track::Digest => like,
-            Track::Range(range) => {
-                tags = self.registries.tags(sources).await?;
-                tags.retain(|tag| range.admits(like, tag));
-                let none = || format!("no tag of the same form as {like:?} is a version in {:?}", container.rule);
-                range.highest(like, &tags).ok_or_else(none)?
-            }
+        let tags = match container.track {
+            Track::Digest => Vec::new(),
+            Track::Range(_) => self.registries.tags(sources).await?,
         };
-        let (newest, mut built) = (self.registries.release(sources, tag).await?, None::<(Wall, Wall)>);
-        if self.workload.history(container).cloned().unwrap_or_default().needs_dates(current, &newest)
-            && let Some(before) = self.registries.built(sources, current).await?
-        {
-            built = self.registries.built(sources, &newest).await?.map(|after| (before, after));
+        let mut search = Search::new(self.workload, container, current, &tags, dates, clock::now().wall)?;
+        // The list can take megabytes, and the search many round trips.
+        drop(tags);
+        loop {
+            let result = match search.step() {
+                Step::Resolve(tag) => self.registries.release(sources, &tag).await.map(|it| search.resolved(it)),
+                Step::Date(release) => {
+                    self.registries.built(sources, &release).await.map(|it| search.dated(&release, it))
+                }
+                Step::Done(answer) => return Ok(answer),
+                Step::Fail(message) => return Err(message.into()),
+            };
+            if let Err(failure) = result
+                && !search.survives_failure()
+            {
+                return Err(failure);
+            }
         }
-        // The answers for all containers are held until the check ends.
-        tags.retain(|tag| self.workload.status.has_found(tag));
-        tags.shrink_to_fit();
-        Ok(Answer { newest, tags, built })
     }
 
     /// Asks a node which release its pod runs, since the tag may have moved on.

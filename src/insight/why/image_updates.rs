@@ -17,6 +17,7 @@ pub fn explain(scope: &Scope<'_>, entry: &Entry) -> Vec<Finding> {
         let (cause, summary, verb) = match state {
             State::Available => ("UpdateAvailable", format!("{name} can update {image} to {}.", available?), "apply"),
             State::Backwards => ("TagMovedBackwards", format!("{name} keeps its image {image}: {detail}."), "check"),
+            State::OtherForm => ("UpdateNotFollowed", format!("{name} keeps its image {image}: {detail}."), "check"),
             State::Failed => ("UpdateFailed", format!("{name} gets no image updates: {detail}."), "check"),
             _ => return None,
         };

@@ -4,10 +4,15 @@
 //! never edits `image`, which Helm or server-side apply owns. It sets an annotation of the pod template, which
 //! [`pin_pod`] applies to new pods.
 
+mod dates;
 mod pins;
 mod policy;
 mod report;
+mod search;
+#[cfg(test)]
+mod search_tests;
 mod status;
+mod tag;
 #[cfg(test)]
 mod tests;
 mod version;
@@ -16,9 +21,11 @@ mod workload;
 
 use skein_object::{Kind, kinds};
 
+pub use dates::Dates;
 pub use pins::{PINS, pin_pod, updated_images};
 pub use policy::{Container, Policy, Track, UPDATE, is_followed, may_be_followed, validate};
 pub use report::{Row, State, apply_request, available_digests, check_request, rows};
+pub use search::{Search, Step};
 pub use status::{Answer, History, STATUS, Status};
 pub use version::{Reference, Release};
 pub use workload::{APPLY, CHECK, MAX_TURN, Switch, Workload};

@@ -6,6 +6,7 @@ use serde_json::{Value, json};
 use skein_base::time::Wall;
 
 use super::policy::{Container, WINDOW};
+use super::status::History;
 use super::version::Release;
 use super::workload::{APPLY, CHECK, Workload};
 use crate::edit::annotate;
@@ -39,6 +40,8 @@ pub enum State {
     Unchecked,
     /// There is no newer release.
     UpToDate,
+    /// The range has a higher version, but only in tags of another form.
+    OtherForm,
     /// A release waits for the user.
     Available,
     /// A release waits for something else.
@@ -57,6 +60,7 @@ impl State {
         match self {
             Self::Unchecked => "Not checked",
             Self::UpToDate => "Up to date",
+            Self::OtherForm => "Not followed",
             Self::Available => "Available",
             Self::Waiting => "Waiting",
             Self::RolledBack => "Rolled back",
@@ -101,7 +105,7 @@ fn state(workload: &Workload, container: &Container, newer: &[(Release, Wall)], 
     let detail = match next {
         None if newer.is_empty() => match unfinished(workload, now) {
             Some(detail) => detail.into(),
-            None => return (State::UpToDate, String::new()),
+            None => return settled(history),
         },
         None => return (State::RolledBack, "tried again only on request".into()),
         Some((release, seen)) if !is_requested && now.since(*seen) < workload.policy.min_age => {
@@ -117,6 +121,17 @@ fn state(workload: &Workload, container: &Container, newer: &[(Release, Wall)], 
         _ => "the nodes pull it, and other updates finish first".into(),
     };
     (State::Waiting, detail)
+}
+
+/// Returns the state of a container that runs the newest release that it can follow.
+fn settled(history: &History) -> (State, String) {
+    match (&history.other_form, &history.skipped) {
+        (Some(tag), _) => {
+            (State::OtherForm, format!("{tag} is higher, but has another form; write it into the image to follow it"))
+        }
+        (None, Some(tag)) => (State::UpToDate, format!("{tag} is skipped, because it was built earlier")),
+        (None, None) => (State::UpToDate, String::new()),
+    }
 }
 
 /// Returns the reason why the pods may not run the template's release yet.

@@ -7,7 +7,9 @@ use serde_json::Value;
 
 use skein_base::time::Wall;
 
-use super::version::{Release, Tag};
+use super::dates::Dates;
+use super::tag::Tag;
+use super::version::Release;
 use crate::annotation;
 
 /// The workload's annotation that holds its [`Status`].
@@ -15,8 +17,6 @@ pub const STATUS: &str = "skein.dev/update-status";
 
 /// Maximum length of each list in a [`History`].
 const MAX_RELEASES: usize = 8;
-/// Reproducible builds claim a date in 1970 or 1980. No image is really older than 2013.
-const EARLIEST_BUILD: Wall = Wall(1_356_998_400_000_000);
 
 /// The state of a workload's image updates.
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
@@ -34,8 +34,10 @@ pub struct Status {
 }
 
 /// The releases of one declared image of one container.
+///
+/// Older builds read it too. They ignore the fields that they do not know, and drop them when they write.
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
-#[serde(default)]
+#[serde(default, rename_all = "camelCase")]
 pub struct History {
     pub(super) container: String,
     pub(super) declared: String,
@@ -53,6 +55,15 @@ pub struct History {
     pub error: Option<String>,
     /// The older release that the registry has gone back to.
     pub(super) backwards: Option<Release>,
+    /// The build dates that checks have read.
+    #[serde(skip_serializing_if = "Dates::is_empty")]
+    pub built: Dates,
+    /// The last [`Answer::skipped`].
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub(super) skipped: Option<String>,
+    /// The last [`Answer::other_form`].
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub(super) other_form: Option<String>,
 }
 
 /// A registry's answer about a container's image.
@@ -62,8 +73,12 @@ pub struct Answer {
     pub newest: Release,
     /// The tags that the rule admits. Those that were never [found](Status::has_found) may be left out.
     pub tags: Vec<String>,
-    /// The build dates of the release that runs and of `newest`, if they are [needed](History::needs_dates).
-    pub built: Option<(Wall, Wall)>,
+    /// The releases that the check looked at. The next one will need their build dates again.
+    pub examined: Vec<Release>,
+    /// A tag above `newest` that was built before the release that runs.
+    pub skipped: Option<String>,
+    /// A tag above `newest` that is in the range, but cannot be followed because it has another form.
+    pub other_form: Option<String>,
 }
 
 impl Status {
@@ -93,23 +108,37 @@ impl History {
         self.baseline = baseline;
     }
 
-    /// Returns whether a tag has moved to `newest`, and only the build dates can show in which direction.
-    pub fn needs_dates(&self, current: &Release, newest: &Release) -> bool {
-        let is_known = newest == current || self.position(newest).is_some() || self.superseded.contains(&newest.digest);
-        !is_known && current.tag == newest.tag
+    /// Returns whether the build dates were read, and do not show `release` to be older than `current`.
+    pub(super) fn may_follow(&self, current: &Release, release: &Release, now: Wall) -> bool {
+        self.built.is_older(release, current, now) == Some(false)
     }
 
-    /// Records an answer. `current` is the release that runs.
+    /// Records an answer, whose build dates are in [`Self::built`]. `current` is the release that runs.
     pub fn observe(&mut self, current: &Release, answer: Answer, min_age: Duration, now: Wall) {
-        let Answer { newest, tags, built } = answer;
-        if built.is_some_and(|(before, after)| EARLIEST_BUILD < after && after < before && before <= now) {
+        let Answer { newest, tags, examined, skipped, other_form } = answer;
+        (self.skipped, self.other_form) = (skipped, other_form);
+        let is_older = self.built.is_older(&newest, current, now) == Some(true);
+        if is_older {
             remember(&mut self.superseded, &newest.digest);
         }
         let is_lower = Tag::parse(&newest.tag) < Tag::parse(&current.tag);
         let is_old = newest.tag == current.tag && newest != *current && self.superseded.contains(&newest.digest);
-        self.backwards = (is_lower || is_old).then(|| newest.clone());
-        // A release that its publisher has withdrawn must not come of age.
-        self.found.retain(|(release, _)| tags.contains(&release.tag));
+        self.backwards = (is_older || is_lower || is_old).then(|| newest.clone());
+        // A release that its publisher has withdrawn must not come of age, nor one that a check would skip by now.
+        let mut found = std::mem::take(&mut self.found);
+        found.retain(|(release, _)| {
+            let is_on_the_way =
+                Tag::parse(&release.tag) <= Tag::parse(&newest.tag) && self.may_follow(current, release, now);
+            tags.contains(&release.tag) && (release == current || is_on_the_way)
+        });
+        self.found = found;
+        self.offer(current, newest, min_age, now);
+        let found = self.found.iter().map(|(release, _)| release);
+        let needed: Vec<_> = found.chain(&examined).chain(&self.baseline).chain([current]).collect();
+        self.built.keep_only(&needed);
+    }
+
+    fn offer(&mut self, current: &Release, newest: Release, min_age: Duration, now: Wall) {
         if self.backwards.is_some() || newest == *current {
             self.found.retain(|(release, _)| release == current);
         } else if let Some(at) = self.position(&newest) {

@@ -12,11 +12,11 @@ use super::window::Window;
 use super::*;
 
 /// Returns the time so many hours after Monday, 5 January 2026, 00:00 UTC.
-fn hour(hours: i64) -> Wall {
+pub(super) fn hour(hours: i64) -> Wall {
     Wall::from_secs(1_767_571_200 + hours * 3_600)
 }
 
-fn release(tag: &str, number: i64) -> Release {
+pub(super) fn release(tag: &str, number: i64) -> Release {
     Release::new(tag, &format!("sha256:{number:064x}")).unwrap()
 }
 
@@ -27,7 +27,7 @@ fn object(tag: &str, annotations: &Value) -> Value {
         "status": {"replicas": 1, "updatedReplicas": 1, "availableReplicas": 1}})
 }
 
-fn running(tag: &str, annotations: &Value) -> Workload {
+pub(super) fn running(tag: &str, annotations: &Value) -> Workload {
     let mut workload = Workload::of(object(tag, annotations)).unwrap();
     workload.history_mut(&workload.policy.containers[0].clone()).baseline = Some(release(tag, 0));
     workload
@@ -37,7 +37,15 @@ fn running(tag: &str, annotations: &Value) -> Workload {
 fn offer(workload: &mut Workload, newest: Release, built: Option<(Wall, Wall)>, now: Wall) -> (Release, State) {
     let (container, min_age) = (workload.policy.containers[0].clone(), workload.min_age());
     let (current, tags) = (workload.current(&container).unwrap(), vec![newest.tag.clone()]);
-    workload.history_mut(&container).observe(&current, Answer { newest, tags, built }, min_age, now);
+    let history = workload.history_mut(&container);
+    history.built.insert(&current, built.map(|(before, _)| before));
+    history.built.insert(&newest, built.map(|(_, after)| after));
+    history.observe(
+        &current,
+        Answer { newest, tags, examined: Vec::new(), skipped: None, other_form: None },
+        min_age,
+        now,
+    );
     workload.switch(&workload.switches(now), now);
     *workload = Workload::of(workload.clone().into_object()).unwrap();
     (workload.current(&container).unwrap(), rows(&workload.object, now)[0].state)
@@ -62,7 +70,43 @@ fn a_range_keeps_the_shape_of_the_tag() {
         (">=22", "22.04", Some("24.04")),
         ("*", "latest", None),
     ] {
-        assert_eq!(Range::parse(range).unwrap().highest(like, &tags), expected, "{range} {like}");
+        assert_eq!(Range::parse(range).unwrap().highest(like, &tags, 1).pop(), expected, "{range} {like}");
+    }
+}
+
+#[test]
+fn counters_calendar_versions_and_four_numbers_are_ordered() {
+    for (range, ascending) in [
+        ("5.x", "5.0.3-r0-ls368 5.1.2-r2-ls415 5.1.2-r3-ls422 5.1.2-r10-ls423 5.1.4-r1-ls430"),
+        ("5.x", "5.2.0_v2.0.9-ls454 5.2.0_v2.0.12-ls455 5.2.2_v2.0.13-ls465"),
+        ("10.x", "10.10.7ubu2404-ls63 10.10.7ubu2404-ls72 10.11.4ubu2404-ls10 10.11.4ubu2604-ls11"),
+        ("16.x", "16.4-alpine3.9 16.4-alpine3.20 16.10-alpine3.21 16.10-alpine3.22"),
+        ("4.x", "4.0.9.2244-ls257 4.0.15.999-ls290 4.0.15.2941-ls289 4.0.15.2941-ls291"),
+        ("4.x", "version-4.0.9.2244 version-4.0.15.2941"),
+        ("1.x", "1.41.3.9314-a0bfb8370-ls250 1.42.1.10054-f333bdaa8-ls270 1.42.1.10060-448805123-ls271"),
+        ("7.x", "7.2.4-debian-12-r3 7.2.4-debian-12-r10"),
+        (">=2025.08", "2025.08.0 2025.08.1 2025.10.0 2026.01.0"),
+        ("2025.08.x", "2025.08.0 2025.08.10"),
+    ] {
+        let tags: Vec<String> = ascending.split(' ').map(String::from).collect();
+        let descending: Vec<_> = ascending.rsplit(' ').collect();
+        assert_eq!(Range::parse(range).unwrap().highest(&tags[0], &tags, 9), descending);
+    }
+}
+
+#[test]
+fn numbers_that_the_user_chose_stay() {
+    for (like, tag) in [
+        ("1.0-pg16", "1.1-pg17"),
+        ("6.5-php8.2-fpm", "6.6-php8.3-fpm"),
+        ("1.0-arm32v7", "1.1-arm64v8"),
+        ("7.2.4-debian-11-r3", "7.2.5-debian-12-r0"),
+        ("16.4-alpine", "16.10-alpine3.22"),
+        ("4.0.15.2941-ls289", "develop-4.0.15.2950-ls99"),
+        ("pr-12", "pr-13"),
+        ("1.0", "1.1-\u{1b}é"),
+    ] {
+        assert!(!Range::parse("*").unwrap().admits(like, tag), "{like} {tag}");
     }
 }
 

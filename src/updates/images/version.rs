@@ -1,16 +1,15 @@
-//! Releases of images, the versions in their tags, and ranges of versions.
+//! Releases of images, and ranges of versions.
 
+use std::cmp::Reverse;
+use std::collections::{BTreeMap, BTreeSet};
 use std::fmt;
 
-use semver::{Prerelease, Version, VersionReq};
+use semver::VersionReq;
 use serde::{Deserialize, Serialize};
 
 pub use skein_base::image::Reference;
 
-/// The words that make a tag's suffix a prerelease. Any other suffix, such as `alpine`, is a variant.
-const PRERELEASE_WORDS: [&str; 6] = ["alpha", "beta", "rc", "preview", "pre", "dev"];
-/// The prefixes of the rebuild counters that end the tags of LinuxServer.io and Bitnami.
-const REBUILD_PREFIXES: [&str; 2] = ["-ls", "-r"];
+use super::tag::{Tag, is_tag, split_number, split_prerelease};
 
 /// A tag and the digest that it had, written `TAG@DIGEST`. It cannot name another repository.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -26,9 +25,7 @@ impl Release {
     /// Returns `None` if either part is malformed.
     pub fn new(tag: &str, digest: &str) -> Option<Self> {
         let hex = digest.strip_prefix("sha256:")?;
-        let is_tag =
-            matches!(tag.len(), 1..=128) && tag.chars().all(|c| c.is_ascii_alphanumeric() || "._-".contains(c));
-        (is_tag && hex.len() == 64 && hex.bytes().all(|byte| byte.is_ascii_hexdigit()))
+        (is_tag(tag) && hex.len() == 64 && hex.bytes().all(|byte| byte.is_ascii_hexdigit()))
             .then(|| Self { tag: tag.into(), digest: digest.into() })
     }
 
@@ -63,58 +60,6 @@ impl fmt::Display for Release {
     }
 }
 
-/// A tag that holds a version. Tags of the same shape are ordered by age.
-#[derive(Debug, PartialEq, Eq, PartialOrd, Ord)]
-pub(super) struct Tag<'a> {
-    shape: Shape<'a>,
-    version: Version,
-    rebuild: Option<u64>,
-}
-
-/// The parts of a tag that an update keeps.
-#[derive(Debug, PartialEq, Eq, PartialOrd, Ord)]
-struct Shape<'a> {
-    has_v: bool,
-    numbers: usize,
-    /// A date or a build number would be higher than every version.
-    is_date: bool,
-    variant: &'a str,
-}
-
-impl<'a> Tag<'a> {
-    pub fn parse(tag: &'a str) -> Option<Self> {
-        let (digits, suffix) = split_number(tag.strip_prefix('v').unwrap_or(tag));
-        let numbers: Vec<u64> = digits.split('.').map(|part| part.parse().ok()).collect::<Option<_>>()?;
-        let number = |at: usize| numbers.get(at).copied().unwrap_or_default();
-        let (pre, suffix) = split_prerelease(suffix).unwrap_or((Prerelease::EMPTY, suffix));
-        let stem = suffix.trim_end_matches(|c: char| c.is_ascii_digit());
-        let is_counted = REBUILD_PREFIXES.iter().any(|prefix| stem.ends_with(prefix));
-        let rebuild = suffix[stem.len()..].parse().ok().filter(|_| is_counted);
-        let variant = if rebuild.is_some() { stem } else { suffix };
-        let shape = Shape { has_v: tag.starts_with('v'), numbers: numbers.len(), is_date: number(0) > 1_999, variant };
-        let version = Version { pre, ..Version::new(number(0), number(1), number(2)) };
-        (numbers.len() <= 3 && (suffix.is_empty() || suffix.starts_with(['-', '_']))).then_some(Self {
-            shape,
-            version,
-            rebuild,
-        })
-    }
-}
-
-fn split_number(text: &str) -> (&str, &str) {
-    text.split_at(text.find(|c: char| !c.is_ascii_digit() && c != '.').unwrap_or(text.len()))
-}
-
-/// Reads `-rc.1`, `-rc1` or `rc1` as `rc.1`, so that `rc10` follows `rc9`.
-fn split_prerelease(suffix: &str) -> Option<(Prerelease, &str)> {
-    let suffix = suffix.strip_prefix('-').unwrap_or(suffix);
-    let word = PRERELEASE_WORDS.into_iter().find(|word| suffix.starts_with(word))?;
-    let (number, rest) = split_number(&suffix[word.len()..]);
-    let pre = Prerelease::new(format!("{word}.{}", number.trim_start_matches('.')).trim_end_matches('.')).ok()?;
-    // A bare `-dev` is the variant with a shell and tools.
-    ((rest.is_empty() || rest.starts_with('-')) && pre.as_str() != "dev").then_some((pre, rest))
-}
-
 /// A range of versions, as Helm and npm write it.
 #[derive(Clone, Debug)]
 pub struct Range(Vec<VersionReq>);
@@ -126,18 +71,55 @@ impl Range {
 
     /// Returns whether `tag` is in the range and has the shape of the tag `like`.
     pub fn admits(&self, like: &str, tag: &str) -> bool {
-        Tag::parse(like).zip(Tag::parse(tag)).is_some_and(|(like, tag)| {
-            like.shape == tag.shape && self.0.iter().any(|requirement| requirement.matches(&tag.version))
-        })
+        Tag::parse(like).zip(Tag::parse(tag)).is_some_and(|(like, tag)| like.shape == tag.shape && self.contains(&tag))
     }
 
-    /// Returns the highest of the tags that the range [admits](Self::admits).
-    pub fn highest<'a>(&self, like: &str, tags: &'a [String]) -> Option<&'a str> {
-        tags.iter().map(String::as_str).filter(|tag| self.admits(like, tag)).max_by_key(|tag| Tag::parse(tag))
+    /// Returns the `limit` highest of the tags that the range [admits](Self::admits), highest first.
+    pub(super) fn highest<'a>(&self, like: &str, tags: &'a [String], limit: usize) -> Vec<&'a str> {
+        let Some(like) = Tag::parse(like) else { return Vec::new() };
+        let mut highest = BTreeSet::new();
+        for found in self.select(tags).filter(|(tag, _)| tag.shape == like.shape) {
+            highest.insert(found);
+            if highest.len() > limit {
+                highest.pop_first();
+            }
+        }
+        highest.into_iter().rev().map(|(_, name)| name).collect()
+    }
+
+    /// Returns up to `limit` tags in the range that are above `current` and have another shape, highest first. Each
+    /// major version has only its highest, so that hundreds of tags from an abandoned numbering hide nothing.
+    pub(super) fn alternatives<'a>(&self, current: &str, tags: &'a [String], limit: usize) -> Vec<&'a str> {
+        let Some(current) = Tag::parse(current) else { return Vec::new() };
+        let mut by_major = BTreeMap::<u64, (Vec<u64>, Reverse<usize>, &str)>::new();
+        for (tag, name) in
+            self.select(tags).filter(|(tag, _)| tag.is_above(&current) && tag.is_alternative_to(&current))
+        {
+            let (major, rank) = (tag.numbers[0], (tag.numbers, Reverse(name.len()), name));
+            if by_major.get(&major).is_none_or(|best| *best < rank) {
+                by_major.insert(major, rank);
+            }
+            if by_major.len() > limit {
+                by_major.pop_first();
+            }
+        }
+        by_major.into_values().rev().map(|(.., name)| name).collect()
+    }
+
+    fn select<'a>(&self, tags: &'a [String]) -> impl Iterator<Item = (Tag<'a>, &'a str)> {
+        tags.iter()
+            .filter_map(|name| Some((Tag::parse(name)?, name.as_str())))
+            .filter(move |(tag, _)| self.contains(tag))
+    }
+
+    fn contains(&self, tag: &Tag<'_>) -> bool {
+        let version = tag.version();
+        self.0.iter().any(|requirement| requirement.matches(&version))
     }
 }
 
-/// Translates to Cargo's syntax, which wants commas and no `v`, and in which a bare `1.2` would admit 1.3.
+/// Translates to Cargo's syntax, which wants commas, no `v` and no leading zeros, and in which a bare `1.2` would
+/// admit 1.3.
 fn requirement(text: &str) -> Option<VersionReq> {
     let (mut comparators, mut operator) = (Vec::new(), String::new());
     for word in text.split([' ', ',']) {
@@ -151,6 +133,8 @@ fn requirement(text: &str) -> Option<VersionReq> {
             Some((pre, "")) => format!("-{pre}"),
             _ => suffix.to_owned(),
         };
+        let unpadded = |part: &str| part.parse::<u64>().map_or_else(|_| part.to_owned(), |number| number.to_string());
+        let numbers = numbers.split('.').map(unpadded).collect::<Vec<_>>().join(".");
         let exact = if operator.is_empty() && !numbers.is_empty() { "=" } else { "" };
         comparators.push(format!("{exact}{}{numbers}{suffix}", std::mem::take(&mut operator)));
     }

@@ -7,6 +7,7 @@ use serde_json::Value;
 use skein_base::time::Wall;
 use skein_object::typed;
 
+use super::dates::Dates;
 use super::pins::{self, PINS, Pin};
 use super::policy::{Container, Policy, Track};
 use super::status::{History, STATUS, Status, remember};
@@ -91,6 +92,11 @@ impl Workload {
         self.status.history(&container.name, &container.declared)?.baseline.clone()
     }
 
+    /// Returns the build dates that checks have read for a container, under any rule.
+    pub fn dates(&self, container: &Container) -> Dates {
+        self.status.history(&container.name, &container.declared).map(|it| it.built.clone()).unwrap_or_default()
+    }
+
     /// Returns a container's history, if it was checked under its present rule.
     pub fn history(&self, container: &Container) -> Option<&History> {
         self.status.history(&container.name, &container.declared).filter(|history| history.rule == container.rule)
@@ -165,7 +171,16 @@ impl Workload {
         let is_stale = |checked: Wall| period(now) > period(checked) || checked.since(now) > interval;
         self.request(CHECK).is_some()
             || self.status.checked.is_some_and(is_stale)
-            || self.is_rolled_out() && histories().any(|history| history.is_none())
+            || self.is_rolled_out() && self.policy.containers.iter().any(|it| self.is_unchecked(it, now))
+    }
+
+    /// Returns whether a container has no history, or an offer that the build dates do not back. An older leader
+    /// leaves such offers, since it stores no dates.
+    fn is_unchecked(&self, container: &Container, now: Wall) -> bool {
+        let Some(history) = self.history(container) else { return true };
+        let Some(current) = self.current(container) else { return false };
+        let offer = history.after(&current).last();
+        history.error.is_none() && offer.is_some_and(|(release, _)| !history.may_follow(&current, release, now))
     }
 
     /// Drops the records of containers that are no longer followed, and requests that cannot be served.
@@ -207,12 +222,14 @@ impl Workload {
     }
 
     pub(super) fn target(&self, container: &Container, now: Wall) -> Option<&Release> {
-        let history = self.history(container)?;
-        let mut newer = history.after(&self.current(container)?).iter().rev();
+        let (history, current) = (self.history(container)?, self.current(container)?);
+        let mut newer = history.after(&current).iter().rev();
         if let Some(request) = self.request(APPLY) {
             return newer.map(|(release, _)| release).find(|it| request.split(',').any(|digest| digest == it.digest));
         }
-        let (ripe, _) = newer.find(|(_, seen)| now.since(*seen) >= self.policy.min_age)?;
+        let (ripe, _) = newer.find(|(release, seen)| {
+            now.since(*seen) >= self.policy.min_age && history.may_follow(&current, release, now)
+        })?;
         (self.policy.is_automatic && !history.tried.contains(&ripe.digest)).then_some(ripe)
     }
 

@@ -53,7 +53,7 @@ fn row(context: &Context<'_>, Item { key, row, digests }: &Item) -> Row {
     let tone = match row.state {
         State::UpToDate => Tone::Ok,
         State::Unchecked | State::Waiting => Tone::Idle,
-        State::Available | State::Backwards => Tone::Warn,
+        State::Available | State::OtherForm | State::Backwards => Tone::Warn,
         State::RolledBack | State::Failed => Tone::Bad,
     };
     let question = format!("Update {} now? Its pods are replaced.", text::name(key));

@@ -2,7 +2,6 @@
 
 import json
 import os
-import ssl
 import subprocess
 import sys
 import time
@@ -191,6 +190,26 @@ class Updates(unittest.TestCase):
         self.assertIn('"newest"', kubectl_said("annotate", "--overwrite", "sts/moved", "skein.dev/update=newest")[1])
         runs("moved", "three")
 
+    def test_an_older_image_is_skipped_behind_a_redirect(self):
+        tls = self.registry.tls()
+        second = Front(self.registry, tls=tls, is_anonymous=True)
+        first = Front(self.registry, tls=tls, redirect=second)
+        kubectl("create", "secret", "docker-registry", "first", f"--docker-server={first.address}", "--docker-username=goose",
+                "--docker-password=secret")
+        for tag, year in (("5.1.2-r2-ls415", 2022), ("5.1.4-r1-ls430", 2023), ("20.04.1-r0-ls163", 2021)):
+            self.publish(f"torrent:{tag}", tag, year=year)
+        apply(manifest("torrent", f"{first.address}/torrent:5.1.2-r2-ls415", ">=5", spec={"imagePullSecrets": [{"name": "first"}]}))
+        runs("torrent", "5.1.4-r1-ls430")
+        self.assertIn("20.04.1-r0-ls163 is skipped", state("torrent", "UpToDate")["detail"])
+
+        second.asked.clear()
+        self.assertEqual(updates("check", "deploy/torrent")[0], 0)
+        self.assertEqual({method for _, method, path in second.asked if "/manifests/" in path}, {"HEAD"})
+        self.publish("torrent:5.2.0_v2.0.12-ls455", "other", year=2024)
+        self.assertIn("Not followed: 5.2.0_v2.0.12-ls455 is higher", updates("check", "deploy/torrent")[1])
+        self.assertIn("has another form", on_said("n1", "agent", "why", "deploy/torrent")[1])
+        self.assertEqual(second.authorizations, {"Bearer granted"})
+
     @long
     def test_helm_sees_no_drift_and_an_undo_lasts(self):
         chart = RUN / "chart"
@@ -228,7 +247,10 @@ class Updates(unittest.TestCase):
         front.asked.clear()
         self.assertEqual(updates("check")[1].count("is old enough at"), 2)
         asker = function("address", leader("n1"))
-        self.assertEqual(front.asked, [(asker, "GET", "/v2/db/tags/list")] * 3 + [(asker, "HEAD", "/v2/db/manifests/16.9-alpine")])
+        self.assertEqual(front.asked[:4], [(asker, "GET", "/v2/db/tags/list")] * 3 + [(asker, "HEAD", "/v2/db/manifests/16.9-alpine")])
+        # A build date takes the index, a manifest and a configuration: of the running image, the update, and 16.10.
+        date = [(asker, "GET")] * 3
+        self.assertEqual([asked[:2] for asked in front.asked[4:]], date * 2 + [(asker, "HEAD")] + date)
 
         kubectl("annotate", "--overwrite", "ds/a", "deploy/b", "skein.dev/update-min-age=1s")
         eventually("the pulls", lambda: all(digests[0][7:] in docker("images", "--digests", node=node) for node in HOSTS), seconds=90)
@@ -325,10 +347,8 @@ class WitnessAndWorker(unittest.TestCase):
         function("make_host", "n2")
         (RUN / "n2/role").write_text("worker")
         (RUN / "n2/token").write_text(on("n1", "agent", "token", "create", "--role", "worker"))
-        registry, tls = Registry(), ssl.SSLContext(ssl.PROTOCOL_TLS_SERVER)
-        sh("openssl", "req", "-x509", "-newkey", "rsa:2048", "-nodes", "-subj", "/CN=registry", "-addext", "basicConstraints=CA:FALSE",
-           "-addext", f"subjectAltName=IP:{registry.host}", "-keyout", RUN / "tls.key", "-out", RUN / "tls.crt")
-        tls.load_cert_chain(RUN / "tls.crt", RUN / "tls.key")
+        registry = Registry()
+        tls = registry.tls()
         testnet("kill", "n1")
         sh("env", f"SSL_CERT_FILE={RUN}/tls.crt", ROOT / "testnet/start", "n1")
         testnet("start", "n2")

@@ -6,6 +6,7 @@ import io
 import json
 import platform
 import socket
+import ssl
 import subprocess
 import tarfile
 import threading
@@ -49,6 +50,14 @@ class Registry:
         finally:
             connection.close()
 
+    def tls(self):
+        """Returns a server context with a self-signed certificate for the registry's host, which is in `tls.crt`."""
+        context = ssl.SSLContext(ssl.PROTOCOL_TLS_SERVER)
+        sh("openssl", "req", "-x509", "-newkey", "rsa:2048", "-nodes", "-subj", "/CN=registry", "-addext", "basicConstraints=CA:FALSE",
+           "-addext", f"subjectAltName=IP:{self.host}", "-keyout", RUN / "tls.key", "-out", RUN / "tls.crt")
+        context.load_cert_chain(RUN / "tls.crt", RUN / "tls.key")
+        return context
+
     def put(self, repository, kind, content, tag=None):
         """Uploads a blob, a manifest or an index, and returns its descriptor."""
         media, path = f"{OCI}.{kind}.v1" + (".tar" if kind == "layer" else "+json"), f"/v2/{repository}"
@@ -79,15 +88,19 @@ class Registry:
 
 
 class Front(ThreadingHTTPServer):
-    """Paginates tags, records the agents' requests, and asks for a token if it has a `login`."""
+    """Paginates tags, records the agents' requests, and asks for a token if it has a `login` or `is_anonymous`.
 
-    def __init__(self, registry, login=None, tls=None):
+    With `redirect` it sends every request on to that front instead.
+    """
+
+    def __init__(self, registry, login=None, tls=None, is_anonymous=False, redirect=None):
         super().__init__((registry.host, 0), Handler)
         if tls:
             self.socket = tls.wrap_socket(self.socket, server_side=True)
         self.registry, self.login, self.address = registry, login, f"{registry.host}:{self.server_port}"
         self.origin = f"{'https' if tls else 'http'}://{self.address}"
         self.asked, self.retry_after, self.is_down = [], None, False
+        self.is_anonymous, self.redirect, self.authorizations = is_anonymous, redirect, set()
         # While it is clear, the agents get no answer.
         self.answers = threading.Event()
         self.answers.set()
@@ -107,12 +120,17 @@ class Handler(BaseHTTPRequestHandler):
 
     def answer(self):
         front, url, authorization = self.server, urlsplit(self.path), self.headers["Authorization"]
+        is_agent = self.headers["User-Agent"].startswith("skein/")
+        if is_agent and authorization:
+            front.authorizations.add(authorization)
+        if front.redirect:
+            return 307, {"Location": front.redirect.origin + self.path}, b""
         if url.path == "/token":
-            is_known = authorization == f"Basic {base64.b64encode(front.login.encode()).decode()}"
+            is_known = front.is_anonymous or authorization == f"Basic {base64.b64encode(front.login.encode()).decode()}"
             return (200, {}, b'{"token": "granted"}') if is_known else (401, {}, b"")
-        if front.login and authorization != "Bearer granted":
+        if (front.login or front.is_anonymous) and authorization != "Bearer granted":
             return 401, {"WWW-Authenticate": f'Bearer realm="{front.origin}/token",service="tests"'}, b""
-        if self.headers["User-Agent"].startswith("skein/") and url.path != "/v2/":
+        if is_agent and url.path != "/v2/":
             front.asked.append((self.client_address[0], self.command, url.path))
             front.answers.wait()
         if front.retry_after:

@@ -162,6 +162,8 @@ fn edit(view: &Snapshot, worker: &str, entry: &Entry, patch: &Value) -> Option<C
                 || value.is_null() && CLUSTER_ANNOTATIONS.contains(&name)
                 || name == storage::kept::ANNOTATION
                     && (value.is_null() || storage::kept::may_report(view, entry, text(value)))
+                || name == storage::kept_directories::ANNOTATION
+                    && (value.is_null() || storage::kept_directories::may_report(view, entry, text(value)))
         }),
         "labels" => all(map, &|name, _| is_topology(name)),
         _ => false,

@@ -37,7 +37,7 @@ pub fn may_report(view: &Snapshot, node: &Entry, value: &str) -> bool {
     serde_json::from_str::<KeptData>(value).is_ok_and(|report| report.namespaces().all(|it| allowed.contains(it)))
 }
 
-fn reportable(view: &Snapshot, node: &Entry) -> BTreeSet<String> {
+pub(super) fn reportable(view: &Snapshot, node: &Entry) -> BTreeSet<String> {
     let bindings = VolumeBinding::of_node(view, &node.key.name);
     let claims = bindings.filter_map(|binding| VolumeBinding::claim_key(view, binding.entry.as_ref()?));
     claims.map(|claim| claim.namespace).chain(KeptData::of(node).0.into_keys()).collect()

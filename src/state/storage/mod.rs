@@ -20,6 +20,7 @@ pub mod damage;
 pub mod disk;
 pub mod drivers;
 pub mod kept;
+pub mod kept_directories;
 pub mod replicas;
 pub mod snapshots;
 

@@ -1,0 +1,162 @@
+//! The directories of kept data that nobody has acknowledged, as each node reports them beside [their size](super::kept).
+//!
+//! A worker may name only namespaces of which it has a volume, or which it has named before. A failover takes the volume
+//! away before its data is set aside, so a worker names the namespace, with no directory, while the volume is still its own.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use serde::{Deserialize, Serialize};
+
+use skein_object::typed::Metadata;
+use skein_object::{Key, kinds};
+
+use crate::store::{Change, Entry, Snapshot};
+
+use super::{kept, update};
+
+/// The Node annotation that holds its [`Report`] as JSON. Absent while that is empty.
+pub const ANNOTATION: &str = "skein.dev/kept-directories";
+/// Maximum number of directories that a node lists. With the next limits, a report fits into a worker's write.
+pub const MAX_DIRECTORIES: usize = 32;
+/// Maximum number of namespaces in a report.
+const MAX_NAMESPACES: usize = 128;
+/// Length limit of a directory's name, with that of its volume.
+const MAX_NAME_BYTES: usize = 128;
+/// Length limit of a claim's name.
+const MAX_CLAIM_BYTES: usize = 253;
+
+/// What a node finds on its disk, for each namespace of which it has data. The namespace is empty if it is unknown.
+pub type Found = BTreeMap<String, Vec<KeptDirectory>>;
+
+/// What a node reports, by namespace. The empty one has the data that it cannot or may not attribute.
+pub type Report = BTreeMap<String, Listing>;
+
+/// The kept data of one namespace on one node.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(default)]
+pub struct Listing {
+    /// The directories that fit into the report.
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    pub directories: Vec<KeptDirectory>,
+    /// The number of the others.
+    pub omitted: usize,
+}
+
+/// A directory of kept data.
+#[derive(Clone, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
+#[serde(default)]
+pub struct KeptDirectory {
+    /// The name that `agent volume` takes: `VOLUME/kept-SUFFIX`.
+    pub name: String,
+    /// The name of the claim that it belonged to; empty if that is unknown.
+    pub claim: String,
+    /// The Unix time at which it was set aside.
+    pub since: Option<u32>,
+}
+
+/// The reason that data was set aside.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Origin {
+    /// A replica or a backup replaced the volume.
+    Failover,
+    /// A checkpoint replaced the volume.
+    Rollback,
+    /// The volume left the node during an update, without its checkpoint.
+    Checkpoint,
+    /// The node had a replica from before the cluster was restored.
+    Replica,
+}
+
+impl KeptDirectory {
+    /// Returns the name without that of the volume, such as `kept-0`.
+    pub fn file_name(&self) -> &str {
+        self.name.split_once('/').map_or("", |(_, name)| name)
+    }
+
+    /// Returns why the directory was set aside.
+    pub fn origin(&self) -> Origin {
+        match self.file_name().split(['-', '.']).nth(1) {
+            Some("update") => Origin::Rollback,
+            Some("checkpoint") => Origin::Checkpoint,
+            Some("copy") => Origin::Replica,
+            _ => Origin::Failover,
+        }
+    }
+
+    fn is_valid(&self) -> bool {
+        let is_plain = |text: &str| text.bytes().all(|it| matches!(it, b'a'..=b'z' | b'0'..=b'9' | b'-' | b'.'));
+        let has_form = |(volume, name): (&str, &str)| {
+            volume.starts_with("pvc-") && name.starts_with("kept-") && [volume, name].into_iter().all(is_plain)
+        };
+        self.name.len() <= MAX_NAME_BYTES
+            && self.claim.len() <= MAX_CLAIM_BYTES
+            && self.name.split_once('/').is_some_and(has_form)
+            && !self.claim.starts_with('-')
+            && is_plain(&self.claim)
+    }
+}
+
+/// Reads the report of a Node.
+pub fn read(node: &Entry) -> Report {
+    let parse = || -> Option<Report> {
+        let object = node.value();
+        serde_json::from_str(Metadata::of_object(&object).annotation(ANNOTATION)?).ok()
+    };
+    node.mentions(ANNOTATION).then(parse).flatten().unwrap_or_default()
+}
+
+/// Returns the change that reports what `node` has found, as far as [`may_report`] allows a worker; `None` if it is
+/// reported.
+pub fn report(view: &Snapshot, node: &str, found: &Found, is_worker: bool) -> Option<Change> {
+    let node = view.get(&Key::cluster(&kinds::NODE, node))?;
+    let (allowed, mut attributed) = (is_worker.then(|| reportable(view, node)), Found::new());
+    for (namespace, directories) in found {
+        let namespace = if allowed.as_ref().is_none_or(|it| it.contains(namespace)) { namespace.as_str() } else { "" };
+        if !directories.is_empty() || is_worker && !namespace.is_empty() {
+            attributed.entry(namespace.to_owned()).or_default().extend_from_slice(directories);
+        }
+    }
+    let report = bounded(attributed);
+    let mut object = (report != read(node)).then(|| node.value())?;
+    let annotations = &mut object["metadata"]["annotations"];
+    if report.is_empty() {
+        annotations.as_object_mut()?.remove(ANNOTATION);
+    } else {
+        annotations[ANNOTATION] = serde_json::to_string(&report).ok()?.into();
+    }
+    Some(update(node, object))
+}
+
+/// Returns whether a worker may set [`ANNOTATION`] to `value`.
+pub fn may_report(view: &Snapshot, node: &Entry, value: &str) -> bool {
+    let Ok(report) = serde_json::from_str::<Report>(value) else { return false };
+    let (allowed, directories) = (reportable(view, node), report.values().flat_map(|it| &it.directories));
+    report.len() <= MAX_NAMESPACES
+        && report.keys().all(|namespace| allowed.contains(namespace))
+        && directories.enumerate().all(|(index, it)| index < MAX_DIRECTORIES && it.is_valid())
+}
+
+fn reportable(view: &Snapshot, node: &Entry) -> BTreeSet<String> {
+    kept::reportable(view, node).into_iter().chain(read(node).into_keys()).chain([String::new()]).collect()
+}
+
+/// Cuts a report to its limits. The namespaces take turns, and the data of rollbacks comes last, so that a tenant
+/// cannot hide a failover by rolling back often.
+fn bounded(found: Found) -> Report {
+    let (mut namespaces, mut report, mut ranked) = (Vec::from_iter(found), Report::new(), Vec::new());
+    let is_rollback = |it: &KeptDirectory| it.origin() == Origin::Rollback;
+    namespaces.sort_by_key(|(_, all)| all.is_empty());
+    for (namespace, mut all) in namespaces.into_iter().take(MAX_NAMESPACES) {
+        report.insert(namespace.clone(), Listing { directories: Vec::new(), omitted: all.len() });
+        all.retain(KeptDirectory::is_valid);
+        all.sort_by_cached_key(|it| (is_rollback(it), it.name.clone()));
+        ranked.extend(all.into_iter().enumerate().map(|(rank, it)| (is_rollback(&it), rank, namespace.clone(), it)));
+    }
+    ranked.sort();
+    for (_, _, namespace, directory) in ranked.into_iter().take(MAX_DIRECTORIES) {
+        let listing = report.entry(namespace).or_default();
+        listing.directories.push(directory);
+        listing.omitted -= 1;
+    }
+    report
+}

@@ -3,13 +3,14 @@
 //! ```text
 //! VOLUME/data-N/        the volume in generation N, on its primary
 //! VOLUME/claim          on the primary: the claim's name, for administrators
-//! VOLUME/claim.json     the claim's settings, for the trash
+//! VOLUME/claim.json     the claim's name and settings, for the trash; it stays while any data is kept
 //! VOLUME/cluster        the ID of the cluster that these directories belong to
 //! VOLUME/index-NODE     on the primary: the index of that node's replica
 //! VOLUME/copy/          a replica, with the volume's UID in `of`, and `restored` if it came from a backup
 //! VOLUME/new/           a volume that is being populated
 //! VOLUME/kept-N/        a former primary's data after a failover; never deleted automatically
 //! VOLUME/kept-copy/     the same for a replica left by another cluster
+//! VOLUME/kept-*.acknowledged   an empty file: `agent why` no longer reports that directory
 //! VOLUME/checkpoint-*   on the primary: copies from before updates; see `checkpoint::dir`
 //! snapcontent-UID/copy/ a snapshot
 //! ```
@@ -33,6 +34,8 @@ use super::trash::CLAIM_FILE;
 
 /// The prefix of the directories with the data that a rollback replaced.
 pub const KEPT_UPDATE: &str = "kept-update-";
+/// The suffix of the file that marks a directory of kept data as acknowledged.
+const ACKNOWLEDGED: &str = ".acknowledged";
 /// Free space below which a disk may not fit the index of a sync.
 const MIN_SYNC_BYTES: u64 = 32 << 20;
 
@@ -162,7 +165,7 @@ impl VolumeDir {
     /// Returns a path called `name`, with a suffix if that is taken: a restored cluster counts through the same generations again.
     fn unused(&self, name: &str) -> PathBuf {
         let (mut path, mut number) = (self.0.join(name), 1);
-        while path.exists() {
+        while path.exists() || is_acknowledged(&path) {
             number += 1;
             path = self.0.join(format!("{name}.{number}"));
         }
@@ -195,14 +198,20 @@ impl VolumeDir {
         self.erase()
     }
 
-    /// Lists the directories with the data that rollbacks replaced.
-    pub fn kept_updates(&self) -> Vec<PathBuf> {
+    /// Lists the names of the directories with kept data, of any kind.
+    pub fn kept(&self) -> Vec<String> {
         let all = names(&self.0).unwrap_or_default();
-        all.iter().filter(|name| name.starts_with(KEPT_UPDATE)).map(|name| self.0.join(name)).collect()
+        all.into_iter().filter(|name| name.starts_with("kept-") && self.0.join(name).is_dir()).collect()
     }
 
-    /// Removes the directory if it holds at most the record of the claim.
+    /// Removes the acknowledgements of data that is gone, and the directory if it then holds at most the record of the
+    /// claim.
     pub fn remove_if_unused(&self) {
+        for name in names(&self.0).unwrap_or_default() {
+            if name.strip_suffix(ACKNOWLEDGED).is_some_and(|kept| !self.0.join(kept).exists()) {
+                fs::remove_file(self.0.join(name)).ok();
+            }
+        }
         if names(&self.0).is_ok_and(|names| names == [CLAIM_FILE]) {
             fs::remove_file(self.0.join(CLAIM_FILE)).ok();
         }
@@ -211,8 +220,8 @@ impl VolumeDir {
 
     /// Deletes the entries selected by the predicate, and the directory itself if it is then empty.
     fn delete(&self, should_delete: impl Fn(&str) -> bool) -> io::Result<()> {
-        // The record says against whose quota the kept data counts.
-        let should_delete = |name: &str| should_delete(name) && (name != CLAIM_FILE || self.kept_updates().is_empty());
+        // The record says whose the kept data is.
+        let should_delete = |name: &str| should_delete(name) && (name != CLAIM_FILE || self.kept().is_empty());
         if should_delete("copy") && self.replica().0.exists() {
             // On a full disk the replica is deleted in place. Its label goes last, so that the deletion resumes after a
             // crash.
@@ -253,6 +262,23 @@ impl VolumeDir {
     }
 }
 
+/// Records that an administrator knows of a directory of kept data. The mark is beside it, where no pod could write.
+pub fn acknowledge(kept: &Path) -> io::Result<()> {
+    File::create(acknowledgement(kept))?;
+    crate::trash::sync_parents(kept)
+}
+
+/// Returns whether [`acknowledge`] has marked a directory.
+pub fn is_acknowledged(kept: &Path) -> bool {
+    acknowledgement(kept).exists()
+}
+
+fn acknowledgement(kept: &Path) -> PathBuf {
+    let mut path = kept.as_os_str().to_owned();
+    path.push(ACKNOWLEDGED);
+    path.into()
+}
+
 /// Prepares a replica and assigns a quota project to a new one. Files count only if their directory had a project when
 /// they were created.
 fn prepared(replica: Replica) -> io::Result<Replica> {
@@ -283,6 +309,21 @@ mod tests {
         let kept = ["kept-1", "kept-1.2", "kept-copy"]
             .map(|name| fs::read_to_string(volume_dir.0.join(name).join("note")).unwrap());
         assert_eq!((kept, names(&volume_dir.0).unwrap().len()), (["first", "second", "third"].map(String::from), 3));
+    }
+
+    #[test]
+    fn an_acknowledgement_does_not_pass_to_later_data() {
+        let top = tempfile::tempdir().unwrap();
+        let volume_dir = VolumeDir::of(top.path(), "pvc-1").unwrap();
+        let set_aside = || {
+            volume_dir.promote(&volume_dir.prepare_new().unwrap(), 1).unwrap();
+            volume_dir.set_aside(1).unwrap()
+        };
+        let first = set_aside();
+        acknowledge(&first).unwrap();
+        assert!(is_acknowledged(&first));
+        fs::remove_dir(&first).unwrap();
+        assert!(!is_acknowledged(&set_aside()));
     }
 
     #[test]

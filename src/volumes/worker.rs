@@ -373,6 +373,8 @@ impl VolumeWorker {
 
     async fn set_aside(&self, generation: u32) -> io::Result<()> {
         let kept = self.with_dir(move |volume_dir| volume_dir.set_aside(generation)).await?;
+        // Wake the report of kept data, which rarely polls while there is none.
+        self.manager.changes.send_replace(());
         let (me, kept) = (&self.manager.config.node, kept.display());
         let message = format!(
             "The data on node {me} may be newer than the replica that replaced it: it is kept there in {kept} \

@@ -235,6 +235,8 @@ impl Checkpointer {
 
     async fn set_aside(&self, key: CheckpointKey) -> io::Result<()> {
         let kept = self.with_dir(move |dir| dir.set_aside(key)).await?;
+        // Wake the report of kept data, which rarely polls while there is none.
+        self.manager.changes.send_replace(());
         let (me, kept) = (&self.manager.config.node, kept.display());
         let message = format!(
             "The volume has left node {me} during an update: the data from before it is kept there in {kept} until you \

@@ -51,7 +51,7 @@ pub fn of_volume(view: &Snapshot, volume: &str, volume_dir: &VolumeDir) -> Vec<(
                 Item { state: state(State::Deleted), synced: synced(&replica), ..whole.clone() }
             }
             "checkpoint" => part(State::Checkpoint),
-            "kept" => part(State::Kept),
+            "kept" => Item { acknowledged: volume_dir::is_acknowledged(&found.path()), ..part(State::Kept) },
             _ => return None,
         };
         Some((item, found.path()))

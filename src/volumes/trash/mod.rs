@@ -19,7 +19,7 @@ use skein_recovery::trash::ClaimRecord;
 
 pub use client::request;
 pub(crate) use lifecycle::{CLAIM_FILE, ClaimRecorder};
-pub(crate) use store::make_room;
+pub(crate) use store::{make_room, sync_parents};
 
 /// The start of the line with which a client of the volume socket asks for a node's trash. The node's name follows.
 pub(crate) const COMMAND: &str = "trash ";
@@ -36,6 +36,8 @@ pub enum Request {
     Undelete(String, String),
     /// Erases the named item, which must be deleted or kept data.
     Purge(String),
+    /// Ends the report of the named item, which must be kept data. Safe to repeat.
+    Acknowledge(String),
 }
 
 /// A node's answer. Only a listing has items.
@@ -59,6 +61,9 @@ pub struct Item {
     pub synced: Option<i64>,
     /// The seconds until it is purged.
     pub seconds_left: Option<u64>,
+    /// For kept data, whether an administrator has acknowledged it.
+    #[serde(skip_serializing_if = "std::ops::Not::not")]
+    pub acknowledged: bool,
 }
 
 impl Item {

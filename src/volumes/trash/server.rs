@@ -17,7 +17,7 @@ use crate::import::DONE;
 use crate::manager::{POLL_INTERVAL, VolumeManager};
 use crate::run_detached;
 use crate::transfer::answer;
-use crate::volume_dir::VolumeDir;
+use crate::volume_dir::{self, VolumeDir};
 
 use super::store::{Trash, TrashEntry, sync_parents};
 use super::{Item, Request, State, encode, inventory};
@@ -48,6 +48,7 @@ impl VolumeManager {
             Ok(Request::Measure) => self.list(MEASURE_TIMEOUT).await,
             Ok(Request::Undelete(name, volume)) => self.undelete(&name, &volume).await.map(|()| Vec::new()),
             Ok(Request::Purge(name)) => self.purge(&name).await.map(|()| Vec::new()),
+            Ok(Request::Acknowledge(name)) => self.acknowledge(&name).await.map(|()| Vec::new()),
             Err(_) => Err(Error::other(format!("node {} does not know this request", self.config.node))),
         };
         self.trash_changed.notify_one();
@@ -92,6 +93,13 @@ impl VolumeManager {
             }
         })
         .await
+    }
+
+    async fn acknowledge(&self, name: &str) -> io::Result<()> {
+        let (Unused::Kept(_, dir), _lock) = self.find_unused(name).await? else {
+            return Err(Error::other(format!("{name:?} is a deleted volume, not kept data")));
+        };
+        run_detached(move || volume_dir::acknowledge(&dir)).await
     }
 
     /// Looks up unused data by name, and locks its volume.

@@ -1,6 +1,7 @@
-//! Measures the data that rollbacks have set aside on this node, and reports it for quotas.
+//! Reports the kept data on this node: its directories for `agent why`, and the size of that of rollbacks for quotas.
 
 use std::collections::BTreeMap;
+use std::os::unix::fs::MetadataExt as _;
 use std::path::{Path, PathBuf};
 use std::time::{Duration, Instant};
 
@@ -8,6 +9,7 @@ use tokio::time::{sleep, timeout};
 
 use skein_base::features::Feature;
 use skein_state::storage::kept::{self, KeptData};
+use skein_state::storage::kept_directories::{self, Found, KeptDirectory, Origin};
 use skein_state::store::Snapshot;
 
 use crate::manager::{IDLE_POLL_INTERVAL, POLL_INTERVAL, VolumeManager};
@@ -25,39 +27,71 @@ const MEASURE_TIMEOUT: Duration = Duration::from_secs(120);
 /// The bytes in each kept directory. No pod can write there, so it is measured once.
 type Sizes = BTreeMap<PathBuf, u64>;
 
+/// The result of a scan.
+#[derive(Default)]
+struct Scan {
+    usage: KeptData,
+    sizes: Sizes,
+    unacknowledged: Found,
+}
+
 impl VolumeManager {
-    /// Keeps this node's [`KeptData`] up to date, forever. It takes no volume's lock, so it delays no rollback.
+    /// Keeps this node's reports up to date, forever. It takes no volume's lock, so it delays no rollback.
     pub(crate) async fn report_kept_data(&self) {
         let (mut changes, mut sizes) = (self.changes.subscribe(), Sizes::new());
         loop {
-            let (view, volumes, known) = (self.handle.snapshot(), self.config.dir.clone(), sizes.clone());
-            let report = async {
-                let kept;
-                (kept, sizes) = run_detached(move || Ok(scan(&view, &volumes, &known))).await?;
-                // An older leader refuses the annotation from a worker.
-                let is_enabled = Feature::Grants.is_enabled(self.handle.trust_state().level);
-                self.write(|view| kept::report(view, &self.config.node, &kept).filter(|_| is_enabled)).await
-            };
-            let done = report.await.inspect_err(|error| tracing::debug!(%error, "failed to report kept data"));
-            let is_idle = done.is_ok() && sizes.is_empty();
+            let done = self.report_once(&mut sizes).await;
+            let done = done.inspect_err(|error| tracing::debug!(%error, "failed to report kept data"));
+            let is_idle = matches!(done, Ok(false));
             sleep(MIN_SCAN_INTERVAL).await;
             timeout(if is_idle { IDLE_POLL_INTERVAL } else { POLL_INTERVAL }, changes.changed()).await.ok();
         }
     }
+
+    /// Scans the disk and reports the result. Returns whether there is any data to report.
+    async fn report_once(&self, sizes: &mut Sizes) -> std::io::Result<bool> {
+        let (me, trust) = (&self.config.node, self.handle.trust_state());
+        let is_worker = trust.members.workers().any(|worker| worker.name == *me);
+        let (view, volumes, known) = (self.handle.snapshot(), self.config.dir.clone(), sizes.clone());
+        let found = run_detached(move || Ok(scan(&view, &volumes, &known, is_worker))).await?;
+        sizes.clone_from(&found.sizes);
+        // An older leader refuses the annotations from a worker.
+        if Feature::Grants.is_enabled(trust.level) {
+            let counted = self.write(|view| kept::report(view, me, &found.usage)).await;
+            self.write(|view| kept_directories::report(view, me, &found.unacknowledged, is_worker))
+                .await
+                .and(counted)?;
+        }
+        Ok(!sizes.is_empty() || found.unacknowledged.values().any(|all| !all.is_empty()))
+    }
 }
 
-fn scan(view: &Snapshot, volumes: &Path, known: &Sizes) -> (KeptData, Sizes) {
-    let (mut kept, mut sizes) = (KeptData::default(), Sizes::new());
+fn scan(view: &Snapshot, volumes: &Path, known: &Sizes, is_worker: bool) -> Scan {
+    let mut found = Scan::default();
     for volume in volume_dir::volumes(volumes) {
         let volume_dir = VolumeDir(volumes.join(&volume));
-        for dir in volume_dir.kept_updates() {
-            let claim = claim_of(view, &volume, &volume_dir);
-            let bytes = known.get(&dir).copied().unwrap_or_else(|| measure(&dir, claim.bytes()));
-            kept.add(&claim.namespace, &claim.class, bytes);
-            sizes.insert(dir, bytes);
+        let names = volume_dir.kept();
+        // A worker names the namespaces of its other volumes too: after a failover it could no longer add them.
+        if names.is_empty() && !is_worker {
+            continue;
+        }
+        let claim = claim_of(view, &volume, &volume_dir);
+        let listed = found.unacknowledged.entry(claim.namespace.clone()).or_default();
+        for name in names {
+            let dir = volume_dir.0.join(&name);
+            let since = dir.metadata().ok().and_then(|it| it.ctime().try_into().ok());
+            let directory = KeptDirectory { name: format!("{volume}/{name}"), claim: claim.name.clone(), since };
+            if directory.origin() == Origin::Rollback {
+                let bytes = known.get(&dir).copied().unwrap_or_else(|| measure(&dir, claim.bytes()));
+                found.usage.add(&claim.namespace, &claim.class, bytes);
+                found.sizes.insert(dir.clone(), bytes);
+            }
+            if !volume_dir::is_acknowledged(&dir) {
+                listed.push(directory);
+            }
         }
     }
-    (kept, sizes)
+    found
 }
 
 /// Returns the disk space of a tree. One that is too deep or too large to walk counts as at least `claim_bytes`.
@@ -74,6 +108,8 @@ mod tests {
     use super::*;
     use crate::trash::CLAIM_FILE;
 
+    const CLAIM: &str = r#"{"namespace": "shop", "name": "orders", "class": "local", "size": "1Gi"}"#;
+
     /// Creates a volume of 1 GiB in the namespace `shop` that was rolled back once.
     fn rolled_back(volumes: &Path) -> VolumeDir {
         let volume = VolumeDir(volumes.join("pvc-1"));
@@ -81,12 +117,12 @@ mod tests {
             fs::create_dir_all(volume.0.join(name)).unwrap();
             fs::write(volume.0.join(name).join("table"), [1; 4_096]).unwrap();
         }
-        fs::write(volume.0.join(CLAIM_FILE), r#"{"namespace": "shop", "class": "local", "size": "1Gi"}"#).unwrap();
+        fs::write(volume.0.join(CLAIM_FILE), CLAIM).unwrap();
         volume
     }
 
     fn report(volumes: &Path) -> String {
-        serde_json::to_string(&scan(&Snapshot::default(), volumes, &Sizes::new()).0).unwrap()
+        serde_json::to_string(&scan(&Snapshot::default(), volumes, &Sizes::new(), false).usage).unwrap()
     }
 
     #[test]
@@ -99,6 +135,36 @@ mod tests {
         fs::remove_dir_all(volume.0.join("kept-update-7")).unwrap();
         volume.remove_if_unused();
         assert_eq!((&*report(top.path()), volume.0.exists()), ("{}", false));
+    }
+
+    #[test]
+    fn kept_data_of_every_kind_keeps_its_claim_and_is_listed_until_acknowledged() {
+        for name in ["kept-0", "kept-0.2", "kept-copy", "kept-checkpoint-7", "kept-update-7"] {
+            let top = tempfile::tempdir().unwrap();
+            let volume = rolled_back(top.path());
+            let kept = volume.0.join(name);
+            fs::rename(volume.0.join("kept-update-7"), &kept).unwrap();
+            let listed = || {
+                volume.erase().and_then(|()| volume.discard_replica()).unwrap();
+                let found = scan(&Snapshot::default(), top.path(), &Sizes::new(), false);
+                assert_eq!(found.sizes.len(), usize::from(name == "kept-update-7"), "only rollbacks use a quota");
+                Vec::from_iter(found.unacknowledged["shop"].iter().map(|it| format!("{} {}", it.claim, it.name)))
+            };
+            assert_eq!(listed(), [format!("orders pvc-1/{name}")]);
+            volume_dir::acknowledge(&kept).unwrap();
+            assert!(listed().is_empty());
+            fs::remove_dir_all(&kept).unwrap();
+            volume.remove_if_unused();
+            assert!(!volume.0.exists());
+        }
+    }
+
+    #[test]
+    fn only_a_worker_names_the_namespaces_of_its_live_volumes() {
+        let top = tempfile::tempdir().unwrap();
+        fs::remove_dir_all(rolled_back(top.path()).0.join("kept-update-7")).unwrap();
+        let found = |is_worker| scan(&Snapshot::default(), top.path(), &Sizes::new(), is_worker).unacknowledged;
+        assert_eq!([false, true].map(found), [Found::new(), Found::from([("shop".to_owned(), Vec::new())])]);
     }
 
     #[test]

@@ -43,7 +43,8 @@ pub fn explain(scope: &Scope<'_>, key: &Key) -> Option<Report> {
     };
     findings.extend(scope.get(key).found().into_iter().flat_map(|entry| image_updates::explain(scope, entry)));
     let unseeded = scope.get(key).found().and_then(|entry| workloads::seeds::explain(scope, entry));
-    for found in scope.get(key).found().into_iter().flat_map(|entry| locks::explain(scope, entry)).chain(unseeded) {
+    let locks = scope.get(key).found().into_iter().flat_map(|entry| locks::explain(scope, entry));
+    for found in locks.chain(unseeded).chain(storage::kept::explain(scope, key)) {
         findings.retain(|finding| *finding != found && !(finding.cause == "Healthy" && finding.object == found.object));
         findings.push(found);
     }
@@ -96,6 +97,7 @@ pub fn all_problems(scope: &Scope<'_>, namespace: Option<&str>) -> Vec<Finding> 
 /// Lists what notifications are about: all problems, and recent rollbacks that another update has followed.
 pub fn to_announce(scope: &Scope<'_>) -> Vec<Finding> {
     let mut findings = all_problems(scope, None);
+    findings.retain(storage::kept::is_announced);
     findings.extend(workloads::superseded_rollbacks(scope));
     findings
 }

@@ -3,6 +3,7 @@
 #![allow(clippy::unwrap_used, reason = "a test fails if its setup does")]
 
 mod cluster;
+mod kept;
 mod notes;
 mod routes;
 mod scale;

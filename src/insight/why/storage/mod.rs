@@ -1,6 +1,7 @@
 //! Claims and volumes.
 
 mod bound;
+pub mod kept;
 mod pending;
 mod replicas;
 mod volume;
@@ -41,6 +42,7 @@ pub fn problems(scope: &Scope<'_>, namespace: Option<&str>) -> Vec<Finding> {
     let mut findings: Vec<_> = claims.into_iter().flat_map(|claim| explain_claim(scope, hosts, claim)).collect();
     // These follow from a problem of a node or of the cluster, which is listed.
     findings.retain(|it| !["ClaimWaitsForLeader", "VolumeDiskFull", "ReplicaNodeUnreachable"].contains(&&*it.cause));
+    findings.extend(kept::problems(scope, namespace));
     if namespace.is_none() {
         let volumes = scope.list(&PERSISTENT_VOLUME, None).into_iter();
         let is_stuck = |volume: &&Arc<Entry>| volume.terminating || volume.phase.as_deref() != Some("Bound");

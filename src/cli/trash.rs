@@ -1,4 +1,4 @@
-//! `agent volume ls`, `undelete` and `purge`: the volume data on all nodes.
+//! `agent volume ls`, `undelete`, `acknowledge` and `purge`: the volume data on all nodes.
 
 use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};
@@ -9,8 +9,10 @@ use hyper::Method;
 use percent_encoding::{NON_ALPHANUMERIC, utf8_percent_encode};
 use serde_json::{Value, json};
 
+use skein_backup::scheduler::WITNESS_ROLE;
 use skein_insight::text::{duration, items, printable, string};
 use skein_object::replication::LOCAL;
+use skein_object::typed::Metadata;
 use skein_state::storage::{IMPORT, class};
 use skein_volumes::trash::{self, Item, Request, State};
 
@@ -58,12 +60,7 @@ impl Nodes {
     pub fn open(dir: &Path, Scope { namespace, node }: Scope) -> anyhow::Result<Self> {
         let client = Client::of(&kubeconfig::read(dir)?)?;
         let list = wait(client.get("/api/v1/nodes"))?;
-        let mut names =
-            Vec::from_iter(items(&list["items"]).iter().map(|it| string(&it["metadata"]["name"]).to_owned()));
-        if let Some(node) = node {
-            ensure!(names.contains(&node), "node {node:?} not found");
-            names = vec![node];
-        }
+        let names = nodes_to_ask(items(&list["items"]), node.as_deref())?;
         Ok(Self { client, socket: volumes_socket(dir), names, namespace })
     }
 
@@ -74,7 +71,7 @@ impl Nodes {
             let describe = |Held { node, item }: &Held| {
                 json!({"namespace": item.claim.namespace, "claim": item.claim.name, "name": item.name, "node": node,
                     "state": item.state, "replica": item.synced.is_some(), "bytes": item.bytes,
-                    "since": item.since.map(timestamp), "secondsLeft": item.seconds_left})
+                    "since": item.since.map(timestamp), "secondsLeft": item.seconds_left, "acknowledged": item.acknowledged})
             };
             println!("{:#}", Value::from_iter(all.iter().map(describe)));
         } else if all.is_empty() {
@@ -85,15 +82,18 @@ impl Nodes {
         Ok(())
     }
 
-    /// Erases the data that `names` select, or without names all deleted volumes.
+    /// Erases the data that `names` select, or without names all deleted volumes. Erases nothing if a name is
+    /// ambiguous.
     pub fn purge(&self, names: &[String]) -> anyhow::Result<()> {
         let is_selected = |item: &Item| {
             names.iter().any(|name| self.selects(name, item))
                 || names.is_empty() && matches!(item.state, State::Deleted | State::Deleting)
         };
         let (all, is_complete) = self.settled(&is_selected)?;
-        if let Some(name) = names.iter().find(|name| !all.iter().any(|held| self.selects(name, &held.item))) {
-            return Err(self.not_found(name));
+        for name in names {
+            let found = Vec::from_iter(all.iter().filter(|held| self.selects(name, &held.item)));
+            ensure!(!found.is_empty(), self.not_found(name));
+            choose(&found).context("nothing was purged")?;
         }
         for Held { node, item } in all.iter().filter(|held| is_selected(&held.item)) {
             let name = printable(&item.name);
@@ -102,6 +102,20 @@ impl Nodes {
             println!("purged {name} on node {node}");
         }
         ensure!(is_complete, "a node that did not answer may still hold a copy");
+        Ok(())
+    }
+
+    /// Ends the findings about the kept data that `names` select.
+    pub fn acknowledge(&self, names: &[String]) -> anyhow::Result<()> {
+        let (all, _) = self.survey(&Request::List)?;
+        for name in names {
+            let found = Vec::from_iter(all.iter().filter(|it| it.item.state == State::Kept && it.item.name == *name));
+            ensure!(!found.is_empty(), "no kept data is named {name:?}: see `agent volume ls`");
+            let node = &choose(&found)?.node;
+            self.ask(node, &Request::Acknowledge(name.clone()))
+                .with_context(|| format!("failed to acknowledge {name} on node {node}"))?;
+            println!("acknowledged {name} on node {node}; it stays until you purge it");
+        }
         Ok(())
     }
 
@@ -122,6 +136,9 @@ impl Nodes {
         let claim = match wait(self.client.find(&path))? {
             Some(claim) if string(&claim["metadata"]["annotations"][IMPORT]).starts_with(UNDELETING) => claim,
             _ if found.is_empty() => return Err(self.not_found(name)),
+            Some(_) if found.iter().all(|held| held.item.state == State::Kept) => {
+                bail!("claim {shown} exists: to mount the kept data beside it, choose another name with --as")
+            }
             Some(_) => bail!("claim {shown} exists: delete it first, or choose another name with --as"),
             None => {
                 let manifest = self.manifest(choose(&found)?, namespace, claim_name)?;
@@ -251,6 +268,20 @@ impl Nodes {
     }
 }
 
+/// Returns the names of all nodes that can hold volumes, or of the one that is `wanted`.
+fn nodes_to_ask(nodes: &[Value], wanted: Option<&str>) -> anyhow::Result<Vec<String>> {
+    let mut names = Vec::new();
+    for node in nodes.iter().map(Metadata::of_object).filter(|it| wanted.is_none_or(|name| name == it.name())) {
+        let is_witness = node.labels().iter().any(|(label, _)| label == WITNESS_ROLE);
+        ensure!(!is_witness || wanted.is_none(), "node {:?} is a witness, which has no volumes", node.name());
+        names.extend((!is_witness).then(|| node.name().to_owned()));
+    }
+    match wanted {
+        Some(name) if names.is_empty() => bail!("node {name:?} not found"),
+        _ => Ok(names),
+    }
+}
+
 /// Picks the primary's data, or else the newest replica. It does not guess between volumes: the one deleted last is
 /// often the empty one that a controller created, and a worker can claim anything.
 fn choose<'a>(found: &[&'a Held]) -> anyhow::Result<&'a Held> {
@@ -264,10 +295,11 @@ fn choose<'a>(found: &[&'a Held]) -> anyhow::Result<&'a Held> {
 
 fn render(all: &[&Held]) -> String {
     let row = |Held { node, item }: &Held| {
+        let detail = if item.acknowledged { ", acknowledged" } else { item.synced.map_or("", |_| " replica") };
         vec![
             item.claim.namespace.clone(),
             item.claim.name.clone(),
-            format!("{}{}", string(&json!(item.state)), if item.synced.is_some() { " replica" } else { "" }),
+            format!("{}{detail}", string(&json!(item.state))),
             node.clone(),
             item.bytes.map(size).unwrap_or_default(),
             item.since.map(timestamp).unwrap_or_default(),
@@ -303,4 +335,33 @@ fn poll(check: &mut dyn FnMut() -> anyhow::Result<bool>) -> anyhow::Result<bool>
         std::thread::sleep(POLL_INTERVAL);
     }
     Ok(true)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn held(node: &str, name: &str, synced: Option<i64>) -> Held {
+        Held { node: node.into(), item: Item { name: name.into(), synced, ..Item::default() } }
+    }
+
+    #[test]
+    fn a_name_may_mean_a_volume_with_its_replicas_but_not_two_volumes() {
+        let (primary, replica) = (held("n1", "pvc-a.1", None), held("n2", "pvc-a.4", Some(7)));
+        assert_eq!(choose(&[&replica, &primary]).unwrap().node, "n1");
+        let refusal = choose(&[&primary, &held("n2", "pvc-b.2", Some(7))]).err().unwrap().to_string();
+        assert!(["pvc-a.1", "pvc-b.2"].iter().all(|name| refusal.contains(name)), "{refusal}");
+        assert!(choose(&[&held("n1", "pvc-a/kept-0", None), &held("n2", "pvc-a/kept-0", None)]).is_err());
+    }
+
+    #[test]
+    fn a_witness_is_not_asked() {
+        let nodes =
+            [json!({"metadata": {"name": "n1", "labels": {WITNESS_ROLE: ""}}}), json!({"metadata": {"name": "n2"}})];
+        for wanted in [None, Some("n2")] {
+            assert_eq!(nodes_to_ask(&nodes, wanted).unwrap(), ["n2"]);
+        }
+        let refusals = ["n1", "n3"].map(|name| nodes_to_ask(&nodes, Some(name)).unwrap_err().to_string());
+        assert_eq!(refusals, [r#"node "n1" is a witness, which has no volumes"#, r#"node "n3" not found"#]);
+    }
 }

@@ -27,7 +27,7 @@ pub enum Command {
         #[command(flatten)]
         data_dir: DataDirArgs,
     },
-    /// Bring a deleted volume back, with its claim and namespace
+    /// Bring a deleted volume back, with its claim and namespace, or give kept data a claim of its own
     Undelete {
         /// The deleted claim, or a NAME from `agent volume ls`
         name: String,
@@ -39,6 +39,16 @@ pub enum Command {
         /// Create the claim in this namespace
         #[arg(long, value_name = "NAMESPACE")]
         to_namespace: Option<String>,
+        #[command(flatten)]
+        data_dir: DataDirArgs,
+    },
+    /// Stop `agent why` from reporting kept data, and leave the data where it is
+    Acknowledge {
+        /// NAMEs of kept data from `agent volume ls`
+        #[arg(required = true)]
+        names: Vec<String>,
+        #[command(flatten)]
+        scope: Scope,
         #[command(flatten)]
         data_dir: DataDirArgs,
     },
@@ -79,6 +89,7 @@ pub(super) fn run(command: Command, dir: &dyn Fn(DataDirArgs) -> anyhow::Result<
         Command::Undelete { name, scope, new_name, to_namespace, data_dir } => {
             Nodes::open(&dir(data_dir)?, scope)?.undelete(&name, new_name.as_deref(), to_namespace.as_deref())
         }
+        Command::Acknowledge { names, scope, data_dir } => Nodes::open(&dir(data_dir)?, scope)?.acknowledge(&names),
         Command::Purge { names, scope, data_dir, .. } => Nodes::open(&dir(data_dir)?, scope)?.purge(&names),
         Command::Promote { claim, namespace, to, data_dir } => {
             promote(&dir(data_dir)?, &namespace, &claim, to.as_deref())

@@ -2,6 +2,7 @@
 
 import json
 import os
+import shlex
 import shutil
 import sys
 import time
@@ -12,7 +13,7 @@ sys.path.insert(0, str(Path(__file__).resolve().parents[1] / "lib"))
 import agents  # noqa: E402
 from commands import eventually, sh  # noqa: E402
 from testnet import ROOT, RUN, all_ready, boot, create, get, kubectl, kubectl_said, on, on_said, testnet  # noqa: E402
-from volumes import copied, inside, pod, ready, shelf  # noqa: E402
+from volumes import copied, inside, of, pod, ready, shelf  # noqa: E402
 
 DISK = RUN / "n3/data/volumes"
 COPY_ON_N1 = {"copies": "1", "copy-every": "1s", "copies-on": "kubernetes.io/hostname=n1"}
@@ -90,6 +91,9 @@ class Trash(unittest.TestCase):
             self.refused("no deleted volume", "purge", name)
         delete("twice", second)
         self.refused("several volumes match", "undelete", "twice")
+        for words in ("several volumes match", first.parent.name, second.parent.name):
+            self.refused(words, "purge", "twice")
+        self.assertEqual(len(listed("twice")), 2)
         # A pod that already waits for the claim must not pull it to another node.
         elsewhere = {"weight": 100, "preference": {"matchExpressions": [{"key": "kubernetes.io/hostname", "operator": "In", "values": ["n1"]}]}}
         create(**pod("older", affinity={"nodeAffinity": {"preferredDuringSchedulingIgnoredDuringExecution": [elsewhere]}}))
@@ -188,6 +192,34 @@ class Trash(unittest.TestCase):
         self.refused("waits for other data", "undelete", "other")
         volume("undelete", "halfway")
         self.assertEqual(note_of("halfway", "n2"), "note")
+
+    def test_8_kept_data_is_a_finding_and_can_be_mounted_beside_the_live_data(self):
+        def findings():
+            report = json.loads(on("n1", "agent", "why", "pvc/forked", "-o", "json", check=False))
+            return [it for it in report["findings"] if it["cause"] == "DataKept"]
+
+        data = provision("forked", "n2", "live")
+        names = [f"{data.parent.name}/kept-{generation}" for generation in range(3)]
+        for name in names:
+            (data.parents[1] / name).mkdir()
+            (data.parents[1] / name / "note").write_text("kept")
+        # The node did not set these aside itself, so it looks only when a claim changes.
+        kubectl("annotate", "pvc", "forked", "changed=yes")
+        eventually("a finding for each", lambda: len(findings()) == 3)
+        self.refused("beside it", "undelete", names[0])
+        on("n1", *shlex.split(findings()[0]["command"]))
+        both = pod("forked")
+        both["spec"]["volumes"].append({"name": "kept", **of("forked-kept-0")})
+        both["spec"]["containers"][0]["volumeMounts"].append({"name": "kept", "mountPath": "/kept"})
+        create(**both)
+        self.assertEqual(inside("forked", "cat /data/note /kept/note"), "livekept")
+        volume("acknowledge", names[1])
+        kubectl("delete", "pod", "forked")
+        delete("forked", data)
+        eventually("one finding to remain", lambda: [names[2] in it["summary"] for it in findings()] == [True])
+        self.assertEqual([(it["name"], it["acknowledged"]) for it in listed("forked", "kept")], [(names[1], True), (names[2], False)])
+        volume("purge", *names[1:], "-n", "default")
+        eventually("the finding and the directory to go", lambda: not findings() and not data.parent.exists())
 
 
 if __name__ == "__main__":

@@ -43,7 +43,7 @@ pub enum PodStep {
     CreateSandbox(SandboxSpec),
     /// Ensures that an image is present. Response: `ImageReady` or `ImageFailed`.
     PullImage {
-        /// The image reference as written in the manifest.
+        /// The image reference as written in the manifest, or an image ID.
         image: String,
         /// Pull even if the image is present locally.
         always: bool,
@@ -222,6 +222,8 @@ pub struct ContainerSpec {
     pub hash: String,
     /// The image reference.
     pub image: String,
+    /// The ID of the image to create the container from, whatever `image` stands for by then.
+    pub image_id: Option<String>,
     /// `command`: replaces the image's entry point if not empty.
     pub command: Vec<String>,
     /// `args`: replaces the image's command if not empty.
@@ -603,6 +605,8 @@ pub enum ImageError {
     /// As `PullFailed`, because the image cannot run on this node. The message starts with `image "NAME" has no build
     /// for linux/ARCH`.
     WrongPlatform,
+    /// The name stands for the image of a version that was rolled back. Only the kubelet finds this.
+    RolledBack,
 }
 
 /// Container labels that tie containers to pods. They are read back on adoption.

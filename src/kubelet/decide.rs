@@ -348,6 +348,7 @@ impl Worker {
             let built = container_spec(cx.view, &self.downward_api(cx, pod), spec, &slot.container, attempt, user)?;
             Ok(ContainerSpec {
                 at_most_once: self.slot.is_some(),
+                image_id: slot.puller.checked_id().map(str::to_owned),
                 pid_namespace_of,
                 devices: slot.devices.clone(),
                 plugin_devices: slot.claim.assigned.clone(),

@@ -1,4 +1,7 @@
 //! Image pull state of a container: pull policy, backoff and waiting reason.
+//!
+//! A container with a [`Ran`] entry first looks for each of its good IDs on the node, and only then resolves its name.
+//! The lookup is that of `image: ID` with the policy `Never`, so the entry opens no image that the pod could not name.
 
 use std::time::Duration;
 
@@ -6,12 +9,18 @@ use k8s_openapi::api::core::v1::Container;
 
 use skein_base::image::Reference;
 use skein_base::time::Mono;
+use skein_updates::rollback::images::Ran;
 
 use super::action::{ImageError, PodStep, RegistryAuth};
 use super::restart::Retry;
 
 /// Time for which a failed pull shows as `ErrImagePull` before it becomes `ImagePullBackOff`.
 const ERR_IMAGE_PULL_DURATION: Duration = Duration::from_secs(3);
+/// Maximum number of good IDs that are looked up for one start. A tenant can write the list.
+const MAX_GOOD_IDS: usize = 32;
+
+/// The waiting reason for an image that was rolled back. No pull has failed, and clients know this one as lasting.
+pub(super) const CONFIG_ERROR: &str = "CreateContainerConfigError";
 
 /// State of a container's image for its next start.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
@@ -43,15 +52,64 @@ pub(super) struct Puller {
     backoff_reported: bool,
     /// The image's default user, once the image is present.
     user: Option<String>,
+    /// The images that the pod's version ran before, and those that were rolled back.
+    ran: Option<Ran>,
+    /// The number of good IDs that the node has turned out to lack.
+    absent_ids: usize,
+    /// The image's ID, once it is present and has been checked against `ran`.
+    checked_id: Option<String>,
 }
 
 impl Default for Puller {
     fn default() -> Self {
-        Self { stage: Stage::default(), failure: None, retry: Retry::kubernetes(), backoff_reported: false, user: None }
+        Self {
+            stage: Stage::default(),
+            failure: None,
+            retry: Retry::kubernetes(),
+            backoff_reported: false,
+            user: None,
+            ran: None,
+            absent_ids: 0,
+            checked_id: None,
+        }
     }
 }
 
 impl Puller {
+    /// Sets the container's entry in the pod's annotation. A change voids the checks so far.
+    pub fn set_ran(&mut self, ran: Option<Ran>) {
+        if ran != self.ran {
+            *self = Self { ran, ..Self::default() };
+        }
+    }
+
+    /// Returns the ID that the container must be created from; `None` if its name will do.
+    pub fn checked_id(&self) -> Option<&str> {
+        self.checked_id.as_deref()
+    }
+
+    /// Returns the ID or the name that [`Self::step`] asks for.
+    pub fn wanted<'a>(&'a self, container: &'a Container) -> Option<&'a str> {
+        self.good_id().or(container.image.as_deref())
+    }
+
+    /// Returns the good ID to look for next.
+    fn good_id(&self) -> Option<&str> {
+        self.ran.as_ref()?.good.iter().take(MAX_GOOD_IDS).nth(self.absent_ids).map(String::as_str)
+    }
+
+    /// Returns the failure, if the runtime has answered the request for `image` with an `id` that must not run.
+    pub fn refusal(&self, image: &str, id: &str) -> Option<(ImageError, String)> {
+        let Ran { good, failed } = self.ran.as_ref()?;
+        if let Some(wanted) = self.good_id() {
+            // The runtime also resolves names and shortened IDs.
+            return (wanted != id).then(|| (ImageError::NeverPull, never_pull(image)));
+        }
+        // An update that left this container's image alone has it in both lists.
+        let is_in = |ids: &[String]| ids.iter().any(|listed| listed == id);
+        (is_in(failed) && !is_in(good)).then(|| (ImageError::RolledBack, rolled_back(image, id)))
+    }
+
     /// Returns whether the image is present for the next start.
     pub fn is_ready(&self) -> bool {
         self.stage == Stage::Ready
@@ -72,6 +130,9 @@ impl Puller {
         if self.retry.pending(now).is_some() {
             return None;
         }
+        if let Some(id) = self.good_id() {
+            return Some(PodStep::PullImage { image: id.to_owned(), always: false, never: true, logins: Vec::new() });
+        }
         let image = container.image.clone().unwrap_or_default();
         let (always, never) = match policy(container) {
             "Always" => (true, false),
@@ -82,14 +143,19 @@ impl Puller {
         Some(PodStep::PullImage { image, always, never, logins })
     }
 
-    /// Records a failure. Returns `false` if it was only the local check finding that a pull is needed.
+    /// Records a failure. Returns `false` if it was only a local check finding that the node lacks the image.
     pub fn failed(&mut self, container: &Container, kind: ImageError, message: String, now: Mono) -> bool {
+        // A lookup that has failed does not show that the good image is absent.
+        if self.good_id().is_some() && kind != ImageError::PullFailed {
+            self.absent_ids += 1;
+            return false;
+        }
         let was_local_check = policy(container) == "IfNotPresent" && self.stage == Stage::Unchecked;
         if kind == ImageError::NeverPull && was_local_check {
             self.stage = Stage::Absent;
             return false;
         }
-        self.stage = Stage::Unchecked;
+        self.reset();
         self.failure = Some(Failure { kind, message, at: now });
         self.retry.fail(now);
         self.backoff_reported = false;
@@ -102,8 +168,9 @@ impl Puller {
         backing_off && !std::mem::replace(&mut self.backoff_reported, true)
     }
 
-    /// Records that the image is present, and its default user.
-    pub fn ready(&mut self, user: Option<String>) {
+    /// Records that the image is present, with its ID and default user.
+    pub fn ready(&mut self, id: String, user: Option<String>) {
+        self.checked_id = self.ran.is_some().then_some(id);
         self.stage = Stage::Ready;
         self.user = user;
         self.failure = None;
@@ -112,6 +179,7 @@ impl Puller {
 
     /// Resets the state, so that the next start checks the image again.
     pub fn reset(&mut self) {
+        self.absent_ids = 0;
         self.stage = Stage::Unchecked;
     }
 
@@ -122,6 +190,7 @@ impl Puller {
         Some(match kind {
             ImageError::InvalidName => ("InvalidImageName", invalid_name(image, message), None),
             ImageError::NeverPull => ("ErrImageNeverPull", never_pull(image), None),
+            ImageError::RolledBack => (CONFIG_ERROR, message.clone(), None),
             ImageError::PullFailed | ImageError::WrongPlatform if now < *at + ERR_IMAGE_PULL_DURATION => {
                 ("ErrImagePull", message.clone(), Some(*at + ERR_IMAGE_PULL_DURATION))
             }
@@ -152,6 +221,13 @@ pub(super) fn invalid_name(image: &str, message: &str) -> String {
 /// Returns upstream's message for an absent image with pull policy `Never`.
 pub(super) fn never_pull(image: &str) -> String {
     format!("Container image {image:?} is not present with pull policy of Never")
+}
+
+fn rolled_back(image: &str, id: &str) -> String {
+    format!(
+        "image {image:?} is now {id}, which was rolled back, and this node lacks the image that ran before; \
+         give the name to a working image, or update the workload"
+    )
 }
 
 /// Formats a duration as Go does, with millisecond precision: `1.204s`, `87ms`, `1m2.5s`.
@@ -229,7 +305,7 @@ mod tests {
         assert_eq!(reason_at(&puller, 0), Some("ErrImagePull"));
         assert_eq!(reason_at(&puller, 3), Some("ImagePullBackOff"));
         assert_eq!(puller.step(&web, vec![], now + Duration::from_secs(10)), pull(true));
-        puller.ready(None);
+        puller.ready("sha256:1".into(), None);
         assert_eq!((puller.is_ready(), reason_at(&puller, 0)), (true, None));
     }
 }

@@ -45,6 +45,7 @@ pub(super) fn container_spec(
         attempt,
         hash: hash(container),
         image: container.image.clone().unwrap_or_default(),
+        image_id: None,
         command: expand(&container.command),
         args: expand(&container.args),
         working_dir: container.working_dir.clone().filter(|d| !d.is_empty()),

@@ -8,7 +8,7 @@ use skein_object::NoteType::{Normal, Warning};
 use skein_object::time::KubeTime;
 
 use super::action::{Exit, ImageError, ListedSandbox, PodEvent};
-use super::image::{go_duration, invalid_name, never_pull};
+use super::image::{CONFIG_ERROR, go_duration, invalid_name, never_pull};
 use super::launch::absolute;
 use super::pod::{Context, PendingStep, Worker};
 use super::probes::Probes;
@@ -47,8 +47,11 @@ impl Worker {
                     (self.sandbox, self.sandboxed) = (None, false);
                 }
             }
-            PodEvent::ImageReady { image, pulled_in, size, user, volumes, .. } => {
+            PodEvent::ImageReady { image, id, pulled_in, size, user, volumes } => {
                 let Some(name) = self.complete_pull(&image) else { return };
+                if let Some((kind, message)) = self.slot_mut(&name).and_then(|slot| slot.puller.refusal(&image, &id)) {
+                    return self.image_failed(cx, &name, &image, kind, &message);
+                }
                 let message = match pulled_in.map(go_duration) {
                     Some(t) => {
                         format!(
@@ -59,12 +62,15 @@ impl Worker {
                 };
                 self.note_on(cx, &name, Normal, "Pulled", message);
                 if let Some(slot) = self.slot_mut(&name) {
-                    slot.puller.ready(user);
+                    slot.puller.ready(id, user);
                     let paths = volumes.iter().filter(|path| path.starts_with('/'));
                     slot.image_volumes = paths.map(|path| absolute(path)).collect();
                 }
             }
-            PodEvent::ImageFailed { image, kind, message } => self.image_failed(cx, &image, kind, &message),
+            PodEvent::ImageFailed { image, kind, message } => {
+                let Some(name) = self.complete_pull(&image) else { return };
+                self.image_failed(cx, &name, &image, kind, &message);
+            }
             PodEvent::ContainerStarted { name, attempt, id, image_id, started } => {
                 self.container_started(cx, &name, attempt, &id, image_id, started);
             }
@@ -133,11 +139,10 @@ impl Worker {
         let PendingStep::Image { container, .. } = pending else { return None };
         // The manifest may name a different image by now.
         let slot = self.slot_mut(&container)?;
-        (slot.container.image.as_deref() == Some(image)).then_some(container)
+        (slot.puller.wanted(&slot.container) == Some(image)).then_some(container)
     }
 
-    fn image_failed(&mut self, cx: &mut Context<'_>, image: &str, kind: ImageError, message: &str) {
-        let Some(name) = self.complete_pull(image) else { return };
+    fn image_failed(&mut self, cx: &mut Context<'_>, name: &str, image: &str, kind: ImageError, message: &str) {
         let Some(slot) = self.slots.iter_mut().find(|s| s.name() == name) else { return };
         if !slot.puller.failed(&slot.container, kind, message.to_owned(), cx.now.mono) {
             return;
@@ -145,11 +150,12 @@ impl Worker {
         let (reason, text, error) = match kind {
             ImageError::InvalidName => ("InspectFailed", invalid_name(image, message), "InvalidImageName"),
             ImageError::NeverPull => ("ErrImageNeverPull", never_pull(image), "ErrImageNeverPull"),
+            ImageError::RolledBack => ("Failed", message.to_owned(), CONFIG_ERROR),
             ImageError::WrongPlatform => ("Failed", message.to_owned(), "ErrImagePull"),
             ImageError::PullFailed => ("Failed", format!("Failed to pull image {image:?}: {message}"), "ErrImagePull"),
         };
-        self.note_on(cx, &name, Warning, reason, text);
-        self.note_on(cx, &name, Warning, "Failed", format!("Error: {error}"));
+        self.note_on(cx, name, Warning, reason, text);
+        self.note_on(cx, name, Warning, "Failed", format!("Error: {error}"));
     }
 
     fn container_started(

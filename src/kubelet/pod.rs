@@ -20,6 +20,7 @@ use skein_base::time::{Mono, Now, Wall};
 use skein_object::cause::Failure;
 use skein_object::{Key, Note, NoteType, hold, kinds};
 use skein_state::store::{Entry, Snapshot};
+use skein_updates::rollback::images;
 
 use super::action::{Action, Exit, ListedSandbox, PodStep, VolumeSpec};
 use super::address::Addresses;
@@ -297,6 +298,7 @@ impl Worker {
     fn sync_slots(&mut self, pod: &Pod) {
         let Some(spec) = &pod.spec else { return };
         let options = options::of_pod(pod);
+        let annotation = pod.metadata.annotations.as_ref().and_then(|all| all.get(images::RAN));
         let init = spec.init_containers.iter().flatten().map(|c| (c.clone(), ContainerList::Init));
         let main = spec.containers.iter().map(|c| (c.clone(), ContainerList::Main));
         let debug = spec.ephemeral_containers.iter().flatten().filter_map(ephemeral::as_container);
@@ -306,7 +308,9 @@ impl Worker {
             let known = old.iter().position(|s| s.name() == container.name).map(|i| old.remove(i));
             let mut slot = known.unwrap_or_else(|| ContainerSlot::new(container.clone(), list));
             slot.options = options::find(&options, &container.name);
+            let ran = annotation.and_then(|text| images::ran(text, &container.name));
             slot.update(container);
+            slot.puller.set_ran(ran);
             self.slots.push(slot);
         }
     }

@@ -35,6 +35,8 @@ pub struct Start {
     pub container: String,
     /// The attempt number.
     pub attempt: u32,
+    /// The ID of the image that it was created from.
+    pub image_id: String,
     /// The start time.
     pub at: Mono,
 }
@@ -55,8 +57,6 @@ pub(super) struct Pod {
 pub(super) struct Container {
     pub listed: ListedContainer,
     pub life: Life,
-    /// The image reference that probes look up.
-    pub image: String,
     pub mounts: Vec<MountSpec>,
 }
 
@@ -88,9 +88,10 @@ impl Daemon {
     }
 
     /// Creates and starts a container, and records the start.
-    pub fn start(&mut self, pod: &PodRef, spec: &ContainerSpec, id: &str, life: Life, now: (Mono, Wall)) {
-        let (at, started) = now;
-        let start = Start { pod: pod.uid, container: spec.name.clone(), attempt: spec.attempt, at };
+    pub fn start(&mut self, pod: &PodRef, spec: &ContainerSpec, id: &str, image: (&str, Life), now: (Mono, Wall)) {
+        let ((image_id, life), (at, started)) = (image, now);
+        let start =
+            Start { pod: pod.uid, container: spec.name.clone(), attempt: spec.attempt, image_id: image_id.into(), at };
         let full = format!("{}/{} {} attempt {}", pod.namespace, pod.name, spec.name, spec.attempt);
         if self.reported.contains(&(pod.uid, spec.name.clone(), spec.attempt)) {
             self.repeats.push(format!("{full} started again"));
@@ -106,13 +107,12 @@ impl Daemon {
                 attempt: spec.attempt,
                 hash: spec.hash.clone(),
                 image: spec.image.clone(),
-                image_id: format!("sha256:{}", spec.image),
+                image_id: image_id.into(),
                 devices: spec.devices.clone(),
                 plugin_devices: spec.plugin_devices.clone(),
                 state: ContainerState::Running { started },
             },
             life,
-            image: spec.image.clone(),
             mounts: spec.mounts.clone(),
         });
         if let Some(other) = overlapping {

@@ -95,6 +95,8 @@ impl Knobs {
 /// The behaviour of an image and its containers.
 #[derive(Clone, Debug, PartialEq)]
 pub struct Image {
+    /// The image ID; `None` for `sha256:NAME`.
+    pub id: Option<String>,
     /// Whether the image is present without a pull.
     pub local: bool,
     /// If set, pulls fail with this message.
@@ -116,6 +118,7 @@ pub struct Image {
 impl Default for Image {
     fn default() -> Self {
         Self {
+            id: None,
             local: true,
             pull_error: None,
             size: 10_600_000,
@@ -125,6 +128,18 @@ impl Default for Image {
             healthy: true,
             healthcheck: None,
         }
+    }
+}
+
+impl Image {
+    /// Returns the ID that the image has under `name`.
+    pub(super) fn id_under(&self, name: &str) -> String {
+        self.id.clone().unwrap_or_else(|| format!("sha256:{name}"))
+    }
+
+    /// Returns whether [`Self::id_under`] is `id`, without allocating: every probe asks.
+    pub(super) fn has_id(&self, name: &str, id: &str) -> bool {
+        self.id.as_ref().map_or_else(|| id.strip_prefix("sha256:") == Some(name), |own| own == id)
     }
 }
 

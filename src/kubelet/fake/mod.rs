@@ -33,6 +33,7 @@ use knobs::occurs;
 pub struct FakeRuntime {
     knobs: Knobs,
     rng: StdRng,
+    /// The images by name. One that has lost its name is listed under its ID.
     images: BTreeMap<String, Image>,
     daemon: Daemon,
     up: bool,
@@ -117,13 +118,29 @@ impl FakeRuntime {
     }
 
     /// Sets an image's behaviour. Running containers are unaffected, except for their health.
-    pub fn set_image(&mut self, reference: impl Into<String>, image: Image) {
-        self.images.insert(reference.into(), image);
+    ///
+    /// Another [`Image::id`] moves the name. The former image stays under its ID if it was present.
+    pub fn set_image(&mut self, reference: impl Into<String>, mut image: Image) {
+        let name: String = reference.into();
+        let id = image.id_under(&name);
+        image.local |= self.images.remove(&id).is_some_and(|unnamed| unnamed.local);
+        if let Some(former) = self.images.remove(&name).filter(|former| former.local && !former.has_id(&name, &id)) {
+            let id = former.id_under(&name);
+            self.images.insert(id.clone(), Image { id: Some(id), ..former });
+        }
+        self.images.insert(name, image);
     }
 
-    /// Sets whether probes of an image's containers succeed.
+    /// Finds an image by its ID. Of several names for it, one that is present counts.
+    fn image_with_id(&self, id: &str) -> Option<&Image> {
+        let found = self.images.iter().filter(|(name, image)| image.has_id(name, id));
+        found.map(|(_, image)| image).min_by_key(|image| !image.local)
+    }
+
+    /// Sets whether probes of an image's containers succeed. `reference` is a name or an ID.
     pub fn set_healthy(&mut self, reference: &str, healthy: bool) {
-        if let Some(image) = self.images.get_mut(reference) {
+        let id = self.images.get(reference).map_or_else(|| reference.to_owned(), |image| image.id_under(reference));
+        for (_, image) in self.images.iter_mut().filter(|(name, image)| image.has_id(name, &id)) {
             image.healthy = healthy;
         }
     }

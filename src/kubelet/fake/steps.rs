@@ -183,6 +183,10 @@ impl FakeRuntime {
     }
 
     fn pull(&mut self, image: String, always: bool, never: bool) -> PodEvent {
+        if let Some(found) = self.image_with_id(&image).filter(|found| found.local) {
+            let (size, user, volumes) = (found.size, found.user.clone(), found.volumes.clone());
+            return PodEvent::ImageReady { id: image.clone(), image, pulled_in: None, size, user, volumes };
+        }
         let failed =
             |kind, message: &str| PodEvent::ImageFailed { image: image.clone(), kind, message: message.into() };
         let name = image.rsplit_once('/').map_or(image.as_str(), |(_, name)| name);
@@ -203,7 +207,7 @@ impl FakeRuntime {
             return failed(if is_foreign { ImageError::WrongPlatform } else { ImageError::PullFailed }, error);
         }
         found.local = true;
-        let id = format!("sha256:{image}");
+        let id = found.id_under(&image);
         PodEvent::ImageReady {
             id,
             pulled_in: pulls.then_some(self.knobs.pull.1),
@@ -235,8 +239,11 @@ impl FakeRuntime {
         if spec.mounts.iter().any(|m| m.sub_path.split('/').any(|part| part == "..")) {
             return failed(false, "subPath must not contain '..'");
         }
-        let Some(image) = self.images.get(&spec.image).filter(|i| i.local) else {
-            return failed(false, &format!("No such image: {}", spec.image));
+        let source = spec.image_id.as_ref().unwrap_or(&spec.image);
+        let named = self.images.get(source).map(|image| (image.id_under(source), image));
+        let found = named.or_else(|| Some((source.clone(), self.image_with_id(source)?)));
+        let Some((image_id, image)) = found.filter(|(_, image)| image.local) else {
+            return failed(false, &format!("No such image: {source}"));
         };
         let life = image.life.clone();
         match &life {
@@ -246,10 +253,10 @@ impl FakeRuntime {
         }
         let id = knobs::id(&mut self.rng);
         let started = self.now.wall;
-        self.daemon.start(pod, spec, &id, life.clone(), (self.now.mono, started));
+        self.daemon.start(pod, spec, &id, (&image_id, life.clone()), (self.now.mono, started));
         self.schedule_exit(&id, life);
         self.check_awaited_files(pod);
-        PodEvent::ContainerStarted { name, attempt, id, image_id: format!("sha256:{}", spec.image), started }
+        PodEvent::ContainerStarted { name, attempt, id, image_id, started }
     }
 
     /// Schedules the exit of a container that has just started.
@@ -316,14 +323,14 @@ impl FakeRuntime {
         }
         let container = self.daemon.container(&probe.container).map(|(_, c)| c.clone());
         let running = container.filter(super::daemon::Container::is_running);
-        let healthy = |image: &str| self.images.get(image).is_none_or(|i| i.healthy);
+        let healthy = |id: &str| self.image_with_id(id).is_none_or(|i| i.healthy);
         let port = match &probe.handler {
             ProbeHandler::Http { port, .. } | ProbeHandler::Tcp { port, .. } | ProbeHandler::Grpc { port, .. } => {
                 Some(*port)
             }
             ProbeHandler::Exec { .. } => None,
             ProbeHandler::ImageHealthcheck => {
-                let check = running.and_then(|c| self.images.get(&c.image)?.healthcheck.clone());
+                let check = running.and_then(|c| self.image_with_id(&c.listed.image_id)?.healthcheck.clone());
                 let event = PodEvent::ImageHealthcheck { id: probe.id, check };
                 return self.ready.push_back(Observation::Pod { pod, event });
             }
@@ -332,7 +339,7 @@ impl FakeRuntime {
             Life::Serve { port: own } => port.is_none_or(|p| p == own),
             _ => true,
         });
-        let status = match (&probe.handler, running.as_ref().map(|c| (&c.life, healthy(&c.image)))) {
+        let status = match (&probe.handler, running.as_ref().map(|c| (&c.life, healthy(&c.listed.image_id)))) {
             (ProbeHandler::Http { path, .. }, Some((Life::Serve { .. }, true))) if path != "/ok" => 404,
             (_, Some((_, true))) => 200,
             _ => 500,

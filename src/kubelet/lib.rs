@@ -23,6 +23,7 @@ use skein_base::ids::Uid;
 use skein_base::time::{Mono, Now};
 use skein_object::{Key, Note, kinds};
 use skein_state::store::Snapshot;
+use skein_updates::rollback;
 
 pub mod action;
 pub mod contract;
@@ -157,6 +158,8 @@ pub struct DiskHealth {
 pub enum Input {
     /// The snapshot changed. The first such input signals that it is fully loaded, so pods missing from it are deleted.
     Changed,
+    /// A workload's [`Record`](rollback::Record) changed, and with it perhaps the images that a rollback may need.
+    RollbacksChanged,
     /// An observation from the runtime.
     Observed(Observation),
     /// The machine is shutting down; all pods must stop within this duration.
@@ -214,6 +217,8 @@ pub struct Kubelet {
     leases: Option<BTreeMap<Uid, Mono>>,
     /// The namespaces in which a container waits for a dependency.
     awaited: Vec<String>,
+    /// The IDs of the images that a rollback may need.
+    kept_images: BTreeSet<String>,
     /// The next timer deadline.
     due: Option<Mono>,
 }
@@ -235,6 +240,7 @@ impl Kubelet {
             buffered: Some(Vec::new()),
             leases: None,
             awaited: Vec::new(),
+            kept_images: BTreeSet::new(),
             due: None,
         }
     }
@@ -302,7 +308,11 @@ impl Kubelet {
                 self.report.shutting_down = true;
                 self.report.refresh();
             }
+            Input::RollbacksChanged => return Vec::from_iter(self.keep_images(view)),
             Input::Changed => {
+                if self.buffered.is_some() {
+                    out.extend(self.keep_images(view));
+                }
                 self.sync_pods(now, view, &mut out);
                 for observation in self.buffered.take().into_iter().flatten() {
                     self.observe(now, view, observation, &mut out);
@@ -315,6 +325,15 @@ impl Kubelet {
         }
         self.advance(now, view, &mut out);
         out
+    }
+
+    /// Reads the images that a rollback may need, and returns the action that keeps them if they have changed.
+    fn keep_images(&mut self, view: &Snapshot) -> Option<Output> {
+        let kept = rollback::images::kept(view);
+        (kept != self.kept_images).then(|| {
+            self.kept_images.clone_from(&kept);
+            Output::Host(gauges::HostAction::KeepImages(kept))
+        })
     }
 
     /// Syncs the workers with the pods that the snapshot binds to this node.
@@ -354,7 +373,10 @@ impl Kubelet {
                 self.runtime = RuntimeState::Down(message);
                 self.workers.values_mut().for_each(Worker::cancel_exec_probes);
             }
-            Observation::Gauged(gauges) => {
+            Observation::Gauged(mut gauges) => {
+                for image in gauges.images.iter_mut().filter(|image| self.kept_images.contains(&image.id)) {
+                    image.unused_since = None;
+                }
                 let host_actions = self.pressure.on_gauges(now, &self.config.options, &gauges, &self.workers);
                 out.extend(host_actions.into_iter().map(Output::Host));
                 self.report.set_gauges(gauges, self.pressure.conditions());

@@ -23,6 +23,7 @@ use skein_kubelet::{self as kubelet, Kubelet};
 use skein_object::kinds;
 use skein_routing as routing;
 use skein_state::store::{Snapshot, WatchEvent};
+use skein_updates::rollback::Record;
 
 use super::Node;
 use super::leader::holders;
@@ -78,6 +79,7 @@ impl Host {
     pub fn resync(&mut self, now: Now, ledger: &mut Ledger) {
         self.traffic.mark_all_stale(ledger.store.snapshot());
         self.root_ca.publish_all(now, &mut ledger.store);
+        self.wake(now, ledger, kubelet::Input::RollbacksChanged);
     }
 
     /// Publishes the CA bundle for pods if it has changed.
@@ -103,8 +105,11 @@ impl Host {
         }
     }
 
-    /// Wakes the kubelet if any of `events` concerns this node's pods.
+    /// Wakes the kubelet if any of `events` concerns this node's pods or images.
     pub fn notify_kubelet(&mut self, now: Now, ledger: &mut Ledger, events: &[Arc<WatchEvent>]) {
+        if events.iter().any(|e| Record::workload(e.key()).is_some()) {
+            self.wake(now, ledger, kubelet::Input::RollbacksChanged);
+        }
         if events.iter().any(|e| local::concerns(e, &ledger.name, ledger.store.snapshot())) {
             self.run_leases.request_soon();
             self.wake(now, ledger, kubelet::Input::Changed);

@@ -7,7 +7,7 @@ use super::client::Client;
 use super::error::Error;
 use super::pulled::PulledImages;
 use super::sandbox::is_sandbox;
-use super::{Config, body, host_paths, images, log_links, mounts, parent_cgroup, remove_bridge};
+use super::{Config, body, host_paths, images, kept, log_links, mounts, parent_cgroup, remove_bridge};
 
 /// Removes the node's containers and their bridge, then calls [`remove_leftovers`].
 ///
@@ -28,6 +28,7 @@ pub async fn remove_all(config: &Config, force: bool) -> Result<(), String> {
 pub async fn remove_leftovers(socket: &Path, dir: &Path) -> Result<(), String> {
     log_links::remove_all(dir);
     if let Ok(client) = Client::connect(socket).await {
+        kept::remove_tags(&client).await;
         let pulled = PulledImages::of(dir);
         // An image stays if another user's container uses it.
         for id in pulled.ids() {

@@ -25,8 +25,8 @@ use skein_kubelet::action::{RegistryAuth, labels};
 
 use super::error::Error;
 use super::hijack::{self, Hijacked};
-use super::podman;
 use super::quirks::{DETACH_KEYS, fix_podman_states, url_safe_login, versioned};
+use super::{kept, podman};
 
 /// Timeout for read-only calls.
 pub const READ_TIMEOUT: Duration = Duration::from_secs(10);
@@ -217,9 +217,13 @@ impl Client {
         if is_absent && self.stored_image(&built).await.is_ok() { built } else { full }
     }
 
-    /// Inspects an image.
+    /// Inspects an image. Its [`kept`] name is left out, since other names show where an image came from and whose it is.
     pub async fn image(&self, reference: &str) -> Result<ImageInspect, Error> {
-        self.stored_image(&self.stored_name(reference).await).await
+        let mut image = self.stored_image(&self.stored_name(reference).await).await?;
+        for names in [&mut image.repo_tags, &mut image.repo_digests].into_iter().flatten() {
+            names.retain(|name| !kept::is_name(name));
+        }
+        Ok(image)
     }
 
     async fn stored_image(&self, reference: &str) -> Result<ImageInspect, Error> {

@@ -127,7 +127,7 @@ impl Engine {
         self.limit_read_only(client, pod, &spec, &mut mounts)?;
         let (mounts, binds) = self.relabel(pod, &spec, mounts);
         let mut body = body::container(&self.config.node, pod, &spec, &inherited.sandbox, mounts);
-        body.image = Some(images::local_name(self, client, &spec.image).await?);
+        body.image = Some(images::source(self, client, &spec).await?);
         let host = body.host_config.get_or_insert_default();
         host.binds = Some(binds).filter(|binds| !binds.is_empty());
         host.log_config = Some(body::log_config(lock(&self.host).log_driver));

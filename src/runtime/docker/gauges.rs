@@ -11,7 +11,7 @@ use skein_kubelet::gauges::{FsStats, Gauges, HostAction, Image};
 use crate::host;
 
 use super::error::Error;
-use super::{Engine, blocking, history, lock, measure};
+use super::{Engine, blocking, history, kept, lock, measure};
 
 /// Interval between memory and disk readings.
 const POLL_INTERVAL: Duration = Duration::from_secs(5);
@@ -25,6 +25,10 @@ pub async fn run(engine: &Engine) {
         let changed =
             tokio::time::timeout(skein_io::poll::delay(POLL_INTERVAL), engine.images_changed.notified()).await.is_ok();
         history::poll(engine).await;
+        if poll == POLLS_PER_IMAGE_LIST {
+            // The kubelet has kept no image by now, so any tags are left from before the start.
+            lock(&engine.kept_images).get_or_insert_default();
+        }
         if engine.client().is_err() {
             continue;
         }
@@ -67,13 +71,15 @@ async fn list_images(engine: &Engine) -> Result<Vec<Image>, Error> {
     let client = engine.client()?;
     engine.arrivals().expire(&client).await;
     let used: BTreeSet<String> = client.list(&[]).await?.into_iter().filter_map(|c| c.image_id).collect();
-    let images = client.images().await?.into_iter().map(|image| Image {
+    let listed = client.images().await?;
+    kept::sync_tags(engine, &client, &listed).await;
+    let images = listed.into_iter().map(|image| Image {
         unused_since: engine.pulled().last_used(&image.id).filter(|_| !used.contains(&image.id)),
         names: image
             .repo_tags
             .into_iter()
             .chain(image.repo_digests)
-            .filter(|name| !name.starts_with("<none>"))
+            .filter(|name| !name.starts_with("<none>") && !kept::is_name(name))
             .collect(),
         size: image.size.try_into().unwrap_or_default(),
         id: image.id,
@@ -91,6 +97,7 @@ pub async fn execute(engine: Arc<Engine>, action: HostAction) {
             let Some(plugins) = engine.device_plugins.get() else { return };
             return plugins.report_preferred(resource, query).await;
         }
+        HostAction::KeepImages(ids) => return engine.keep_images(ids),
         HostAction::RemoveImages(ids) => return remove_images(&engine, ids).await,
     };
     engine.reporter.send(Observation::Measured(usage)).await;

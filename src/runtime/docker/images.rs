@@ -4,15 +4,15 @@ use std::time::{Duration, Instant};
 
 use bollard::models::ImageInspect;
 
-use skein_base::image::Reference;
+use skein_base::image::{Reference, familiar};
 use skein_images::{Found, Policy, canonical};
-use skein_kubelet::action::{ImageError, PodEvent, PodRef, RegistryAuth};
+use skein_kubelet::action::{ContainerSpec, ImageError, PodEvent, PodRef, RegistryAuth};
 use skein_object::cause::legacy;
 
 use super::client::Client;
 use super::error::Error;
 use super::pull::{Asker, Origin, access_of};
-use super::{Engine, lock, platform};
+use super::{Engine, kept, lock, platform};
 
 /// The program that holds a pod's namespaces, built by build.rs.
 const PAUSE: &[u8] = include_bytes!(concat!(env!("OUT_DIR"), "/pause"));
@@ -279,6 +279,14 @@ async fn trust_index(engine: &Engine, client: &Client, origin: &Origin, image: &
     }
 }
 
+/// Returns the ID or the name that a container is created from.
+pub async fn source(engine: &Engine, client: &Client, spec: &ContainerSpec) -> Result<String, Error> {
+    match &spec.image_id {
+        Some(id) => Ok(id.clone()),
+        None => local_name(engine, client, &spec.image).await,
+    }
+}
+
 /// Returns the name under which Docker has an image.
 pub async fn local_name(engine: &Engine, client: &Client, image: &str) -> Result<String, Error> {
     let found = if has_digest(image) { find(engine, client, image).await? } else { None };
@@ -331,8 +339,9 @@ pub fn has_digest(image: &str) -> bool {
 /// Validates an image reference and adds the tag `latest` if it has neither tag nor digest. Otherwise Docker would pull
 /// all tags.
 pub fn normalize(image: &str) -> Option<String> {
-    let reference = Reference::parse(image);
-    (reference.is_valid() && !image.to_ascii_lowercase().starts_with(PAUSE_REGISTRY)).then(|| reference.to_string())
+    let (reference, lower) = (Reference::parse(image), image.to_ascii_lowercase());
+    let is_reserved = lower.starts_with(PAUSE_REGISTRY) || kept::is_name(familiar(&lower));
+    (reference.is_valid() && !is_reserved).then(|| reference.to_string())
 }
 
 #[cfg(test)]
@@ -351,6 +360,8 @@ mod tests {
             ("Registry/x", Some("Registry/x:latest")),
             ("sha256:a", Some("sha256:a")),
             (&pause(), None),
+            ("kept.skein.invalid/image:a", None),
+            ("docker.io/kept.skein.invalid/image:a", None),
             ("UPPER", None),
             ("nginx:", None),
             ("nginx:bad tag", None),

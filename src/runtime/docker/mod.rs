@@ -30,6 +30,7 @@ mod history;
 mod host_paths;
 mod images;
 mod inventory;
+mod kept;
 mod kill;
 mod legacy_secrets;
 mod lines;
@@ -71,7 +72,7 @@ pub use log_links::remove_all as remove_log_links;
 pub use network::remove_bridge;
 pub use pull::{RegistryFiles, Settings as RegistrySettings, Source};
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::path::{Path, PathBuf};
 use std::sync::atomic::{AtomicBool, AtomicU32, Ordering};
 use std::sync::{Arc, Mutex, MutexGuard, OnceLock, PoisonError};
@@ -169,6 +170,7 @@ impl Docker {
             registry_files: OnceLock::new(),
             images: OnceLock::new(),
             images_changed: Notify::new(),
+            kept_images: Mutex::default(),
             mounter: OnceLock::new(),
             device_plugins: OnceLock::new(),
             traffic: OnceLock::new(),
@@ -247,7 +249,11 @@ impl Runtime for Docker {
     }
 
     fn act_on_host(&self, action: HostAction) {
-        worker::spawn(&self.engine, gauges::execute(self.engine.clone(), action));
+        match action {
+            // Not in a task, which a later set could overtake.
+            HostAction::KeepImages(ids) => self.engine.keep_images(ids),
+            action => worker::spawn(&self.engine, gauges::execute(self.engine.clone(), action)),
+        }
     }
 }
 
@@ -318,6 +324,8 @@ struct Engine {
     images: OnceLock<Arc<Images>>,
     /// Triggers a new image listing.
     images_changed: Notify,
+    /// The IDs of the images to [keep](kept); `None` while the kubelet may yet name some after a start.
+    kept_images: Mutex<Option<BTreeSet<String>>>,
     mounter: OnceLock<Arc<dyn Mounts>>,
     device_plugins: OnceLock<Arc<device_plugins::Registry>>,
     traffic: OnceLock<Arc<dyn Traffic>>,

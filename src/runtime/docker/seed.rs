@@ -62,13 +62,7 @@ impl Engine {
         let name = format!("skein_seed_{}_{}", spec.name, pod.uid);
         // An interrupted attempt may have left the container.
         client.remove(&name).await?;
-        self.create_if_allowed(
-            client,
-            pod,
-            &name,
-            helper(images::local_name(self, client, &spec.image).await?, &seeds),
-        )
-        .await?;
+        self.create_if_allowed(client, pod, &name, helper(images::source(self, client, spec).await?, &seeds)).await?;
         client.remove(&name).await?;
         let _thawed = self.freeze_lock.read().await;
         blocking(move || seeds.iter().try_for_each(finish)).await

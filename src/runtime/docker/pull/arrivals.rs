@@ -19,7 +19,7 @@ use crate::docker::client::Client;
 use crate::docker::error::{Error, reason};
 use crate::docker::images::has_digest;
 use crate::docker::pulled::{ARRIVING, NAMESPACE, NOBODY, NODE_LOGIN, PulledImages};
-use crate::docker::{Engine, blocking, now};
+use crate::docker::{Engine, blocking, kept, now};
 
 /// Time within which Docker ends a pull that nobody follows.
 const PULL_LIFETIME: Duration = Duration::from_secs(300);
@@ -70,7 +70,9 @@ impl Arrivals {
     /// announcement. Under the awaited name they would look new.
     pub async fn sparing_untagged(self, client: &Client) -> Self {
         let mut images = client.images().await.unwrap_or_default();
-        images.retain(|image| image.repo_tags.iter().all(|tag| has_digest(tag) || tag == "<none>:<none>"));
+        images.retain(|image| {
+            image.repo_tags.iter().all(|tag| has_digest(tag) || kept::is_name(tag) || tag == "<none>:<none>")
+        });
         Self { untagged: images.into_iter().map(|image| image.id).collect(), ..self }
     }
 

@@ -180,6 +180,31 @@ class Story(unittest.TestCase):
         (HOME / "app/note").unlink()
         self.fails(compose("app", "up", "-d", "--build"), 'service "web": `docker build` failed')
 
+    def test_7_a_rollback_returns_to_the_image_that_a_build_has_replaced(self):
+        def up(script):
+            (HOME / "built/Dockerfile").write_text(f"FROM old:1\nCMD {json.dumps(['sh', '-c', script])}\n")
+            return compose("built", "up", "-d", "--build", "--wait")
+
+        def running():
+            [pod] = get("pods", "-n", "built")["items"]
+            [status] = pod["status"]["containerStatuses"]
+            return status["ready"] and status["imageID"]
+
+        def is_kept(image):
+            return "kept.skein.invalid/" in docker("inspect", "-f", "{{.RepoTags}}", image)
+
+        settings = {"rollback": True, "rollback-watch": "3s", "node": "n1"}
+        write("built", {"web": {"build": ".", "restart": "always", "volumes": ["data:/data"], "x-skein": settings}}, volumes={"data": {}})
+        self.succeeds(up("test -e /data/schema || echo 1 >/data/schema; trap exit TERM; sleep 9999 & wait"))
+        good = eventually("the first version", running, despite=(ValueError,))
+        eventually("its image to be kept", lambda: is_kept(good))
+        inside("built", "echo written >/data/row", "web")
+        self.fails(up("echo 2 >/data/schema; exit 1"), 'service "web" was rolled back')
+        eventually("the first image to run again", lambda: running() == good, despite=(ValueError,))
+        self.assertEqual(inside("built", "cat /data/schema /data/row", "web"), "1\nwritten\n")
+        self.succeeds(compose("built", "down", "-v"))
+        eventually("the image to be released, and not removed", lambda: not is_kept(good))
+
     def test_8_a_host_path_becomes_a_claim_with_its_last_write(self):
         db = {"image": "old:1", "volumes": ["./data:/data"], "command": ["sh", "-c", "trap 'echo last >/data/note; exit' TERM; sleep 999 & wait"]}
         for settings in ({}, {"x-skein": {"volumes": {"./data": {"copies": 1}}}}):

@@ -31,7 +31,7 @@ pub const VALUES: &str = "skein.dev/compose-values";
 /// The key of the salt in that Secret.
 pub const SALT: &str = "salt";
 /// The pod annotation that maps containers' names to the target's image IDs, as a JSON object.
-pub const IMAGE_IDS: &str = "skein.dev/compose-images";
+pub const IMAGE_IDS: &str = skein_updates::rollback::images::COMPOSE_IDS;
 /// The pod annotation that holds a digest of the dependencies with `restart: true`.
 pub const DEPENDENCIES_DIGEST: &str = "skein.dev/compose-dependencies";
 /// The annotation that holds the labels and annotations that Kubernetes cannot, as a JSON object.

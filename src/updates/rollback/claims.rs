@@ -94,7 +94,7 @@ pub fn conflict(view: &Snapshot, workload: &Entry, claims: &[SavedClaim]) -> Opt
 }
 
 /// Lists the claims of a pod spec that some container mounts for writing.
-fn writable(spec: PodSpec<'_>) -> impl Iterator<Item = &str> {
+pub(super) fn writable(spec: PodSpec<'_>) -> impl Iterator<Item = &str> {
     let written = spec.volumes().filter(move |volume| is_written(spec, *volume));
     written.filter_map(PodVolume::persistent_volume_claim).filter(|it| !it.read_only()).map(ClaimSource::claim_name)
 }

@@ -8,7 +8,7 @@ use skein_state::store::{Entry, Snapshot};
 
 use crate::checkpoint::{self, Outcome, Step};
 
-use super::{Checkpoints, History, Phase, REQUEST, ROLLBACK, Record, claims, template_of, version};
+use super::{Checkpoints, History, Phase, REQUEST, ROLLBACK, Record, claims, loss, template_of, version};
 
 /// A manual rollback that awaits the user's confirmation.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
@@ -23,6 +23,8 @@ pub struct Manual {
     pub claims: Vec<String>,
     /// The time of the checkpoints in Unix seconds. Restoring them gives up later writes.
     pub since: Option<i64>,
+    /// The writable data that has no checkpoint.
+    pub uncovered: Vec<String>,
     /// Whether the patch asks the rollback controller, instead of replacing the template itself.
     pub is_request: bool,
 }
@@ -52,8 +54,8 @@ pub fn manual(view: &Snapshot, workload: &Entry, with_data: bool) -> Result<Manu
         let none = || format!("it has no checkpoint; an update takes one of local volumes if {ROLLBACK} is \"true\"");
         check_restore(view, workload, &template, checkpoints.ok_or_else(none)?)?;
     }
-    let oldest = |all: &Checkpoints| all.bindings(view).iter().map(|it| checkpoint::taken_at(it, &all.id)).min()?;
-    let since = checkpoints.and_then(oldest).map(|at| at.whole_seconds().as_second());
+    let since = checkpoints.and_then(|saved| loss::taken_at(view, saved));
+    let uncovered = checkpoints.map(|saved| loss::uncovered(view, workload, current, saved)).unwrap_or_default();
     let claims = checkpoints.filter(|_| since.is_some()).into_iter().flat_map(|it| &it.claims);
     let write = if target.is_some() {
         let path = format!("/metadata/annotations/{}", REQUEST.replace('/', "~1"));
@@ -67,6 +69,7 @@ pub fn manual(view: &Snapshot, workload: &Entry, with_data: bool) -> Result<Manu
         revision: revision.number,
         claims: claims.map(|claim| claim.name.clone()).collect(),
         since,
+        uncovered,
         is_request: target.is_some(),
     })
 }

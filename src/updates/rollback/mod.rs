@@ -5,6 +5,8 @@
 
 pub mod claims;
 mod history;
+pub mod images;
+pub mod loss;
 mod manual;
 mod ownership;
 mod policy;
@@ -19,7 +21,7 @@ pub use crate::views::{is_staged, template_of};
 pub use history::{History, Revision, pods, version, workload_of};
 pub use manual::{Manual, manual};
 pub use ownership::restore_template;
-pub use policy::{CLAIMS, DEADLINE, Policy, REQUEST, RETRY, ROLLBACK, WATCH, may_opt_in, validate};
+pub use policy::{CLAIMS, DEADLINE, Policy, REQUEST, RETRY, ROLLBACK, STRICT, WATCH, may_opt_in, validate};
 pub use record::{Checkpoints, Failure, Health, Hold, Phase, Previous, Record, SavedClaim, Watch};
 
 /// Condition type and Event reason of a workload that was rolled back.
@@ -28,6 +30,10 @@ pub const ROLLED_BACK: &str = "RolledBack";
 pub const ROLLBACK_FAILED: &str = "RollbackFailed";
 /// Condition type and Event reason of an update or rollback that cannot proceed.
 pub const UPDATE_BLOCKED: &str = "UpdateBlocked";
+/// Cause of a finding, and reason of the condition [`STALLED`], for an update that waits for the user's answer.
+pub const UNDECIDED: &str = "RollbackUndecided";
+/// Condition type by which kstatus, the library behind Flux and Helm, recognizes a failed rollout.
+pub const STALLED: &str = "Stalled";
 /// Annotation on the pods of a watched version, whose termination messages then hold their last log lines. If it names
 /// a container, the kubelet also reports that container's lines as a [`LAST_LOG`] Event once the pod has stopped.
 pub const REPORT_LOG: &str = "skein.dev/report-log";

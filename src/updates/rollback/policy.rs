@@ -11,6 +11,8 @@ use skein_state::store::Entry;
 use crate::annotation::{duration, get};
 use crate::{Invalid, images, mentions};
 
+use super::images::RAN;
+
 /// `true`, `spec` or `false` on a workload. `false` on a claim leaves its data out.
 pub const ROLLBACK: &str = "skein.dev/rollback";
 /// The time for which a new version must be ready before it counts as good.
@@ -21,9 +23,14 @@ pub const DEADLINE: &str = "skein.dev/rollback-deadline";
 pub const CLAIMS: &str = "skein.dev/rollback-claims";
 /// Any new value allows a failed template again.
 pub const RETRY: &str = "skein.dev/rollback-retry";
+/// `true` leaves a failed template in the spec and reports its rollout as failed.
+pub const STRICT: &str = "skein.dev/rollback-strict";
 /// A manual request: see [`Record::request`](super::Record::request).
 pub const REQUEST: &str = "skein.dev/rollback-request";
 
+/// The field managers of Flux and Argo CD, for whose workloads [`STRICT`] is the default.
+const GITOPS_MANAGERS: [&str; 4] =
+    ["kustomize-controller", "helm-controller", "argocd-controller", "argocd-application-controller"];
 const DEFAULT_WATCH: Duration = Duration::from_mins(5);
 const DEFAULT_DEADLINE: Duration = Duration::from_mins(10);
 const MAX_NAME_LEN: usize = 253;
@@ -39,6 +46,8 @@ pub struct Policy {
     pub deadline: Duration,
     /// See [`CLAIMS`].
     pub claims: Vec<String>,
+    /// See [`STRICT`].
+    pub is_strict: bool,
 }
 
 impl Policy {
@@ -67,7 +76,13 @@ impl Policy {
             return Err(invalid(CLAIMS, "must be names of claims in this namespace, separated by commas"));
         }
         let watch = duration(workload, WATCH)?.unwrap_or(DEFAULT_WATCH);
-        Ok(Self { with_data, watch, deadline: deadline.or(progress).unwrap_or(DEFAULT_DEADLINE), claims })
+        let mut managers = Workload::of(workload).metadata().managed_fields();
+        let is_strict = match get(workload, STRICT) {
+            None => managers.any(|it| GITOPS_MANAGERS.contains(&it.manager())),
+            Some(value @ ("true" | "false")) => value == "true",
+            Some(_) => return Err(invalid(STRICT, r#"must be "true" or "false""#)),
+        };
+        Ok(Self { with_data, watch, deadline: deadline.or(progress).unwrap_or(DEFAULT_DEADLINE), claims, is_strict })
     }
 }
 
@@ -77,10 +92,13 @@ pub fn may_opt_in(entry: &Entry) -> bool {
         && [ROLLBACK, "skein.dev/update", "update.skein.dev/"].iter().any(|name| mentions(entry, name))
 }
 
-/// Checks the rollback annotations of a workload or a claim.
+/// Checks the rollback annotations of a workload, a pod or a claim.
 pub fn validate(kind: &Kind, object: &Value) -> Result<(), Invalid> {
     if has_rollouts(kind) {
         return Policy::of(object).and_then(|_| Policy::read(object, true)).map(drop);
+    }
+    if let Some(value) = get(object, RAN).filter(|_| *kind == kinds::POD) {
+        return Err(Invalid::new(RAN, value, "may be set only by Skein"));
     }
     match get(object, ROLLBACK).filter(|_| *kind == kinds::PERSISTENT_VOLUME_CLAIM) {
         None | Some("true" | "false") => Ok(()),

@@ -15,7 +15,9 @@ use skein_state::store::{Change, Entry, Snapshot};
 
 use crate::annotation;
 
-const NAMESPACE: &str = "kube-system";
+use super::images::{Ids, Images};
+
+pub(super) const NAMESPACE: &str = "kube-system";
 const PREFIX: &str = "skein-rollback-";
 const ANNOTATION: &str = "skein.dev/rollback-record";
 /// The part of a Lease's 16 KiB that the annotation may take.
@@ -70,8 +72,14 @@ pub struct Record {
     pub hold: Option<Hold>,
     /// The last failure.
     pub failure: Option<Failure>,
-    /// The last automatic rollback that another update has followed, perhaps before a notification was sent.
+    /// The last announced rollback that another update has followed, perhaps before a notification was sent.
     pub superseded: Option<Failure>,
+    /// The images that the versions have run.
+    #[serde(default)]
+    pub images: Images,
+    /// A failure of the candidate, or its withdrawal, about which the user has to decide.
+    #[serde(default)]
+    pub question: Option<Failure>,
 }
 
 /// The checkpoints that one update takes together.
@@ -109,8 +117,23 @@ pub struct Watch {
     pub down: i64,
     /// The highest number of ready pods.
     pub peak: u64,
-    /// Failures up to this time are put down to a node's outage.
+    /// Failures up to this time are put down to a pause or to another fault.
     pub excused: i64,
+    /// The time from which the candidate could write.
+    #[serde(default)]
+    pub since: i64,
+    /// The time after which only the user may give up its writes.
+    #[serde(default)]
+    pub until: i64,
+    /// The time at which one of its pods was first seen to have been ready, or 0.
+    #[serde(default)]
+    pub ready_at: i64,
+    /// Whether a node was unreachable, whose pods may have served meanwhile.
+    #[serde(default)]
+    pub had_outage: bool,
+    /// Hashes of the Services that had no pods at the start.
+    #[serde(default)]
+    pub idle_services: Vec<String>,
 }
 
 /// The state of a candidate's pods.
@@ -134,6 +157,9 @@ pub struct Previous {
     pub version: String,
     /// Its data.
     pub checkpoints: Option<Checkpoints>,
+    /// Its images.
+    #[serde(default)]
+    pub images: Ids,
 }
 
 /// A version that is not tried again until something changes.
@@ -172,6 +198,18 @@ pub struct Failure {
     pub kept: Vec<String>,
     /// The reason why the failed version stays in place.
     pub not_reverted: Option<String>,
+    /// The time from which writes are given up. It is committed before any volume is restored.
+    #[serde(default)]
+    pub since: Option<i64>,
+    /// The writable data that has no checkpoint.
+    #[serde(default)]
+    pub uncovered: Vec<String>,
+    /// Whether the data and its checkpoints were left as they are, since no image had changed.
+    #[serde(default)]
+    pub is_data_spared: bool,
+    /// Whether a manual rollback is announced, since it gives up writes without a confirmation.
+    #[serde(default)]
+    pub is_announced: bool,
 }
 
 impl Record {
@@ -216,9 +254,11 @@ impl Record {
         }
         let serialise = |record: &Self| Value::from(serde_json::to_string(record).expect("a record serialises"));
         let mut text = serialise(self);
-        if text.to_string().len() > MAX_BYTES {
-            // What is known of earlier updates must not keep this one from ending.
-            text = serialise(&Self { previous: None, superseded: None, ..self.clone() });
+        // What is known of earlier updates, and then of images, must not keep this update from ending.
+        for images in [&self.images, &Images::default()] {
+            if text.to_string().len() > MAX_BYTES {
+                text = serialise(&Self { previous: None, superseded: None, images: images.clone(), ..self.clone() });
+            }
         }
         object["metadata"]["annotations"] = json!({ANNOTATION: text});
         object["spec"] = json!({"holderIdentity": workload.key.to_string()});
@@ -249,13 +289,29 @@ impl Record {
         format!("{}-{}", self.serial, if with_data { "data" } else { "spec" })
     }
 
+    /// Returns the value of [`REQUEST`](super::REQUEST) that ends the watch period in favour of the candidate.
+    pub fn request_to_keep(&self) -> String {
+        format!("{}-keep", self.serial)
+    }
+
     /// Returns what a manual rollback would return to.
     pub fn target(&self) -> Option<Previous> {
         match self.phase {
-            Phase::Watching => Some(Previous { version: self.good.clone(), checkpoints: self.checkpoints.clone() }),
+            Phase::Watching => Some(Previous {
+                version: self.good.clone(),
+                checkpoints: self.checkpoints.clone(),
+                images: self.images.good.clone(),
+            }),
             Phase::Idle => self.previous.clone(),
             Phase::Preparing | Phase::Stopping | Phase::Reverting => None,
         }
+    }
+}
+
+impl Watch {
+    /// Returns whether one of the candidate's pods has been ready, and so may have acknowledged writes.
+    pub fn has_served(&self) -> bool {
+        self.ready_at > 0 || self.peak > 0
     }
 }
 
@@ -272,9 +328,37 @@ impl Failure {
         let (cause, kept) = (&self.cause, self.kept.join(", "));
         let summary = match &self.not_reverted {
             Some(why) => format!("Not rolled back, although {cause}: {why}"),
+            None if self.is_data_spared => {
+                format!("Rolled back because {cause}. The data stays as it is, since no image had changed")
+            }
             None if kept.is_empty() => format!("Rolled back because {cause}"),
-            None => format!("Rolled back with the data because {cause}. The newer data is kept in {kept}"),
+            None if self.uncovered.is_empty() => {
+                format!("Rolled back with the data because {cause}. The newer data is kept in {kept}")
+            }
+            None => format!(
+                "Rolled back with only part of the data because {cause}. Not restored: {}. The newer data is kept in {kept}",
+                self.uncovered.join(", ")
+            ),
         };
         if self.log.is_empty() { summary } else { format!("{summary}. Last log lines:\n{}", self.log) }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_record_of_the_last_release_is_read_as_one_that_has_served() {
+        let stored = r#"{"phase":"Watching","serial":7,"generation":2,"good":"a","is_unproven":false,"candidate":"b",
+            "is_exclusive":true,"checkpoints":{"id":"x-7","claims":[],"replicas":null},
+            "watch":{"health":"Down","at":90,"up":15,"down":0,"peak":1,"excused":0},"awaited":[],
+            "previous":{"version":"z","checkpoints":null},"hold":null,"failure":null,
+            "superseded":{"version":"y","cause":"it crashed","pod":null,"log":"","awaited_log":null,"at":5,
+                "is_manual":false,"kept":["k"],"not_reverted":null}}"#;
+        let record: Record = serde_json::from_str(stored).unwrap();
+        assert!(record.watch.has_served() && record.question.is_none() && record.images.pin().is_none());
+        let message = "Rolled back with the data because it crashed. The newer data is kept in k";
+        assert_eq!(record.superseded.unwrap().message(), message);
     }
 }

@@ -1,0 +1,225 @@
+//! The rule for giving up writes.
+//!
+//! Unless a person has confirmed more, a checkpoint is restored only until [`Watch::until`](super::Watch::until), and
+//! never over the writes of the very images that it returns to. The controller acts by this rule, and the API server and
+//! the commands warn by it.
+
+use serde::{Deserialize, Serialize};
+use serde_json::Value;
+
+use skein_base::time::Wall;
+use skein_object::container_options::{self, Dependency};
+use skein_object::typed::{Pod, PodVolume};
+use skein_object::{Key, kinds};
+use skein_state::store::{Entry, Snapshot};
+
+use crate::edit::{annotate, remove_annotations};
+use crate::images::PINS;
+use crate::reload::RELOADED;
+use crate::views::is_written;
+use crate::{annotation, checkpoint};
+
+use super::{Checkpoints, History, Phase, Record, claims, images, template_of, version};
+
+/// The template annotation that `kubectl rollout restart` sets.
+const RESTARTED_AT: &str = "kubectl.kubernetes.io/restartedAt";
+/// Seconds by which a leader's clock may be behind that of the leader who started the watch period.
+const MAX_CLOCK_SKEW: i64 = 60;
+/// Maximum number of uncovered volumes that a message names, and the length of each.
+const MAX_UNCOVERED: usize = 6;
+const MAX_NAME_CHARS: usize = 120;
+
+/// The way in which an update with checkpoints may be taken back without a person's confirmation.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum WayBack {
+    /// The checkpoints are restored.
+    WithData,
+    /// Only the template is restored, since the same code has written the data.
+    WithoutData,
+    /// None: old code must not meet the data, and too many writes would go.
+    TooLate,
+}
+
+/// Applies the rule to the update in `record` at the Unix time `now`.
+pub fn way_back(record: &Record, history: &History, now: i64) -> WayBack {
+    let template = |version| history.find(version).map(|it| &it.template);
+    let both = template(&record.good).zip(template(&record.candidate));
+    let is_same_code = both.is_some_and(|(good, candidate)| {
+        !record.images.have_changed(good, candidate) && (record.watch.has_served() || is_restart(good, candidate))
+    });
+    if is_same_code {
+        WayBack::WithoutData
+    } else if is_overdue(record, now) {
+        WayBack::TooLate
+    } else {
+        WayBack::WithData
+    }
+}
+
+/// Returns whether restoring the checkpoints at `now` could give up more writes than the bound allows.
+pub fn is_overdue(record: &Record, now: i64) -> bool {
+    let watch = &record.watch;
+    may_have_writes(record) && watch.until > 0 && !(watch.since - MAX_CLOCK_SKEW..=watch.until).contains(&now)
+}
+
+/// Returns whether somebody may have been told that a write since the checkpoints has succeeded.
+pub fn may_have_writes(record: &Record) -> bool {
+    record.watch.has_served() || record.watch.had_outage || record.claims().iter().any(|claim| claim.is_shared)
+}
+
+/// Returns whether two templates differ only by a restart or a reload.
+pub fn is_restart(one: &Value, other: &Value) -> bool {
+    is_equal_without(one, other, &[RESTARTED_AT, RELOADED])
+}
+
+/// Returns whether two templates differ only by what no manifest has: a restart, a reload or an image update.
+pub fn is_same_manifest(one: &Value, other: &Value) -> bool {
+    is_equal_without(one, other, &[RESTARTED_AT, RELOADED, PINS])
+}
+
+fn is_equal_without(one: &Value, other: &Value, names: &[&str]) -> bool {
+    let [one, other] = [one, other].map(|template| {
+        let mut template = template.clone();
+        remove_annotations(&mut template, names);
+        // An empty map and none have different versions.
+        annotate(&mut template, RESTARTED_AT, "any");
+        version(&template)
+    });
+    one == other
+}
+
+/// Recognizes the templates that take a watched update back.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Undo {
+    /// The good version.
+    version: String,
+    /// Its images, if the candidate declares others.
+    images: Option<String>,
+}
+
+impl Undo {
+    /// Returns `None` if no template takes the update back.
+    pub fn of(record: &Record, history: &History) -> Option<Self> {
+        let template = |version| history.find(version).map(|it| &it.template);
+        let both = template(&record.good).zip(template(&record.candidate)).filter(|_| record.checkpoints.is_some());
+        // A restart may have brought a moved tag. A tool that drops its annotation does not mean to give up any writes.
+        if both.is_some_and(|(good, new)| is_restart(good, new) && record.images.have_changed(good, new)) {
+            return None;
+        }
+        let declared = both.map(|(good, candidate)| (images::declared(good), images::declared(candidate)));
+        let images = declared.filter(|(good, candidate)| good != candidate).map(|(good, _)| good);
+        Some(Self { version: record.good.clone(), images })
+    }
+
+    /// Returns whether `template` is the good one, or has its images again.
+    pub fn is_done_by(&self, template: &Value) -> bool {
+        version(template) == self.version || self.images.as_ref().is_some_and(|it| *it == images::declared(template))
+    }
+}
+
+/// The warning for a write that takes a watched update back.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "camelCase")]
+pub struct Warning {
+    undo: Undo,
+    /// The candidate, if any other template takes it back because none of its pods has been ready.
+    unready: Option<String>,
+    /// Whether writes are given up. Otherwise the old version waits for an answer.
+    pub gives_up_writes: bool,
+    /// The sentences for the user.
+    pub message: String,
+}
+
+impl Warning {
+    /// Returns `None` if `workload` has no update that would cost anything to take back now.
+    pub fn of(view: &Snapshot, workload: &Entry, now: Wall) -> Option<Self> {
+        let record = Record::of(view, workload.uid).filter(|it| it.phase == Phase::Watching && may_have_writes(it))?;
+        let (saved, history) = (record.checkpoints.as_ref()?, History::of(view, workload));
+        let (writes, command) = (writes(saved, taken_at(view, saved)?), command(&workload.key));
+        let way = way_back(&record, &history, now.whole_seconds().as_second());
+        let message = match way {
+            WayBack::WithoutData => return None,
+            WayBack::WithData => format!(
+                "this takes the new version back with its data, which gives up {writes}; to keep them, run \
+                 `{command}` instead"
+            ),
+            WayBack::TooLate => format!(
+                "the old image does not start before you choose: `{command} --with-data` gives up {writes}, and \
+                 `{command}` keeps them"
+            ),
+        };
+        let gives_up_writes = way == WayBack::WithData;
+        let unready = (gives_up_writes && !record.watch.has_served()).then(|| record.candidate.clone());
+        Some(Self { undo: Undo::of(&record, &history)?, unready, gives_up_writes, message })
+    }
+
+    /// Returns whether `template` takes the update back.
+    pub fn applies_to(&self, template: &Value) -> bool {
+        self.undo.is_done_by(template) || self.unready.as_ref().is_some_and(|it| *it != version(template))
+    }
+
+    /// Returns the message for a write of `object` at `key`, if that takes an update back.
+    pub fn for_write(view: &Snapshot, key: &Key, object: &Value, now: Wall) -> Option<String> {
+        let stored = view.get(key).filter(|it| super::may_opt_in(it))?;
+        let warning = Self::of(view, stored, now)?;
+        let is_new = !warning.applies_to(template_of(&stored.value()));
+        (is_new && warning.applies_to(template_of(object))).then_some(warning.message)
+    }
+}
+
+/// Returns the command that rolls the workload at `key` back. Valid names need no quotes.
+pub fn command(key: &Key) -> String {
+    format!("agent rollback {}/{} -n {}", key.kind.singular, key.name, key.namespace)
+}
+
+/// Returns the time of the oldest of the checkpoints, in Unix seconds, while all can be restored.
+pub fn taken_at(view: &Snapshot, saved: &Checkpoints) -> Option<i64> {
+    let oldest = saved.bindings(view).iter().map(|it| checkpoint::taken_at(it, &saved.id)).min()??;
+    Some(oldest.whole_seconds().as_second())
+}
+
+/// Describes the writes that restoring `saved` gives up.
+pub fn writes(saved: &Checkpoints, since: i64) -> String {
+    let names: Vec<&str> = saved.claims.iter().map(|claim| claim.name.as_str()).collect();
+    let plural = if names.len() == 1 { "" } else { "s" };
+    format!("the writes to claim{plural} {} since {}", names.join(", "), Wall::from_secs(since))
+}
+
+/// Lists the workloads that the containers of `template` need to be running, from Compose's `depends_on`.
+pub fn dependencies<'a>(view: &'a Snapshot, namespace: &str, template: &Value) -> Vec<&'a Entry> {
+    let options = annotation::get(template, container_options::ANNOTATION);
+    let all = options.and_then(|it| container_options::parse(it).ok()).unwrap_or_default();
+    let find = |on: Dependency<'_>| {
+        let (kind, name) = on.workload.filter(|_| !on.optional)?;
+        let kinds = [&kinds::DEPLOYMENT, &kinds::STATEFUL_SET, &kinds::DAEMON_SET];
+        Some(&**view.get(&Key::new(kinds.into_iter().find(|it| it.kind == kind)?, namespace, name))?)
+    };
+    all.iter().flat_map(|(_, options)| options.dependencies()).filter_map(find).collect()
+}
+
+/// Describes the data that pods of `template` can write, directly or through a dependency, and that `saved` lacks.
+pub fn uncovered(view: &Snapshot, workload: &Entry, template: &Value, saved: &Checkpoints) -> Vec<String> {
+    let (spec, mut found) = (Pod::of(template).spec(), Vec::new());
+    let is_uncovered = |name: &&str| saved.claims.iter().all(|it| it.name != *name);
+    found.extend(claims::writable(spec).filter(is_uncovered).map(|name| format!("claim {name}")));
+    found.extend(spec.volumes().filter(|it| is_written(spec, *it)).filter_map(outside_claims));
+    for other in dependencies(view, &workload.key.namespace, template) {
+        let (object, owner) = (other.value(), &other.key.name);
+        let spec = Pod::of(template_of(&object)).spec();
+        found.extend(claims::writable(spec).filter(is_uncovered).map(|name| format!("claim {name} of {owner}")));
+        let paths = spec.volumes().filter(|it| is_written(spec, *it)).filter_map(outside_claims);
+        found.extend(paths.map(|what| format!("{what} of {owner}")));
+    }
+    found.dedup();
+    let more = found.len().saturating_sub(MAX_UNCOVERED);
+    let short = |it: &String| it.chars().filter(|c| !c.is_control()).take(MAX_NAME_CHARS).collect();
+    found.iter().take(MAX_UNCOVERED).map(short).chain((more > 0).then(|| format!("{more} more"))).collect()
+}
+
+/// Describes a volume that keeps data without a claim.
+fn outside_claims(volume: PodVolume<'_>) -> Option<String> {
+    let is_data = |kind: &str| !["Socket", "CharDevice", "BlockDevice"].contains(&kind);
+    let host = volume.host_path().filter(|it| is_data(it.kind())).map(|it| format!("host path {}", it.path()));
+    let is_remote = volume.nfs().is_some_and(|it| !it.read_only()) || volume.csi().is_some();
+    host.or_else(|| is_remote.then(|| format!("volume {}", volume.name())))
+}

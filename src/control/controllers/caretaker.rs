@@ -30,5 +30,5 @@ pub fn reconcile_as_caretaker(controller: Controller, view: &Snapshot, key: &Key
     };
     let plan = image_volume::mount_claims(view, plan);
     let plan = image_pins::pin_images(view, plan);
-    rollback::gate::restrict(view, key, plan)
+    rollback::gate::restrict(view, key, plan, now.wall)
 }

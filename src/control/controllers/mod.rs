@@ -129,7 +129,7 @@ impl Plan {
 pub fn reconcile(controller: Controller, view: &Snapshot, key: &Key, now: Now) -> Plan {
     let plan = image_volume::mount_claims(view, (controller.row().reconcile)(view, key, now));
     let plan = image_pins::pin_images(view, plan);
-    rollback::gate::restrict(view, key, plan)
+    rollback::gate::restrict(view, key, plan, now.wall)
 }
 
 /// Returns the name of the ServiceAccount in `kube-system` that `controller` acts as, for admission of its changes.

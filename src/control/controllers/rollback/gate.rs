@@ -5,12 +5,15 @@ use std::time::Duration;
 
 use serde_json::Value;
 
+use skein_base::time::Wall;
 use skein_object::typed::{ClaimSource, Pod, Workload, has_rollouts};
 use skein_object::{Key, kinds};
 use skein_state::store::{Change, Entry, Snapshot};
+use skein_updates::rollback::images::RAN;
 use skein_updates::rollback::{self, History, Phase, Policy, REPORT_LOG, Record, Revision};
 
 use super::super::{Plan, edit};
+use super::stalled;
 
 /// Retry interval for a pod that may not be created yet.
 const RETRY_INTERVAL: Duration = Duration::from_millis(250);
@@ -74,22 +77,20 @@ pub fn workload<'a>(view: &'a Snapshot, key: &Key) -> Option<&'a Arc<Entry>> {
 }
 
 /// Removes from the plan for `key` the pods that may not start, and the deletions of revisions that are still needed.
-pub fn restrict(view: &Snapshot, key: &Key, mut plan: Plan) -> Plan {
+/// Pins the good version's pods to its images, and shows a failed update in the status.
+pub fn restrict(view: &Snapshot, key: &Key, mut plan: Plan, now: Wall) -> Plan {
     let Some(owner) = view.get(key).filter(|_| !plan.changes.is_empty()) else { return plan };
     let record = rollback::workload_of(view, owner.uid).and_then(|workload| Record::of(view, workload.uid));
     if let Some(record) = record.as_ref().filter(|_| has_rollouts(key.kind) && !owner.terminating) {
         plan.changes.retain(|change| !deletes_needed_revision(view, record, change));
     }
+    if has_rollouts(key.kind) {
+        stalled::adjust(owner, record.as_ref(), &mut plan.changes, now);
+    }
     if !plan.changes.iter().any(|change| new_pod(change).is_some()) {
         return plan;
     }
-    if record.as_ref().is_some_and(|it| it.phase == Phase::Watching) {
-        for change in plan.changes.iter_mut().filter(|change| new_pod(change).is_some()) {
-            if let Change::Create { object, .. } = change {
-                edit::annotate(object, REPORT_LOG, "");
-            }
-        }
-    }
+    annotate_pods(record.as_ref(), owner, &mut plan.changes);
     let may_create = record.is_none_or(|record| may_create(&record, owner));
     let active = Record::active(view, &key.namespace).into_iter().filter_map(|lease| Record::read(lease));
     let stopped: Vec<Record> = active.filter(Record::is_stopped).collect();
@@ -101,6 +102,22 @@ pub fn restrict(view: &Snapshot, key: &Key, mut plan: Plan) -> Plan {
         plan.requeue_after(RETRY_INTERVAL);
     }
     plan.restrict(is_allowed)
+}
+
+fn annotate_pods(record: Option<&Record>, owner: &Arc<Entry>, changes: &mut [Change]) {
+    let is_good = |it: &&Record| Revision::read(owner).as_ref().map_or(it.running(), |it| &it.version) == it.good;
+    let pin = record.filter(is_good).and_then(|it| it.images.pin());
+    for change in changes.iter_mut().filter(|change| new_pod(change).is_some()) {
+        let Change::Create { object, .. } = change else { continue };
+        if record.is_some_and(|it| it.phase == Phase::Watching) {
+            edit::annotate(object, REPORT_LOG, "");
+        }
+        // A template must not choose an image that admission has not seen.
+        skein_updates::edit::remove_annotations(object, &[RAN]);
+        if let Some(pin) = &pin {
+            edit::annotate(object, RAN, pin);
+        }
+    }
 }
 
 fn new_pod(change: &Change) -> Option<&Value> {

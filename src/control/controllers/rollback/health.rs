@@ -3,10 +3,11 @@
 use std::sync::Arc;
 
 use skein_base::time::Wall;
-use skein_object::kinds;
 use skein_object::typed::{Condition, ContainerStatus, Pod, Terminated};
+use skein_object::{Key, container_options, fit, kinds};
 use skein_state::storage::disk::StorageNode;
 use skein_state::store::Entry;
+use skein_updates::rollback::images::Ids;
 use skein_updates::rollback::{self, Health};
 
 use super::super::node::Nodes;
@@ -15,9 +16,21 @@ use super::Update;
 /// Exit codes that a shutdown or power loss also produces: success, SIGKILL, SIGTERM, and Docker's "unknown".
 const AMBIGUOUS_EXITS: [i64; 4] = [0, 137, 143, 255];
 const PULL_FAILURES: [&str; 4] = ["ErrImagePull", "ImagePullBackOff", "ErrImageNeverPull", "InvalidImageName"];
+/// Seconds for which a pod must stay unready. A node reports its pods unready for a moment when its agent restarts.
+pub const UNREADY_GRACE: i64 = 5;
+/// A crash is part of a loop if it ends this or a later run of a container, within [`MAX_LOOP_RUN`] seconds.
+const MIN_LOOP_RUN: u64 = 3;
+const MAX_LOOP_RUN: i64 = 60;
 const MAX_LOG_LINES: usize = 10;
 /// Maximum length of each text that is quoted from a pod.
 const MAX_QUOTE_BYTES: usize = 700;
+
+skein_object::views! {
+    /// The container option with the parts of Docker's health check that a probe lacks.
+    struct HealthcheckTiming {
+        "startPeriodMs" => start_period_ms: Option<i64>,
+    }
+}
 
 /// The state of a candidate's pods.
 #[derive(Default)]
@@ -25,11 +38,15 @@ pub struct Observation {
     pub health: Health,
     /// The number of ready pods.
     pub ready: u64,
+    /// Whether one of the pods is or has been ready.
+    pub has_served: bool,
+    /// The images that the candidate has run so far.
+    pub images: Ids,
     /// The last time at which a pod that had run got a new sandbox, as it does after a reboot.
     pub rebooted: i64,
     /// The latest crash.
     pub crash: Option<Symptom>,
-    /// A pod that was ready and no longer is, although its containers still run.
+    /// A pod that was ready and no longer is, or has used up its health check, although its containers still run.
     pub lapse: Option<Symptom>,
     /// A pod whose image could not be pulled.
     pub failed_pull: Option<Symptom>,
@@ -45,6 +62,12 @@ pub struct Symptom {
     pub log: String,
     /// The container at fault, if it still runs, so that its log is not in the status.
     pub running: Option<String>,
+    /// Whether the container keeps crashing.
+    pub is_loop: bool,
+    /// Whether it has not been started again.
+    pub persists: bool,
+    /// Seconds for which the workload must have been down, so that the verdict does not rest on the node's clock.
+    pub min_downtime: i64,
 }
 
 impl Update<'_> {
@@ -53,14 +76,18 @@ impl Update<'_> {
         let is_away = |name: &str| !StorageNode::of(self.view, name).is_some_and(works);
         let (kind, mut nodes) = (self.entry.key.kind, Nodes::new(self.view, self.wall));
         let (mut seen, mut outdated, mut is_pod_away) = (Observation::default(), 0, false);
+        seen.images.clone_from(&self.record.images.candidate);
         for pod in rollback::pods(self.view, self.entry) {
             if pod.node.as_deref().is_some_and(is_away) {
                 // A rolling Deployment replaces a lost pod.
                 is_pod_away |= self.workload().spec().strategy().kind() != "RollingUpdate" || !nodes.is_lost(pod);
             } else if pod.terminating {
                 // Its exit was asked for.
+                let is_candidate = self.history.version_of(pod) == Some(&self.record.candidate);
+                seen.has_served |= is_candidate && has_been_ready(Pod::of(&pod.value()));
             } else if self.history.version_of(pod) == Some(&self.record.candidate) {
                 seen.add(pod);
+                self.add_images(&mut seen.images, pod);
             } else {
                 outdated += 1;
             }
@@ -82,6 +109,16 @@ impl Update<'_> {
         seen
     }
 
+    /// Adds the images of a pod, unless it is on a worker, which must not choose what trusted nodes run.
+    pub(super) fn add_images(&self, ids: &mut Ids, pod: &Entry) {
+        let node = pod.node.as_ref().and_then(|name| self.view.get(&Key::cluster(&kinds::NODE, name.as_str())));
+        if node.is_some_and(|node| {
+            node.labels.contains_key(fit::MEMBER_ROLE) || !node.labels.contains_key(fit::WORKER_ROLE)
+        }) {
+            ids.add(Pod::of(&pod.value()));
+        }
+    }
+
     fn replicas(&self) -> u64 {
         let wanted = self.workload().spec().replicas().or(self.workload().status().desired_number_scheduled());
         wanted.unwrap_or(1).min(self.record.checkpoints.as_ref().and_then(|it| it.replicas).unwrap_or(u64::MAX))
@@ -92,6 +129,7 @@ impl Observation {
     fn add(&mut self, pod: &Arc<Entry>) {
         let value = pod.value();
         let object = Pod::of(&value);
+        self.has_served |= has_been_ready(object);
         let sandbox = object.condition("PodReadyToStartContainers");
         let sandbox_since = seconds(sandbox.and_then(Condition::last_transition_time));
         for container in object.status().all_containers() {
@@ -105,8 +143,11 @@ impl Observation {
                 let (name, code) = (quote(container.name()), exit.exit_code().unwrap_or(0));
                 let how = if exit.reason() == "OOMKilled" { "ran out of memory" } else { "crashed" };
                 let text = format!("container {name} of pod {} {how} with exit code {code}", pod.key.name);
-                self.crash =
-                    Some(Symptom { pod: Arc::clone(pod), text, at, log: quote(exit.message()), running: None });
+                let persists = container.state().running().is_none();
+                let is_loop =
+                    container.restart_count() + u64::from(persists) >= MIN_LOOP_RUN && at - started <= MAX_LOOP_RUN;
+                let (pod, log) = (Arc::clone(pod), quote(exit.message()));
+                self.crash = Some(Symptom { pod, text, at, log, running: None, is_loop, persists, min_downtime: 0 });
             }
         }
         if object.is_ready() {
@@ -126,10 +167,17 @@ impl Observation {
             at,
             log: quote(container.and_then(|it| it.last_state().terminated()).map_or("", Terminated::message)),
             running: running.and(container).map(|it| quote(it.name())),
+            is_loop: false,
+            persists: true,
+            min_downtime: UNREADY_GRACE,
         };
         // Both times are from the node's clock. A pod that is still starting was unready before its container ran.
         if running.is_some_and(|run| seconds(run.started_at()) < at) {
             self.lapse = Some(symptom("turned unready"));
+        } else if let Some((run, limit)) = running.zip(container.and_then(|it| health_check_time(object, it.name()))) {
+            let (at, failed) =
+                (seconds(run.started_at()) + limit, symptom("has used up the retries of its health check"));
+            self.lapse.get_or_insert(Symptom { at, min_downtime: limit, ..failed });
         }
         let (reason, message) = match container.and_then(|it| it.state().waiting()) {
             Some(waiting) => (waiting.reason(), waiting.message()),
@@ -142,6 +190,23 @@ impl Observation {
             self.failed_pull = described();
         }
     }
+}
+
+/// Returns whether a pod is ready or has been. A node sets the start time together with the first conditions.
+fn has_been_ready(pod: Pod<'_>) -> bool {
+    let changed = pod.condition("Ready").and_then(Condition::last_transition_time);
+    pod.is_ready() || pod.status().start_time().is_some_and(|start| changed > Some(start))
+}
+
+/// Returns the seconds after which Docker would call a container unhealthy at the latest, if it has a Compose file's
+/// health check. A plain readiness probe has no such limit.
+fn health_check_time(pod: Pod<'_>, container: &str) -> Option<i64> {
+    let probe = pod.spec().all_containers().find(|it| it.name() == container)?.readiness_probe()?;
+    let all = container_options::parse(pod.metadata().annotation(container_options::ANNOTATION)?).ok()?;
+    let (_, options) = all.iter().find(|(name, options)| name == container && options.is_set())?;
+    let start = HealthcheckTiming::of(options.get("healthcheckTiming")).start_period_ms().unwrap_or(0) / 1000;
+    let round = probe.period_seconds()? + probe.timeout_seconds()?;
+    Some(round.saturating_mul(probe.failure_threshold()?).min(i32::MAX.into()) + start)
 }
 
 /// Returns whether an exit is the container's own doing. An ambiguous one counts once it has become a crash loop.
@@ -159,6 +224,6 @@ pub fn quote(text: &str) -> String {
     all[start..].chars().filter(|c| matches!(c, '\n' | '\t') || !c.is_control()).collect()
 }
 
-fn seconds(time: Option<Wall>) -> i64 {
+pub fn seconds(time: Option<Wall>) -> i64 {
     time.map_or(0, |time| time.0 / 1_000_000)
 }

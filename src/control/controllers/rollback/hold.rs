@@ -2,6 +2,7 @@
 
 use std::time::Duration;
 
+use serde_json::Value;
 use sha2::{Digest, Sha256};
 
 use skein_updates::reload;
@@ -24,12 +25,13 @@ impl Update<'_> {
     pub(super) fn hold(&mut self, version: String, reason: String, until: Until) {
         let config = (until == Until::ConfigChange).then(|| self.config_hash(&version));
         let until = if let Until::Time(at) = until { Some(at) } else { None };
-        self.record.hold = Some(Hold { version, reason, retry: self.retry_hash(), config, until });
+        self.record.hold = Some(Hold { version, reason, retry: retry_hash(&self.object), config, until });
     }
 
     /// Returns the message for the user if the wanted version is held.
     pub(super) fn held(&mut self) -> Option<String> {
-        let hold = self.record.hold.as_ref().filter(|it| it.version == self.wanted && it.retry == self.retry_hash())?;
+        let hold =
+            self.record.hold.as_ref().filter(|it| it.version == self.wanted && it.retry == retry_hash(&self.object))?;
         if hold.config.as_ref().is_some_and(|config| *config != self.config_hash(&hold.version)) {
             return None;
         }
@@ -45,14 +47,15 @@ impl Update<'_> {
         self.record.hold.as_ref().filter(|it| it.version == self.wanted && it.until.is_some()).map(message)
     }
 
-    fn retry_hash(&self) -> String {
-        names::letters(&Sha256::digest(edit::annotation(&self.object, RETRY).unwrap_or_default()), HASH_LEN)
-    }
-
     fn config_hash(&self, version: &str) -> String {
         let template = self.history.find(version).map_or(template_of(&self.object), |it| &it.template);
         reload::fingerprint(self.view, &self.entry.key.namespace, template)
     }
+}
+
+/// Returns a hash of a workload's [`RETRY`].
+pub fn retry_hash(workload: &Value) -> String {
+    names::letters(&Sha256::digest(edit::annotation(workload, RETRY).unwrap_or_default()), HASH_LEN)
 }
 
 fn message(hold: &Hold) -> String {

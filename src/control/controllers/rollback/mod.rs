@@ -11,13 +11,17 @@
 //!
 //! The state is a [`Record`]. A reconcile either changes the record or acts on the stored one, so pods and volumes only
 //! see decisions that a quorum has committed, and any leader can continue. [`gate`] makes the other controllers obey.
+//! Writes are given up only by the rule in [`rollback::loss`]; otherwise the update stays in `Watching` and asks.
 
+mod blame;
 pub mod gate;
 mod health;
 mod hold;
 mod report;
 mod revert;
+mod stalled;
 mod start;
+mod verdict;
 mod watch;
 
 use std::sync::Arc;
@@ -113,13 +117,15 @@ pub fn refused(workload: &Entry, change: &Change, why: &str) -> Option<Note> {
 }
 
 /// Settles the checkpoints of a deleted workload, and then deletes its record. Its claims may outlive it, so a restore
-/// that was decided is carried out on all of them.
+/// that was decided is carried out on all of them, unless it has come to cost too many writes.
 fn clean_up(view: &Snapshot, lease: &Entry, now: Wall) -> Vec<Change> {
     let record = Record::read(lease).unwrap_or_default();
+    let may_restore = record.failure.as_ref().is_some_and(|it| it.since.is_some())
+        || !rollback::loss::is_overdue(&record, now.whole_seconds().as_second());
     let saved = record.checkpoints.unwrap_or_default();
     let settle = |binding: &VolumeBinding| match record.phase {
-        Phase::Reverting => checkpoint::request(binding, &saved.id, Step::Restore, now),
-        Phase::Watching => checkpoint::release(binding, &saved.id, now),
+        Phase::Reverting if may_restore => checkpoint::request(binding, &saved.id, Step::Restore, now),
+        Phase::Reverting | Phase::Watching => checkpoint::release(binding, &saved.id, now),
         Phase::Idle | Phase::Preparing | Phase::Stopping => checkpoint::discard(binding, &saved.id),
     };
     let changes: Vec<Change> = saved.bindings(view).iter().filter_map(settle).collect();

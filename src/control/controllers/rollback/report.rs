@@ -7,7 +7,7 @@ use skein_object::typed::{Condition, has_rollouts};
 use skein_state::storage;
 use skein_state::store::Entry;
 use skein_updates::mentions;
-use skein_updates::rollback::{Phase, ROLLBACK_FAILED, ROLLED_BACK, UPDATE_BLOCKED};
+use skein_updates::rollback::{Phase, ROLLBACK_FAILED, ROLLED_BACK, Record, STALLED, UPDATE_BLOCKED};
 
 use super::Update;
 
@@ -42,10 +42,13 @@ impl Update<'_> {
                 self.record_event(NoteType::Warning, reason, message);
             }
         }
+        let mut status = self.workload().status().json().clone();
         if conditions != self.workload().status().conditions().json() {
-            let mut status = self.workload().status().json().clone();
             status["conditions"] = conditions.into();
-            self.plan.changes.push(storage::update_status(self.entry, status));
+        } else if self.view.get(&Record::key(self.entry.uid)).is_none() && !mentions(self.entry, STALLED) {
+            return;
         }
+        // The gate adds what other tools read, and drops a status that is the stored one.
+        self.plan.changes.push(storage::update_status(self.entry, status));
     }
 }

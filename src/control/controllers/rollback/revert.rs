@@ -1,12 +1,15 @@
 //! The return to the good version: stops the pods, restores the checkpoints, and only then rewrites the spec.
 
+use skein_object::NoteType;
 use skein_object::typed::Event;
 use skein_state::storage;
 use skein_updates::checkpoint::{self, Outcome, Step};
-use skein_updates::rollback::{self, Failure, LAST_LOG, Phase, REQUEST, ROLLBACK, Record, claims};
+use skein_updates::rollback::loss::{self, WayBack};
+use skein_updates::rollback::{self, Failure, LAST_LOG, Phase, Policy, REQUEST, ROLLBACK, Record, claims};
 
 use super::super::edit;
 use super::hold::Until;
+use super::verdict::TOO_LATE;
 use super::{FAILED_GRACE, Update, health};
 
 /// Maximum seconds from the verdict to the log of a pod that had to be stopped first.
@@ -15,9 +18,15 @@ const LOG_TIMEOUT: i64 = FAILED_GRACE + 3;
 const MAX_KEPT: usize = 8;
 
 impl Update<'_> {
-    /// Starts the rollback that a user asked for. Returns whether there is such a request.
+    /// Carries out a user's request. Returns whether there is such a request.
     pub(super) fn follow_request(&mut self) -> bool {
         let Some(request) = edit::annotation(&self.object, REQUEST).map(str::to_owned) else { return false };
+        if self.record.phase == Phase::Watching && request == self.record.request_to_keep() {
+            self.accept();
+            self.record.serial += 1;
+            self.record_event(NoteType::Normal, "UpdateSucceeded", "A user has kept the new version".into());
+            return true;
+        }
         let with_data = request == self.record.request(true);
         let is_current = with_data || request == self.record.request(false);
         let Some(target) = self.record.target().filter(|_| is_current) else { return false };
@@ -32,6 +41,9 @@ impl Update<'_> {
             return true;
         }
         let record = &mut self.record;
+        if record.phase == Phase::Idle {
+            record.images.candidate = std::mem::replace(&mut record.images.good, target.images.clone());
+        }
         record.candidate = record.running().to_owned();
         record.good.clone_from(&target.version);
         record.checkpoints = checkpoints;
@@ -42,6 +54,7 @@ impl Update<'_> {
             self.hold_candidate();
         }
         self.start_revert(failure);
+        self.commit_to_restore();
         true
     }
 
@@ -52,7 +65,12 @@ impl Update<'_> {
     pub(super) fn start_revert(&mut self, failure: Failure) {
         let is_pointless = self.record.is_unproven && !failure.is_manual;
         self.record.failure = Some(Failure { version: self.record.candidate.clone(), at: self.now, ..failure });
-        self.record.phase = Phase::Reverting;
+        (self.record.phase, self.record.question) = (Phase::Reverting, None);
+        let images = &mut self.record.images;
+        if self.record.candidate != self.record.good {
+            images.failed.clone_from(&images.candidate);
+        }
+        images.is_pinned = true;
         self.record.serial += 1;
         if is_pointless {
             self.give_up("no earlier revision has worked".into());
@@ -113,17 +131,57 @@ impl Update<'_> {
             (None, None) => {
                 self.blocked = self.missing_node(&self.bindings()).map(|why| format!("The rollback waits: {why}"));
                 let grace = self.record.failure.as_ref().filter(|it| !it.is_manual).map(|_| FAILED_GRACE);
-                return self.stop_pods(grace) && self.request(Step::Restore);
+                if has_begun || self.record.failure.as_ref().is_none_or(|it| it.since.is_some()) {
+                    return self.stop_pods(grace) && self.request(Step::Restore);
+                }
+                self.review(grace);
             }
         }
         false
     }
 
+    /// Applies the rule again once the pods have stopped, since those on an unreachable node go on serving.
+    fn review(&mut self, grace: Option<i64>) {
+        let seen = self.observe();
+        self.note_writes(&seen);
+        match self.way_back() {
+            Some(WayBack::WithoutData) => self.spare_data(),
+            Some(WayBack::TooLate) => {
+                let failure = self.record.failure.take().unwrap_or_default();
+                (self.record.phase, self.record.hold) = (Phase::Watching, None);
+                self.record.awaited.clear();
+                self.record.serial += 1;
+                self.ask(failure, TOO_LATE);
+            }
+            Some(WayBack::WithData) | None => {
+                if self.stop_pods(grace) && self.blocked.is_none() {
+                    self.commit_to_restore();
+                }
+            }
+        }
+    }
+
+    /// Records which writes go. From here on the restore is carried out, however long it takes.
+    fn commit_to_restore(&mut self) {
+        let (Some(saved), Some(failure)) = (&self.record.checkpoints, &mut self.record.failure) else { return };
+        failure.since = Some(loss::taken_at(self.view, saved).unwrap_or(self.record.watch.since));
+        if let Some(failed) = self.history.find(&self.record.candidate) {
+            failure.uncovered = loss::uncovered(self.view, self.entry, &failed.template, saved);
+        }
+    }
+
     /// Writes the good template if the spec has the failed one. Returns whether it did.
     fn restore_spec(&mut self) -> bool {
         let current = rollback::version(rollback::template_of(&self.object));
-        let is_failed = current == self.record.candidate && current != self.record.good;
+        let is_restart = self.record.phase == Phase::Reverting && self.is_restart_of_candidate();
+        let is_failed = (current == self.record.candidate || is_restart) && current != self.record.good;
         let Some(good) = self.history.find(&self.record.good).filter(|_| is_failed) else { return false };
+        // A tool that waits for its template is to see it fail, and would only apply it again.
+        let is_strict = matches!(self.policy, Ok(Some(Policy { is_strict: true, .. })));
+        let is_automatic = self.record.failure.as_ref().is_some_and(|it| !it.is_manual);
+        if is_strict && is_automatic && !loss::is_same_manifest(&good.template, rollback::template_of(&self.object)) {
+            return false;
+        }
         let mut object = self.object.clone();
         rollback::restore_template(self.entry.key.kind, &mut object, &good.template);
         self.plan.changes.push(edit::update(self.entry, object));

@@ -1,11 +1,16 @@
 //! The steps before a new version runs. Any of them can be abandoned, because the data is still untouched.
 
-use skein_object::typed::Pod;
+use std::time::Duration;
+
+use skein_object::typed::{Pod, Workload};
 use skein_object::{NoteType, kinds};
 use skein_state::storage;
 use skein_state::storage::kept::{self, Share};
 use skein_updates::checkpoint::{self, Step};
-use skein_updates::rollback::{self, Checkpoints, Phase, Policy, ROLLBACK, Record, SavedClaim, Watch, claims};
+use skein_updates::rollback::images::Ids;
+use skein_updates::rollback::{
+    self, Checkpoints, DEADLINE, Phase, Policy, ROLLBACK, Record, SavedClaim, UPDATE_BLOCKED, Watch, claims, loss,
+};
 
 use super::hold::Until;
 use super::{BLOCKED_POLL_INTERVAL, POLL_INTERVAL, Update};
@@ -14,6 +19,8 @@ use super::{BLOCKED_POLL_INTERVAL, POLL_INTERVAL, Update};
 const PREPARE_RETRY: i64 = 60;
 /// Maximum seconds that the workload's pods wait for the other users of its claims, which may in turn need them.
 const OTHER_USERS_TIMEOUT: i64 = 120;
+/// Time that the pods and the checkpoints get to stop and complete, unless the workload's deadline is longer.
+const STOP_TIMEOUT: Duration = Duration::from_mins(10);
 /// Maximum number of claims of one workload. Two lists of them must fit into a Lease.
 const MAX_CLAIMS: usize = 32;
 
@@ -40,16 +47,51 @@ impl Update<'_> {
             self.record.is_unproven = !pods.iter().any(|pod| Pod::of(&pod.value()).is_ready());
         }
         self.repeat_lost_revert();
+        self.note_good_images();
         if self.wanted == self.record.good || self.is_paused() {
             return;
         }
         self.blocked = self.held();
         if self.blocked.is_none()
+            && !self.yields_to_dependency()
             && let Err(why) = self.start()
         {
             self.blocked = Some(format!("The update has not started: {why}"));
             self.plan.requeue_after(BLOCKED_POLL_INTERVAL);
         }
+    }
+
+    /// Follows the images of the good version's pods until an update is asked for, which may have moved their names.
+    fn note_good_images(&mut self) {
+        if !self.record.images.is_pinned || self.record.images.good.is_empty() {
+            let (mut ids, mut pods) = (Ids::default(), rollback::pods(self.view, self.entry));
+            pods.retain(|pod| !pod.terminating && self.history.version_of(pod) == Some(&self.record.good));
+            pods.iter().for_each(|pod| self.add_images(&mut ids, pod));
+            if !ids.is_empty() {
+                self.record.images.good = ids;
+            }
+        }
+        self.record.images.is_pinned |= self.wanted != self.record.good;
+    }
+
+    /// Returns whether the update of a dependency goes first. The new pods would wait for its new version with the old
+    /// ones stopped, while it waits for this verdict if the two share a claim.
+    fn yields_to_dependency(&mut self) -> bool {
+        let Ok(Some(Policy { with_data: true, claims: shared, .. })) = &self.policy else { return false };
+        let mut needed = loss::dependencies(self.view, &self.entry.key.namespace, rollback::template_of(&self.object));
+        needed.retain(|other| {
+            Record::of(self.view, other.uid).is_some_and(|record| {
+                let is_due = record.running() != rollback::version(rollback::template_of(&other.value()));
+                is_due || record.phase != Phase::Idle && record.claims().iter().any(|it| shared.contains(&it.name))
+            })
+        });
+        let Some(other) = needed.first() else { return false };
+        if Workload::of(&other.value()).condition(UPDATE_BLOCKED).is_some() {
+            let (kind, name) = (other.key.kind.singular, &other.key.name);
+            self.blocked = Some(format!("The update waits for that of {kind} {name}, which is blocked"));
+        }
+        self.plan.requeue_after(POLL_INTERVAL);
+        true
     }
 
     /// Discards the checkpoints of an abandoned update and releases those of a good one. Returns whether that is done.
@@ -143,7 +185,13 @@ impl Update<'_> {
     pub(super) fn take_checkpoints(&mut self) {
         let is_preparing = self.record.phase == Phase::Preparing;
         let with_data = matches!(self.policy, Ok(Some(Policy { with_data: true, .. })));
-        let is_wanted = self.wanted == self.record.candidate && with_data && !self.is_paused();
+        let is_wanted = self.wanted == self.record.candidate
+            && with_data
+            && !self.is_paused()
+            && !(is_preparing && self.yields_to_dependency());
+        let limit = self.policy.iter().flatten().fold(STOP_TIMEOUT, |limit, policy| limit.max(policy.deadline));
+        // A released build does not record when the pods began to stop.
+        let began = Some(self.record.watch.since).filter(|it| *it > 0 && !is_preparing);
         if let Some(why) = self.failure_of(if is_preparing { Step::Prepare } else { Step::Take }) {
             // Each attempt to take one stops the pods, so only a preparation is repeated unasked.
             let until = if is_preparing { Until::Time(self.now + PREPARE_RETRY) } else { Until::Retry };
@@ -151,12 +199,16 @@ impl Update<'_> {
             self.record.phase = Phase::Idle;
         } else if !is_wanted || self.record.checkpoints.as_ref().is_some_and(|it| self.obstacle(it).is_some()) {
             self.record.phase = Phase::Idle;
+        } else if began.is_some_and(|it| self.now.abs_diff(it) > limit.as_secs()) {
+            let reason = format!("stopping the pods and taking the checkpoints took over {limit:?} (see {DEADLINE})");
+            self.hold(self.record.candidate.clone(), reason, Until::Retry);
+            self.record.phase = Phase::Idle;
         } else if !is_preparing {
             if self.stop_pods(None) && self.request(Step::Take) {
                 self.start_watch();
             }
         } else if self.request(Step::Prepare) {
-            self.record.phase = Phase::Stopping;
+            (self.record.phase, self.record.watch.since) = (Phase::Stopping, self.now);
             self.note_other_users();
         } else {
             self.blocked = self.retried();
@@ -168,12 +220,14 @@ impl Update<'_> {
     }
 
     fn start_watch(&mut self) {
+        let idle_services = self.idle_services();
         let record = &mut self.record;
         record.phase = Phase::Watching;
         record.is_exclusive = record.checkpoints.is_some();
-        record.watch = Watch { at: self.now, ..Watch::default() };
-        record.hold = None;
-        record.superseded = record.failure.take().filter(|it| !it.is_manual).or(record.superseded.take());
+        record.watch = Watch { at: self.now, since: self.now, idle_services, ..Watch::default() };
+        (record.hold, record.question, record.images.candidate) = (None, None, Ids::default());
+        record.superseded =
+            record.failure.take().filter(|it| !it.is_manual || it.is_announced).or(record.superseded.take());
         let message = match record.claims().len() {
             0 => "Watching the new version".to_owned(),
             count => format!("Watching the new version, with a checkpoint of {count} volume(s)"),

@@ -1,51 +1,62 @@
-//! The watch period: counts a candidate's time up and down, and reaches the verdict.
+//! The watch period: counts a candidate's time up and down, and decides whether it has passed or failed.
 
 use std::time::Duration;
 
-use serde_json::Value;
-
 use skein_object::NoteType;
-use skein_state::store::{Change, Precondition};
-use skein_updates::rollback::{self, Failure, Health, Phase, Policy, Previous, REPORT_LOG, WATCH, Watch};
+use skein_updates::rollback::loss::{self, Undo, WayBack};
+use skein_updates::rollback::{Failure, Health, Phase, Policy, WATCH, Watch, template_of};
 
-use super::super::edit;
 use super::Update;
-use super::health::{Observation, Symptom};
+use super::health::{Observation, Symptom, UNREADY_GRACE};
+use super::verdict::TOO_LATE;
 
 /// Seconds between writes of the counted time. A gap of more than two of these means that there was no leader or that
 /// the clock jumped, and is not counted.
 const COUNT_INTERVAL: i64 = 15;
-/// Seconds after a node's outage in which pods may fail, since what they depend on is starting too.
+/// Seconds after an outage in which pods may fail, since what they depend on is starting too.
 const RECOVERY_PERIOD: i64 = 30;
-/// Seconds for which a pod must stay unready. A node reports its pods unready for a moment when its agent restarts.
-const UNREADY_GRACE: i64 = 5;
+/// Seconds from the first ready pod in which one crash is enough to give up the writes.
+pub const EARLY_PERIOD: i64 = 10;
+/// Seconds for which a later fault must last before that.
+const LASTING_FAULT: i64 = 30;
 /// Seconds for which pulls may fail while a checkpoint keeps all old pods stopped.
 const PULL_GRACE: i64 = 30;
-/// The template annotation that `kubectl rollout restart` sets.
-const RESTARTED_AT: &str = "kubectl.kubernetes.io/restartedAt";
 
 impl Update<'_> {
     pub(super) fn watch(&mut self) {
         if self.follow_request() {
             return;
         }
-        if self.wanted == self.record.good && !(self.record.checkpoints.is_some() && self.is_restart()) {
-            return self.withdraw("the template was changed back during the watch period");
+        let seen = self.observe();
+        self.note_writes(&seen);
+        if self.is_taken_back() {
+            // The last status of an unreachable pod does not tell whether it has served.
+            if seen.health == Health::Unknown && self.record.checkpoints.is_some() && !self.record.watch.has_served() {
+                self.blocked = Some("The return to the old template waits for a node of its pods or volumes".into());
+            } else {
+                self.withdraw("the template was changed back during the watch period");
+            }
+            return self.report_question();
         }
+        self.record.question.take_if(|asked| asked.is_manual);
         let policy = match self.policy.clone() {
             Ok(Some(policy)) => policy,
             Ok(None) if self.has_opted_out() => return self.accept(),
             Ok(None) => return,
             Err(invalid) => return self.blocked = Some(format!("The new version is not judged: {invalid}")),
         };
-        let seen = self.observe();
         if self.wanted != self.record.candidate && !self.is_paused() {
             if self.record.checkpoints.is_none() && self.plan_checkpoints(&policy) == Ok(None) {
                 return self.blocked = self.start().err();
             }
             // The next template may be the old code, and writes of a version that works must not be given up.
-            if self.record.watch.peak == 0 && seen.ready == 0 && seen.health != Health::Unknown {
+            let is_unused = !self.record.watch.has_served() && seen.health != Health::Unknown;
+            if is_unused && self.way_back() != Some(WayBack::TooLate) {
                 return self.withdraw("the template was replaced before any of its pods was ready");
+            }
+            // The user answers with a repair, which starts from the present data. A restart repairs nothing.
+            if self.record.question.is_some() && !self.is_restart_of_candidate() {
+                return self.accept();
             }
             self.blocked = Some(format!("The update waits for the end of the previous one's watch period ({WATCH})"));
         }
@@ -54,78 +65,129 @@ impl Update<'_> {
         } else if seen.health == Health::Unknown {
             self.record.watch.health = Health::Unknown;
         }
+        self.report_question();
     }
 
-    /// Returns whether the candidate differs from the spec only by a restart. A tool that replaces the manifest drops
-    /// that annotation, and does not mean to give up any writes.
-    fn is_restart(&self) -> bool {
-        let version = |template: &Value| {
-            let mut template = template.clone();
-            edit::annotate(&mut template, RESTARTED_AT, "any");
-            edit::annotate(&mut template, skein_updates::reload::RELOADED, "any");
-            rollback::version(&template)
-        };
+    pub(super) fn is_restart_of_candidate(&self) -> bool {
         let candidate = self.history.find(&self.record.candidate);
-        candidate.is_some_and(|it| version(&it.template) == version(rollback::template_of(&self.object)))
+        candidate.is_some_and(|it| loss::is_restart(&it.template, template_of(&self.object)))
+    }
+
+    /// Returns whether the spec has the good template or its images again.
+    fn is_taken_back(&self) -> bool {
+        // `wanted` is the candidate's while the spec is stale.
+        let is_undone = |undo: Undo| undo.is_done_by(template_of(&self.object));
+        self.wanted != self.record.candidate && Undo::of(&self.record, &self.history).is_some_and(is_undone)
+    }
+
+    /// Records what the candidate has run, whether it may have taken writes, and until when those may be given up.
+    pub(super) fn note_writes(&mut self, seen: &Observation) {
+        let taken = self.record.checkpoints.as_ref().filter(|_| self.record.watch.since == 0);
+        let since = taken.and_then(|saved| loss::taken_at(self.view, saved));
+        let is_untouched = !loss::may_have_writes(&self.record) && seen.images.is_empty();
+        let watch = &mut self.record.watch;
+        if is_untouched && watch.health == Health::Suspended && seen.health != Health::Suspended {
+            watch.since = self.now;
+        }
+        // A released build records neither time.
+        if watch.since == 0 {
+            watch.since = since.unwrap_or(watch.at);
+        }
+        if watch.ready_at == 0 && (seen.has_served || watch.peak > 0) {
+            watch.ready_at = if watch.peak > 0 { watch.since } else { self.now };
+        }
+        watch.had_outage |= seen.health == Health::Unknown;
+        if let Ok(Some(policy)) = &self.policy {
+            watch.until = watch.since.saturating_add_unsigned((policy.watch + policy.deadline).as_secs());
+        }
+        self.record.images.candidate.clone_from(&seen.images);
     }
 
     fn judge(&mut self, policy: &Policy, seen: Observation) {
         let (before, watch) = (&self.record.watch, count(&self.record.watch, &seen, self.now));
         let is_due = matches!(watch.health, Health::Up | Health::Down) && watch.at - before.at >= COUNT_INTERVAL;
         let has_changed = (watch.health, watch.peak, watch.excused) != (before.health, before.peak, before.excused);
-        if is_due || has_changed {
+        if is_due || has_changed || (before.up + 1..=watch.up).contains(&EARLY_PERIOD) {
             self.record.watch = watch.clone();
         }
-        if watch.health == Health::Unknown || self.now <= watch.excused || self.is_paused() {
-            return;
-        }
-        let has_passed = |seconds: i64, limit: Duration| seconds.unsigned_abs() >= limit.as_secs();
-        let lapse = seen.lapse.filter(|it| watch.down >= UNREADY_GRACE && self.now - it.at >= UNREADY_GRACE);
-        let is_outage = self.record.checkpoints.is_some() && watch.peak == 0 && watch.down >= PULL_GRACE;
-        let unexcused = [seen.crash, lapse].into_iter().flatten().find(|it| it.at > watch.excused);
-        if let Some(symptom) = unexcused.or(seen.failed_pull.filter(|_| is_outage)) {
-            self.fail(symptom.text.clone(), Some(symptom));
-        } else if watch.health == Health::Down && has_passed(watch.down, policy.deadline) {
-            let detail = seen.unready.as_ref().map_or("its pods were not all created", |it| &it.text);
-            self.fail(format!("the rollout missed its deadline of {:?}: {detail}", policy.deadline), seen.unready);
-        } else if watch.health == Health::Up && has_passed(watch.up, policy.watch) {
+        let is_counted = watch.health != Health::Unknown && self.now > watch.excused && !self.is_paused();
+        let failure = (is_counted && !self.awaits_answer()).then(|| self.failure(policy, &watch, seen));
+        if let Some((cause, symptom)) = failure.flatten() {
+            self.blame(cause, symptom, &watch);
+        } else if is_counted && watch.health == Health::Up && has_passed(watch.up, policy.watch) {
             self.accept();
             self.record_event(NoteType::Normal, "UpdateSucceeded", "The new version passed its watch period".into());
+        } else if !is_counted && self.is_undecided_for_too_long(&watch) {
+            let cause = "the new version could not be judged in time, because of another fault".into();
+            self.ask(Failure { cause, ..Failure::default() }, TOO_LATE);
         }
     }
 
-    /// Makes the candidate the good version.
-    pub(super) fn accept(&mut self) {
-        let record = &mut self.record;
-        let version = std::mem::replace(&mut record.good, std::mem::take(&mut record.candidate));
-        record.previous = Some(Previous { version, checkpoints: record.checkpoints.take() });
-        (record.phase, record.is_unproven) = (Phase::Idle, false);
+    fn is_undecided_for_too_long(&self, watch: &Watch) -> bool {
+        matches!(watch.health, Health::Down | Health::Unknown) && !self.record.is_unproven && self.now > watch.until
     }
 
-    /// Drops a candidate that the user no longer wants.
-    fn withdraw(&mut self, cause: &str) {
-        if self.record.checkpoints.is_some() {
-            self.start_revert(Failure { cause: cause.into(), is_manual: true, ..Failure::default() });
-        } else {
-            self.record.phase = Phase::Idle;
-            self.record.serial += 1;
+    /// Returns whether the user was asked about writes. A failure that costs none needs no answer.
+    fn awaits_answer(&self) -> bool {
+        let is_asked = self.record.question.is_some() && loss::may_have_writes(&self.record);
+        is_asked && matches!(self.way_back(), Some(WayBack::WithData | WayBack::TooLate))
+    }
+
+    /// Returns whether the candidate has taken writes for longer than one crash may cost.
+    fn is_established(&self) -> bool {
+        let ready_at = self.record.watch.ready_at;
+        self.record.checkpoints.is_some() && ready_at > 0 && self.now - ready_at > EARLY_PERIOD
+    }
+
+    /// Returns the description and the symptom of a failure, if the candidate has failed.
+    fn failure(&self, policy: &Policy, watch: &Watch, seen: Observation) -> Option<(String, Option<Symptom>)> {
+        let is_lasting = watch.down >= LASTING_FAULT || has_passed(watch.down, policy.deadline);
+        let is_proof = |it: &Symptom| it.is_loop || is_lasting && it.persists;
+        let crash = seen.crash.filter(|it| !self.is_established() || is_proof(it));
+        let has_writes = self.record.checkpoints.is_some() && watch.has_served();
+        let lapse = seen.lapse.filter(|it| {
+            watch.down >= it.min_downtime && self.now - it.at >= UNREADY_GRACE && (!has_writes || is_lasting)
+        });
+        let is_outage = self.record.checkpoints.is_some() && watch.peak == 0 && watch.down >= PULL_GRACE;
+        let unexcused = [crash, lapse].into_iter().flatten().find(|it| it.at > watch.excused);
+        if let Some(symptom) = unexcused.or(seen.failed_pull.filter(|_| is_outage)) {
+            return Some((symptom.text.clone(), Some(symptom)));
         }
+        let detail = seen.unready.as_ref().map_or("its pods were not all created", |it| &it.text);
+        let cause = format!("the rollout missed its deadline of {:?}: {detail}", policy.deadline);
+        (watch.health == Health::Down && has_passed(watch.down, policy.deadline)).then_some((cause, seen.unready))
     }
 
-    fn fail(&mut self, cause: String, symptom: Option<Symptom>) {
-        let mut failure = Failure { cause, ..Failure::default() };
-        if let Some(Symptom { pod, log, running, .. }) = symptom {
-            (failure.pod, failure.log) = (Some(pod.key.name.clone()), log);
-            if let Some(container) = running {
-                let (key, mut object) = (pod.key.clone(), pod.value());
-                edit::annotate(&mut object, REPORT_LOG, &container);
-                self.plan.changes.push(Change::Update { key, object, when: Precondition::same(&pod) });
-                failure.awaited_log = Some(pod.uid);
+    /// Counts a failure against the candidate, unless something else explains it.
+    fn blame(&mut self, cause: String, symptom: Option<Symptom>, watch: &Watch) {
+        match self.other_fault(symptom.as_ref().map_or(self.now, |it| it.at)) {
+            Some(fault) if fault.came_first => {
+                self.record.watch = Watch { excused: self.now + RECOVERY_PERIOD, down: 0, ..watch.clone() };
+                let message = format!("The new version is not judged for now, because {}", fault.text);
+                self.record_event(NoteType::Normal, "UpdateExcused", message);
             }
+            Some(fault) if self.is_established() => {
+                self.fail(cause, symptom, Some(&format!("it may not be to blame, since {}", fault.text)));
+            }
+            _ => self.fail(cause, symptom, None),
         }
-        self.hold_candidate();
-        self.start_revert(failure);
     }
+
+    fn report_question(&mut self) {
+        let (Some(asked), Phase::Watching) = (&self.record.question, self.record.phase) else { return };
+        let command = loss::command(&self.entry.key);
+        self.blocked = Some(format!(
+            "Nothing is rolled back, although {}: {}. Run `{command}` with --keep to keep the new version, with \
+             --with-data to return to the old version and its data, or with neither for the old version on the present \
+             data",
+            asked.cause,
+            asked.not_reverted.as_deref().unwrap_or_default()
+        ));
+    }
+}
+
+fn has_passed(seconds: i64, limit: Duration) -> bool {
+    seconds.unsigned_abs() >= limit.as_secs()
 }
 
 /// Brings the counts up to `now`.
@@ -144,6 +206,8 @@ fn count(before: &Watch, seen: &Observation, now: i64) -> Watch {
         }
         Health::Up => watch.up += passed,
         Health::Down => watch.down += passed,
+        // Nothing that happened during a pause counts afterwards.
+        Health::Suspended if seen.health != Health::Suspended => watch.excused = watch.excused.max(now),
         Health::Suspended | Health::Unknown => {}
     }
     if watch.peak > before.peak || watch.health != Health::Down {

@@ -1,0 +1,123 @@
+//! Looks for another cause of a candidate's failure: a dependency that is down, or a node that was lost.
+//!
+//! Only Compose and shared claims declare dependencies. Any other Service may be one, but may also have failed because
+//! it needs the candidate, so the order of the two failures matters.
+
+use std::sync::Arc;
+
+use sha2::{Digest, Sha256};
+
+use skein_object::typed::{Condition, Metadata, Pod, Service};
+use skein_object::{Selector, kinds};
+use skein_state::storage::disk::StorageNode;
+use skein_state::store::Entry;
+use skein_updates::rollback::{self, Watch, claims, loss};
+
+use super::super::names;
+use super::Update;
+use super::health::seconds;
+
+/// Seconds for which a Service that is back may still be the cause of a failure.
+const RECENT: i64 = 90;
+/// Maximum number of Services without pods that a record remembers. Any further one may have gone down since.
+const MAX_IDLE_SERVICES: usize = 32;
+const HASH_LEN: usize = 6;
+
+/// A fault outside the workload.
+pub struct Fault {
+    /// A clause that describes it.
+    pub text: String,
+    /// Whether it began before the candidate's failure, which it then cannot have followed from.
+    pub came_first: bool,
+}
+
+impl Update<'_> {
+    /// Finds a fault that may explain a failure which began at the Unix time `at`.
+    pub(super) fn other_fault(&self, at: i64) -> Option<Fault> {
+        if let Some(text) = self.declared_fault() {
+            return Some(Fault { text, came_first: true });
+        }
+        // Whatever needs the workload goes down before its first pod is ready.
+        let since = Some(self.record.watch.ready_at).filter(|it| *it > 0)?;
+        let faults = self.services().filter_map(|(service, pods)| self.service_fault(service, &pods, since, at));
+        faults.chain(self.lost_node(since)).max_by_key(|fault| fault.came_first)
+    }
+
+    /// Lists the Services that have no pods, so that they are not taken for faults later.
+    pub(super) fn idle_services(&self) -> Vec<String> {
+        let idle = self.services().filter(|(_, pods)| pods.is_empty());
+        idle.map(|(service, _)| hash(service)).take(MAX_IDLE_SERVICES).collect()
+    }
+
+    fn declared_fault(&self) -> Option<String> {
+        let template = &self.history.find(&self.record.candidate)?.template;
+        let mut needed = loss::dependencies(self.view, &self.entry.key.namespace, template).into_iter();
+        let down = needed.find(|it| !rollback::pods(self.view, it).into_iter().any(|pod| is_serving(pod)));
+        down.map(|it| format!("{} {} has no ready pod", it.key.kind.singular, it.key.name)).or_else(|| {
+            self.record.claims().iter().filter(|claim| claim.is_shared).find_map(|claim| {
+                let mut users = claims::other_users(self.view, self.entry, &claim.name).into_iter();
+                let pod = &users.find(|pod| !is_serving(pod))?.key.name;
+                Some(format!("pod {pod}, which also uses claim {}, is not ready", claim.name))
+            })
+        })
+    }
+
+    /// Lists the Services of other workloads, each with its pods.
+    fn services(&self) -> impl Iterator<Item = (&Entry, Vec<&Arc<Entry>>)> {
+        let own = self.workload().spec().template().metadata().labels();
+        self.view.list(&kinds::SERVICE, None).filter_map(move |service| {
+            let (object, namespace) = (service.value(), service.key.namespace.as_str());
+            let labels = Service::of(&object).spec().selector();
+            let is_own =
+                namespace == self.entry.key.namespace && labels.iter().all(|(key, value)| own.get(key) == Some(value));
+            if labels.is_empty() || is_own {
+                return None;
+            }
+            let mut pods = self.view.selected(&kinds::POD, Some(namespace), &Selector::of_labels(labels.iter()));
+            pods.retain(|pod| !pod.is_finished());
+            Some((&**service, pods))
+        })
+    }
+
+    /// Judges a Service by the changes of its pods' readiness after the Unix time `since`.
+    fn service_fault(&self, service: &Entry, pods: &[&Arc<Entry>], since: i64, at: i64) -> Option<Fault> {
+        // The message is for the workload's users, who may not know other namespaces.
+        let name = match service.key.namespace == self.entry.key.namespace {
+            true => format!("Service {}", service.key.name),
+            false => "a Service in another namespace".to_owned(),
+        };
+        let changed = |pod: &&Arc<Entry>| {
+            let object = pod.value();
+            let changed = Pod::of(&object).condition("Ready").and_then(Condition::last_transition_time);
+            seconds(changed.or(Metadata::of_object(&object).creation_timestamp()))
+        };
+        if let Some(back) = pods.iter().filter(|pod| is_serving(pod)).map(changed).min() {
+            let is_recent = back > since.max(self.now - RECENT);
+            return is_recent.then(|| Fault { text: format!("{name} has only just come up"), came_first: false });
+        }
+        let came_first = if pods.is_empty() {
+            let Watch { since: began, idle_services, .. } = &self.record.watch;
+            let created = seconds(Metadata::of_object(&service.value()).creation_timestamp());
+            (created < *began && !idle_services.contains(&hash(service)))
+                .then_some(idle_services.len() < MAX_IDLE_SERVICES)?
+        } else {
+            pods.iter().map(changed).filter(|it| *it >= since).min()? <= at
+        };
+        Some(Fault { text: format!("{name} has no ready pod"), came_first })
+    }
+
+    fn lost_node(&self, since: i64) -> Option<Fault> {
+        let mut nodes = self.view.list(&kinds::NODE, None).filter_map(StorageNode::read);
+        let is_recent = |node: &StorageNode| node.lost_since().is_none_or(|at| seconds(Some(at)) >= since);
+        let is_lost = nodes.any(|node| node.is_returning() || !node.is_reachable() && is_recent(&node));
+        is_lost.then(|| Fault { text: "a node has just been lost".into(), came_first: false })
+    }
+}
+
+fn is_serving(pod: &Entry) -> bool {
+    !pod.terminating && Pod::of(&pod.value()).is_ready()
+}
+
+fn hash(service: &Entry) -> String {
+    names::letters(&Sha256::digest(service.uid.to_string()), HASH_LEN)
+}

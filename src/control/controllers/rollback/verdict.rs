@@ -1,0 +1,106 @@
+//! Acts on a candidate that has failed or was taken back: returns with the data, returns without it, or asks.
+
+use skein_object::NoteType;
+use skein_state::store::{Change, Precondition};
+use skein_updates::rollback::loss::{self, WayBack};
+use skein_updates::rollback::{Failure, Phase, Previous, REPORT_LOG};
+
+use super::super::edit;
+use super::Update;
+use super::health::Symptom;
+
+/// The reason to ask about an update that is older than its bound.
+pub const TOO_LATE: &str = "the watch period and the deadline have both passed";
+/// The reason to ask if the failed image would start on the restored data.
+const UNKNOWN_IMAGE: &str = "the old image is not known, and its name now stands for the new one";
+
+impl Update<'_> {
+    pub(super) fn way_back(&self) -> Option<WayBack> {
+        self.record.checkpoints.as_ref().map(|_| loss::way_back(&self.record, &self.history, self.now))
+    }
+
+    fn is_old_image_unknown(&self) -> bool {
+        let both = self.history.find(&self.record.good).zip(self.history.find(&self.record.candidate));
+        both.is_some_and(|(good, new)| self.record.images.is_good_one_lost(&good.template, &new.template))
+    }
+
+    /// Makes the candidate the good version.
+    pub(super) fn accept(&mut self) {
+        let record = &mut self.record;
+        let version = std::mem::replace(&mut record.good, std::mem::take(&mut record.candidate));
+        let images = std::mem::take(&mut record.images);
+        record.images.good = images.candidate;
+        record.previous = Some(Previous { version, checkpoints: record.checkpoints.take(), images: images.good });
+        (record.phase, record.is_unproven, record.question) = (Phase::Idle, false, None);
+    }
+
+    /// Drops a candidate that the user no longer wants.
+    pub(super) fn withdraw(&mut self, cause: &str) {
+        let failure = Failure { cause: cause.into(), is_manual: true, ..Failure::default() };
+        match self.way_back() {
+            Some(WayBack::WithData) => {
+                self.start_revert(Failure { is_announced: loss::may_have_writes(&self.record), ..failure });
+            }
+            Some(WayBack::TooLate) => self.ask(failure, TOO_LATE),
+            Some(WayBack::WithoutData) | None => {
+                if self.record.checkpoints.is_some() {
+                    // The checkpoint of the update before is the one that a user who looks for a fault may need.
+                    let earlier = self.record.previous.as_ref().filter(|it| it.version != self.record.good);
+                    if earlier.and_then(|it| loss::taken_at(self.view, it.checkpoints.as_ref()?)).is_none() {
+                        self.spare_data();
+                    }
+                    let message = "The change is taken back, and the data stays as it is, since no image had changed";
+                    self.record_event(NoteType::Normal, "UpdateWithdrawn", message.into());
+                }
+                (self.record.phase, self.record.question) = (Phase::Idle, None);
+                self.record.serial += 1;
+            }
+        }
+    }
+
+    /// Takes back a candidate that has failed. With a `doubt` that it is to blame, the user decides.
+    pub(super) fn fail(&mut self, cause: String, symptom: Option<Symptom>, doubt: Option<&str>) {
+        let mut failure = Failure { cause, ..Failure::default() };
+        if let Some(symptom) = &symptom {
+            (failure.pod, failure.log) = (Some(symptom.pod.key.name.clone()), symptom.log.clone());
+        }
+        let way = self.way_back();
+        let doubt = doubt.or((way == Some(WayBack::TooLate)).then_some(TOO_LATE));
+        let doubt = doubt.or((way == Some(WayBack::WithData) && self.is_old_image_unknown()).then_some(UNKNOWN_IMAGE));
+        if let Some(doubt) = doubt.filter(|_| !self.record.is_unproven) {
+            return self.ask(failure, doubt);
+        }
+        if let Some(Symptom { pod, running: Some(container), .. }) = symptom {
+            let (key, mut object) = (pod.key.clone(), pod.value());
+            edit::annotate(&mut object, REPORT_LOG, &container);
+            self.plan.changes.push(Change::Update { key, object, when: Precondition::same(&pod) });
+            failure.awaited_log = Some(pod.uid);
+        }
+        self.hold_candidate();
+        self.start_revert(failure);
+        if self.record.phase == Phase::Reverting && way == Some(WayBack::WithoutData) {
+            self.spare_data();
+        }
+    }
+
+    /// Leaves the data as it is, and keeps its checkpoints for a manual rollback.
+    pub(super) fn spare_data(&mut self) {
+        let record = &mut self.record;
+        let (version, images) = (record.good.clone(), record.images.good.clone());
+        record.previous = Some(Previous { version, checkpoints: record.checkpoints.take(), images });
+        record.awaited.clear();
+        if let Some(failure) = &mut record.failure {
+            (failure.is_data_spared, failure.is_announced) = (true, false);
+        }
+    }
+
+    /// Keeps the candidate, its data and its checkpoints until the user answers, or the candidate passes after all.
+    pub(super) fn ask(&mut self, failure: Failure, why: &str) {
+        // A template that is changed back calls for other answers than a failure.
+        if self.record.question.as_ref().is_none_or(|asked| failure.is_manual && !asked.is_manual) {
+            let version = self.record.candidate.clone();
+            let not_reverted = Some(why.to_owned());
+            self.record.question = Some(Failure { version, at: self.now, not_reverted, awaited_log: None, ..failure });
+        }
+    }
+}

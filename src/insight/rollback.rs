@@ -9,7 +9,8 @@ use skein_object::kinds::{CONTROLLER_REVISION, DEPLOYMENT, REPLICA_SET};
 use skein_object::typed::{Container, Pod, Workload};
 use skein_state::store::Entry;
 use skein_updates::images::pin_pod;
-use skein_updates::rollback::{self, Failure, History, Phase, Policy, RETRY, Record, UPDATE_BLOCKED};
+use skein_updates::rollback::loss::{self, Warning, WayBack};
+use skein_updates::rollback::{self, Failure, History, Phase, Policy, REQUEST, RETRY, Record, UPDATE_BLOCKED};
 
 use crate::scope::Scope;
 use crate::text;
@@ -34,6 +35,9 @@ pub struct Progress {
     pub blocked: Option<String>,
     /// The last rollback, once it is over.
     pub failure: Option<Failure>,
+    /// The cost of taking the watched update back.
+    #[serde(default)]
+    pub warning: Option<Warning>,
 }
 
 impl Progress {
@@ -59,6 +63,7 @@ impl Progress {
             replicas: replicas.unwrap_or(0),
             ready: pods.len() as u64,
             blocked: typed.condition(UPDATE_BLOCKED).map(|it| it.message().to_owned()),
+            warning: Warning::of(view, workload, scope.now),
             failure: record.failure.filter(|_| record.phase != Phase::Reverting),
         }
     }
@@ -93,6 +98,20 @@ impl Progress {
     }
 }
 
+/// Says which writes a failure of the watched update would give up without a question.
+pub fn stake(scope: &Scope<'_>, workload: &Entry, record: &Record) -> Option<String> {
+    let saved = record.checkpoints.as_ref().filter(|_| record.phase == Phase::Watching && record.watch.until > 0)?;
+    let (history, now) = (History::of(scope.snapshot, workload), scope.now.whole_seconds().as_second());
+    Some(match loss::way_back(record, &history, now) {
+        WayBack::WithData => {
+            let writes = loss::writes(saved, loss::taken_at(scope.snapshot, saved)?);
+            format!("Until {}, a rollback gives up {writes}. Later it asks.", Wall::from_secs(record.watch.until))
+        }
+        WayBack::WithoutData => "No image has changed, so a rollback gives up no writes.".into(),
+        WayBack::TooLate => "A rollback would give up too many writes, so it asks first.".into(),
+    })
+}
+
 /// A manual rollback or retry that awaits the user's confirmation.
 #[derive(Clone, Debug, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase")]
@@ -114,7 +133,7 @@ pub fn history_kind(workload: &Kind) -> &'static Kind {
     if *workload == DEPLOYMENT { &REPLICA_SET } else { &CONTROLLER_REVISION }
 }
 
-/// Plans the `action` `spec`, `data` or `retry`.
+/// Plans the `action` `spec`, `data`, `keep` or `retry`.
 ///
 /// # Errors
 /// A message that names the workload and says why the action is impossible.
@@ -130,7 +149,8 @@ pub fn propose(scope: &Scope<'_>, workload: &Entry, action: &str) -> Result<Prop
                 .map_err(|why| format!("cannot roll back {name}: {why}"))?;
         }
         "retry" => proposal.retry(scope, workload).ok_or(format!("{name} has no failed update to try again"))?,
-        _ => return Err(format!("the action must be spec, data or retry, not {action:?}")),
+        "keep" => proposal.keep(scope, workload).ok_or(format!("{name} has no new version that is being watched"))?,
+        _ => return Err(format!("the action must be spec, data, keep or retry, not {action:?}")),
     }
     Ok(proposal)
 }
@@ -155,8 +175,29 @@ impl Proposal {
             ],
             (false, None) => vec!["No writes are given up: any volumes stay as they are.".into()],
         });
+        if with_data && !manual.uncovered.is_empty() {
+            self.effects.push(format!("This is not restored: {}.", manual.uncovered.join(", ")));
+        }
         (self.patch, self.is_request) = (manual.patch, manual.is_request);
         Ok(())
+    }
+
+    fn keep(&mut self, scope: &Scope<'_>, workload: &Entry) -> Option<()> {
+        let record = Record::of(scope.snapshot, workload.uid).filter(|it| it.phase == Phase::Watching)?;
+        let (history, object) = (History::of(scope.snapshot, workload), workload.value());
+        let (current, new) = (rollback::template_of(&object), &history.find(&record.candidate)?.template);
+        // The old template would be rolled out next, on the new data.
+        let is_taken_back = loss::Undo::of(&record, &history).is_some_and(|it| it.is_done_by(current));
+        let annotation = format!("/metadata/annotations/{}", REQUEST.replace('/', "~1"));
+        self.patch = json!([
+            {"op": "test", "path": "/spec/template", "value": current},
+            {"op": "replace", "path": "/spec/template", "value": if is_taken_back { new } else { current }},
+            {"op": "add", "path": annotation, "value": record.request_to_keep()},
+        ]);
+        let (name, images) = (text::name(&workload.key), images(scope, new.clone()));
+        self.effects.push(format!("{name} keeps its new version ({images}), which is not watched any longer."));
+        self.effects.push("No writes are given up. Any checkpoint is kept for 24 hours.".into());
+        Some(())
     }
 
     fn retry(&mut self, scope: &Scope<'_>, workload: &Entry) -> Option<()> {

@@ -8,7 +8,7 @@ use sha2::{Digest as _, Sha256};
 
 use skein_base::time::Mono;
 use skein_object::typed::Metadata;
-use skein_updates::rollback::{ROLLBACK_FAILED, ROLLED_BACK};
+use skein_updates::rollback::{ROLLBACK_FAILED, ROLLED_BACK, UNDECIDED};
 
 use crate::finding::{Finding, ObjectRef, Severity};
 use crate::text;
@@ -160,7 +160,7 @@ fn order(finding: &Finding) -> impl Ord + '_ {
 
 /// Returns whether `cause` is something that happened, not a state. Each occurrence is announced at once, and has no end.
 fn is_incident(cause: &str) -> bool {
-    [ROLLED_BACK, ROLLBACK_FAILED].contains(&cause)
+    [ROLLED_BACK, ROLLBACK_FAILED, UNDECIDED].contains(&cause)
 }
 
 fn annotation(Finding { cause, object, since, .. }: &Finding) -> String {

@@ -16,7 +16,12 @@ use crate::viewer::Viewer;
 
 /// Renders a button for each action that is possible now. Its question says which writes are given up.
 pub fn buttons(viewer: &Viewer, entry: &Entry) -> Markup {
-    let actions = [("spec", "Roll back"), ("data", "Roll back with data"), ("retry", "Retry update")];
+    let actions = [
+        ("spec", "Roll back"),
+        ("data", "Roll back with data"),
+        ("keep", "Keep new version"),
+        ("retry", "Retry update"),
+    ];
     html! {
         @for (name, label) in actions.into_iter().filter(|_| may_opt_in(entry)) {
             @if let Ok(proposal) = plan(viewer, entry, name) {

@@ -6,12 +6,12 @@ use skein_base::time::Wall;
 use skein_object::typed::Workload;
 use skein_object::{Key, kinds};
 use skein_state::store::Entry;
-use skein_updates::rollback::{self, Failure, Phase, ROLLBACK_FAILED, ROLLED_BACK, Record, UPDATE_BLOCKED};
+use skein_updates::rollback::{self, Failure, Phase, ROLLBACK_FAILED, ROLLED_BACK, Record, UNDECIDED, UPDATE_BLOCKED};
 
 use super::cause::kubectl;
 use super::scan;
 use crate::finding::{Finding, LOG_PREFIX, Severity};
-use crate::rollback::Progress;
+use crate::rollback::{Progress, stake};
 use crate::scope::Scope;
 use crate::text;
 
@@ -29,7 +29,9 @@ pub fn explain(scope: &Scope<'_>, entry: &Entry) -> Vec<Finding> {
     let mut findings = Vec::new();
     let record = Record::of(scope.snapshot, entry.uid).unwrap_or_default();
     let object = if scan::status_has(entry, UPDATE_BLOCKED) { entry.value() } else { serde_json::Value::Null };
-    if let Some(condition) = Workload::of(&object).condition(UPDATE_BLOCKED) {
+    if let Some(asked) = record.question.as_ref().filter(|_| record.phase == Phase::Watching) {
+        findings.push(question(scope, key, &record, asked));
+    } else if let Some(condition) = Workload::of(&object).condition(UPDATE_BLOCKED) {
         let summary = format!("The update of {name} is blocked. {}.", condition.message());
         let wanted = rollback::version(Workload::of(&object).spec().template().json());
         let is_held = record.hold.as_ref().is_some_and(|it| it.version == wanted) && record.phase == Phase::Idle;
@@ -42,7 +44,9 @@ pub fn explain(scope: &Scope<'_>, entry: &Entry) -> Vec<Finding> {
         findings.push(finding);
     } else if record.phase != Phase::Idle {
         let cause = if record.phase == Phase::Reverting { "RolloutReverting" } else { "RolloutWatched" };
-        findings.push(Finding::info(cause, key, format!("{name} {}.", Progress::of(scope, entry).activity())));
+        let mut finding = Finding::info(cause, key, format!("{name} {}.", Progress::of(scope, entry).activity()));
+        finding.evidence.extend(stake(scope, entry, &record));
+        findings.push(finding);
     }
     findings.extend(record.failure.filter(|_| record.phase != Phase::Reverting).map(|it| outcome(scope, key, &it)));
     findings
@@ -58,27 +62,62 @@ pub fn superseded_rollbacks(scope: &Scope<'_>) -> Vec<Finding> {
     scope.list(&kinds::LEASE, Some("kube-system")).into_iter().filter_map(|lease| finding(lease)).collect()
 }
 
+/// Explains an update that waits for the user, with a command for each answer.
+fn question(scope: &Scope<'_>, key: &Key, record: &Record, asked: &Failure) -> Finding {
+    let (name, why) = (text::name(key), asked.not_reverted.as_deref().unwrap_or_default());
+    let summary = format!("{name} needs your decision: {}, but {why}. No writes were given up.", asked.cause);
+    let saved = record.checkpoints.as_ref();
+    let writes = saved.and_then(|it| Some(rollback::loss::writes(it, rollback::loss::taken_at(scope.snapshot, it)?)));
+    let mut finding = Finding::problem(UNDECIDED, key, summary)
+        .evidence(format!("To keep the new version and its data: {} --keep", command(key)))
+        .evidence(format!("To run the old version on the present data: {}", command(key)));
+    let with_data = |writes| format!("To return to the old version and give up {writes}: {} --with-data", command(key));
+    finding.evidence.extend(writes.map(with_data).into_iter().chain(log(asked)));
+    finding.since(Some(Wall::from_secs(asked.at)))
+}
+
+fn log(failure: &Failure) -> Vec<String> {
+    let lines: Vec<&str> = failure.log.lines().filter(|line| !line.trim().is_empty()).collect();
+    let last = &lines[lines.len().saturating_sub(MAX_LOG_LINES)..];
+    last.iter().map(|line| format!("{LOG_PREFIX}{line}")).collect()
+}
+
 fn outcome(scope: &Scope<'_>, key: &Key, failure: &Failure) -> Finding {
     let (name, cause, at) = (text::name(key), &failure.cause, Wall::from_secs(failure.at));
     let mut finding = if let Some(why) = &failure.not_reverted {
         Finding::warning(ROLLBACK_FAILED, key, format!("{name} was not rolled back, although {cause}: {why}."))
             .command(kubectl("describe", key))
     } else {
-        let data = if failure.kept.is_empty() { "" } else { " with its data" };
+        let data = match (failure.kept.is_empty(), failure.uncovered.is_empty()) {
+            (true, _) => "",
+            (false, true) => " with its data",
+            (false, false) => " with only part of its data",
+        };
         Finding::warning(ROLLED_BACK, key, format!("{name} was rolled back{data} because {cause}.")).command(retry(key))
     };
     if !failure.kept.is_empty() {
-        finding.evidence.push(format!("What the newer version wrote is kept in {}.", failure.kept.join(", ")));
+        let since = failure.since.map(|it| format!(" since {}", Wall::from_secs(it))).unwrap_or_default();
+        finding.evidence.push(format!("What the newer version wrote{since} is kept in {}.", failure.kept.join(", ")));
+        if !failure.uncovered.is_empty() {
+            finding.evidence.push(format!("Not restored: {}.", failure.uncovered.join(", ")));
+        }
+    } else if failure.is_data_spared {
+        let command = command(key);
+        finding
+            .evidence
+            .push(format!("No image had changed, so the data stays. To restore it too: {command} --with-data"));
     }
-    let lines: Vec<&str> = failure.log.lines().filter(|line| !line.trim().is_empty()).collect();
-    let last = &lines[lines.len().saturating_sub(MAX_LOG_LINES)..];
-    finding.evidence.extend(last.iter().map(|line| format!("{LOG_PREFIX}{line}")));
-    if failure.is_manual || scope.now.since(at) > WARNING_PERIOD {
+    finding.evidence.extend(log(failure));
+    if failure.is_manual && !failure.is_announced || scope.now.since(at) > WARNING_PERIOD {
         (finding.severity, finding.command) = (Severity::Info, None);
     }
     finding.since(Some(at))
 }
 
 fn retry(key: &Key) -> String {
-    format!("agent rollback {} --retry", text::arguments(key))
+    format!("{} --retry", command(key))
+}
+
+fn command(key: &Key) -> String {
+    format!("agent rollback {}", text::arguments(key))
 }

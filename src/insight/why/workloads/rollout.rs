@@ -182,6 +182,10 @@ impl<'a> Rollout<'a> {
     }
 
     fn timed_out(&self) -> Option<Finding> {
+        // A failed update is reported as a timeout for other tools, and has a finding of its own.
+        if Workload::of(&self.object).condition(skein_updates::rollback::STALLED).is_some() {
+            return None;
+        }
         let condition =
             Workload::of(&self.object).condition("Progressing").filter(|it| it.reason() == DEADLINE_EXCEEDED)?;
         let (key, seconds) = (&self.entry.key, self.spec().progress_deadline_seconds().unwrap_or(0));

@@ -94,6 +94,12 @@ impl Nodes {
             let found = Vec::from_iter(all.iter().filter(|held| self.selects(name, &held.item)));
             ensure!(!found.is_empty(), self.not_found(name));
             choose(&found).context("nothing was purged")?;
+            let exact = printable(&found[0].item.name);
+            ensure!(
+                is_complete || found.iter().all(|held| held.item.name == *name),
+                "nothing was purged: a node that did not answer may hold another volume of that name; to purge this \
+                 one, name it as {exact}"
+            );
         }
         for Held { node, item } in all.iter().filter(|held| is_selected(&held.item)) {
             let name = printable(&item.name);

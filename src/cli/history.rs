@@ -6,9 +6,12 @@ use anyhow::bail;
 use serde_json::Value;
 
 use skein_agent::admin::history::{self, Change, History};
+use skein_object::typed::has_rollouts;
+use skein_updates::rollback::{Policy, template_of};
 
 use super::client::{self, Client};
 use super::kubeconfig;
+use super::rollback::{self, Subject};
 use super::status::Format;
 
 /// Maximum number of characters printed of a value.
@@ -35,9 +38,34 @@ pub fn show(dir: &Path, object: &str, scope: &NamespaceArgs, format: Format) -> 
 }
 
 /// Reverts a change.
-pub fn undo(dir: &Path, object: &str, scope: &NamespaceArgs, change: &str, force: bool) -> anyhow::Result<()> {
+pub fn undo(
+    dir: &Path,
+    object: &str,
+    scope: &NamespaceArgs,
+    change: &str,
+    force: bool,
+    yes: bool,
+) -> anyhow::Result<()> {
     let key = history::target(object, &scope.namespace)?;
     let (client, path) = (Client::of(&kubeconfig::read(dir)?)?, history::path(&key));
+    let gives_up_writes = client::wait(async {
+        // An idle connection belongs to the runtime that opened it.
+        let client = Client::of(&kubeconfig::read(dir)?)?;
+        let current = if has_rollouts(key.kind) { client.get(&path).await? } else { return Ok(false) };
+        if !matches!(Policy::of(&current), Ok(Some(_))) {
+            return Ok(false);
+        }
+        let reverted = history::revert(dir, &key, &current, change, force)?;
+        let subject = Subject {
+            client: &client,
+            object: format!("{}/{}", key.kind.singular, key.name),
+            namespace: &key.namespace,
+        };
+        Ok(rollback::warn_of_undo(&subject.object, &subject.progress().await?, template_of(&reverted)))
+    })?;
+    if gives_up_writes && !yes {
+        rollback::confirm_undo()?;
+    }
     client::wait_for_write(async {
         for _ in 0..MAX_ATTEMPTS {
             let current = client.get(&path).await?;

@@ -254,6 +254,9 @@ enum Command {
         /// Revert even fields that a later change has modified
         #[arg(long)]
         force: bool,
+        /// Do not ask before taking back a new image gives up writes
+        #[arg(short, long)]
+        yes: bool,
         #[command(flatten)]
         scope: history::NamespaceArgs,
         #[command(flatten)]
@@ -433,8 +436,8 @@ pub fn main() -> ExitCode {
             skein_host::heap::start_trimming();
             agent::traffic::run_data_path(|reporter, json| log_to(move || reporter.clone(), json))
         }
-        Command::Undo { object, change, force, scope, data_dir } => resolve_data_dir(data_dir, cli.config)
-            .and_then(|path| history::undo(&path, &object, &scope, &change, force)),
+        Command::Undo { object, change, force, yes, scope, data_dir } => resolve_data_dir(data_dir, cli.config)
+            .and_then(|path| history::undo(&path, &object, &scope, &change, force, yes)),
         Command::Recover { force, data_dir } => {
             resolve_data_dir(data_dir, cli.config).and_then(|path| recover::run(&path, force))
         }

@@ -1,5 +1,6 @@
 //! `agent rollback`: shows what a rollback gives up, asks, and follows it to its result.
 
+use std::io::IsTerminal as _;
 use std::path::PathBuf;
 use std::time::{Duration, Instant};
 
@@ -9,7 +10,7 @@ use serde_json::Value;
 
 use skein_insight::rollback::{Progress, Proposal};
 use skein_insight::text::{self, printable};
-use skein_updates::rollback::{Failure, Phase};
+use skein_updates::rollback::{Failure, Phase, version};
 
 use super::client::Client;
 use super::connection::ConnectionArgs;
@@ -37,6 +38,9 @@ pub struct Args {
     /// Try the version that was rolled back again
     #[arg(long, conflicts_with = "with_data")]
     retry: bool,
+    /// Keep the new version and its data, and end its watch period
+    #[arg(long, conflicts_with_all = ["with_data", "retry"])]
+    keep: bool,
     /// Do not ask
     #[arg(short, long)]
     yes: bool,
@@ -93,6 +97,7 @@ pub fn run(args: &Args, settings_file: Option<PathBuf>) -> anyhow::Result<()> {
     let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build()?;
     let action = match args {
         Args { retry: true, .. } => "retry",
+        Args { keep: true, .. } => "keep",
         Args { with_data: true, .. } => "data",
         _ => "spec",
     };
@@ -105,7 +110,43 @@ pub fn run(args: &Args, settings_file: Option<PathBuf>) -> anyhow::Result<()> {
         prompt::confirm("Go ahead?", "nothing was changed: pass --yes to go ahead without a terminal")?;
     }
     runtime.block_on(start(&subject, &proposal))?;
+    if args.keep {
+        return runtime.block_on(await_answer(&subject, &proposal, args.timeout));
+    }
     runtime.block_on(follow(&subject, &proposal, args.timeout))
+}
+
+/// Prints what a write of `template` costs if it takes a watched update back. Returns whether it gives up writes.
+pub fn warn_of_undo(object: &str, progress: &Progress, template: &Value) -> bool {
+    let is_new = version(template) != progress.wanted;
+    let Some(warning) = progress.warning.as_ref().filter(|it| is_new && it.applies_to(template)) else {
+        return false;
+    };
+    eprintln!("warning: {}", printable(&format!("{object}: {}", warning.message)));
+    warning.gives_up_writes
+}
+
+/// Asks before writes are given up. A script goes on, as it does with kubectl.
+///
+/// # Errors
+/// Fails unless the user agrees.
+pub fn confirm_undo() -> anyhow::Result<()> {
+    if std::io::stdin().is_terminal() { prompt::confirm("Give up these writes?", "") } else { Ok(()) }
+}
+
+/// Waits until the controller has ended the watch period. The pods of a version that is kept need not be ready.
+async fn await_answer(subject: &Subject<'_>, proposal: &Proposal, timeout: Duration) -> anyhow::Result<()> {
+    let start = Instant::now();
+    loop {
+        let now = subject.progress().await?;
+        if now.phase != Phase::Watching || now.serial != proposal.before.serial {
+            let is_kept = now.running == proposal.before.running || now.phase == Phase::Watching;
+            ensure!(is_kept, "{} was rolled back meanwhile; see `{}`", subject.object, subject.why());
+            return say(&format!("{} keeps its new version, and {}.", subject.object, now.activity()));
+        }
+        ensure!(start.elapsed() < timeout, "timed out: {} waits for the leader", subject.object);
+        tokio::time::sleep(POLL_INTERVAL).await;
+    }
 }
 
 /// Formats the outcome of a rollback for a terminal, with the log lines indented.

@@ -11,9 +11,11 @@ use skein_object::write::{self, ApplyOptions, FieldValidation, Part, Rules, Writ
 use skein_object::{Key, raw, view};
 use skein_routing::status::{displacement_warning, taken_port};
 use skein_state::store::{Entry, Rejected};
+use skein_updates::rollback::loss::Warning;
 
 use crate::admission::dynamic::{Objects, ProposedWrite};
 use crate::serving::audit::AuditAnnotations;
+use crate::serving::clock::now;
 use crate::serving::errors;
 use crate::serving::present::Renderer;
 use crate::serving::state::Api;
@@ -247,6 +249,9 @@ impl Request<'_> {
                 }));
             }
             written.warnings.extend(displacement_warning(&view, proposed.key, &written.object, current));
+        }
+        if proposed.part == Part::Spec && skein_object::typed::has_rollouts(proposed.key.kind) {
+            written.warnings.extend(Warning::for_write(&view, proposed.key, &written.object, now()));
         }
         drop(view);
         written.warnings.extend(self.api.check_grants(proposed, Objects { new: &written.object, old: current })?);

@@ -161,9 +161,12 @@ pub struct Up {
     /// Show timestamps in logs
     #[arg(long)]
     pub timestamps: bool,
-    /// Accepted without effect: nothing prompts, and pulls print no progress
-    #[arg(short, long, hide = true, aliases = ["quiet-pull", "quiet-build"], action = clap::ArgAction::Count)]
+    /// Do not ask before taking back a new image gives up writes
+    #[arg(short, long, action = clap::ArgAction::Count)]
     pub yes: u8,
+    /// Accepted without effect: pulls print no progress
+    #[arg(long, hide = true, alias = "quiet-build", action = clap::ArgAction::Count)]
+    pub quiet_pull: u8,
 }
 
 /// The flags of `up` and `start` that wait for health.

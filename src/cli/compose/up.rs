@@ -62,11 +62,14 @@ pub async fn run(session: &Session, args: &Up) -> anyhow::Result<u8> {
     let wanted = run.wanted(&conversion, &kept);
     let mut plan = run.plan(&wanted, &kept).await?;
     let spared = values::spare(&mut plan.obsolete, &run.survey.snapshot);
+    let mut updates = updates::survey(&run.namespace, &plan).await?;
     if session.dry_run {
         plan.show();
         return Ok(0);
     }
-    let mut updates = updates::survey(&run.namespace, &plan).await?;
+    if args.yes == 0 && updates.iter().any(|update| update.gives_up_writes) {
+        crate::rollback::confirm_undo()?;
+    }
     plan.open(&run.namespace).await?;
     let up = async |must_wait: bool| run.apply(&plan, &host_paths, must_wait).await;
     adoption.run(client, &docker, &conversion, up, async || run.undo().await).await?;

@@ -9,10 +9,10 @@ use skein_insight::rollback::Progress;
 use skein_insight::text::printable;
 use skein_updates::rollback::{Phase, Policy};
 
-use crate::rollback::{BLOCKED_TIMEOUT, POLL_INTERVAL, Subject, describe};
+use crate::rollback::{BLOCKED_TIMEOUT, POLL_INTERVAL, Subject, describe, warn_of_undo};
 
 use super::namespace::Namespace;
-use super::plan::{Action, Plan};
+use super::plan::{self, Action, Plan};
 use super::snapshot::Snapshot;
 use super::views::Version;
 use super::wait::{self, Awaited, OUTAGE_TIMEOUT, SETTLE_TIME, Verdict};
@@ -28,13 +28,16 @@ pub struct Update<'a> {
     services: Vec<String>,
     /// The progress before `up` changed anything, or at the last rollback that it has reported.
     before: Progress,
+    /// Whether `up` takes back a new image, and with it writes.
+    pub gives_up_writes: bool,
     /// The version that `up` has applied.
     applied: Option<String>,
     /// The present state, and the time since which it has lasted.
     state: (String, Instant),
 }
 
-/// Notes the state of the existing workloads of `plan` that roll back, before it is applied.
+/// Notes the state of the existing workloads of `plan` that roll back, before it is applied, and warns of writes that
+/// it gives up.
 pub async fn survey<'a>(namespace: &'a Namespace<'_>, plan: &Plan<'_>) -> anyhow::Result<Vec<Update<'a>>> {
     let rolls_back = |it: &Value| objects::is_workload(it) && matches!(Policy::of(it), Ok(Some(_)));
     let (client, mut updates) = (namespace.client, Vec::new());
@@ -48,7 +51,13 @@ pub async fn survey<'a>(namespace: &'a Namespace<'_>, plan: &Plan<'_>) -> anyhow
         let subject = Subject { client, object: objects::title(step.wanted), namespace: &namespace.name };
         let services = objects::members(step.wanted).into_iter().map(|member| member.1).collect();
         let before = subject.progress().await?;
-        updates.push(Update { subject, services, before, applied: None, state: (String::new(), Instant::now()) });
+        let mut gives_up_writes = false;
+        if before.warning.is_some() && step.action == Action::Recreate {
+            let template = plan::applied_template(namespace, step.wanted).await?;
+            gives_up_writes = template.is_some_and(|it| warn_of_undo(&subject.object, &before, &it));
+        }
+        let state = (String::new(), Instant::now());
+        updates.push(Update { subject, services, before, gives_up_writes, applied: None, state });
     }
     Ok(updates)
 }

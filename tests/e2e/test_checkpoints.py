@@ -39,7 +39,7 @@ class Checkpoints(unittest.TestCase):
         kubectl("annotate", "pvc", "shop-uploads", "skein.dev/copies=1", "skein.dev/copy-every=1s")
         replica = shelf("shop-uploads", copied("shop-uploads", 0)[0]) / "copy/data/note"
 
-        shop.deploy(3)
+        shop.deploy(3, image=shop.new_image())
         eventually("the first copy", lambda: list(data.glob("checkpoint-*.draft/data/ballast")), 60, every=0.01)
         testnet("kill", WORKER)
         testnet("start", WORKER)

@@ -93,7 +93,7 @@ class Rollback(ShopTest):
     @long
     def test_5_a_reboot_is_no_failure_but_turning_unready_is(self):
         shop, before = self.open_shop("lapse", watch="10m")
-        shop.deploy(3)
+        shop.deploy(3, image=shop.new_image())
         name = shop.serving(3)["metadata"]["name"]
         agents.lose_power("n2")
         testnet("start", "n2")

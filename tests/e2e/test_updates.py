@@ -12,7 +12,7 @@ from pathlib import Path
 sys.path.insert(0, str(Path(__file__).resolve().parents[1] / "lib"))
 from browser import Browser  # noqa: E402
 from commands import eventually, sh  # noqa: E402
-from compose_lab import Project, web_image  # noqa: E402
+from compose_lab import Project, web_image, web_root  # noqa: E402
 from testnet import AGENT, RUN, boot, function, get, kubectl, kubectl_said, on, on_said, settled, started, testnet  # noqa: E402
 from update_registry import Registry  # noqa: E402
 
@@ -42,10 +42,24 @@ services:
     image: web:1
     command: sh -c 'touch /data/$$VERSION; echo migrated to $$VERSION; sleep 1; test $$VERSION != v2 && sleep 1000'
     environment: {VERSION: v1, OLD: +old}
+    # Without it, v2 would count as having served, and keep its data.
+    healthcheck: {test: [CMD, sh, -c, "test ! -e /data/v2"], interval: 1s}
     restart: always
     stop_grace_period: 1s
     volumes: [data:/data]
     x-skein: {rollback: true, rollback-watch: 6s}
+volumes: {data: }
+"""
+BLOG = """
+services:
+  app:
+    image: web:1
+    command: sleep 1000
+    environment: {}
+    healthcheck: {test: [CMD, sh, -c, 'test -z "$$BROKEN"'], interval: 1s, timeout: 1s, retries: 2}
+    stop_signal: SIGKILL
+    volumes: [data:/data]
+    x-skein: {rollback: true}
 volumes: {data: }
 """
 SHOP_APP = ("deployment/app", "-n", "shop")
@@ -61,10 +75,10 @@ def setUpModule():
     on("n1", "agent", "notify", "set", "http://127.0.0.1:8099/json", "--after", "1h")
 
 
-def announced():
-    """The text of the message for each mention of the shop."""
+def announced(namespace="shop"):
+    """The text of the message for each mention of the namespace."""
     messages = [json.loads(json.loads(line)["body"]) for line in RECEIVED.read_text().splitlines()]
-    return [it["text"] for it in messages for found in it["firing"] + it["resolved"] if found["object"].get("namespace") == "shop"]
+    return [it["text"] for it in messages for found in it["firing"] + it["resolved"] if found["object"].get("namespace") == namespace]
 
 
 def rollback(*args):
@@ -73,10 +87,13 @@ def rollback(*args):
 
 def answering(answer, *args):
     """Runs `agent rollback` with a terminal as its input."""
+    return at_terminal(answer, [AGENT, "rollback", f"--kubeconfig={RUN}/kubeconfig", *args])
+
+
+def at_terminal(answer, command):
     keyboard, terminal = pty.openpty()
     with open(keyboard, "wb", buffering=0) as keys, open(terminal, "rb") as stdin:
         keys.write(f"{answer}\n".encode())
-        command = [AGENT, "rollback", f"--kubeconfig={RUN}/kubeconfig", *args]
         done = subprocess.run(command, stdin=stdin, capture_output=True, text=True, timeout=120)
     return done.returncode, done.stdout + done.stderr
 
@@ -207,6 +224,69 @@ class Compose(Case):
             browser.wait("was rolled back with its data", seconds=60)
             browser.wait("1/1 ready, rolled back")
         self.runs("v3: v1 v3")
+
+
+class Writes(Case):
+    """A rollback costs a healthy app its writes only on request."""
+
+    @classmethod
+    def setUpClass(cls):
+        root = web_root("web-2")
+        (root / "version").write_text("2")
+        testnet("image", "web:2", root)
+        cls.blog = Project("blog", BLOG)
+        cls.blog("up", "-d")
+
+    def change(self, old, new, post):
+        """Updates the blog, and writes a post with the new version."""
+        self.blog.edit(old, new)
+        self.blog("up", "-d")
+        self.blog("exec", "-T", "app", "touch", f"/data/{post}")
+
+    def has(self, posts):
+        eventually(posts, lambda: self.blog("exec", "-T", "app", "ls", "/data").split() == posts.split())
+
+    def test_1_taking_back_a_variable_keeps_them(self):
+        self.change("environment: {}", "environment: {DEBUG: 1}", "first")
+        self.assertIn("gives up no writes", on("n1", "agent", "why", "deployment/app", "-n", "blog"))
+        self.blog.edit("{DEBUG: 1}", "{}")
+        self.assertNotIn("gives up", self.blog("up", "-d"))
+        self.has("first")
+
+    def test_2_taking_back_an_image_says_which_go_and_asks(self):
+        self.change("web:1", "web:2", "second")
+        self.blog.edit("web:2", "web:1")
+        cost = "gives up the writes to claim data since"
+        self.assertIn(cost, self.blog("up", "-d", "--dry-run"))
+        self.check(kubectl_said("rollout", "undo", "deployment/app", "-n", "blog", "--dry-run=server"), 0, f"Warning: .*{cost}")
+        self.check(at_terminal("n", self.blog.command("up", "-d")), 1, f"(?s){cost}.*nothing was changed")
+        self.has("first second")
+        self.check(at_terminal("y", self.blog.command("up", "-d")), 0, "Rolled back with the data")
+        self.has("first")
+        self.assertIn("changed back", eventually("the announcement", lambda: announced("blog"))[0])
+
+    def test_3_a_health_check_that_has_used_up_its_retries_fails_a_strict_rollout(self):
+        kubectl("annotate", "deployment/app", "-n", "blog", "skein.dev/rollback-strict=true")
+        self.blog.edit("environment: {}", "environment: {BROKEN: 1}")
+        self.assertIn("retries of its health check", self.blog.run("up", "-d").stderr)
+        self.check(kubectl_said("rollout", "status", "deployment/app", "-n", "blog", "--timeout=20s"), 1, "exceeded its progress deadline")
+        self.has("first")
+
+    @long
+    def test_4_beyond_the_bound_the_user_decides(self):
+        self.blog.edit("{BROKEN: 1}", "{}")
+        self.blog("up", "-d")
+        self.change("web:1", "web:2", "third")
+        app = ("deployment/app", "-n", "blog")
+        kubectl("rollout", "pause", *app)
+        kubectl("annotate", *app, "skein.dev/rollback-watch=1s", "skein.dev/rollback-deadline=1s")
+        kubectl("set", "image", *app, "*=web:1")
+        why = eventually("the question", lambda: "--keep" in (said := on_said("n1", "agent", "why", *app)[1]) and said)
+        self.assertRegex(why, "give up the writes to claim data since .* --with-data")
+        self.check(rollback(*app, "--keep", "--yes"), 0, "keeps its new version")
+        kubectl("rollout", "resume", *app)
+        self.assertEqual(get(*app)["spec"]["template"]["spec"]["containers"][0]["image"], "web:2")
+        self.has("first third")
 
 
 @long

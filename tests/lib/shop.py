@@ -3,7 +3,7 @@
 import json
 
 from commands import eventually
-from testnet import get, is_ready, kubectl, pods
+from testnet import docker, get, is_ready, kubectl, pods
 from volumes import claim, of
 
 POSTGRES = """
@@ -57,10 +57,15 @@ class Shop:
             kubectl("create", "service", "clusterip", f"{name}-db", "--tcp=5432")
         self.deploy(1)
 
-    def deploy(self, version, **env):
+    def deploy(self, version, image="databases:1", **env):
         host = get("service", f"{self.name}-db")["spec"]["clusterIP"] if self.apart else "127.0.0.1"
-        app = container("app", APP, 8080, "uploads", VERSION=str(version), PGHOST=host, **env)
+        app = container("app", APP, 8080, "uploads", VERSION=str(version), PGHOST=host, **env) | {"image": image}
         return apply(workload(self.kind, self.name, [app] + [self.database] * (not self.apart), self.name, self.annotations, self.node))
+
+    def new_image(self):
+        """Returns another image with the same files. Once a version has served, only a change of image takes its data back."""
+        docker("commit", docker("create", "databases:1", "true", node=self.node).strip(), "databases:2", node=self.node)
+        return "databases:2"
 
     def serving(self, version, but=None, seconds=120):
         """Waits until the only pod is ready, runs this version, and is not the pod `but`. Returns it."""

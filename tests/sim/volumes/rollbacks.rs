@@ -2,6 +2,9 @@
 //!
 //! A volume holds the set of images that have written to it. Every step checks that [`OLD`] sees no other's writes.
 
+mod loss;
+mod status;
+
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
@@ -10,6 +13,7 @@ use serde_json::{Value, json};
 use skein_base::ids::Uid;
 use skein_kubelet::fake::{Image, Life};
 use skein_object::kinds::{self, DAEMON_SET, DEPLOYMENT, STATEFUL_SET};
+use skein_object::typed::Pod;
 use skein_object::{Key, Kind, write};
 use skein_state::storage::disk::StorageNode;
 use skein_state::storage::{self, Claim, Volume, VolumeBinding, items, text};
@@ -36,6 +40,12 @@ struct Disk {
     data: Writers,
     checkpoints: BTreeMap<CheckpointKey, (Stage, Writers)>,
     is_full: bool,
+    /// The acknowledged writes: their time, and the image that served each.
+    writes: Vec<(Duration, String)>,
+    /// The number of writes in each checkpoint.
+    saved: BTreeMap<CheckpointKey, usize>,
+    /// The writes that restores have taken out of the volume.
+    lost: Vec<(Duration, String)>,
 }
 
 struct App {
@@ -109,8 +119,8 @@ impl App {
         let (key, mut object) = (self.key.clone(), self.object());
         edit(&mut object);
         let intent = |it: &Value| {
-            let annotations =
-                [ROLLBACK, CLAIMS, RETRY, rollback::REQUEST].map(|name| &it["metadata"]["annotations"][name]);
+            let annotations = [ROLLBACK, CLAIMS, RETRY, WATCH, rollback::STRICT, rollback::REQUEST]
+                .map(|name| &it["metadata"]["annotations"][name]);
             json!([annotations, it["spec"]["replicas"], it["spec"]["paused"]])
         };
         let wanted = intent(&object);
@@ -125,7 +135,12 @@ impl App {
 
     fn update(&mut self, image: &str) {
         self.edit(|object| {
-            let annotations = json!({ROLLBACK: "true", WATCH: "20s", DEADLINE: "20s"});
+            let mut annotations = json!({ROLLBACK: "true", WATCH: "20s", DEADLINE: "20s"});
+            for name in [WATCH, DEADLINE] {
+                if let Some(own) = object["metadata"]["annotations"].get(name) {
+                    annotations[name] = own.clone();
+                }
+            }
             json_patch::merge(&mut object["metadata"]["annotations"], &annotations);
             object["spec"]["template"]["spec"]["containers"][0]["image"] = image.into();
         });
@@ -174,7 +189,7 @@ impl App {
         self.until(10, |app| app.condition(UPDATE_BLOCKED).contains(why));
         self.pass(10);
         assert_eq!(self.running(), before);
-        assert_ne!(self.object()["status"]["observedGeneration"], self.object()["metadata"]["generation"]);
+        assert_ne!(status::verdict(&self.object()), status::Verdict::Succeeded);
     }
 
     fn pass(&mut self, seconds: u64) {
@@ -194,6 +209,15 @@ impl App {
                 assert!(image != OLD || data.iter().all(|it| it == OLD || it == "db"), "{OLD} runs on {data:?}");
                 data.insert(image.clone());
                 used.insert(claim.clone());
+            }
+        }
+        // A ready pod takes a write from its own node's clients, whatever the others think of it.
+        for host in &self.world.hosts {
+            let is_ready = |pod: &Uid| host.view.by_uid(*pod).is_some_and(|it| Pod::of(&it.value()).is_ready());
+            for (image, claims) in host.docker.running().filter(is_ready).map(|pod| &self.pods[&pod]) {
+                for claim in claims {
+                    self.disks.entry(claim.clone()).or_default().writes.push((self.world.now, image.clone()));
+                }
             }
         }
         (0..self.world.hosts.len()).for_each(|host| self.manage_volumes(host, &used));
@@ -257,8 +281,12 @@ impl Disk {
                 return Some(Answer::Failed("no room".into()));
             }
             CheckpointAction::Prepare => return Some(Answer::Prepared),
-            CheckpointAction::Take => drop(self.checkpoints.insert(key, (Stage::Taken, self.data.clone()))),
+            CheckpointAction::Take => {
+                self.checkpoints.insert(key, (Stage::Taken, self.data.clone()));
+                self.saved.insert(key, self.writes.len());
+            }
             CheckpointAction::Restore | CheckpointAction::FinishRestore => {
+                self.lost.extend(self.writes.split_off(self.saved[&key]));
                 self.data = self.checkpoints.insert(key, (Stage::Restored, Writers::new())).expect("it was taken").1;
             }
             CheckpointAction::ReportRestored => return Some(Answer::Restored("kept-update".into())),
@@ -290,7 +318,7 @@ fn every_kind_rolls_back_after_a_crash_a_missed_deadline_or_turning_unready() {
         app.until(30, |app| app.runs(NEW));
         app.pass(4);
         app.world.hosts[0].docker.set_healthy(NEW, false);
-        app.settle_on(OLD, 25);
+        app.settle_on(OLD, if with_data { 40 } else { 25 });
         assert!(app.condition(ROLLED_BACK).contains("turned unready"), "{}", app.object());
     }
 }
@@ -526,6 +554,8 @@ fn node_without_a_leader_does_not_start_a_stray_old_pod() {
 fn update_with_outage(kind: &'static Kind, image: &str, ticks: usize, host: usize, outage: usize) {
     let mut app = App::new(kind, 3, *kind != DAEMON_SET);
     println!("{kind} to {image}: outage {outage} of host {host} after {ticks} ticks");
+    // The outage must fit into the bound on lost writes.
+    app.annotate(DEADLINE, "10m");
     app.update(image);
     (0..ticks).for_each(|_| app.tick());
     match outage {

@@ -68,6 +68,9 @@ SHOP_APP = ("deployment/app", "-n", "shop")
 def setUpModule():
     boot("--nodes", "1", "--bare")
     web_image()
+    root = web_root("web-2")
+    (root / "version").write_text("2")
+    testnet("image", "web:2", root)
     RECEIVED.write_text("")
     webhook = started("n1", sys.executable, Path(__file__).with_name("webhook.py"), "8099", RECEIVED)
     unittest.addModuleCleanup(webhook.wait)
@@ -231,9 +234,6 @@ class Writes(Case):
 
     @classmethod
     def setUpClass(cls):
-        root = web_root("web-2")
-        (root / "version").write_text("2")
-        testnet("image", "web:2", root)
         cls.blog = Project("blog", BLOG)
         cls.blog("up", "-d")
 
@@ -258,6 +258,9 @@ class Writes(Case):
         self.blog.edit("web:2", "web:1")
         cost = "gives up the writes to claim data since"
         self.assertIn(cost, self.blog("up", "-d", "--dry-run"))
+        changes = json.loads(on("n1", "agent", "history", "deployment/app", "-n", "blog", "-o", "json"))["changes"]
+        change = next(it["change"] for it in changes if any(field.get("new") == "web:2" for field in it["fields"]))
+        self.check(on_said("n1", "agent", "undo", "deployment/app", change, "-n", "blog", "--dry-run"), 0, cost)
         self.check(kubectl_said("rollout", "undo", "deployment/app", "-n", "blog", "--dry-run=server"), 0, f"Warning: .*{cost}")
         self.check(at_terminal("n", self.blog.command("up", "-d")), 1, f"(?s){cost}.*nothing was changed")
         self.has("first second")

@@ -167,6 +167,7 @@ fn failure_that_another_service_follows_is_left_to_the_user() {
     app.pass(3);
     assert!(app.record().question.is_some(), "a restart is no answer");
     // A repair is one.
+    app.set_life("app:4", &Life::Run);
     app.update("app:4");
     app.until(20, |app| app.runs("app:4"));
     assert_eq!(app.lost(), []);
@@ -206,8 +207,8 @@ fn rollback_returns_to_the_image_that_ran_although_its_name_has_moved() {
     }
 }
 
-/// Makes one random update, disturbs it, and checks the writes that it has cost.
-fn random_update(app: &mut App, rng: &mut StdRng, round: usize) {
+/// Makes one random update, disturbs it, and checks the writes that it has cost. Returns whether there are any.
+fn random_update(app: &mut App, rng: &mut StdRng, round: usize) -> bool {
     let before = app.object()["spec"]["template"].take();
     let (old, fresh) = (before["spec"]["containers"][0]["image"].as_str().expect("an image"), format!("app:r{round}"));
     let (image, is_faulty) = [(old, false), (&*fresh, false), (&*fresh, true)][rng.random_range(0..3)];
@@ -246,6 +247,7 @@ fn random_update(app: &mut App, rng: &mut StdRng, round: usize) {
         assert!(last - first <= BOUND, "the writes of {:?} are lost", last - first);
         assert!(lost.iter().all(|(_, served_by)| served_by == image), "writes of another version are lost");
     }
+    println!("  lost {}, asked {}", lost.len(), app.record().question.is_some());
     if app.record().question.is_some() {
         let request = app.record().request_to_keep();
         let with_data = is_faulty || is_taken_back;
@@ -262,20 +264,25 @@ fn random_update(app: &mut App, rng: &mut StdRng, round: usize) {
     let wanted = app.object()["spec"]["template"]["spec"]["containers"][0]["image"].take();
     app.settle_on(wanted.as_str().expect("an image"), 400);
     app.disks.values_mut().for_each(|disk| disk.lost.clear());
+    !lost.is_empty()
 }
 
-fn random_updates(seeds: std::ops::Range<u64>) {
+/// Returns the number of updates that have cost writes.
+fn random_updates(seeds: std::ops::Range<u64>) -> usize {
+    let mut costly = 0;
     for seed in seeds {
         println!("seed {seed}");
         let mut rng = StdRng::seed_from_u64(seed);
         let mut app = App::guarded([&DEPLOYMENT, &STATEFUL_SET][seed as usize % 2], if seed % 3 == 0 { 3 } else { 1 });
-        (0..3).for_each(|round| random_update(&mut app, &mut rng, round));
+        costly += (0..3).filter(|round| random_update(&mut app, &mut rng, *round)).count();
     }
+    costly
 }
 
 #[test]
 fn writes_are_given_up_only_by_the_rule() {
-    random_updates(seeds::range(4));
+    let costly = random_updates(seeds::range(4));
+    assert!(costly > 0 || !seeds::includes_default(4), "no seed restores any data");
 }
 
 #[test]

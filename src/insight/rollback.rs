@@ -38,6 +38,9 @@ pub struct Progress {
     /// The cost of taking the watched update back.
     #[serde(default)]
     pub warning: Option<Warning>,
+    /// The writable data that the checkpoints of the watched update lack.
+    #[serde(default)]
+    pub uncovered: Vec<String>,
 }
 
 impl Progress {
@@ -55,7 +58,11 @@ impl Progress {
             Pod::of(&pod.value()).is_ready() && !pod.terminating && history.version_of(pod) == Some(record.running())
         });
         let replicas = typed.spec().replicas().or(typed.status().desired_number_scheduled());
+        let watched = history.find(&record.candidate).filter(|_| record.phase == Phase::Watching);
+        let uncovered = watched.zip(record.checkpoints.as_ref());
         Self {
+            uncovered: uncovered
+                .map_or_else(Vec::new, |(it, saved)| loss::uncovered(view, workload, &it.template, saved)),
             phase: record.phase,
             serial: record.serial,
             wanted,

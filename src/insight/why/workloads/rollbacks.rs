@@ -9,7 +9,7 @@ use skein_state::store::Entry;
 use skein_updates::rollback::{self, Failure, Phase, ROLLBACK_FAILED, ROLLED_BACK, Record, UNDECIDED, UPDATE_BLOCKED};
 
 use super::cause::kubectl;
-use super::scan;
+use super::{events, scan};
 use crate::finding::{Finding, LOG_PREFIX, Severity};
 use crate::rollback::{Progress, stake};
 use crate::scope::Scope;
@@ -47,6 +47,11 @@ pub fn explain(scope: &Scope<'_>, entry: &Entry) -> Vec<Finding> {
         let mut finding = Finding::info(cause, key, format!("{name} {}.", Progress::of(scope, entry).activity()));
         finding.evidence.extend(stake(scope, entry, &record));
         findings.push(finding);
+    }
+    if let Some(finding) = findings.first_mut().filter(|_| record.phase == Phase::Watching) {
+        let since = Some(Wall::from_secs(record.watch.since));
+        let excuse = events::about(scope, entry).into_iter().find(|it| it.reason == "UpdateExcused" && it.at >= since);
+        finding.evidence.extend(excuse.map(|it| it.line(scope.now)));
     }
     findings.extend(record.failure.filter(|_| record.phase != Phase::Reverting).map(|it| outcome(scope, key, &it)));
     findings
@@ -98,6 +103,8 @@ fn outcome(scope: &Scope<'_>, key: &Key, failure: &Failure) -> Finding {
     if !failure.kept.is_empty() {
         let since = failure.since.map(|it| format!(" since {}", Wall::from_secs(it))).unwrap_or_default();
         finding.evidence.push(format!("What the newer version wrote{since} is kept in {}.", failure.kept.join(", ")));
+        let namespace = text::quote(&key.namespace);
+        finding.evidence.push(format!("While it is there, `agent why -n {namespace}` says how to copy from it."));
         if !failure.uncovered.is_empty() {
             finding.evidence.push(format!("Not restored: {}.", failure.uncovered.join(", ")));
         }

@@ -181,9 +181,14 @@ impl<'a> Rollout<'a> {
         !pod::selection(spec).is_empty() && !pod::selects_any(self.scope, spec) && self.workers_skipped().is_none()
     }
 
+    /// Returns whether the status shows a failed update to other tools, as a timeout with no updated pods. That has a
+    /// finding of its own.
+    fn is_stalled(&self) -> bool {
+        Workload::of(&self.object).condition(skein_updates::rollback::STALLED).is_some()
+    }
+
     fn timed_out(&self) -> Option<Finding> {
-        // A failed update is reported as a timeout for other tools, and has a finding of its own.
-        if Workload::of(&self.object).condition(skein_updates::rollback::STALLED).is_some() {
+        if self.is_stalled() {
             return None;
         }
         let condition =
@@ -199,7 +204,7 @@ impl<'a> Rollout<'a> {
     /// Describes how far the workload has come, as evidence for its first finding.
     fn context(&self) -> Vec<String> {
         let mut lines = vec![format!("Ready pods: {} of {} wanted.", self.ready, self.wanted)];
-        if self.is_rolling() {
+        if self.is_rolling() && !self.is_stalled() {
             let (new, old) = (self.updated, self.existing - self.updated);
             let undo = kubectl("rollout undo", &self.entry.key);
             lines.push(format!("The rollout is incomplete, with {new} new and {old} old pods. `{undo}` goes back."));

@@ -37,25 +37,33 @@ pub fn show(dir: &Path, object: &str, scope: &NamespaceArgs, format: Format) -> 
     Ok(())
 }
 
-/// Reverts a change.
-pub fn undo(
-    dir: &Path,
-    object: &str,
-    scope: &NamespaceArgs,
-    change: &str,
+/// The options of `agent undo`.
+#[derive(Clone, Copy, clap::Args)]
+pub struct UndoArgs {
+    /// Revert even fields that a later change has modified
+    #[arg(long)]
     force: bool,
+    /// Do not ask before taking back a new image gives up writes
+    #[arg(short, long)]
     yes: bool,
-) -> anyhow::Result<()> {
+    /// Only say whether the change can be reverted, and which writes that gives up
+    #[arg(long)]
+    dry_run: bool,
+}
+
+/// Reverts a change.
+pub fn undo(dir: &Path, object: &str, scope: &NamespaceArgs, change: &str, args: UndoArgs) -> anyhow::Result<()> {
+    let UndoArgs { force, yes, dry_run } = args;
     let key = history::target(object, &scope.namespace)?;
     let (client, path) = (Client::of(&kubeconfig::read(dir)?)?, history::path(&key));
     let gives_up_writes = client::wait(async {
         // An idle connection belongs to the runtime that opened it.
         let client = Client::of(&kubeconfig::read(dir)?)?;
-        let current = if has_rollouts(key.kind) { client.get(&path).await? } else { return Ok(false) };
-        if !matches!(Policy::of(&current), Ok(Some(_))) {
+        let current = if dry_run || has_rollouts(key.kind) { client.get(&path).await? } else { return Ok(false) };
+        let reverted = history::revert(dir, &key, &current, change, force)?;
+        if !has_rollouts(key.kind) || !matches!(Policy::of(&current), Ok(Some(_))) {
             return Ok(false);
         }
-        let reverted = history::revert(dir, &key, &current, change, force)?;
         let subject = Subject {
             client: &client,
             object: format!("{}/{}", key.kind.singular, key.name),
@@ -63,6 +71,10 @@ pub fn undo(
         };
         Ok(rollback::warn_of_undo(&subject.object, &subject.progress().await?, template_of(&reverted)))
     })?;
+    if dry_run {
+        println!("change {change} of {key} can be undone (dry run)");
+        return Ok(());
+    }
     if gives_up_writes && !yes {
         rollback::confirm_undo()?;
     }

@@ -251,12 +251,8 @@ enum Command {
         object: String,
         /// The id of the change, as shown by `agent history`
         change: String,
-        /// Revert even fields that a later change has modified
-        #[arg(long)]
-        force: bool,
-        /// Do not ask before taking back a new image gives up writes
-        #[arg(short, long)]
-        yes: bool,
+        #[command(flatten)]
+        args: history::UndoArgs,
         #[command(flatten)]
         scope: history::NamespaceArgs,
         #[command(flatten)]
@@ -436,8 +432,9 @@ pub fn main() -> ExitCode {
             skein_host::heap::start_trimming();
             agent::traffic::run_data_path(|reporter, json| log_to(move || reporter.clone(), json))
         }
-        Command::Undo { object, change, force, yes, scope, data_dir } => resolve_data_dir(data_dir, cli.config)
-            .and_then(|path| history::undo(&path, &object, &scope, &change, force, yes)),
+        Command::Undo { object, change, args, scope, data_dir } => {
+            resolve_data_dir(data_dir, cli.config).and_then(|path| history::undo(&path, &object, &scope, &change, args))
+        }
         Command::Recover { force, data_dir } => {
             resolve_data_dir(data_dir, cli.config).and_then(|path| recover::run(&path, force))
         }

@@ -30,6 +30,8 @@ pub struct Update<'a> {
     before: Progress,
     /// Whether `up` takes back a new image, and with it writes.
     pub gives_up_writes: bool,
+    /// Whether the data without a checkpoint has been named.
+    has_warned: bool,
     /// The version that `up` has applied.
     applied: Option<String>,
     /// The present state, and the time since which it has lasted.
@@ -57,7 +59,7 @@ pub async fn survey<'a>(namespace: &'a Namespace<'_>, plan: &Plan<'_>) -> anyhow
             gives_up_writes = template.is_some_and(|it| warn_of_undo(&subject.object, &before, &it));
         }
         let state = (String::new(), Instant::now());
-        updates.push(Update { subject, services, before, gives_up_writes, applied: None, state });
+        updates.push(Update { subject, services, before, gives_up_writes, has_warned: false, applied: None, state });
     }
     Ok(updates)
 }
@@ -87,6 +89,7 @@ pub async fn follow(
             };
             reached = Instant::now();
             update.check_outcome(&now)?;
+            update.warn_of_uncovered(&now);
             if !now.is_settled() {
                 let age = update.observe(namespace, &now, goals).await?;
                 ensure!(!is_late || now.is_on_trial(), "timed out: {} {}", update.subject.object, update.state.0);
@@ -101,6 +104,13 @@ pub async fn follow(
 }
 
 impl Update<'_> {
+    fn warn_of_uncovered(&mut self, now: &Progress) {
+        if !now.uncovered.is_empty() && !std::mem::replace(&mut self.has_warned, true) {
+            let (service, data) = (self.services.join(", "), now.uncovered.join(", "));
+            report::warn(&printable(&format!("a rollback of service {service:?} would not restore {data}")));
+        }
+    }
+
     fn check_outcome(&mut self, now: &Progress) -> anyhow::Result<()> {
         let applied = self.applied.get_or_insert_with(|| now.wanted.clone());
         let Some(failure) = now.failure_since(&self.before) else { return Ok(()) };

@@ -235,7 +235,8 @@ class Writes(Case):
     @classmethod
     def setUpClass(cls):
         cls.blog = Project("blog", BLOG)
-        cls.blog("up", "-d")
+        # A version that was never seen ready is not returned to.
+        cls.blog("up", "-d", "--wait")
 
     def change(self, old, new, post):
         """Updates the blog, and writes a post with the new version."""
@@ -271,7 +272,7 @@ class Writes(Case):
     def test_3_a_health_check_that_has_used_up_its_retries_fails_a_strict_rollout(self):
         kubectl("annotate", "deployment/app", "-n", "blog", "skein.dev/rollback-strict=true")
         self.blog.edit("environment: {}", "environment: {BROKEN: 1}")
-        self.assertIn("retries of its health check", self.blog.run("up", "-d").stderr)
+        self.assertRegex(self.blog.run("up", "-d").stderr, "Rolled back .* retries of its health check")
         self.check(kubectl_said("rollout", "status", "deployment/app", "-n", "blog", "--timeout=20s"), 1, "exceeded its progress deadline")
         self.has("first")
 

@@ -162,7 +162,7 @@ fn failure_that_another_service_follows_is_left_to_the_user() {
     app.until(40, |app| app.condition(UPDATE_BLOCKED).contains("Service db has no ready pod"));
     app.until(3, |app| super::status::verdict(&app.object()) == super::status::Verdict::Failed);
     app.edit(|object| {
-        object["spec"]["template"]["metadata"]["annotations"]["kubectl.kubernetes.io/restartedAt"] = "now".into()
+        object["spec"]["template"]["metadata"]["annotations"]["kubectl.kubernetes.io/restartedAt"] = "now".into();
     });
     app.pass(3);
     assert!(app.record().question.is_some(), "a restart is no answer");

@@ -25,10 +25,10 @@ const MAX_NAME_BYTES: usize = 128;
 /// Length limit of a claim's name.
 const MAX_CLAIM_BYTES: usize = 253;
 
-/// What a node finds on its disk, for each namespace of which it has data. The namespace is empty if it is unknown.
+/// The kept directories on a node's disk, for each namespace of which it has data. An unknown namespace is empty.
 pub type Found = BTreeMap<String, Vec<KeptDirectory>>;
 
-/// What a node reports, by namespace. The empty one has the data that it cannot or may not attribute.
+/// A node's report, by namespace. The empty one has the data that it cannot or may not attribute.
 pub type Report = BTreeMap<String, Listing>;
 
 /// The kept data of one namespace on one node.

@@ -35,7 +35,7 @@ pub struct Search<'a> {
     has_failed: bool,
 }
 
-/// What a [`Search`] needs next, or its result.
+/// The next request of a [`Search`], or its result.
 #[derive(Debug)]
 pub enum Step {
     /// Look up the digest of this tag, and call [`Search::resolved`].

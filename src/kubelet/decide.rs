@@ -389,6 +389,8 @@ impl Worker {
             }
             return None;
         }
+        self.hold_image(cx.view, i);
+        let slot = &self.slots[i];
         let (logins, missing) = credentials(cx.view, pod, slot.container.image.as_deref().unwrap_or_default());
         let step = slot.puller.step(&slot.container, logins, cx.now.mono)?;
         let PodStep::PullImage { image, never, .. } = &step else { return None };

@@ -2,6 +2,7 @@
 //!
 //! The verdict comes from the pods' own statuses, not from their controller's, which would follow a round trip through
 //! the leader. Only pods of the workload's current template count, so an update waits for the new pods.
+//! While that template cannot be rolled out, the pods of the version that runs instead count.
 
 use std::sync::Arc;
 
@@ -14,6 +15,7 @@ use skein_object::{Key, Kind, fit, kinds};
 use skein_state::storage::disk::StorageNode;
 use skein_state::storage::{Claim, VolumeBinding, VolumeKind};
 use skein_state::store::{Entry, Snapshot};
+use skein_updates::rollback::{self, History, Phase, Record};
 
 use super::options;
 use super::restart::Policy;
@@ -72,7 +74,7 @@ pub(super) fn fingerprint(view: &Snapshot, namespace: &str, options: &ContainerO
     for workload in options.dependencies().filter_map(|on| workload(view, namespace, on.workload?)) {
         let children = view.owned_by(workload.uid);
         let family = children.flat_map(|child| view.controlled_by(child.uid, &kinds::POD).chain([child]));
-        for entry in family.chain([workload]) {
+        for entry in family.chain([workload]).chain(view.get(&Record::key(workload.uid))) {
             (newest, count) = (newest.max(Some(entry.revision)), count + 1);
         }
     }
@@ -177,11 +179,16 @@ fn needed_lost_node(view: &Snapshot, pods: &[&Entry]) -> Option<String> {
     })
 }
 
-/// Lists the pods that were made from a workload's current template.
+/// Lists the pods that were made from a workload's current template, or from the one that runs in its place.
 fn current_pods<'a>(view: &'a Snapshot, workload: &Entry, object: &Value) -> Vec<&'a Arc<Entry>> {
     let pods = |owner| view.controlled_by(owner, &kinds::POD);
     if *workload.key.kind == kinds::JOB {
         return pods(workload.uid).collect();
+    }
+    if let Some(record) = Record::of(view, workload.uid).filter(|record| is_held_back(record, object)) {
+        let (history, mut found) = (History::of(view, workload), rollback::pods(view, workload));
+        found.retain(|pod| history.version_of(pod) == Some(record.running()));
+        return found;
     }
     let template = comparable(&object["spec"]["template"]);
     let mut found = Vec::new();
@@ -200,6 +207,14 @@ fn current_pods<'a>(view: &'a Snapshot, workload: &Entry, object: &Value) -> Vec
         );
     }
     found
+}
+
+/// Returns whether the template in a workload's spec is being reverted, is held, or cannot be rolled out at present.
+fn is_held_back(record: &Record, object: &Value) -> bool {
+    record.phase == Phase::Reverting
+        || is_true(object, rollback::UPDATE_BLOCKED)
+        || record.phase == Phase::Idle
+            && record.hold.as_ref().is_some_and(|it| it.version == rollback::version(rollback::template_of(object)))
 }
 
 /// Returns a template without the keys that controllers add to their copies of it.

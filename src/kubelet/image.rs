@@ -1,6 +1,6 @@
 //! Image pull state of a container: pull policy, backoff and waiting reason.
 //!
-//! A container with a [`Ran`] entry first looks for each of its good IDs on the node, and only then resolves its name.
+//! A container that is held or has a [`Ran`] entry first looks for its good IDs on the node, and only then for its name.
 //! The lookup is that of `image: ID` with the policy `Never`, so the entry opens no image that the pod could not name.
 
 use std::time::Duration;
@@ -54,9 +54,11 @@ pub(super) struct Puller {
     user: Option<String>,
     /// The images that the pod's version ran before, and those that were rolled back.
     ran: Option<Ran>,
+    /// The IDs that go before those of `ran`; `None` unless the pod's workload has a rollback record.
+    held: Option<Vec<String>>,
     /// The number of good IDs that the node has turned out to lack.
     absent_ids: usize,
-    /// The image's ID, once it is present and has been checked against `ran`.
+    /// The image's ID, once it is present and has been checked against `ran` or `held`.
     checked_id: Option<String>,
 }
 
@@ -69,6 +71,7 @@ impl Default for Puller {
             backoff_reported: false,
             user: None,
             ran: None,
+            held: None,
             absent_ids: 0,
             checked_id: None,
         }
@@ -83,6 +86,23 @@ impl Puller {
         }
     }
 
+    /// Returns whether the pod's annotation has an entry for the container.
+    pub fn has_ran(&self) -> bool {
+        self.ran.is_some()
+    }
+
+    /// Sets the IDs to look for first. No step may be in flight.
+    pub fn hold(&mut self, ids: Option<Vec<String>>) {
+        if ids != self.held {
+            (self.held, self.absent_ids) = (ids, 0);
+        }
+    }
+
+    /// Returns whether [`Self::hold`] has named an image.
+    pub fn is_held(&self) -> bool {
+        self.held.as_ref().is_some_and(|ids| !ids.is_empty())
+    }
+
     /// Returns the ID that the container must be created from; `None` if its name will do.
     pub fn checked_id(&self) -> Option<&str> {
         self.checked_id.as_deref()
@@ -95,19 +115,24 @@ impl Puller {
 
     /// Returns the good ID to look for next.
     fn good_id(&self) -> Option<&str> {
-        self.ran.as_ref()?.good.iter().take(MAX_GOOD_IDS).nth(self.absent_ids).map(String::as_str)
+        let held = self.held.iter().flatten().filter(|id| !self.is_rolled_back(id));
+        let good = self.ran.iter().flat_map(|ran| &ran.good);
+        held.chain(good).take(MAX_GOOD_IDS).nth(self.absent_ids).map(String::as_str)
+    }
+
+    fn is_rolled_back(&self, id: &str) -> bool {
+        // An update that left this container's image alone has it in both lists.
+        let is_in = |ids: &[String]| ids.iter().any(|listed| listed == id);
+        self.ran.as_ref().is_some_and(|Ran { good, failed }| is_in(failed) && !is_in(good))
     }
 
     /// Returns the failure, if the runtime has answered the request for `image` with an `id` that must not run.
     pub fn refusal(&self, image: &str, id: &str) -> Option<(ImageError, String)> {
-        let Ran { good, failed } = self.ran.as_ref()?;
         if let Some(wanted) = self.good_id() {
             // The runtime also resolves names and shortened IDs.
             return (wanted != id).then(|| (ImageError::NeverPull, never_pull(image)));
         }
-        // An update that left this container's image alone has it in both lists.
-        let is_in = |ids: &[String]| ids.iter().any(|listed| listed == id);
-        (is_in(failed) && !is_in(good)).then(|| (ImageError::RolledBack, rolled_back(image, id)))
+        self.is_rolled_back(id).then(|| (ImageError::RolledBack, rolled_back(image, id)))
     }
 
     /// Returns whether the image is present for the next start.
@@ -170,7 +195,7 @@ impl Puller {
 
     /// Records that the image is present, with its ID and default user.
     pub fn ready(&mut self, id: String, user: Option<String>) {
-        self.checked_id = self.ran.is_some().then_some(id);
+        self.checked_id = (self.ran.is_some() || self.held.is_some()).then_some(id);
         self.stage = Stage::Ready;
         self.user = user;
         self.failure = None;

@@ -21,6 +21,7 @@ use serde_json::Value;
 use skein_auth::trust::Issuer;
 use skein_base::ids::Uid;
 use skein_base::time::{Mono, Now};
+use skein_object::typed::has_rollouts;
 use skein_object::{Key, Note, kinds};
 use skein_state::store::Snapshot;
 use skein_updates::rollback;
@@ -57,6 +58,7 @@ pub mod persistent;
 mod persistent_source;
 mod pod;
 mod pod_ref;
+mod prefetch;
 mod pressure;
 mod probe_spec;
 mod probes;
@@ -64,6 +66,7 @@ pub mod pull_secrets;
 mod resize;
 mod resources;
 mod restart;
+mod rollbacks;
 mod run_leases;
 mod sandbox;
 mod shutdown;
@@ -85,6 +88,7 @@ use pod::{Context, Worker};
 use pod_ref::PodRef;
 use pressure::Pressure;
 use resources::Capacity;
+use rollbacks::Rollbacks;
 use shutdown::Shutdown;
 
 /// Node configuration for a [`Kubelet`].
@@ -158,7 +162,7 @@ pub struct DiskHealth {
 pub enum Input {
     /// The snapshot changed. The first such input signals that it is fully loaded, so pods missing from it are deleted.
     Changed,
-    /// A workload's [`Record`](rollback::Record) changed, and with it perhaps the images that a rollback may need.
+    /// A workload's [`Record`](rollback::Record) changed, and with it perhaps the images to keep or to fetch.
     RollbacksChanged,
     /// An observation from the runtime.
     Observed(Observation),
@@ -217,8 +221,7 @@ pub struct Kubelet {
     leases: Option<BTreeMap<Uid, Mono>>,
     /// The namespaces in which a container waits for a dependency.
     awaited: Vec<String>,
-    /// The IDs of the images that a rollback may need.
-    kept_images: BTreeSet<String>,
+    rollbacks: Rollbacks,
     /// The next timer deadline.
     due: Option<Mono>,
 }
@@ -240,7 +243,7 @@ impl Kubelet {
             buffered: Some(Vec::new()),
             leases: None,
             awaited: Vec::new(),
-            kept_images: BTreeSet::new(),
+            rollbacks: Rollbacks::default(),
             due: None,
         }
     }
@@ -291,9 +294,13 @@ impl Kubelet {
         matches!(self.runtime, RuntimeState::Down(_)) || self.runtime == RuntimeState::Up && self.workers.is_empty()
     }
 
-    /// Returns whether a change of the object `key` may end a container's wait, although it is not of this node.
+    /// Returns whether a change of the object `key` may end a container's wait or start a pull, although it is not of
+    /// this node.
     pub fn awaits(&self, key: &Key) -> bool {
         self.awaited.contains(&key.namespace) && dependencies::is_relevant(key.kind)
+            || !self.awaited.is_empty() && rollback::Record::workload(key).is_some()
+            // A record may arrive before the template that it names.
+            || self.rollbacks.is_any_preparing() && has_rollouts(key.kind)
     }
 
     /// Handles one input and returns the resulting outputs in order. A tick before the next deadline returns
@@ -308,12 +315,18 @@ impl Kubelet {
                 self.report.shutting_down = true;
                 self.report.refresh();
             }
-            Input::RollbacksChanged => return Vec::from_iter(self.keep_images(view)),
+            Input::RollbacksChanged => {
+                out.extend(self.rollbacks.sync(view).map(Output::Host));
+                if !self.sync_fetches(view, &mut out) {
+                    return out;
+                }
+            }
             Input::Changed => {
                 if self.buffered.is_some() {
-                    out.extend(self.keep_images(view));
+                    out.extend(self.rollbacks.sync(view).map(Output::Host));
                 }
                 self.sync_pods(now, view, &mut out);
+                self.sync_fetches(view, &mut out);
                 for observation in self.buffered.take().into_iter().flatten() {
                     self.observe(now, view, observation, &mut out);
                 }
@@ -327,13 +340,14 @@ impl Kubelet {
         out
     }
 
-    /// Reads the images that a rollback may need, and returns the action that keeps them if they have changed.
-    fn keep_images(&mut self, view: &Snapshot) -> Option<Output> {
-        let kept = rollback::images::kept(view);
-        (kept != self.kept_images).then(|| {
-            self.kept_images.clone_from(&kept);
-            Output::Host(gauges::HostAction::KeepImages(kept))
-        })
+    /// Gives each worker the images to fetch for its pod's successor. Returns whether any have changed.
+    fn sync_fetches(&mut self, view: &Snapshot, out: &mut Vec<Output>) -> bool {
+        let mut has_changed = false;
+        for worker in self.workers.values_mut() {
+            let fetch = self.rollbacks.fetch(view, worker.pod.uid).filter(|_| worker.object.is_some());
+            has_changed |= worker.set_fetch(fetch, out);
+        }
+        has_changed
     }
 
     /// Syncs the workers with the pods that the snapshot binds to this node.
@@ -374,7 +388,12 @@ impl Kubelet {
                 self.workers.values_mut().for_each(Worker::cancel_exec_probes);
             }
             Observation::Gauged(mut gauges) => {
-                for image in gauges.images.iter_mut().filter(|image| self.kept_images.contains(&image.id)) {
+                let is_short = self.pressure.lacks_room_for_images(&self.config.options, &gauges);
+                if let Some(keep) = self.rollbacks.set_short_of_disk(is_short) {
+                    // An image can be removed only once its tag is. The runtime then gauges again.
+                    return out.push(Output::Host(keep));
+                }
+                for image in gauges.images.iter_mut().filter(|image| self.rollbacks.keeps(&image.id)) {
                     image.unused_since = None;
                 }
                 let host_actions = self.pressure.on_gauges(now, &self.config.options, &gauges, &self.workers);
@@ -397,10 +416,14 @@ impl Kubelet {
                 self.report.set_plugin_devices(self.plugins.counts(now.mono));
             }
             Observation::Pod { pod, event } => {
-                let Some(worker) = self.workers.get_mut(&pod.uid) else { return };
                 let up = self.runtime == RuntimeState::Up;
-                worker
-                    .observe(&mut context(now, up, view, &self.config, self.capacity, &mut self.addresses, out), event);
+                let mut cx = context(now, up, view, &self.config, self.capacity, &mut self.addresses, out);
+                let fetches = |worker: &&mut Worker| worker.prefetch.as_ref().is_some_and(|it| it.pod == pod);
+                if let Some(worker) = self.workers.get_mut(&pod.uid) {
+                    worker.observe(&mut cx, event);
+                } else if let Some(worker) = self.workers.values_mut().find(fetches) {
+                    worker.observe_prefetch(&mut cx, event);
+                }
             }
         }
     }

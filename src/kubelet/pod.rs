@@ -28,6 +28,7 @@ use super::conditions::Transitions;
 use super::device_plugins::Assignment;
 use super::fields::DownwardApi;
 use super::pod_ref::PodRef;
+use super::prefetch::Prefetch;
 use super::resize::Resize;
 use super::resources::Capacity;
 use super::restart::{Policy, Retry};
@@ -83,6 +84,8 @@ pub(super) struct Worker {
     pub volumes: Volumes,
     pub sandbox_retry: Retry,
     pub resize: Resize,
+    /// The pulls for the pod's successor, while an update prepares its checkpoints.
+    pub prefetch: Option<Box<Prefetch>>,
     pub teardown: Option<Teardown>,
     /// The pod's status when the worker first saw it, as written by an earlier agent.
     pub initial_status: Option<PodStatus>,
@@ -179,6 +182,7 @@ impl Worker {
             volumes: Volumes::default(),
             sandbox_retry: Retry::new(Duration::from_secs(2), Duration::from_secs(60)),
             resize: Resize::default(),
+            prefetch: None,
             teardown: None,
             initial_status: None,
             start_time: None,
@@ -402,6 +406,7 @@ impl Worker {
             {
                 self.begin(cx, pending, step);
             }
+            self.advance_prefetch(cx);
             self.probe(cx);
         }
         self.publish(cx);

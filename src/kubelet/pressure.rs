@@ -63,6 +63,11 @@ impl Pressure {
         (self.memory.active, self.disks.iter().any(|disk| disk.active))
     }
 
+    /// Returns whether the disk of the images is under pressure, or will be with `gauges`.
+    pub fn lacks_room_for_images(&self, options: &Options, gauges: &Gauges) -> bool {
+        self.disks[1].active || gauges.containers.is_some_and(|space| space.available < disk_threshold(options, space))
+    }
+
     /// Updates the signals from `gauges` and returns the host actions to take.
     pub fn on_gauges(
         &mut self,

@@ -46,6 +46,8 @@ struct Prober {
     last: Option<bool>,
     /// Docker's schedule, which replaces the probe's period in a container that has options.
     timing: Option<Box<Healthcheck>>,
+    /// Number of consecutive failures that Docker would count, which excludes those of the start period.
+    strikes: i32,
     /// Whether this stands in for the image's health check until the runtime has looked that up.
     is_lookup: bool,
 }
@@ -54,7 +56,7 @@ struct Prober {
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum ProbeOutcome {
     Nothing,
-    /// `started` or `ready` changed.
+    /// `started`, `ready` or [`Probes::is_unhealthy`] changed.
     Changed,
     /// The container must be restarted. Holds the probe's own grace period in seconds, if set.
     Restart(Option<i64>),
@@ -178,9 +180,22 @@ impl Probes {
         self.probers.iter().any(|p| p.kind == kind && p.probe.http_get.is_some())
     }
 
+    /// Returns whether the container has used up the retries of a health check on Docker's schedule.
+    pub fn is_unhealthy(&self) -> bool {
+        self.probers.iter().any(|p| p.strikes >= p.probe.failure_threshold.unwrap_or(3).max(1))
+    }
+
     /// Records a probe result. No restart is requested unless the runtime is `up`, since it could not be carried out.
     /// Failures still accumulate, and the first one after the outage triggers the restart.
     pub fn record(&mut self, now: Mono, kind: ProbeKind, ok: bool, up: bool) -> ProbeOutcome {
+        let was_unhealthy = self.is_unhealthy();
+        match self.count(now, kind, ok, up) {
+            ProbeOutcome::Nothing if self.is_unhealthy() != was_unhealthy => ProbeOutcome::Changed,
+            outcome => outcome,
+        }
+    }
+
+    fn count(&mut self, now: Mono, kind: ProbeKind, ok: bool, up: bool) -> ProbeOutcome {
         let active = self.active(kind);
         let Some(p) = self.probers.iter_mut().find(|p| p.kind == kind) else { return ProbeOutcome::Nothing };
         if p.deadline.take().is_none() || !active {
@@ -188,6 +203,8 @@ impl Probes {
         }
         p.streak = if p.last == Some(ok) { p.streak.saturating_add(1) } else { 1 };
         p.last = Some(ok);
+        let counts = p.timing.as_ref().is_some_and(|it| self.ready || now.since(self.running_since) >= it.start_period);
+        p.strikes = if ok { 0 } else { p.strikes.saturating_add(counts.into()) };
         if p.is_steady() {
             // The probes of all pods then share one wakeup. Rounding down lengthens no interval.
             p.next = Mono(Duration::from_secs(p.next.0.as_secs()));
@@ -242,7 +259,7 @@ impl Probes {
 
 impl Prober {
     fn new(kind: ProbeKind, probe: Probe, next: Mono) -> Self {
-        Self { kind, probe, next, deadline: None, streak: 0, last: None, timing: None, is_lookup: false }
+        Self { kind, probe, next, deadline: None, streak: 0, last: None, timing: None, strikes: 0, is_lookup: false }
     }
 
     /// Switches to Docker's schedule, in which the first check comes one interval after the start at `since`.

@@ -17,9 +17,19 @@ use super::env::secret;
 /// Returns the credentials for an image, longest path match first, and the names of missing Secrets.
 pub(super) fn credentials<'a>(view: &Snapshot, pod: &'a Pod, image: &str) -> (Vec<RegistryAuth>, Vec<&'a str>) {
     let namespace = pod.metadata.namespace.as_deref().unwrap_or_default();
-    let named = pod.spec.iter().flat_map(|spec| spec.image_pull_secrets.iter().flatten());
+    let secrets = pod.spec.iter().flat_map(|spec| spec.image_pull_secrets.iter().flatten());
+    named(view, namespace, secrets.map(|one| one.name.as_str()), image)
+}
+
+/// Returns the same as [`credentials`] for the Secrets with these names.
+pub(super) fn named<'a>(
+    view: &Snapshot,
+    namespace: &str,
+    names: impl Iterator<Item = &'a str>,
+    image: &str,
+) -> (Vec<RegistryAuth>, Vec<&'a str>) {
     let (mut found, mut missing) = (Vec::new(), Vec::new());
-    for name in named.map(|one| one.name.as_str()).filter(|name| !name.is_empty()) {
+    for name in names.filter(|name| !name.is_empty()) {
         match secret(view, namespace, name).unwrap_or_default() {
             Some(secret) => found.extend(entries(&secret).into_iter().flatten()),
             None => missing.push(name),

@@ -9,6 +9,7 @@ use k8s_openapi::apimachinery::pkg::apis::meta::v1::Time;
 use skein_base::time::Wall;
 use skein_object::disruption::TARGET;
 use skein_object::time::KubeTime;
+use skein_updates::rollback::pull;
 
 use super::Output;
 use super::device_plugins;
@@ -19,7 +20,7 @@ use super::restart::Policy;
 use super::slot::{ContainerSlot, NextStart, Role, status_id};
 
 /// Conditions that the kubelet owns. All others are preserved.
-const OWN_CONDITIONS: [&str; 7] = [
+const OWN_CONDITIONS: [&str; 8] = [
     "PodReadyToStartContainers",
     "Initialized",
     "Ready",
@@ -27,7 +28,11 @@ const OWN_CONDITIONS: [&str; 7] = [
     "PodScheduled",
     "PodResizePending",
     "PodResizeInProgress",
+    pull::CONDITION,
 ];
+
+/// Reason of `ContainersReady` and `Ready` while a container has used up the retries of its health check.
+const UNHEALTHY: &str = "ContainersUnhealthy";
 
 /// Waiting reason of an at-most-once pod that has no run-lease.
 const NO_LEASE: &str = "WaitingForRunLease";
@@ -247,6 +252,9 @@ impl Worker {
             let why = self.resize.error.clone().map(|error| ("Error".into(), Some(error)));
             out.push(self.condition(cx, OWN_CONDITIONS[6], true, why));
         }
+        if let Some((ok, reason, message)) = self.prefetch.as_ref().map(|it| it.answer.condition(it.fetch.serial)) {
+            out.push(self.condition(cx, pull::CONDITION, ok, Some((reason.into(), Some(message)))));
+        }
         if let Some((_, message)) = self.failure.clone().filter(|_| self.evicted) {
             out.push(self.condition(cx, TARGET, true, Some(("TerminationByKubelet".into(), Some(message)))));
         }
@@ -306,7 +314,9 @@ impl Worker {
         let unready = || self.slots.iter().filter(counts).filter(move |s| stopping || !s.ready());
         unready().next()?;
         let message = format!("containers with unready status: {}", names(unready()));
-        Some(("ContainersNotReady".into(), Some(message)))
+        let is_unhealthy =
+            !stopping && unready().filter_map(ContainerSlot::running).any(|run| run.probes.is_unhealthy());
+        Some((if is_unhealthy { UNHEALTHY } else { "ContainersNotReady" }.into(), Some(message)))
     }
 }
 

@@ -1,14 +1,18 @@
-//! The images of a version that a rollback has returned to.
+//! The kubelet's part in updates with rollbacks: the images that it fetches, starts and keeps, and start order.
 
 use std::time::Duration;
 
 use serde_json::{Value, json};
 
-use skein_updates::rollback::images::RAN;
+use skein_object::{Key, kinds};
+use skein_state::store::Change;
+use skein_updates::rollback::images::{Ids, RAN};
+use skein_updates::rollback::pull::{self, Pull};
+use skein_updates::rollback::{self, Checkpoints, Phase, Previous, Record, UPDATE_BLOCKED};
 
 use crate::Input;
-use crate::action::{Observation, PodStep};
-use crate::fake::{Image, Life};
+use crate::action::{Healthcheck, Observation, PodStep};
+use crate::fake::{Image, Knobs, Latency, Life};
 use crate::gauges::{self, FsStats, Gauges, HostAction};
 
 use super::harness::{Harness, web};
@@ -120,18 +124,237 @@ fn the_annotation_restarts_nothing_and_applies_from_the_next_start() {
     assert_eq!(started(&harness), [GOOD, GOOD]);
 }
 
+fn template(image: &str, policy: &str) -> Value {
+    let container = json!({"name": "web", "image": image, "imagePullPolicy": policy});
+    json!({"metadata": {"labels": {"app": "web"}}, "spec": {"containers": [container]}})
+}
+
+fn object(kind: &str, name: &str, owner: Option<&Key>, spec: Value) -> Value {
+    let version = if ["Pod", "Node"].contains(&kind) { "v1" } else { "apps/v1" };
+    let mut object = json!({"apiVersion": version, "kind": kind, "metadata": {"name": name, "namespace": "default"}});
+    if let Some(owner) = owner {
+        let reference = json!({"uid": world::uid(owner), "controller": true, "kind": owner.kind.kind});
+        object["metadata"]["ownerReferences"] = json!([reference]);
+    }
+    object["spec"] = spec;
+    object
+}
+
+fn deployment() -> Key {
+    Key::new(&kinds::DEPLOYMENT, "default", "app")
+}
+
+fn set_template(harness: &mut Harness, template: &Value) {
+    harness.apply(object("Deployment", "app", None, json!({"template": template})));
+}
+
+/// Adds the Deployment `app` with its pod `web`, whose image is [`GOOD`]. Returns its record.
+fn deploy(harness: &mut Harness, policy: &str) -> Record {
+    let template = template("web:1", policy);
+    build(harness, GOOD);
+    harness.apply(json!({"apiVersion": "v1", "kind": "Node", "metadata": {"name": "n1"},
+        "status": {"conditions": [{"type": "Ready", "status": "True"}]}}));
+    set_template(harness, &template);
+    harness.apply(object("ReplicaSet", "set", Some(&deployment()), json!({"template": template})));
+    let mut pod =
+        object("Pod", "web", Some(&Key::new(&kinds::REPLICA_SET, "default", "set")), template["spec"].clone());
+    pod["spec"]["nodeName"] = "n1".into();
+    harness.apply(pod);
+    Record { good: rollback::version(&template), ..Record::default() }
+}
+
+fn write(harness: &mut Harness, record: &Record) {
+    let (Change::Create { mut object, .. } | Change::Update { mut object, .. }) =
+        record.write(&harness.view, harness.view.get(&deployment()).unwrap())
+    else {
+        panic!("a record is created or updated");
+    };
+    let key = Record::key(world::uid(&deployment()));
+    (object["apiVersion"], object["kind"]) = ("coordination.k8s.io/v1".into(), "Lease".into());
+    (object["metadata"]["name"], object["metadata"]["namespace"]) = (key.name.into(), key.namespace.into());
+    world::insert(&mut harness.view, object);
+    harness.handle(Input::RollbacksChanged);
+    if harness.kubelet.awaits(&Record::key(world::uid(&deployment()))) {
+        harness.handle(Input::Changed);
+    }
+}
+
+/// Starts an update to `template`. The node sees the record first.
+fn prepare(harness: &mut Harness, record: &mut Record, template: &Value) {
+    (record.phase, record.checkpoints) = (Phase::Preparing, Some(Checkpoints::default()));
+    (record.serial, record.candidate) = (record.serial + 1, rollback::version(template));
+    record.watch.at = harness.now().wall.0 / 1_000_000;
+    write(harness, record);
+    assert!(harness.kubelet.awaits(&deployment()));
+    set_template(harness, template);
+}
+
+fn state(harness: &Harness, record: &Record) -> Pull {
+    pull::state(&harness.view, harness.view.get(&deployment()).unwrap(), record, harness.now().wall.0 / 1_000_000)
+}
+
+fn ids(id: &str) -> Ids {
+    serde_json::from_value(json!({"web": [id]})).unwrap()
+}
+
 #[test]
-fn a_kept_image_is_collected_only_after_its_release() {
+fn a_slow_pull_delays_no_restart_and_the_moved_name_does_not_reach_the_old_pod() {
     let mut harness = Harness::new();
+    let mut record = deploy(&mut harness, "Always");
+    harness.secs(5);
+    harness.fake.set_knobs(Knobs { pull: Latency::fixed(Duration::from_secs(60)), ..Knobs::default() });
+    build(&mut harness, BAD);
+    let mut restarted = template("web:1", "Always");
+    restarted["metadata"]["annotations"]["restarted"] = "1".into();
+    prepare(&mut harness, &mut record, &restarted);
+    crash(&mut harness);
+    assert_eq!((started(&harness), state(&harness, &record)), (vec![GOOD, GOOD], Pull::Pending));
+    harness.secs(31);
+    assert_eq!(state(&harness, &record), Pull::Done);
+    assert_eq!(harness.condition("web", pull::CONDITION)["status"], "True");
+
+    write(&mut harness, &Record { phase: Phase::Idle, ..record });
+    assert!(!harness.status("web").to_string().contains(pull::CONDITION) && !harness.kubelet.awaits(&deployment()));
+    harness.reboot();
+    harness.secs(60);
+    assert_eq!(started(&harness), [GOOD, GOOD, GOOD]);
+}
+
+#[test]
+fn a_pull_fails_after_30_seconds_and_only_for_its_own_update() {
+    let mut harness = Harness::new();
+    let mut record = deploy(&mut harness, "IfNotPresent");
+    harness.secs(5);
+    let pull_error = Some(format!("denied\n\u{1b}{}", "x".repeat(5_000)));
+    harness.fake.set_image("web:2", Image { local: false, pull_error, ..Image::default() });
+    prepare(&mut harness, &mut record, &template("web:2", "IfNotPresent"));
+    harness.secs(28);
+    assert_eq!(state(&harness, &record), Pull::Pending);
+    harness.secs(10);
+    let Pull::Failed(why) = state(&harness, &record) else { panic!("{}", harness.status("web")) };
+    assert!(why.starts_with("node n1 failed to pull image \"web:2\": denied  x") && why.len() < 500, "{why}");
+    assert_eq!((started(&harness), &harness.container("web")["ready"]), (vec![GOOD], &json!(true)));
+
+    // A node that does not answer, as one of release 0.2.0.
+    harness.kill_agent();
+    prepare(&mut harness, &mut record, &template("web:2", "IfNotPresent"));
+    assert_eq!(state(&harness, &record), Pull::Pending);
+    harness.secs(5);
+    assert_eq!(state(&harness, &record), Pull::Done);
+}
+
+#[test]
+fn nothing_is_fetched_for_the_same_image_or_for_another_node() {
+    let (mut same, mut moved) = (template("web:1", "IfNotPresent"), template("web:404", "IfNotPresent"));
+    same["metadata"]["annotations"]["restarted"] = "1".into();
+    moved["spec"]["nodeSelector"]["kubernetes.io/arch"] = "arm64".into();
+    for next in [same, moved] {
+        let mut harness = Harness::new();
+        let mut record = deploy(&mut harness, "IfNotPresent");
+        harness.secs(5);
+        harness.clear();
+        prepare(&mut harness, &mut record, &next);
+        assert_eq!((state(&harness, &record), harness.steps().len()), (Pull::Done, 0));
+    }
+}
+
+#[test]
+fn a_fetch_has_the_pull_secrets_of_the_service_account() {
+    let mut harness = Harness::new();
+    let mut record = deploy(&mut harness, "IfNotPresent");
+    harness.secs(5);
+    let metadata = |name: &str| json!({"namespace": "default", "name": name});
+    // This is `{"docker.io":{"auth":"dTpw"}}`.
+    harness.apply(json!({"apiVersion": "v1", "kind": "Secret", "metadata": metadata("login"),
+        "type": "kubernetes.io/dockercfg", "data": {".dockercfg": "eyJkb2NrZXIuaW8iOnsiYXV0aCI6ImRUcHcifX0="}}));
+    harness.apply(json!({"apiVersion": "v1", "kind": "ServiceAccount", "metadata": metadata("default"),
+        "imagePullSecrets": [{"name": "login"}]}));
+    prepare(&mut harness, &mut record, &template("web:2", "Always"));
+    let Some(PodStep::PullImage { always: true, logins, .. }) = harness.steps().pop() else { panic!("no pull") };
+    assert_eq!(logins[0].user, "u");
+}
+
+#[test]
+fn an_old_pod_that_has_yet_to_run_gets_the_image_of_its_version() {
+    let mut harness = Harness::new();
+    let mut record = deploy(&mut harness, "IfNotPresent");
+    (record.images.good, record.images.is_pinned) = (ids(GOOD), true);
+    write(&mut harness, &record);
+    build(&mut harness, BAD);
+    harness.secs(5);
+    assert_eq!(started(&harness), [GOOD]);
+}
+
+#[test]
+fn the_running_version_meets_a_dependency_whose_update_cannot_proceed() {
+    let next = template("web:2", "IfNotPresent");
+    for case in ["held", "reverting", "blocked"] {
+        let mut harness = Harness::new();
+        let mut record = deploy(&mut harness, "IfNotPresent");
+        write(&mut harness, &record);
+        set_template(&mut harness, &next);
+        let wait = json!([{"kind": "Deployment", "name": "app", "condition": "ready"}]);
+        harness.pod_with_options("client", web(), &json!({"web": {"waitFor": wait}}));
+        harness.secs(10);
+        assert_eq!(harness.container("client")["state"]["waiting"]["reason"], "WaitingForDependency");
+        harness.clear();
+        let version = rollback::version(&next);
+        match case {
+            "held" => {
+                record.hold = serde_json::from_value(json!({"version": version, "reason": "", "retry": ""})).unwrap();
+            }
+            "reverting" => record.phase = Phase::Reverting,
+            _ => {
+                let mut blocked = object("Deployment", "app", None, json!({"template": next}));
+                blocked["status"]["conditions"] = json!([{"type": UPDATE_BLOCKED, "status": "True"}]);
+                harness.apply(blocked);
+            }
+        }
+        write(&mut harness, &record);
+        assert!(harness.steps().iter().any(|step| matches!(step, PodStep::StartContainer(_))), "{case}");
+    }
+}
+
+#[test]
+fn only_disk_pressure_collects_the_previous_image_and_nothing_the_good_one() {
+    const PREVIOUS: &str = "sha256:previous";
+    let mut harness = Harness::new();
+    let mut record = deploy(&mut harness, "IfNotPresent");
     harness.secs(200);
-    harness.kubelet.kept_images.insert(GOOD.into());
-    let image = gauges::Image { id: GOOD.into(), names: vec![], size: 1, unused_since: Some(world::at(10).wall) };
-    let containers = Some(FsStats { capacity: 10_000, available: 1_000 });
-    let low_disk = Observation::Gauged(Gauges { containers, images: vec![image], ..Gauges::default() });
-    harness.inject(low_disk.clone());
-    assert!(harness.host_actions.is_empty());
-    (0..2).for_each(|_| harness.handle(Input::RollbacksChanged));
-    harness.inject(low_disk);
-    let expected = [HostAction::KeepImages([].into()), HostAction::RemoveImages(vec![GOOD.into()])];
+    record.images.good = ids(GOOD);
+    record.previous = Some(Previous { version: "0".into(), checkpoints: None, images: ids(PREVIOUS) });
+    (0..2).for_each(|_| write(&mut harness, &record));
+    let unused_since = Some(world::at(10).wall);
+    let images = [GOOD, PREVIOUS].map(|id| gauges::Image { id: id.into(), names: vec![], size: 1, unused_since });
+    for available in [1_000, 400, 400] {
+        let containers = Some(FsStats { capacity: 10_000, available });
+        harness.inject(Observation::Gauged(Gauges { containers, images: images.to_vec(), ..Gauges::default() }));
+    }
+    harness.host_actions.retain(|action| !matches!(action, HostAction::MeasureDisk(_)));
+    let keep = |ids: &[&str]| HostAction::KeepImages(ids.iter().map(|id| (*id).to_owned()).collect());
+    let expected = [keep(&[GOOD, PREVIOUS]), keep(&[GOOD]), HostAction::RemoveImages(vec![PREVIOUS.into()])];
     assert_eq!(harness.host_actions, expected);
+}
+
+#[test]
+fn the_status_says_when_a_health_check_has_used_up_its_retries() {
+    let mut harness = Harness::new();
+    let [interval, start_period] = [2, 20].map(Duration::from_secs);
+    let check = Healthcheck {
+        command: vec!["check".into()],
+        interval,
+        timeout: interval,
+        start_period,
+        start_interval: interval,
+        retries: Some(3),
+    };
+    harness.fake.set_image("web:1", Image { healthcheck: Some(check), healthy: false, ..Image::default() });
+    harness.pod_with_options("web", web(), &json!({"web": {"imageHealthcheck": {}}}));
+    harness.secs(22);
+    assert_eq!(harness.condition("web", "Ready")["reason"], "ContainersNotReady");
+    harness.secs(8);
+    assert_eq!(harness.condition("web", "Ready")["reason"], "ContainersUnhealthy");
+    harness.fake.set_healthy("web:1", true);
+    harness.secs(3);
+    assert_eq!(harness.condition("web", "Ready")["status"], "True");
 }

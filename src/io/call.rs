@@ -132,4 +132,7 @@ pub enum VolumeOp {
     Capture,
     /// Lists, restores or purges the node's volume data. `skein_volumes::trash` defines what the stream carries.
     Trash,
+    /// Receives the checkpoint with this serial number beside the local replica. One byte says whether `replication`
+    /// frames follow. Needs feature level 10.
+    Checkpoint(i64),
 }

@@ -16,6 +16,7 @@ use skein_updates::checkpoint;
 
 use crate::replication::{Index, SyncReport};
 
+use super::checkpoint::CheckpointSender;
 use super::manager::VolumeManager;
 use super::run_detached;
 use super::transfer::FAILED_AFTER_FREEZE;
@@ -42,6 +43,7 @@ struct ReplicaSync {
     /// End time of the last sync, and the minimum delay before the next.
     last: Option<(Instant, Duration)>,
     failures: u32,
+    checkpoints: CheckpointSender,
 }
 
 impl ReplicaSync {
@@ -86,7 +88,13 @@ impl Replicator {
         }
         let mut next = Duration::MAX;
         for node in wanted {
-            if self.replicas.entry(node.clone()).or_default().wait(policy.sync_interval).is_zero() {
+            let state = self.replicas.entry(node.clone()).or_default();
+            let is_due = state.wait(policy.sync_interval).is_zero();
+            // A checkpoint goes before the writes that followed it, but after a replica's first sync.
+            if replicas::known(claim).iter().any(|replica| replica.node == node && replica.as_of.is_some()) {
+                state.checkpoints.update(manager, binding, &node, is_due).await;
+            }
+            if is_due {
                 // A failure is reported in the claim.
                 self.sync(manager, volume_dir, binding, &node).await.ok();
             }
@@ -95,8 +103,20 @@ impl Replicator {
         Ok(next)
     }
 
+    /// Sends the target of a move the final sync, and the checkpoints.
+    pub async fn complete(
+        &mut self,
+        manager: &VolumeManager,
+        volume_dir: &VolumeDir,
+        binding: &VolumeBinding,
+        node: &str,
+    ) -> io::Result<()> {
+        self.sync(manager, volume_dir, binding, node).await?;
+        self.replicas.entry(node.to_owned()).or_default().checkpoints.complete(manager, binding, node).await
+    }
+
     /// Runs one sync to `node` and reports the result in the claim.
-    pub async fn sync(
+    async fn sync(
         &mut self,
         manager: &VolumeManager,
         volume_dir: &VolumeDir,

@@ -21,6 +21,7 @@ use skein_updates::checkpoint::is_urgent;
 use crate::precopy::Thaw;
 use crate::replication::{self, Index, Replica, SyncJob, SyncReport};
 
+use super::checkpoint::CheckpointDir;
 use super::manager::{POLL_INTERVAL, VolumeManager};
 use super::run_detached;
 use super::volume_dir::VolumeDir;
@@ -29,7 +30,7 @@ use super::volume_dir::VolumeDir;
 pub(super) const FAILED_AFTER_FREEZE: ErrorKind = ErrorKind::ResourceBusy;
 /// Niceness of sync threads, which also gives them the lowest best-effort I/O priority. The idle class would be lower
 /// still, but a pod that needs a page under sync I/O would then wait as long as the sync.
-const SYNC_NICENESS: i32 = 19;
+pub(super) const SYNC_NICENESS: i32 = 19;
 /// Maximum concurrent syncs per destination node. The limit is per node, so that one slow disk does not delay other
 /// replicas.
 const MAX_SYNCS_PER_NODE: usize = 2;
@@ -42,7 +43,7 @@ const WRITE_TIMEOUT: Duration = Duration::from_secs(120);
 impl VolumeManager {
     /// Syncs a directory to a replica on this machine.
     pub(super) async fn sync_local(&self, dir: PathBuf, to: Replica) -> io::Result<SyncReport> {
-        run_detached(self.sync_task(dir, None, None, move |job| job.copy_with(&to, &|bytes| make_room(&to, bytes))))
+        run_detached(self.sync_task(dir, None, None, move |job| job.copy_with(&to, &|bytes| _ = make_room(&to, bytes))))
             .await
     }
 
@@ -60,11 +61,11 @@ impl VolumeManager {
             return Err(Error::other("the volume is about to move"));
         }
         let stream = self.call(binding, node, VolumeOp::Receive).await?;
-        self.send(binding, index, stream, predicate).await
+        self.send(binding, self.volume_dir(&binding.volume)?.data(binding.generation), index, stream, predicate).await
     }
 
     /// Waits for a sync permit. Stops waiting once the volume is to move, because a pod is then waiting for it.
-    async fn acquire_permit(&self, binding: &VolumeBinding, node: &str) -> Option<OwnedSemaphorePermit> {
+    pub(super) async fn acquire_permit(&self, binding: &VolumeBinding, node: &str) -> Option<OwnedSemaphorePermit> {
         let new = || Arc::new(Semaphore::new(MAX_SYNCS_PER_NODE));
         let permits = Arc::clone(self.sync_permits.lock().await.entry(node.to_owned()).or_insert_with(new));
         tokio::select! {
@@ -101,7 +102,7 @@ impl VolumeManager {
             VolumeOp::Import => return self.import(volume, stream).await,
             VolumeOp::Capture => return self.serve_capture(volume, stream).await,
             VolumeOp::Trash => return self.serve_trash(stream).await,
-            VolumeOp::Receive | VolumeOp::Send | VolumeOp::Discard => {}
+            VolumeOp::Receive | VolumeOp::Send | VolumeOp::Discard | VolumeOp::Checkpoint(_) => {}
         }
         let (_lock, volume_dir) = (self.locks.lock(volume).await, self.volume_dir(volume)?);
         let checked = {
@@ -118,9 +119,12 @@ impl VolumeManager {
         match (checked, volume_op) {
             (Err(why), _) => refuse(stream, &format!("node {} refuses: {why}", self.config.node)).await,
             (Ok((binding, _)), VolumeOp::Send) => {
-                self.send(&binding, None, stream, |now| is_unchanged(&binding, now)).await.map(drop)
+                let data = volume_dir.data(binding.generation);
+                self.send(&binding, data, None, stream, |now| is_unchanged(&binding, now)).await.map(drop)
             }
+            (Ok((binding, _)), VolumeOp::Checkpoint(serial)) => self.receive_checkpoint(&binding, serial, stream).await,
             (Ok((binding, volume_uid)), VolumeOp::Receive) => {
+                let checkpoints = CheckpointDir(volume_dir.clone());
                 let replica = match self.prepare_replica(&binding, volume_dir, volume_uid).await {
                     Ok(replica) => replica,
                     Err(why) => {
@@ -131,7 +135,12 @@ impl VolumeManager {
                 let (local_end, thread_end) = UnixStream::pair()?;
                 let work = move || {
                     set_niceness(SYNC_NICENESS);
-                    replica.receive(&thread_end, &|bytes| make_room(&replica, bytes))
+                    replica.receive(&thread_end, &|bytes| {
+                        // A current replica matters more than a second copy of a checkpoint.
+                        if !make_room(&replica, bytes) && checkpoints.delete_replicas().is_ok() {
+                            make_room(&replica, bytes);
+                        }
+                    })
                 };
                 let changed = self.wait_while(&binding, |now| is_unchanged(&binding, now));
                 self.relay(changed, local_end, stream, run_detached(work)).await
@@ -192,10 +201,11 @@ impl VolumeManager {
         Ok(replica)
     }
 
-    /// Sends one sync of the volume, and aborts it if its binding stops satisfying the predicate.
-    async fn send(
+    /// Sends one sync of a directory of the volume, and aborts it if its binding stops satisfying the predicate.
+    pub(super) async fn send(
         &self,
         binding: &VolumeBinding,
+        dir: PathBuf,
         index: Option<Arc<Index>>,
         stream: Stream,
         predicate: impl Fn(&VolumeBinding) -> bool,
@@ -205,9 +215,7 @@ impl VolumeManager {
         // The socket's directory is in memory. No pod writes during a move, so only the index goes there.
         let spool =
             self.config.socket.parent().filter(|_| index.is_none() && binding.to.is_some() && volume_dir.is_full());
-        let work = self.sync_task(volume_dir.data(binding.generation), spool.map(PathBuf::from), index, move |job| {
-            job.send(&thread_end)
-        });
+        let work = self.sync_task(dir, spool.map(PathBuf::from), index, move |job| job.send(&thread_end));
         self.relay(self.wait_while(binding, predicate), local_end, stream, run_detached(work)).await
     }
 
@@ -307,7 +315,11 @@ impl VolumeManager {
         while self.binding_satisfies(binding, &predicate) && changes.changed().await.is_ok() {}
     }
 
-    fn binding_satisfies(&self, binding: &VolumeBinding, predicate: &impl Fn(&VolumeBinding) -> bool) -> bool {
+    pub(super) fn binding_satisfies(
+        &self,
+        binding: &VolumeBinding,
+        predicate: &impl Fn(&VolumeBinding) -> bool,
+    ) -> bool {
         VolumeBinding::of(&self.handle.snapshot(), &binding.volume).is_some_and(|now| predicate(&now))
     }
 }
@@ -319,7 +331,7 @@ async fn write_with_timeout(chunk: &[u8], to: &mut (impl AsyncWrite + Unpin), li
 
 /// Returns whether a volume still has the same generation and claim, no failover is pending, and no workload has
 /// stopped since to wait for a checkpoint.
-fn is_unchanged(was: &VolumeBinding, now: &VolumeBinding) -> bool {
+pub(super) fn is_unchanged(was: &VolumeBinding, now: &VolumeBinding) -> bool {
     (now.generation, now.claim) == (was.generation, was.claim) && !now.forced && (!is_urgent(now) || is_urgent(was))
 }
 
@@ -338,15 +350,13 @@ pub(super) async fn answer(mut stream: impl AsyncRead + AsyncWrite + Unpin, byte
 }
 
 /// Sets the niceness of the current thread. On Linux it is per thread.
-fn set_niceness(niceness: i32) {
+pub(super) fn set_niceness(niceness: i32) {
     rustix::process::setpriority_process(None, niceness).ok();
 }
 
-/// Purges the trash for a replica at `VOLUMES/VOLUME/NAME`.
-fn make_room(replica: &Replica, bytes: u64) {
-    if let Some(volumes) = replica.0.ancestors().nth(2) {
-        crate::trash::make_room(volumes, bytes);
-    }
+/// Purges the trash for a replica at `VOLUMES/VOLUME/NAME`. Returns whether there is room.
+pub(super) fn make_room(replica: &Replica, bytes: u64) -> bool {
+    replica.0.ancestors().nth(2).is_none_or(|volumes| crate::trash::make_room(volumes, bytes))
 }
 
 #[cfg(test)]

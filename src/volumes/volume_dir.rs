@@ -11,7 +11,7 @@
 //! VOLUME/kept-N/        a former primary's data after a failover; never deleted automatically
 //! VOLUME/kept-copy/     the same for a replica left by another cluster
 //! VOLUME/kept-*.acknowledged   an empty file: `agent why` no longer reports that directory
-//! VOLUME/checkpoint-*   on the primary: copies from before updates; see `checkpoint::dir`
+//! VOLUME/checkpoint-*   copies from before updates; see `checkpoint::dir`
 //! snapcontent-UID/copy/ a snapshot
 //! ```
 
@@ -29,6 +29,7 @@ use skein_state::storage::actions::{LocalReplica, LocalState};
 
 use crate::replication::Replica;
 
+use super::checkpoint::CheckpointDir;
 use super::quota;
 use super::trash::CLAIM_FILE;
 
@@ -163,7 +164,7 @@ impl VolumeDir {
     }
 
     /// Returns a path called `name`, with a suffix if that is taken: a restored cluster counts through the same generations again.
-    fn unused(&self, name: &str) -> PathBuf {
+    pub fn unused(&self, name: &str) -> PathBuf {
         let (mut path, mut number) = (self.0.join(name), 1);
         while path.exists() || is_acknowledged(&path) {
             number += 1;
@@ -174,6 +175,9 @@ impl VolumeDir {
 
     pub fn discard_replica(&self) -> io::Result<()> {
         let has_volume = !self.local_state()?.generations.is_empty();
+        if !has_volume {
+            CheckpointDir(self.clone()).delete_replicas()?;
+        }
         self.delete(|name| {
             name == "copy"
                 || name == "new"

@@ -114,14 +114,16 @@ impl VolumeWorker {
         let cluster = self.manager.cluster;
         let read_state = move |volume_dir: &VolumeDir| {
             let may_be_foreign = volume_dir.belongs_to(cluster) != Some(true);
-            Ok((actions::LocalState { may_be_foreign, ..volume_dir.local_state()? }, volume_dir.0.exists()))
+            let local = actions::LocalState { may_be_foreign, ..volume_dir.local_state()? };
+            let has_data = !local.generations.is_empty() || local.replica.is_some() || !volume_dir.kept().is_empty();
+            Ok((local, volume_dir.0.exists(), has_data))
         };
-        let (local, is_here) = match self.with_dir(read_state).await {
+        let (local, is_here, has_data) = match self.with_dir(read_state).await {
             Ok(found) => found,
             // Treat an unreadable disk as holding no usable data.
-            Err(_) => (actions::LocalState::default(), true),
+            Err(_) => (actions::LocalState::default(), true, false),
         };
-        self.recorder.update(&self.manager, &self.name, &local).await;
+        self.recorder.update(&self.manager, &self.name, has_data).await;
         let action = actions::next(&self.manager.handle.snapshot(), &self.manager.config.node, &self.name, &local);
         let served = match &action {
             Some(VolumeAction::Maintain(binding, _) | VolumeAction::HandOver(binding, _)) => Some(binding),
@@ -135,7 +137,9 @@ impl VolumeWorker {
                 return Ok(Some(Duration::ZERO));
             }
             // A move would leave the checkpoint behind.
-            (Progress::Blocked, Some(VolumeAction::HandOver(binding, _))) if checkpoint::is_urgent(binding) => {
+            (Progress::Blocked, Some(VolumeAction::HandOver(binding, _)))
+                if checkpoint::is_urgent(binding) || checkpoint::primary::awaits_adoption(binding) =>
+            {
                 self.check_health(binding).await.ok();
                 return Ok(Some(SHORT_POLL_INTERVAL));
             }
@@ -324,7 +328,7 @@ impl VolumeWorker {
     }
 
     async fn hand_over(&mut self, binding: &VolumeBinding, to: &str) -> io::Result<()> {
-        self.replicator.sync(&self.manager, &self.volume_dir, binding, to).await?;
+        self.replicator.complete(&self.manager, &self.volume_dir, binding, to).await?;
         if self.manager.commit(binding.hand_over(to)).await? {
             self.emit_event(
                 Normal,

@@ -326,6 +326,7 @@ mod tests {
             volume(VolumeOp::Discard),
             volume(VolumeOp::Capture),
             volume(VolumeOp::Trash),
+            volume(VolumeOp::Checkpoint(1)),
         ] {
             assert!(forbidden(&view, "w", &call).is_some(), "{call:?}");
         }

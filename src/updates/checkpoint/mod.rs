@@ -9,12 +9,16 @@
 //! primary:           Prepared          Taken ----------+           Restored
 //! ```
 //!
+//! The primary sends a checkpoint to the volume's replicas and lists them as its *holders*. A holder that becomes the next
+//! primary adopts it, and until then the list keeps it from counting as lost.
+//!
 //! This file is the leader's side, and [`primary`] the node's.
 
 pub mod primary;
 mod record;
 pub mod replicas;
 mod rights;
+mod spare;
 
 #[cfg(test)]
 mod tests;
@@ -83,7 +87,8 @@ pub fn request(binding: &VolumeBinding, id: &str, step: Step, now: Wall) -> Opti
     record.serial = seconds(now).max(record.serial.saturating_add(1));
     let (id, serial, expires) = (id.to_owned(), record.serial, seconds(now + MAX_AGE));
     record.checkpoints.extend(previous);
-    record.checkpoints.push(Checkpoint { id, serial, phase, expires, taken: None, detail: String::new() });
+    let (holders, detail) = (Vec::new(), String::new());
+    record.checkpoints.push(Checkpoint { id, serial, phase, expires, taken: None, holders, detail });
     record.write(binding)
 }
 
@@ -105,7 +110,7 @@ pub fn outcome(binding: &VolumeBinding, id: &str, step: Step) -> Outcome {
         (Step::Take, Phase::Preparing | Phase::Prepared) => Outcome::Unrequested,
         (_, Phase::Missing) => Outcome::Lost(format!("the checkpoint of volume {volume} was deleted from its disk")),
         _ if checkpoint.is_left_behind(binding) => {
-            Outcome::Lost(format!("volume {volume} has moved to node {primary} since its checkpoint was taken"))
+            Outcome::Lost(format!("volume {volume} has moved to node {primary}, which had no copy of its checkpoint"))
         }
         (Step::Take, _) => Outcome::Done,
         (Step::Restore, Phase::Restoring) => Outcome::Pending,

@@ -1,7 +1,7 @@
 //! Decides a node's next action for the checkpoints of one volume, from the binding and the node's disk.
 //!
 //! The disk changes first and the answer follows from the disk, so a crash between the two repeats only the answer. A
-//! restore consumes its checkpoint, so no repeated or stale request can undo later writes.
+//! restore consumes its checkpoint, so no repeated or stale request can undo later writes. A replica's node only cleans up.
 
 use std::collections::BTreeMap;
 
@@ -10,12 +10,29 @@ use skein_state::storage::disk::StorageNode;
 use skein_state::storage::{Claim, VolumeBinding};
 use skein_state::store::{Change, Entry, Snapshot};
 
-use super::record::{Checkpoint, MAX_DETAIL_BYTES, Phase, Record, Taken, seconds};
+use super::record::{Checkpoint, MAX_DETAIL_BYTES, MAX_NAME_BYTES, Phase, Record, Taken, seconds};
+use super::spare;
+
+/// Maximum number of holders that are remembered. A forgotten one is added again by its next sync.
+const MAX_HOLDERS: usize = 6;
+/// Maximum length of [`Record::adopted`].
+const MAX_ADOPTED: usize = 4;
+
+/// The node that decides.
+#[derive(Clone, Copy, Debug)]
+pub struct Host<'a> {
+    /// Its name.
+    pub name: &'a str,
+    /// Whether it is the primary and has the volume's data.
+    pub is_primary: bool,
+    /// Whether the cluster's feature level lets it send checkpoints to other nodes.
+    pub can_send: bool,
+}
 
 /// The identity of a checkpoint on a disk.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub struct CheckpointKey {
-    /// The volume generation that it is a copy of.
+    /// The volume generation in which it was taken, received or adopted.
     pub generation: u32,
     /// Its serial number among the volume's checkpoints.
     pub serial: i64,
@@ -32,6 +49,10 @@ pub enum Stage {
     Restoring,
     /// The copy has become the volume, and only a marker is left.
     Restored,
+    /// Like [`Self::Restored`], at the given time, with an untouched copy beside the marker.
+    Spare(Wall),
+    /// A complete and durable copy on a node that is not the primary.
+    Replica,
 }
 
 /// The checkpoints of one volume on a node's disk.
@@ -52,9 +73,13 @@ pub enum CheckpointAction {
     ReportRestored,
     /// Commit this [`answer`].
     Report(Answer),
-    /// The volume has moved during an update: keep the checkpoint for the administrator.
+    /// The volume has come here: make the copy [`Stage::Taken`] in the binding's generation.
+    Adopt,
+    /// The checkpoint has followed the volume to another node: make it a [`Stage::Replica`].
+    Demote,
+    /// Keep the checkpoint for the administrator. Of a [`Stage::Spare`] the marker stays.
     SetAside,
-    /// Delete the checkpoint from the disk.
+    /// Delete the checkpoint from the disk. Of a [`Stage::Spare`] the marker stays.
     Delete,
 }
 
@@ -65,6 +90,10 @@ pub enum Answer {
     Prepared,
     /// The checkpoint is durable.
     Taken,
+    /// The checkpoint is durable on the given node too.
+    Copied(String),
+    /// The checkpoint of a former primary is durable on this one.
+    Adopted,
     /// The checkpoint is the volume again, and the replaced data is at the given place.
     Restored(String),
     /// The copy failed for the given reason.
@@ -75,12 +104,11 @@ pub enum Answer {
     Expired,
 }
 
-/// Returns a node's next action, which goes before the volume's own. `is_primary` says that the node is the primary
-/// and has the volume's data.
+/// Returns a node's next action, which goes before the volume's own.
 pub fn next(
     view: &Snapshot,
     binding: &VolumeBinding,
-    is_primary: bool,
+    host: Host<'_>,
     local: &LocalCheckpoints,
     now: Wall,
 ) -> Option<(CheckpointKey, CheckpointAction)> {
@@ -89,21 +117,35 @@ pub fn next(
     }
     let record = Record::of(binding)?;
     let requested = |is_urgent: bool| {
-        let checkpoints = record.checkpoints.iter().filter(|_| is_primary && !binding.forced);
+        let checkpoints = record.checkpoints.iter().filter(|_| host.is_primary && !binding.forced);
         checkpoints.filter(|it| it.is_urgent(binding) == is_urgent).find_map(|checkpoint| {
             let key = CheckpointKey { generation: binding.generation, serial: checkpoint.serial };
-            Some((key, serve(view, binding, checkpoint, local.get(&key).copied(), now)?))
+            let is_copy = |(of, stage): &(&CheckpointKey, &Stage)| {
+                of.serial == key.serial
+                    && of.generation < key.generation
+                    && matches!(stage, Stage::Taken | Stage::Replica)
+            };
+            if let Some((copy, _)) = local.iter().find(is_copy).filter(|_| checkpoint.awaits_adoption(binding)) {
+                return Some((*copy, CheckpointAction::Adopt));
+            }
+            Some((key, serve(view, binding, host, checkpoint, local.get(&key).copied(), now)?))
         })
     };
+    let unneeded = |(key, stage): (&CheckpointKey, &Stage)| {
+        let action = match *stage {
+            Stage::Spare(since) => spare::next(view, binding, since, record.serial > key.serial, now),
+            stage => clean_up(binding, &record, host.name, *key, stage),
+        };
+        Some((*key, action?))
+    };
     // Deleting takes time, which a stopped workload should not wait for, and frees space, which a new copy may need.
-    requested(true)
-        .or_else(|| local.iter().find_map(|(key, stage)| Some((*key, clean_up(binding, &record, *key, *stage)?))))
-        .or_else(|| requested(false))
+    requested(true).or_else(|| local.iter().find_map(unneeded)).or_else(|| requested(false))
 }
 
 fn serve(
     view: &Snapshot,
     binding: &VolumeBinding,
+    host: Host<'_>,
     checkpoint: &Checkpoint,
     stage: Option<Stage>,
     now: Wall,
@@ -112,26 +154,28 @@ fn serve(
     if checkpoint.expires <= seconds(now) && !checkpoint.is_urgent(binding) {
         return Some(Report(Answer::Expired));
     }
-    let unless_leaving = |action| refusal(view, binding).map_or(action, |why| Report(Answer::Failed(why)));
+    let unless_leaving =
+        |action| refusal(view, binding).filter(|_| !host.can_send).map_or(action, |why| Report(Answer::Failed(why)));
     match (checkpoint.phase, stage) {
         _ if checkpoint.is_left_behind(binding) => None,
+        (_, Some(Stage::Taken)) if checkpoint.awaits_adoption(binding) => Some(Report(Answer::Adopted)),
         // A move goes first, and the next primary makes the copy.
         (Phase::Preparing | Phase::Taking, _) if binding.to.is_some() => None,
         (Phase::Preparing, None | Some(Stage::Draft)) => Some(unless_leaving(Prepare)),
         (Phase::Preparing, Some(Stage::Taken)) => Some(Report(Answer::Prepared)),
         (Phase::Taking, None | Some(Stage::Draft)) => Some(unless_leaving(Take)),
         (Phase::Taking, Some(Stage::Taken)) => Some(Report(Answer::Taken)),
-        (Phase::Preparing | Phase::Taking, Some(Stage::Restored)) => {
+        (Phase::Preparing | Phase::Taking, Some(Stage::Restored | Stage::Spare(_))) => {
             Some(Report(Answer::Failed("this update was already rolled back".into())))
         }
         (Phase::Restoring, Some(Stage::Taken)) => Some(Restore),
-        (Phase::Restoring, Some(Stage::Restored)) => Some(ReportRestored),
+        (Phase::Restoring, Some(Stage::Restored | Stage::Spare(_))) => Some(ReportRestored),
         (Phase::Taken | Phase::Released | Phase::Restoring, None | Some(Stage::Draft)) => Some(Report(Answer::Missing)),
         _ => None,
     }
 }
 
-/// Refuses a checkpoint that would be useless, because the next pod takes the volume to another node.
+/// Refuses a checkpoint that is useless unless it can be sent, because the next pod takes the volume to another node.
 fn refusal(view: &Snapshot, binding: &VolumeBinding) -> Option<String> {
     let VolumeBinding { volume, primary, .. } = binding;
     let is_leaving = StorageNode::of(view, primary)?.is_cordoned()
@@ -141,15 +185,42 @@ fn refusal(view: &Snapshot, binding: &VolumeBinding) -> Option<String> {
     })
 }
 
-fn clean_up(binding: &VolumeBinding, record: &Record, key: CheckpointKey, stage: Stage) -> Option<CheckpointAction> {
-    let phase = record.numbered(key.serial).map(|it| it.phase);
+fn clean_up(
+    binding: &VolumeBinding,
+    record: &Record,
+    me: &str,
+    key: CheckpointKey,
+    stage: Stage,
+) -> Option<CheckpointAction> {
+    use CheckpointAction::{Delete, Demote, SetAside};
+    let checkpoint = record.numbered(key.serial);
+    let phase = checkpoint.map(|it| it.phase);
     if key.generation < binding.generation {
-        let may_be_needed = stage == Stage::Taken && phase != Some(Phase::Released);
-        return Some(if may_be_needed { CheckpointAction::SetAside } else { CheckpointAction::Delete });
+        let followed =
+            checkpoint.filter(|it| it.taken.is_some() && (it.is_restorable(binding) || it.is_urgent(binding)));
+        return match (stage, phase) {
+            (Stage::Replica, _) if followed.is_some() => None,
+            // On any other node it is a copy whose answer was lost, and a later primary has taken other data.
+            (Stage::Taken, _) if followed.is_some_and(|it| it.holders.iter().any(|it| it == me)) => Some(Demote),
+            (Stage::Taken, None) if record.adopted.contains(&key.serial) => Some(Delete),
+            (_, Some(Phase::Released | Phase::Restored)) | (Stage::Replica, None) => Some(Delete),
+            (Stage::Taken | Stage::Replica, _) => Some(SetAside),
+            _ => Some(Delete),
+        };
     }
     // The disk can be ahead of the snapshot of a node that has just restarted.
     let is_known = key.generation == binding.generation && key.serial <= record.serial;
-    (is_known && matches!(phase, None | Some(Phase::Failed))).then_some(CheckpointAction::Delete)
+    let is_over = match phase {
+        None | Some(Phase::Failed) => true,
+        Some(Phase::Restored | Phase::Missing) => matches!(stage, Stage::Draft | Stage::Replica),
+        Some(_) => false,
+    };
+    (is_known && is_over).then_some(Delete)
+}
+
+/// Returns whether a move would lose a checkpoint, because the primary has yet to adopt it.
+pub fn awaits_adoption(binding: &VolumeBinding) -> bool {
+    Record::of(binding).is_some_and(|record| record.checkpoints.iter().any(|it| it.awaits_adoption(binding)))
 }
 
 /// Returns whether the binding lists any checkpoint.
@@ -184,6 +255,21 @@ pub(super) fn answered(binding: &VolumeBinding, key: CheckpointKey, answer: &Ans
     match (checkpoint.phase, answer) {
         (_, Answer::Expired) if !checkpoint.is_urgent(binding) => drop(record.checkpoints.remove(at)),
         _ if checkpoint.is_left_behind(binding) => return None,
+        (_, Answer::Adopted) if checkpoint.awaits_adoption(binding) => {
+            checkpoint.taken.as_mut()?.generation = key.generation;
+            record.adopted.retain(|serial| *serial != key.serial);
+            record.adopted.drain(..record.adopted.len().saturating_sub(MAX_ADOPTED - 1));
+            record.adopted.push(key.serial);
+        }
+        (_, Answer::Restored(_) | Answer::Copied(_)) if checkpoint.awaits_adoption(binding) => return None,
+        (Phase::Taken | Phase::Released, Answer::Copied(node))
+            if node.len() <= MAX_NAME_BYTES && *node != binding.primary && !checkpoint.holders.contains(node) =>
+        {
+            let holders = &mut checkpoint.holders;
+            holders.retain(|it| *it != binding.primary);
+            holders.drain(..holders.len().saturating_sub(MAX_HOLDERS - 2));
+            holders.extend([binding.primary.clone(), node.clone()]);
+        }
         (Phase::Preparing, Answer::Prepared) => checkpoint.phase = Phase::Prepared,
         (Phase::Taking, Answer::Taken) => {
             (checkpoint.phase, checkpoint.taken) = (Phase::Taken, Some(Taken { generation: key.generation, at: now }));

@@ -15,6 +15,8 @@ use super::RETENTION;
 pub const ANNOTATION: &str = "skein.dev/checkpoints";
 /// Maximum length of [`Checkpoint::detail`]. Bindings count against the budget of the quorum registers.
 pub(super) const MAX_DETAIL_BYTES: usize = 400;
+/// Maximum length of a node's name.
+pub(super) const MAX_NAME_BYTES: usize = 253;
 
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub(super) struct Record {
@@ -25,6 +27,10 @@ pub(super) struct Record {
     /// The nodes that have received the volume since its last restore; `None` if there was no restore.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub resynced: Option<Vec<String>>,
+    /// The serial numbers of the last checkpoints that followed the volume, for a former primary that returns after they
+    /// were dropped.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub adopted: Vec<i64>,
 }
 
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -37,12 +43,15 @@ pub(super) struct Checkpoint {
     pub expires: i64,
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub taken: Option<Taken>,
+    /// The nodes that have had it on their disks, once there is more than one.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub holders: Vec<String>,
     /// The cause of a failure, or the place of the data that a restore replaced.
     #[serde(default, skip_serializing_if = "String::is_empty")]
     pub detail: String,
 }
 
-/// The volume generation and the Unix time that a checkpoint reflects.
+/// The volume generation that has taken or adopted a checkpoint, and the Unix time that it reflects.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub(super) struct Taken {
     pub generation: u32,
@@ -105,9 +114,16 @@ impl Record {
 }
 
 impl Checkpoint {
-    /// Returns whether it was taken on a former primary.
+    /// Returns whether the volume has moved on without it. That is final, so no later move revives a request.
     pub fn is_left_behind(&self, binding: &VolumeBinding) -> bool {
-        self.taken.is_some_and(|taken| taken.generation != binding.generation)
+        self.taken.is_some_and(|taken| taken.generation != binding.generation) && !self.awaits_adoption(binding)
+    }
+
+    /// Returns whether the volume has just moved to one of its holders.
+    pub fn awaits_adoption(&self, binding: &VolumeBinding) -> bool {
+        matches!(self.phase, Phase::Taken | Phase::Released | Phase::Restoring)
+            && self.taken.is_some_and(|taken| taken.generation.checked_add(1) == Some(binding.generation))
+            && self.holders.contains(&binding.primary)
     }
 
     pub fn is_restorable(&self, binding: &VolumeBinding) -> bool {

@@ -1,16 +1,34 @@
-//! Tracks the replicas that still hold the writes which a restore has undone, so that no failover promotes them.
+//! Tracks the replicas that have a checkpoint, and those that still hold the writes which a restore has undone, so that no
+//! failover promotes them.
 //!
 //! The claim's conditions cannot say so: a new leader may see them late, and their times come from several clocks.
 
 use skein_state::storage::VolumeBinding;
 use skein_state::store::Change;
 
-use super::record::Record;
+use super::primary::CheckpointKey;
+use super::record::{MAX_NAME_BYTES, Record};
 
 /// Maximum number of nodes that are remembered. A forgotten one is added again by its next sync.
 const MAX_RESYNCED: usize = 8;
-/// Maximum length of a node's name.
-const MAX_NAME_BYTES: usize = 253;
+
+/// Lists the checkpoints that every replica should have, newest first.
+pub fn wanted(binding: &VolumeBinding) -> Vec<CheckpointKey> {
+    let checkpoints = Record::of(binding).unwrap_or_default().checkpoints.into_iter().rev();
+    let restorable = checkpoints.filter(|it| it.is_restorable(binding));
+    restorable.map(|it| CheckpointKey { generation: binding.generation, serial: it.serial }).collect()
+}
+
+/// Returns whether `node` is recorded as having a checkpoint.
+pub fn holds(binding: &VolumeBinding, key: CheckpointKey, node: &str) -> bool {
+    Record::of(binding)
+        .is_some_and(|it| it.numbered(key.serial).is_some_and(|it| it.holders.iter().any(|it| it == node)))
+}
+
+/// Returns whether a replica may store a checkpoint. Its snapshot may not show it as taken yet.
+pub fn accepts(binding: &VolumeBinding, key: CheckpointKey) -> bool {
+    Record::of(binding).is_some_and(|record| record.numbered(key.serial).is_some())
+}
 
 /// Returns whether the replica on `node` has not been synced since the volume's last restore.
 pub fn is_outdated(binding: &VolumeBinding, node: &str) -> bool {

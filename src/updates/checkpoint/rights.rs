@@ -31,6 +31,8 @@ fn replay(binding: &VolumeBinding, lease: &Value) -> Option<Record> {
     let key = CheckpointKey { generation: binding.generation, serial: changed.serial };
     let Some(claimed) = new.numbered(key.serial) else { return answered(binding, key, &Answer::Expired, 0) };
     let answer = match claimed.phase {
+        _ if claimed.holders != changed.holders => Answer::Copied(claimed.holders.last()?.clone()),
+        phase if phase == changed.phase => Answer::Adopted,
         Phase::Prepared => Answer::Prepared,
         Phase::Taken => Answer::Taken,
         Phase::Restored => Answer::Restored(claimed.detail.clone()),

@@ -6,7 +6,7 @@ use skein_base::ids::{Revision, Uid};
 use skein_state::storage::VolumeKind;
 use skein_state::store::{Entry, Snapshot};
 
-use super::primary::{Answer, CheckpointAction, CheckpointKey, Stage};
+use super::primary::{Answer, CheckpointAction, CheckpointKey, Host, Stage};
 use super::*;
 
 const NOW: Wall = Wall(1_000_000);
@@ -48,7 +48,102 @@ fn taken() -> VolumeBinding {
 }
 
 fn action(binding: &VolumeBinding, stage: Stage, now: Wall) -> Option<CheckpointAction> {
-    primary::next(&Snapshot::default(), binding, true, &[(FIRST, stage)].into(), now).map(|(_, action)| action)
+    action_of(&binding.primary, binding, (FIRST, stage), now)
+}
+
+fn action_of(
+    name: &str,
+    binding: &VolumeBinding,
+    local: (CheckpointKey, Stage),
+    now: Wall,
+) -> Option<CheckpointAction> {
+    let host = Host { name, is_primary: name == binding.primary, can_send: true };
+    primary::next(&Snapshot::default(), binding, host, &[local].into(), now).map(|(_, action)| action)
+}
+
+fn copied() -> VolumeBinding {
+    reply(&taken(), FIRST, &Answer::Copied("n2".into()))
+}
+
+fn moved(binding: &VolumeBinding, to: &str) -> VolumeBinding {
+    stored(lease(Some(binding.take_over(to))))
+}
+
+#[test]
+fn checkpoint_follows_the_volume_to_a_holder_and_is_never_lost_in_between() {
+    let key = CheckpointKey { generation: 1, ..FIRST };
+    let arrived = moved(&ask(&copied(), "a", Step::Restore), "n2");
+    assert_eq!(action(&arrived, Stage::Replica, NOW), Some(CheckpointAction::Adopt));
+    assert_eq!(action_of("n1", &arrived, (FIRST, Stage::Taken), NOW), Some(CheckpointAction::Demote));
+    assert_eq!(action_of("n1", &arrived, (FIRST, Stage::Replica), NOW), None);
+    assert_eq!(action_of("n3", &arrived, (FIRST, Stage::Taken), NOW), Some(CheckpointAction::SetAside));
+    assert_eq!(action_of("n2", &arrived, (key, Stage::Taken), NOW), Some(CheckpointAction::Report(Answer::Adopted)));
+    let adopted = reply(&arrived, key, &Answer::Adopted);
+    assert_eq!([&arrived, &adopted].map(|it| outcome(it, "a", Step::Restore)), [Outcome::Pending, Outcome::Pending]);
+    assert_eq!(action_of("n2", &adopted, (key, Stage::Taken), NOW), Some(CheckpointAction::Restore));
+    let restored = reply(&adopted, key, &Answer::Restored(String::new()));
+    for binding in [stored(lease(discard(&restored, "a"))), restored] {
+        for stage in [Stage::Taken, Stage::Replica] {
+            assert_eq!(action_of("n1", &binding, (FIRST, stage), NOW), Some(CheckpointAction::Delete));
+        }
+    }
+}
+
+#[test]
+fn adoption_keeps_the_time_and_a_worker_cannot_change_it() {
+    let (arrived, key) = (moved(&copied(), "n2"), CheckpointKey { generation: 1, ..FIRST });
+    let mut written = lease(primary::answer(&arrived, key, &Answer::Adopted, NOW + RETENTION));
+    assert_eq!(taken_at(&moved(&stored(written.clone()), "n1"), "a"), Some(NOW));
+    let mut record = Record::of_lease(&written).unwrap();
+    record.checkpoints[0].taken.as_mut().unwrap().at += 1;
+    written["metadata"]["annotations"][ANNOTATION] = record.encode().into();
+    assert!(!is_answer(&arrived, &written));
+}
+
+#[test]
+fn lost_restore_is_not_revived_by_a_move_to_a_holder() {
+    let lost = moved(&ask(&copied(), "a", Step::Restore), "n3");
+    for binding in [moved(&lost, "n2"), lost] {
+        assert!(matches!(outcome(&binding, "a", Step::Restore), Outcome::Lost(_)));
+        assert_eq!(action_of("n2", &binding, (FIRST, Stage::Replica), NOW), Some(CheckpointAction::SetAside));
+    }
+}
+
+#[test]
+fn holder_without_its_copy_reports_the_loss() {
+    let (arrived, key) = (moved(&copied(), "n2"), CheckpointKey { generation: 1, ..FIRST });
+    assert_eq!(action_of("n2", &arrived, (key, Stage::Draft), NOW), Some(CheckpointAction::Report(Answer::Missing)));
+    let missing = reply(&arrived, key, &Answer::Missing);
+    assert!(matches!(outcome(&missing, "a", Step::Restore), Outcome::Lost(_)));
+    assert_eq!(action_of("n1", &missing, (FIRST, Stage::Replica), NOW), Some(CheckpointAction::SetAside));
+}
+
+#[test]
+fn replica_keeps_its_copy_until_the_binding_drops_the_checkpoint() {
+    let dropped = stored(lease(discard(&copied(), "a")));
+    let actions = [new(), copied(), dropped].map(|it| action_of("n2", &it, (FIRST, Stage::Replica), NOW));
+    assert_eq!(actions, [None, None, Some(CheckpointAction::Delete)]);
+}
+
+#[test]
+fn unproven_spare_is_set_aside_after_an_hour_or_by_the_next_update() {
+    let (asked, spare) = (ask(&taken(), "a", Step::Restore), Stage::Spare(NOW));
+    assert_eq!(action(&asked, spare, NOW), Some(CheckpointAction::ReportRestored));
+    let dropped = stored(lease(discard(&reply(&asked, FIRST, &Answer::Restored(String::new())), "a")));
+    let after = |minutes| action(&dropped, spare, NOW + Duration::from_mins(minutes));
+    assert_eq!([after(59), after(60)], [None, Some(CheckpointAction::SetAside)]);
+    assert_eq!(action(&ask(&dropped, "b", Step::Prepare), spare, NOW), Some(CheckpointAction::SetAside));
+}
+
+#[test]
+fn restart_of_a_container_restarts_the_proof() {
+    let since = |ready: &str| {
+        let pod = json!({"status": {
+            "conditions": [{"type": "Ready", "status": ready, "lastTransitionTime": "1970-01-01T00:00:05Z"}],
+            "containerStatuses": [{"state": {"running": {"startedAt": "1970-01-01T00:00:09Z"}}}]}});
+        spare::steady_since(skein_object::typed::Pod::of(&pod))
+    };
+    assert_eq!([since("True"), since("False")], [Some(Wall(9_000_000)), None]);
 }
 
 #[test]
@@ -92,7 +187,7 @@ fn failover_loses_a_pending_restore_and_keeps_the_checkpoint_aside() {
     assert!(primary::answer(&forced, FIRST, &Answer::Restored(String::new()), NOW).is_none());
     let moved = stored(lease(Some(forced.take_over("n2"))));
     assert!(matches!(outcome(&moved, "a", Step::Restore), Outcome::Lost(_)));
-    assert_eq!(action(&moved, Stage::Taken, NOW), Some(CheckpointAction::SetAside));
+    assert_eq!(action_of("n1", &moved, (FIRST, Stage::Taken), NOW), Some(CheckpointAction::SetAside));
     ask(&moved, "b", Step::Prepare);
 }
 

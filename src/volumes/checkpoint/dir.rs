@@ -2,16 +2,19 @@
 //!
 //! ```text
 //! VOLUME/checkpoint-GENERATION-SERIAL.STAGE/data/   the copy
+//! VOLUME/checkpoint-*.restored/spare/               an untouched copy of what was restored
+//! VOLUME/checkpoint-spare/                          a spare while it is being made
 //! VOLUME/checkpoint-busy                            present while no pod may mount the volume
 //! VOLUME/kept-update-SERIAL/                        the data that a restore replaced
-//! VOLUME/kept-checkpoint-SERIAL/                    a checkpoint whose volume moved away during the update
+//! VOLUME/kept-checkpoint-SERIAL/                    a checkpoint that its volume left behind, or a spare that stays
 //! ```
 
 use std::fs::{self, File};
 use std::io::{self, ErrorKind};
-use std::os::unix::fs::DirBuilderExt as _;
+use std::os::unix::fs::{DirBuilderExt as _, MetadataExt as _};
 use std::path::PathBuf;
 
+use skein_base::time::Wall;
 use skein_io::safe_fs::{self, ignore_not_found};
 use skein_updates::checkpoint::primary::{CheckpointKey, LocalCheckpoints, Stage};
 
@@ -20,7 +23,9 @@ use crate::replication::Mirror;
 use crate::trash::make_room;
 use crate::volume_dir::{KEPT_UPDATE, VolumeDir};
 
-const STAGES: [Stage; 4] = [Stage::Draft, Stage::Taken, Stage::Restoring, Stage::Restored];
+const STAGES: [Stage; 5] = [Stage::Draft, Stage::Taken, Stage::Restoring, Stage::Restored, Stage::Replica];
+/// The name of a spare in its checkpoint's directory.
+pub const SPARE: &str = "spare";
 
 /// The checkpoints in a volume's directory.
 #[derive(Clone)]
@@ -31,9 +36,12 @@ impl CheckpointDir {
         let mut found = LocalCheckpoints::new();
         for entry in ignore_not_found(fs::read_dir(&self.0.0))?.into_iter().flatten() {
             if let Some((key, stage)) = entry?.file_name().to_str().and_then(parse_name)
-                && (stage != Stage::Taken || self.data(key, stage).try_exists()?)
+                && (!matches!(stage, Stage::Taken | Stage::Replica) || self.data(key, stage).try_exists()?)
             {
-                found.insert(key, stage);
+                let path = self.path(key, stage);
+                let has_spare = stage == Stage::Restored && path.join(SPARE).try_exists()?;
+                let since = || path.metadata().map(|it| Wall(it.ctime().saturating_mul(1_000_000)));
+                found.insert(key, if has_spare { Stage::Spare(since()?) } else { stage });
             }
         }
         Ok(found)
@@ -44,7 +52,7 @@ impl CheckpointDir {
     }
 
     pub fn data(&self, key: CheckpointKey, stage: Stage) -> PathBuf {
-        self.path(key, stage).join("data")
+        self.path(key, stage).join(if matches!(stage, Stage::Spare(_)) { SPARE } else { "data" })
     }
 
     /// Returns the directory of the data that a restore replaces.
@@ -54,6 +62,11 @@ impl CheckpointDir {
 
     /// Starts an empty draft, in place of one that a crash may have left.
     pub fn begin(&self, key: CheckpointKey) -> io::Result<Mirror> {
+        self.begin_from(key, self.0.data(key.generation))
+    }
+
+    /// Like [`Self::begin`], for a copy of `source`.
+    pub fn begin_from(&self, key: CheckpointKey, source: PathBuf) -> io::Result<Mirror> {
         let data = self.data(key, Stage::Draft);
         self.delete(key, Stage::Draft)?;
         fs::DirBuilder::new().recursive(true).mode(0o700).create(&data)?;
@@ -61,11 +74,22 @@ impl CheckpointDir {
         quota::create_project(&data).ok();
         File::open(self.path(key, Stage::Draft))?.sync_all()?;
         let volumes = self.0.0.with_file_name("");
-        Mirror::new(self.0.data(key.generation), data, Box::new(move |bytes| make_room(&volumes, bytes)))
+        Mirror::new(source, data, Box::new(move |bytes| make_room(&volumes, bytes)))
     }
 
     pub fn advance(&self, key: CheckpointKey, from: Stage, to: Stage) -> io::Result<()> {
         safe_fs::rename(&self.path(key, from), &self.path(key, to))
+    }
+
+    /// Makes a former primary's checkpoint that of `generation`.
+    pub fn adopt(&self, key: CheckpointKey, stage: Stage, generation: u32) -> io::Result<()> {
+        safe_fs::rename(&self.path(key, stage), &self.path(CheckpointKey { generation, ..key }, Stage::Taken))
+    }
+
+    /// Deletes the checkpoints that were received from the primary.
+    pub fn delete_replicas(&self) -> io::Result<()> {
+        let mut replicas = self.list()?.into_iter().filter(|(_, stage)| matches!(stage, Stage::Replica | Stage::Draft));
+        replicas.try_for_each(|(key, stage)| self.delete(key, stage))
     }
 
     /// Replaces the volume with a checkpoint, limited to `quota_bytes` where the file system has quotas.
@@ -91,14 +115,20 @@ impl CheckpointDir {
     }
 
     /// Keeps a checkpoint for the administrator, and returns its new path.
-    pub fn set_aside(&self, key: CheckpointKey) -> io::Result<PathBuf> {
-        let kept = self.0.0.join(format!("kept-checkpoint-{}", key.serial));
-        safe_fs::rename(&self.data(key, Stage::Taken), &kept)?;
-        self.delete(key, Stage::Taken).map(|()| kept)
+    pub fn set_aside(&self, key: CheckpointKey, stage: Stage) -> io::Result<PathBuf> {
+        let kept = self.0.unused(&format!("kept-checkpoint-{}", key.serial));
+        safe_fs::rename(&self.data(key, stage), &kept)?;
+        self.delete(key, stage).map(|()| kept)
     }
 
     /// Deletes a checkpoint. It becomes a draft first, so that after a crash its remains are found but never restored.
     pub fn delete(&self, key: CheckpointKey, stage: Stage) -> io::Result<()> {
+        if matches!(stage, Stage::Spare(_)) {
+            // The marker stays, and takes along whatever a crash leaves of the spare.
+            let marker = self.path(key, stage);
+            ignore_not_found(safe_fs::rename(&marker.join(SPARE), &marker.join("spent")))?;
+            return safe_fs::delete(&marker.join("spent"), &marker.join("heap"));
+        }
         let path = self.path(key, if self.advance(key, stage, Stage::Draft).is_ok() { Stage::Draft } else { stage });
         if path.try_exists()? {
             safe_fs::delete(&path.join("data"), &path.join("heap"))?;
@@ -133,7 +163,8 @@ fn suffix(stage: Stage) -> &'static str {
         Stage::Draft => "draft",
         Stage::Taken => "taken",
         Stage::Restoring => "restoring",
-        Stage::Restored => "restored",
+        Stage::Restored | Stage::Spare(_) => "restored",
+        Stage::Replica => "replica",
     }
 }
 

@@ -1,6 +1,8 @@
 //! Executes the actions of [`skein_updates::checkpoint::primary`] for one volume, under that volume's lock.
 
+mod copies;
 mod dir;
+mod spare;
 
 #[cfg(test)]
 mod tests;
@@ -15,13 +17,14 @@ use tokio::time::Instant;
 use skein_object::NoteType::{self, Normal, Warning};
 use skein_state::storage::{Claim, VolumeBinding};
 use skein_updates::checkpoint::is_urgent;
-use skein_updates::checkpoint::primary::{self, Answer, CheckpointAction, CheckpointKey, Stage};
+use skein_updates::checkpoint::primary::{self, Answer, CheckpointAction, CheckpointKey, Host, Stage};
 
 use super::manager::VolumeManager;
 use super::replication::Mirror;
 use super::run_detached;
 use super::volume_dir::VolumeDir;
 
+pub use copies::CheckpointSender;
 pub use dir::CheckpointDir;
 
 /// Poll interval while pods stop, which is no storage event. It adds to the workload's downtime.
@@ -65,7 +68,8 @@ impl Checkpointer {
 
     /// Executes the next action, if any. `served` is the binding if this node is the primary and has the data.
     pub async fn step(&mut self, served: Option<&VolumeBinding>) -> Progress {
-        if self.is_clean && !served.is_some_and(primary::has_checkpoints) {
+        // A replica's node receives checkpoints between two steps.
+        if self.is_clean && served.is_some_and(|binding| !primary::has_checkpoints(binding)) {
             return Progress::Idle;
         }
         let Some(binding) = served.cloned().or_else(|| self.binding()) else { return Progress::Idle };
@@ -88,7 +92,8 @@ impl Checkpointer {
         };
         let local = self.with_dir(list).await?;
         self.draft.take_if(|(key, _)| local.get(key) != Some(&Stage::Draft));
-        let next = primary::next(&self.manager.handle.snapshot(), binding, is_primary, &local, (self.manager.clock)());
+        let host = Host { name: &self.manager.config.node, is_primary, can_send: self.manager.can_send_checkpoints() };
+        let next = primary::next(&self.manager.handle.snapshot(), binding, host, &local, (self.manager.clock)());
         self.is_clean = is_over && local.is_empty() && next.is_none();
         let waiting_since = self.waiting_since.take().unwrap_or_else(Instant::now);
         let Some((key, action)) = next else { return Ok(Progress::Idle) };
@@ -109,17 +114,21 @@ impl Checkpointer {
                     self.fail(key, &error).await?;
                 }
             }
-            CheckpointAction::Restore => {
-                let quota_bytes = self.quota_bytes().unwrap_or_default();
-                self.with_dir(move |dir| dir.restore(key, quota_bytes)).await?;
-            }
+            CheckpointAction::Restore => self.restore(binding, key).await?,
             CheckpointAction::FinishRestore => self.with_dir(move |dir| dir.finish_restore(key)).await?,
             CheckpointAction::ReportRestored => {
                 let kept = format!("{} on node {}", self.dir.kept(key).display(), binding.primary);
                 return self.answer(key, &Answer::Restored(kept)).await.map(|()| Progress::Restored);
             }
             CheckpointAction::Report(answer) => self.answer(key, &answer).await?,
-            CheckpointAction::SetAside => self.set_aside(key).await?,
+            CheckpointAction::Adopt => {
+                let generation = binding.generation;
+                self.with_dir(move |dir| dir.adopt(key, local[&key], generation)).await?;
+            }
+            CheckpointAction::Demote => {
+                self.with_dir(move |dir| dir.advance(key, Stage::Taken, Stage::Replica)).await?;
+            }
+            CheckpointAction::SetAside => self.set_aside(key, local[&key]).await?,
             CheckpointAction::Delete => self.with_dir(move |dir| dir.delete(key, local[&key])).await?,
         }
         Ok(Progress::Again(Duration::ZERO))
@@ -171,6 +180,21 @@ impl Checkpointer {
         Ok(())
     }
 
+    async fn restore(&self, binding: &VolumeBinding, key: CheckpointKey) -> io::Result<()> {
+        let spared = spare::make(&self.dir, key).await;
+        // A full disk may have had no room for the marker that blocks mounts.
+        if self.has_container(binding).await? {
+            return Err(Error::other("a container started before the restore"));
+        }
+        let quota_bytes = self.quota_bytes().unwrap_or_default();
+        self.with_dir(move |dir| dir.restore(key, quota_bytes)).await?;
+        if let Err(why) = spared {
+            let message = format!("The restored checkpoint is the volume, and no untouched copy of it is kept: {why}");
+            self.emit_event(Normal, "CheckpointUsedUp", message);
+        }
+        Ok(())
+    }
+
     /// Updates the draft. Fails with [`ErrorKind::Interrupted`] once the copy is no longer wanted.
     async fn copy(
         &mut self,
@@ -211,7 +235,7 @@ impl Checkpointer {
     }
 
     async fn answer(&self, key: CheckpointKey, answer: &Answer) -> io::Result<()> {
-        if matches!(answer, Answer::Taken | Answer::Restored(_)) {
+        if matches!(answer, Answer::Taken | Answer::Adopted | Answer::Restored(_)) {
             self.with_dir(CheckpointDir::flush).await?;
         }
         let (volume, now) = (&self.volume, (self.manager.clock)());
@@ -228,21 +252,23 @@ impl Checkpointer {
                 let message = format!("The checkpoint {} is gone", self.dir.path(key, Stage::Taken).display());
                 self.emit_event(Warning, "CheckpointLost", message);
             }
-            Answer::Prepared | Answer::Taken | Answer::Expired => {}
+            Answer::Prepared | Answer::Taken | Answer::Copied(_) | Answer::Adopted | Answer::Expired => {}
         }
         Ok(())
     }
 
-    async fn set_aside(&self, key: CheckpointKey) -> io::Result<()> {
-        let kept = self.with_dir(move |dir| dir.set_aside(key)).await?;
+    async fn set_aside(&self, key: CheckpointKey, stage: Stage) -> io::Result<()> {
+        let kept = self.with_dir(move |dir| dir.set_aside(key, stage)).await?;
         // Wake the report of kept data, which rarely polls while there is none.
         self.manager.changes.send_replace(());
         let (me, kept) = (&self.manager.config.node, kept.display());
-        let message = format!(
-            "The volume has left node {me} during an update: the data from before it is kept there in {kept} until you \
-             delete it"
-        );
-        self.emit_event(Warning, "CheckpointLost", message);
+        let (reason, cause) = match stage {
+            Stage::Spare(_) => ("CheckpointKept", "No pod has stayed ready on the restored data"),
+            _ => ("CheckpointLost", "The volume has moved without its checkpoint"),
+        };
+        let message =
+            format!("{cause}: the data from before the update is kept in {kept} on node {me} until you delete it");
+        self.emit_event(Warning, reason, message);
         Ok(())
     }
 

@@ -4,6 +4,8 @@ use std::fs;
 use std::path::Path;
 
 use super::*;
+use crate::precopy::Thaw;
+use crate::replication::{Index, SyncJob};
 
 const KEY: CheckpointKey = CheckpointKey { generation: 0, serial: 7 };
 
@@ -53,9 +55,64 @@ fn checkpoint_goes_with_its_volume_unless_set_aside() {
     updated(top.path()).0.erase().unwrap();
     assert_eq!(fs::read_dir(top.path()).unwrap().count(), 0);
     let dir = updated(top.path());
-    let kept = dir.set_aside(KEY).unwrap();
+    let kept = dir.set_aside(KEY, Stage::Taken).unwrap();
     dir.0.erase().unwrap();
     assert_eq!(note(&kept), "old");
+}
+
+#[tokio::test]
+async fn spare_outlasts_the_restore_and_is_never_restored() {
+    for is_kept in [false, true] {
+        let top = tempfile::tempdir().unwrap();
+        let dir = updated(top.path());
+        spare::make(&dir, KEY).await.unwrap();
+        dir.restore(KEY, 0).unwrap();
+        fs::write(dir.0.data(0).join("note"), "damaged").unwrap();
+        let stage = dir.list().unwrap()[&KEY];
+        assert!(matches!(stage, Stage::Spare(_)) && dir.restore(KEY, 0).is_err());
+        if is_kept {
+            assert_eq!(note(&dir.set_aside(KEY, stage).unwrap()), "old");
+        } else {
+            dir.delete(KEY, stage).unwrap();
+        }
+        assert_eq!(dir.list().unwrap(), [(KEY, Stage::Restored)].into());
+        assert_eq!((note(&dir.0.data(0)), dir.0.0.join("checkpoint-spare").exists()), ("damaged".into(), false));
+    }
+}
+
+#[test]
+fn checkpoint_reaches_a_newer_replica_without_changing_it() {
+    let (here, there) = (tempfile::tempdir().unwrap(), tempfile::tempdir().unwrap());
+    let (from, to, go_on) = (updated(here.path()), updated(there.path()), AtomicBool::new(false));
+    fs::write(to.0.data(0).join("migrated"), "").unwrap();
+    to.0.demote(0, None).unwrap();
+    assert!(copies::prepare(&to, KEY, &go_on).is_err(), "a checkpoint that it took itself may hold other data");
+    to.delete(KEY, Stage::Taken).unwrap();
+    assert_eq!(copies::prepare(&to, KEY, &go_on).unwrap(), copies::SEND_IT);
+    assert_eq!(to.list().unwrap(), [(KEY, Stage::Draft)].into());
+
+    let (near, far) = std::os::unix::net::UnixStream::pair().unwrap();
+    let (source, index) = (from.data(KEY, Stage::Taken), Index::temporary(here.path()).unwrap());
+    let freeze = || -> io::Result<Thaw> { Ok(Box::new(|| Ok(Duration::ZERO))) };
+    std::thread::scope(|scope| {
+        scope.spawn(|| copies::receive(&to, KEY, &far).unwrap());
+        SyncJob { dir: &source, spool: here.path(), index: &index, freeze: &freeze }.send(&near).unwrap();
+    });
+    assert_eq!(copies::prepare(&to, KEY, &go_on).unwrap(), copies::HAS_IT);
+    to.0.promote(&to.0.replica(), 1).unwrap();
+    assert!(to.0.data(1).join("migrated").exists());
+    to.adopt(KEY, Stage::Replica, 1).unwrap();
+    to.restore(CheckpointKey { generation: 1, ..KEY }, 0).unwrap();
+    assert_eq!(note(&to.0.data(1)), "old");
+}
+
+#[test]
+fn received_checkpoint_goes_with_its_replica() {
+    let top = tempfile::tempdir().unwrap();
+    let dir = updated(top.path());
+    dir.advance(KEY, Stage::Taken, Stage::Replica).unwrap();
+    dir.0.demote(0, None).and_then(|()| dir.0.discard_replica()).unwrap();
+    assert!(!dir.0.0.exists());
 }
 
 #[test]

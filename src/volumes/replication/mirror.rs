@@ -30,6 +30,7 @@ pub struct Mirror {
     to: PathBuf,
     index: Index,
     can_reflink: bool,
+    bytes: u64,
     make_room: MakeRoom,
 }
 
@@ -50,7 +51,12 @@ impl Mirror {
             let why = format!("no room: it needs {needed} MiB, and {free} are left, of which {reserve} are kept free");
             return Err(io::Error::new(ErrorKind::StorageFull, why));
         }
-        Ok(Self { index: Index::temporary(spool)?, from, to, can_reflink, make_room })
+        Ok(Self { index: Index::temporary(spool)?, from, to, can_reflink, bytes: needed, make_room })
+    }
+
+    /// Returns the disk space that the copy was estimated to need.
+    pub fn bytes(&self) -> u64 {
+        self.bytes
     }
 
     /// Copies the source while it is being written to, until little is left for [`Self::finish`].

@@ -11,7 +11,6 @@ use skein_base::ids::Revision;
 use skein_object::NoteType::{Normal, Warning};
 use skein_object::kinds;
 use skein_recovery::trash::{ClaimRecord, validate};
-use skein_state::storage::actions::LocalState;
 use skein_state::storage::{Claim, Volume, VolumeBinding};
 use skein_state::store::Snapshot;
 
@@ -30,7 +29,7 @@ const SPACE_POLL_INTERVAL: Duration = Duration::from_secs(1);
 /// Interval at which the entries' ages are saved. A restart extends their time by this at most.
 const AGE_INTERVAL: Duration = Duration::from_secs(600);
 
-/// Keeps the record of a volume's claim up to date, on the primary and on each replica's node.
+/// Keeps the record of a volume's claim up to date, on each node with its data, a replica or kept data.
 #[derive(Default)]
 pub struct ClaimRecorder {
     /// The revisions of the claim and of the classes that were recorded.
@@ -39,8 +38,8 @@ pub struct ClaimRecorder {
 
 impl ClaimRecorder {
     /// Records the claim if it has changed. A failure only delays that until the next call.
-    pub async fn update(&mut self, manager: &VolumeManager, volume: &str, local: &LocalState) {
-        if local.generations.is_empty() && local.replica.is_none() || !manager.has_trash() {
+    pub async fn update(&mut self, manager: &VolumeManager, volume: &str, has_data: bool) {
+        if !has_data || !manager.has_trash() {
             self.recorded = None;
             return;
         }

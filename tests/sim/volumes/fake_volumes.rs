@@ -9,7 +9,7 @@ use skein_state::storage::damage::{self, Cause};
 use skein_state::storage::{Claim, Volume, VolumeBinding, replicas};
 use skein_state::store::{Change, Snapshot};
 use skein_updates::checkpoint;
-use skein_updates::checkpoint::primary::{self, Answer, CheckpointAction, CheckpointKey, Stage};
+use skein_updates::checkpoint::primary::{self, Answer, CheckpointAction, CheckpointKey, Host, Stage};
 
 pub const NODES: [&str; 3] = ["n1", "n2", "n3"];
 
@@ -203,7 +203,9 @@ impl FakeVolumes {
             let action = actions::next(view, NODES[host], &binding.volume, &self.held(host));
             let is_primary = matches!(action, Some(VolumeAction::Maintain(..) | VolumeAction::HandOver(..)));
             let local = self.checkpoints[host].iter().map(|(key, (stage, _))| (*key, *stage)).collect();
-            if let Some((key, action)) = primary::next(view, binding, is_primary, &local, fault.1) {
+            // These disks model a cluster that is being upgraded. Those of `rollbacks` send their checkpoints.
+            let me = Host { name: NODES[host], is_primary, can_send: false };
+            if let Some((key, action)) = primary::next(view, binding, me, &local, fault.1) {
                 let answer = self.checkpoint(host, key, action, runs || primary::user(view, binding).is_some());
                 return Ok(answer.and_then(|answer| primary::answer(binding, key, &answer, fault.1)));
             }
@@ -246,6 +248,7 @@ impl FakeVolumes {
                 return Some(Answer::Restored(format!("kept-update-{} on node {}", key.serial, NODES[host])));
             }
             CheckpointAction::Report(answer) => return Some(answer),
+            CheckpointAction::Adopt | CheckpointAction::Demote => unreachable!("no other node holds a checkpoint"),
             CheckpointAction::SetAside | CheckpointAction::Delete => drop(checkpoints.remove(&key)),
         }
         None

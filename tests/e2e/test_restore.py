@@ -211,6 +211,30 @@ class Restore(unittest.TestCase):
         kubectl("wait", "-n", "shop", "pvc", "--all", "--for=jsonpath={.status.phase}=Bound")
         self.assertIn('"two"', next(RUN.glob("replaced-*.json")).read_text())
 
+    def test_02b_a_template_that_was_rolled_back_does_not_start_on_the_saved_data(self):
+        def manifest(version):
+            text = SHOP.replace("value: one", f"value: {version}").replace("sleep 10000", "[ $VERSION = one ] && sleep 10000")
+            text = text.replace('rollback: "true"', 'rollback: "true", skein.dev/rollback-strict: "true"')
+            kubectl("apply", "--server-side", "-n", "held", "-f", "-", stdin="---\n" + text)
+
+        def is_back():
+            return is_ready(pod := get("-n", "held", "pod/db-0")) and pod["spec"]["containers"][0]["env"][0]["value"] == "one"
+
+        kubectl("create", "namespace", "held")
+        self.addCleanup(kubectl, "delete", "namespace", "held")
+        manifest("one")
+        starts(1, namespace="held")
+        kubectl("wait", "-n", "held", "--for=condition=Ready", "pod/db-0", "--timeout=90s")
+        manifest("bad")
+        kubectl("wait", "-n", "held", "--for=condition=RolledBack", "sts/db", "--timeout=90s")
+        eventually("the old version", is_back, 90)
+        before = starts(2, namespace="held")
+        agent("backup", "--volumes", RUN / "held", "--key", KEY)
+        kubectl("delete", "namespace", "held")
+        self.assertIn("which its data belongs to", agent("restore", RUN / "held", "ns/held", "--key", KEY))
+        eventually("the restored version", is_back, 90)
+        self.assertEqual({line.split()[0] for line in starts(len(before) + 1, namespace="held")[len(before):]}, {"one"})
+
     @long
     def test_03_bad_input_leaves_the_running_version_alone(self):
         before = uid("pod/db-0"), uid(f"pvc/{CLAIM}")

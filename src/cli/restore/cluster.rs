@@ -80,7 +80,7 @@ impl Cluster {
         self.find(&path(key, &Value::Null))
     }
 
-    /// Lists the objects of some core kinds: those of one namespace, if the kind has namespaces.
+    /// Lists the objects of some built-in kinds: those of one namespace, if the kind has namespaces.
     pub fn list(&self, kinds: &[&'static Kind], namespace: &str) -> anyhow::Result<Objects> {
         let mut objects = Objects::new();
         for kind in kinds {
@@ -103,8 +103,14 @@ impl Cluster {
             &kinds::POD,
             &kinds::SECRET,
             &kinds::RESOURCE_QUOTA,
+            &kinds::DEPLOYMENT,
+            &kinds::STATEFUL_SET,
+            &kinds::DAEMON_SET,
+            &kinds::REPLICA_SET,
+            &kinds::CONTROLLER_REVISION,
         ];
         let mut live = self.list(&listed, namespace)?;
+        live.extend(self.list(&[&kinds::LEASE], "kube-system")?);
         for Item { key, manifest, .. } in items.iter().filter(|item| !listed.contains(&item.key.kind)) {
             live.extend(self.find(&path(key, manifest))?.map(|object| (key.clone(), object)));
         }

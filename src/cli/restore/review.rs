@@ -81,10 +81,17 @@ pub fn print(plan: &Plan, source: &Source) {
     }
     plan.stopped.iter().for_each(|pod| line("stop", pod, ""));
     source.selection.left_out.iter().for_each(|(key, reason)| line("leave out", key, reason));
+    plan.warnings.iter().for_each(|warning| eprintln!("warning: {}", printable(warning)));
 }
 
-/// Asks before a plan changes anything that exists.
+/// Asks before a plan changes anything that exists, or may start code on the data of another version.
 pub fn confirm(plan: &Plan) -> anyhow::Result<()> {
+    if !plan.warnings.is_empty() {
+        return prompt::confirm(
+            "Restore despite the warnings?",
+            "nothing was changed: pass --yes to accept the warnings",
+        );
+    }
     if !plan.steps.iter().any(changes_existing) {
         return Ok(());
     }

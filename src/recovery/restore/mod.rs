@@ -12,6 +12,7 @@ mod references;
 mod request;
 mod select;
 pub mod staging;
+mod versions;
 
 #[cfg(test)]
 mod tests;

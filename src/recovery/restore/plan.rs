@@ -8,7 +8,7 @@ use skein_object::{Key, kinds};
 use super::claims::{ClaimPlanner, Transfer};
 use super::references::{Workload, template_pointer};
 use super::select::Policy;
-use super::{Item, Objects, Request, RestoreError, built_in, list, manifest, namespace_key};
+use super::{Item, Objects, Request, RestoreError, built_in, list, manifest, namespace_key, versions};
 
 /// The type of the Secrets in which Helm records the revisions of a release.
 pub const HELM_RELEASE: &str = "helm.sh/release.v1";
@@ -54,6 +54,8 @@ pub struct Plan {
     pub steps: Vec<Step>,
     /// The pods that stop because their claim is replaced.
     pub stopped: Vec<Key>,
+    /// The ways in which code may meet the data of another version. The user has to accept them.
+    pub warnings: Vec<String>,
 }
 
 const WORKLOAD_RANK: u8 = 4;
@@ -74,7 +76,8 @@ fn rank(key: &Key) -> u8 {
 }
 
 /// Plans a restore. `saved` lists the claims whose data the backup has. `live` must hold the cluster's version of each
-/// item, its Nodes and PersistentVolumes, and the Pods, claims and Secrets of the namespace.
+/// item, its Nodes and PersistentVolumes, the rollback records, and the workloads, revisions, Pods, claims and Secrets
+/// of the namespace.
 ///
 /// # Errors
 /// Fails if data is missing, or a claim cannot be replaced now.
@@ -110,7 +113,8 @@ pub fn plan(
     if !request.target.kind.namespaced {
         steps.extend(later_releases(items, live, &request.to));
     }
-    let mut plan = Plan { stopped: claims.stopped_pods(&steps)?, ..Plan::default() };
+    let warnings = versions::warnings(&steps, backup, live);
+    let mut plan = Plan { stopped: claims.stopped_pods(&steps)?, warnings, ..Plan::default() };
     for next in 0..=LAST_RANK {
         plan.steps.extend(steps.extract_if(.., |step| rank(&step.item.key) == next));
     }

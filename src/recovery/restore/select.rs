@@ -9,6 +9,7 @@ use skein_updates::views::ServiceAccount;
 use super::claims::is_local;
 use super::references::{Workload, policy_selector, template_pointer};
 use super::staging::REPLACED;
+use super::versions::Fit;
 use super::{Objects, Request, RestoreError, built_in, copy, manifest, namespace_key, volume_of};
 
 /// The annotation of a Secret with a certificate that Skein renews.
@@ -34,9 +35,7 @@ impl Item {
         let secret = Data::of(object);
         let is_renewed = secret.kind() == manifest::TOKEN || secret.metadata().annotation(ISSUED).is_some();
         let policy = if is_renewed { Policy::IfMissing } else { policy };
-        let was_blocked = Object::of(object).status().conditions().is_true(skein_updates::rollback::UPDATE_BLOCKED);
-        let note = if was_blocked { "WARNING: its update was blocked, and the restore runs that update" } else { "" };
-        Self { source: key.clone(), key: key.clone(), manifest: manifest::of(key, object), policy, note: note.into() }
+        Self { source: key.clone(), key: key.clone(), manifest: manifest::of(key, object), policy, note: String::new() }
     }
 }
 
@@ -82,7 +81,9 @@ pub fn select(backup: &Objects, request: &Request) -> Result<Selection, RestoreE
     if is_derived(target, saved) {
         return Err(RestoreError::Refused(format!("{target} is created by its controller: restore that instead")));
     }
-    let (workload, mut selection) = (Workload::of(target, saved), Selection::default());
+    // An earlier template may name other ConfigMaps and Secrets.
+    let fitted = Fit::of(backup, target, saved).apply(saved).map_or_else(|_| saved.clone(), |(object, _)| object);
+    let (workload, mut selection) = (Workload::of(target, &fitted), Selection::default());
     for (key, object) in backup.iter().filter(|(key, object)| key.namespace == request.from && !is_derived(key, object))
     {
         let policy = match &workload {
@@ -92,7 +93,10 @@ pub fn select(backup: &Objects, request: &Request) -> Result<Selection, RestoreE
         };
         match (policy, reason_to_leave_out(key, object)) {
             (Some(_), Some(reason)) => selection.left_out.push((key.clone(), reason)),
-            (Some(policy), None) => selection.items.push(Item::new(key, object, policy)),
+            (Some(policy), None) => match Fit::of(backup, key, object).apply(object) {
+                Ok((object, note)) => selection.items.push(Item { note, ..Item::new(key, &object, policy) }),
+                Err(reason) => selection.left_out.push((key.clone(), reason)),
+            },
             (None, _) => {}
         }
     }

@@ -235,3 +235,97 @@ fn a_claim_is_replaced_only_if_its_quota_admits_it_again() {
         assert_eq!(check_quotas(&plan, "shop", &live).is_ok(), fits, "{hard} {scopes:?}");
     }
 }
+
+const SET_UID: &str = "00000000-0000-4000-8000-000000000001";
+const OTHER_UID: &str = "00000000-0000-4000-8000-000000000002";
+
+/// Returns the shop with a database that rolls back. Its spec has the image `wanted`, and its revisions have `ran`.
+fn updated(wanted: &str, ran: &[&str]) -> Objects {
+    let mut objects = shop();
+    let template = |image: &str| {
+        let from = json!([{"secretRef": {"name": image.replace(':', "-")}}]);
+        json!({"spec": {"containers": [{"name": "db", "image": image, "envFrom": from}]}})
+    };
+    let owners = json!([{"apiVersion": "apps/v1", "kind": "StatefulSet", "uid": SET_UID, "controller": true}]);
+    let set = at(&mut objects, &kinds::STATEFUL_SET, "db");
+    (set["metadata"]["uid"], set["spec"]["template"]) = (SET_UID.into(), template(wanted));
+    set["metadata"]["annotations"] = json!({"skein.dev/rollback": "true"});
+    let pod = at(&mut objects, &kinds::POD, "db-0");
+    pod["metadata"]["ownerReferences"] = owners.clone();
+    for (number, image) in ran.iter().enumerate() {
+        let data = json!({"spec": {"template": template(image)}});
+        let fields = json!({"metadata": {"ownerReferences": owners}, "revision": number + 1, "data": data});
+        let name = image.replace(':', "-");
+        let mut revision = object(&kinds::CONTROLLER_REVISION, &name, fields);
+        revision["metadata"]["uid"] = OTHER_UID.into();
+        objects = with(objects, &[revision, object(&kinds::SECRET, &name, json!({}))]);
+    }
+    objects
+}
+
+fn warnings(target: &str, backup: &Objects, live: &Objects) -> String {
+    planned(&request(target, None), backup, live).unwrap().warnings.concat()
+}
+
+#[test]
+fn a_held_template_gives_way_to_the_one_that_the_data_belongs_to() {
+    let plan = planned(&request("sts/db", None), &updated("db:2", &["db:2", "db:1"]), &Objects::new()).unwrap();
+    assert_eq!(changes(&plan), "Create shop, Create data-db-0, Create db-1, Create db");
+    assert_eq!(manifest(&plan, &kinds::STATEFUL_SET)["spec"]["template"]["spec"]["containers"][0]["image"], "db:1");
+    assert!(plan.steps.iter().any(|step| step.item.note.starts_with("with revision 2 (db:1)")));
+    let watched = select(&updated("db:2", &["db:1", "db:2"]), &request("sts/db", None)).unwrap();
+    assert!(watched.items.iter().all(|item| item.note.is_empty()));
+}
+
+#[test]
+fn a_blocked_template_without_another_gets_no_pods() {
+    let mut backup = updated("db:1", &[]);
+    let replicas = |backup: &Objects| {
+        let plan = planned(&request("ns/shop", None), backup, &Objects::new()).unwrap();
+        manifest(&plan, &kinds::STATEFUL_SET)["spec"]["replicas"].clone()
+    };
+    assert_eq!(replicas(&backup), 1);
+    at(&mut backup, &kinds::STATEFUL_SET, "db")["status"] =
+        json!({"conditions": [{"type": "UpdateBlocked", "status": "True"}]});
+    assert_eq!(replicas(&backup), 0);
+}
+
+#[test]
+fn data_or_objects_alone_are_a_risk_after_an_update() {
+    let (backup, live) = (updated("db:1", &["db:1"]), updated("db:2", &["db:1", "db:2"]));
+    assert!(warnings("pvc/data-db-0", &backup, &live).contains("db:2 will start on the data that db:1 wrote"));
+    assert_eq!(warnings("pvc/data-db-0", &backup, &updated("db:2", &["db:2", "db:1"])), "");
+    assert_eq!(warnings("sts/db", &backup, &live), "");
+    let request = Request { allows_missing_data: true, ..request("sts/db", None) };
+    let plan = plan(&request, &select(&backup, &request).unwrap().items, &backup, &[], &live).unwrap();
+    assert!(plan.warnings.concat().contains("returns to db:1, but claim data-db-0 keeps the data that db:2 wrote"));
+}
+
+#[test]
+fn a_moved_tag_is_a_risk() {
+    let running = |id: &str| {
+        let mut objects = updated("db:1", &["db:1"]);
+        let pod = at(&mut objects, &kinds::POD, "db-0");
+        pod["spec"]["containers"] = json!([{"name": "db", "image": "db:1"}]);
+        pod["status"] = json!({"containerStatuses": [{"name": "db", "imageID": id}]});
+        objects
+    };
+    let (old, new) = (running("sha256:a"), running("sha256:b"));
+    assert!(warnings("sts/db", &old, &new).contains("sha256:a, and the name db:1 stands for another"));
+    assert!(warnings("pvc/data-db-0", &old, &new).contains("was updated since the backup"));
+    assert_eq!(warnings("sts/db", &old, &old), "");
+}
+
+#[test]
+fn an_update_without_a_verdict_is_a_risk_unless_its_workload_and_data_are_replaced() {
+    use skein_updates::rollback::{Checkpoints, Phase, Record, SavedClaim};
+    let (backup, uid) = (updated("db:1", &["db:1"]), SET_UID.parse().unwrap());
+    let claims = vec![SavedClaim { name: "data-db-0".into(), uid, is_shared: false }];
+    let checkpoints = Some(Checkpoints { claims, ..Checkpoints::default() });
+    let record = serde_json::to_string(&Record { phase: Phase::Watching, checkpoints, ..Record::default() }).unwrap();
+    let lease = json!({"metadata": {"uid": OTHER_UID, "annotations": {"skein.dev/rollback-record": record}}});
+    let mut live = backup.clone();
+    live.insert(Record::key(uid), lease);
+    assert!(warnings("pvc/data-db-0", &backup, &live).contains("has no verdict yet"));
+    assert_eq!(warnings("sts/db", &backup, &live), "");
+}

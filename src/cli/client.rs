@@ -367,7 +367,7 @@ fn reason(body: &[u8]) -> String {
 /// # Errors
 /// Returns the request's error, or a timeout error.
 pub fn wait<T>(request: impl Future<Output = anyhow::Result<T>>) -> anyhow::Result<T> {
-    block_on(REQUEST_TIMEOUT, request)?.ok_or_else(|| anyhow!("the agent did not answer within {REQUEST_TIMEOUT:?}"))
+    Blocking::new()?.wait(request)
 }
 
 /// Blocks on a request that writes an object, with a timeout.
@@ -375,14 +375,30 @@ pub fn wait<T>(request: impl Future<Output = anyhow::Result<T>>) -> anyhow::Resu
 /// # Errors
 /// Returns the request's error, or a timeout error.
 pub fn wait_for_write<T>(request: impl Future<Output = anyhow::Result<T>>) -> anyhow::Result<T> {
-    block_on(WRITE_TIMEOUT, request)?
-        .ok_or_else(|| anyhow!("the agent did not answer within {WRITE_TIMEOUT:?}; the write may still take effect"))
+    Blocking::new()?.wait_for_write(request)
 }
 
-/// Returns `None` after `timeout`.
-fn block_on<T>(timeout: Duration, request: impl Future<Output = anyhow::Result<T>>) -> anyhow::Result<Option<T>> {
-    let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build()?;
-    runtime.block_on(async { tokio::time::timeout(timeout, request).await }).ok().transpose()
+/// A runtime for several blocking requests. A [`Client`]'s idle connections belong to the runtime that opened them.
+pub(crate) struct Blocking(tokio::runtime::Runtime);
+
+impl Blocking {
+    pub fn new() -> anyhow::Result<Self> {
+        Ok(Self(tokio::runtime::Builder::new_current_thread().enable_all().build()?))
+    }
+
+    /// See [`wait`].
+    pub fn wait<T>(&self, request: impl Future<Output = anyhow::Result<T>>) -> anyhow::Result<T> {
+        let answer = self.0.block_on(async { tokio::time::timeout(REQUEST_TIMEOUT, request).await });
+        answer.map_err(|_| anyhow!("the agent did not answer within {REQUEST_TIMEOUT:?}"))?
+    }
+
+    /// See [`wait_for_write`].
+    pub fn wait_for_write<T>(&self, request: impl Future<Output = anyhow::Result<T>>) -> anyhow::Result<T> {
+        let answer = self.0.block_on(async { tokio::time::timeout(WRITE_TIMEOUT, request).await });
+        answer.map_err(|_| {
+            anyhow!("the agent did not answer within {WRITE_TIMEOUT:?}; the write may still take effect")
+        })?
+    }
 }
 
 fn text(value: &Value) -> String {

@@ -2,17 +2,21 @@
 
 use std::path::Path;
 
-use anyhow::bail;
+use anyhow::{Context as _, bail};
 use serde_json::Value;
 
 use skein_agent::admin::history::{self, Change, History};
-use skein_object::typed::has_rollouts;
-use skein_updates::rollback::{Policy, template_of};
+use skein_base::ids::Revision;
+use skein_insight::text::printable;
+use skein_object::Key;
+use skein_object::typed::{Metadata, has_rollouts};
+use skein_state::store::Entry;
+use skein_updates::rollback::{Policy, Record, loss, template_of, version};
 
 use super::client::{self, Client};
-use super::kubeconfig;
 use super::rollback::{self, Subject};
 use super::status::Format;
+use super::{kubeconfig, prompt};
 
 /// Maximum number of characters printed of a value.
 const MAX_CELL_CHARS: usize = 40;
@@ -43,7 +47,7 @@ pub struct UndoArgs {
     /// Revert even fields that a later change has modified
     #[arg(long)]
     force: bool,
-    /// Do not ask before taking back a new image gives up writes
+    /// Do not ask before giving up writes, or bringing back a version that has failed
     #[arg(short, long)]
     yes: bool,
     /// Only say whether the change can be reverted, and which writes that gives up
@@ -56,39 +60,54 @@ pub fn undo(dir: &Path, object: &str, scope: &NamespaceArgs, change: &str, args:
     let UndoArgs { force, yes, dry_run } = args;
     let key = history::target(object, &scope.namespace)?;
     let (client, path) = (Client::of(&kubeconfig::read(dir)?)?, history::path(&key));
-    let gives_up_writes = client::wait(async {
-        // An idle connection belongs to the runtime that opened it.
-        let client = Client::of(&kubeconfig::read(dir)?)?;
-        let current = if dry_run || has_rollouts(key.kind) { client.get(&path).await? } else { return Ok(false) };
+    let (runtime, mut accepted) = (client::Blocking::new()?, Vec::new());
+    for _ in 0..MAX_ATTEMPTS {
+        let current = runtime.wait(client.get(&path))?;
         let reverted = history::revert(dir, &key, &current, change, force)?;
-        if !has_rollouts(key.kind) || !matches!(Policy::of(&current), Ok(Some(_))) {
-            return Ok(false);
+        let question = runtime.wait(warn(&client, &key, &current, template_of(&reverted)))?;
+        if dry_run {
+            println!("change {change} of {key} can be undone (dry run)");
+            return Ok(());
         }
-        let subject = Subject {
-            client: &client,
-            object: format!("{}/{}", key.kind.singular, key.name),
-            namespace: &key.namespace,
-        };
-        Ok(rollback::warn_of_undo(&subject.object, &subject.progress().await?, template_of(&reverted)))
-    })?;
-    if dry_run {
-        println!("change {change} of {key} can be undone (dry run)");
-        return Ok(());
-    }
-    if gives_up_writes && !yes {
-        rollback::confirm_undo()?;
-    }
-    client::wait_for_write(async {
-        for _ in 0..MAX_ATTEMPTS {
-            let current = client.get(&path).await?;
-            let reverted = history::revert(dir, &key, &current, change, force)?;
-            if client.put(&path, &reverted).await? {
-                println!("change {change} of {key} is undone");
-                return Ok(());
-            }
+        if let Some(question) = question.filter(|question| !yes && !accepted.contains(question)) {
+            prompt::confirm_at_terminal(question)?;
+            accepted.push(question);
         }
-        bail!("{key} keeps being modified concurrently: try again")
-    })
+        if runtime.wait_for_write(client.put(&path, &reverted))? {
+            println!("change {change} of {key} is undone");
+            return Ok(());
+        }
+    }
+    bail!("{key} keeps being modified concurrently: try again")
+}
+
+/// Prints the risks of giving the object `current` this pod template, and returns the question to ask.
+async fn warn(client: &Client, key: &Key, current: &Value, template: &Value) -> anyhow::Result<Option<&'static str>> {
+    let is_watched = has_rollouts(key.kind) && matches!(Policy::of(current), Ok(Some(_)));
+    if !is_watched || version(template) == version(template_of(current)) {
+        return Ok(None);
+    }
+    let subject = Subject { client, object: format!("{}/{}", key.kind.singular, key.name), namespace: &key.namespace };
+    let gives_up_writes = rollback::warn_of_undo(&subject.object, &subject.progress().await?, template);
+    let lease = Record::key(Metadata::of_object(current).uid().parse().ok().context("the object has no uid")?);
+    let stored = client.find(&history::path(&lease)).await?;
+    let record = stored.and_then(|stored| Record::read(&Entry::of(lease, Revision(0), &stored)));
+    let failure = record.and_then(|record| earlier_failure(&record, key, &version(template)));
+    if let Some(failure) = &failure {
+        eprintln!("warning: {}", printable(&format!("{}: {failure}", subject.object)));
+    }
+    Ok(if gives_up_writes { Some(rollback::UNDO_QUESTION) } else { failure.map(|_| "Bring that version back?") })
+}
+
+/// Says why `version` did not stay, if the record knows.
+fn earlier_failure(record: &Record, key: &Key, version: &str) -> Option<String> {
+    let mut failures = record.failure.iter().chain(&record.superseded);
+    let failure = failures.find(|it| it.version == version && !it.is_manual && version != record.good);
+    let hold = record.hold.as_ref().filter(|hold| hold.version == version && hold.until.is_none());
+    let retry = hold.map(|_| format!("; `{} --retry` starts it if it stays held", loss::command(key)));
+    let why = failure.map(|it| format!("failed because {}", it.cause));
+    let why = why.or_else(|| hold.map(|hold| format!("is held because {}", hold.reason)))?;
+    Some(format!("this brings back a version that {why}{}", retry.unwrap_or_default()))
 }
 
 fn table(history: &History) -> String {
@@ -142,6 +161,8 @@ fn cell(value: Option<&Value>) -> String {
 #[cfg(test)]
 mod tests {
     use skein_agent::admin::history::Field;
+    use skein_object::kinds;
+    use skein_updates::rollback::Failure;
 
     use super::*;
 
@@ -149,6 +170,15 @@ mod tests {
         let field = Field { field: "spec.replicas".into(), old, new };
         let (time, node) = (Some("2026-11-23T09:00:00Z".into()), "n1".into());
         Change { change: "5d0a1c44".into(), time, user: String::new(), node, created, fields: vec![field] }
+    }
+
+    #[test]
+    fn a_version_that_failed_before_the_last_update_is_named() {
+        let failure = Failure { version: "b".into(), cause: "it crashed".into(), ..Failure::default() };
+        let record = Record { good: "c".into(), superseded: Some(failure), ..Record::default() };
+        let said = |version| earlier_failure(&record, &Key::new(&kinds::DEPLOYMENT, "shop", "web"), version);
+        assert_eq!(said("b").as_deref(), Some("this brings back a version that failed because it crashed"));
+        assert_eq!(said("a"), None);
     }
 
     #[test]

@@ -13,3 +13,8 @@ pub fn confirm(question: &str, no_terminal: &str) -> anyhow::Result<()> {
     ensure!(matches!(answer.trim().to_ascii_lowercase().as_str(), "y" | "yes"), "nothing was changed");
     Ok(())
 }
+
+/// Like [`confirm`], but a script goes on, as it does with kubectl.
+pub fn confirm_at_terminal(question: &str) -> anyhow::Result<()> {
+    if io::stdin().is_terminal() { confirm(question, "") } else { Ok(()) }
+}

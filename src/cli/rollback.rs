@@ -1,6 +1,5 @@
 //! `agent rollback`: shows what a rollback gives up, asks, and follows it to its result.
 
-use std::io::IsTerminal as _;
 use std::path::PathBuf;
 use std::time::{Duration, Instant};
 
@@ -20,6 +19,8 @@ use super::{findings, prompt, token};
 pub const POLL_INTERVAL: Duration = Duration::from_millis(250);
 /// The time after which a blocked update counts as failed. Until then the condition may be that of the former spec.
 pub const BLOCKED_TIMEOUT: Duration = Duration::from_secs(5);
+/// The question before a write that takes a watched update back with its data.
+pub const UNDO_QUESTION: &str = "Give up these writes?";
 /// Timeout of one request.
 const REQUEST_TIMEOUT: Duration = Duration::from_secs(15);
 
@@ -124,14 +125,6 @@ pub fn warn_of_undo(object: &str, progress: &Progress, template: &Value) -> bool
     };
     eprintln!("warning: {}", printable(&format!("{object}: {}", warning.message)));
     warning.gives_up_writes
-}
-
-/// Asks before writes are given up. A script goes on, as it does with kubectl.
-///
-/// # Errors
-/// Fails unless the user agrees.
-pub fn confirm_undo() -> anyhow::Result<()> {
-    if std::io::stdin().is_terminal() { prompt::confirm("Give up these writes?", "") } else { Ok(()) }
 }
 
 /// Waits until the controller has ended the watch period. The pods of a version that is kept need not be ready.

@@ -30,6 +30,7 @@ pub enum Command {
     /// Bring a deleted volume back, with its claim and namespace, or give kept data a claim of its own
     Undelete {
         /// The deleted claim, or a NAME from `agent volume ls`
+        #[arg(value_parser = data_name)]
         name: String,
         #[command(flatten)]
         scope: Scope,
@@ -44,8 +45,8 @@ pub enum Command {
     },
     /// Stop `agent why` from reporting kept data, and leave the data where it is
     Acknowledge {
-        /// NAMEs of kept data from `agent volume ls`
-        #[arg(required = true)]
+        /// NAMEs of kept data from `agent volume ls`, or their paths
+        #[arg(required = true, value_parser = data_name)]
         names: Vec<String>,
         #[command(flatten)]
         scope: Scope,
@@ -55,7 +56,7 @@ pub enum Command {
     /// Erase deleted volumes or kept data permanently
     Purge {
         /// Deleted claims, or NAMEs from `agent volume ls`
-        #[arg(required_unless_present = "all")]
+        #[arg(required_unless_present = "all", value_parser = data_name)]
         names: Vec<String>,
         /// Erase all deleted volumes, but no kept data
         #[arg(long, conflicts_with = "names")]
@@ -94,6 +95,15 @@ pub(super) fn run(command: Command, dir: &dyn Fn(DataDirArgs) -> anyhow::Result<
         Command::Promote { claim, namespace, to, data_dir } => {
             promote(&dir(data_dir)?, &namespace, &claim, to.as_deref())
         }
+    }
+}
+
+/// Reads a NAME. Messages give kept data as an absolute path, which ends with its name.
+fn data_name(text: &str) -> Result<String, String> {
+    match text.trim_end_matches('/').rsplit('/').collect::<Vec<_>>()[..] {
+        _ if !text.starts_with('/') => Ok(text.to_owned()),
+        [directory, volume, _, ..] if directory.starts_with("kept-") => Ok(format!("{volume}/{directory}")),
+        _ => Err("the path of kept data ends with VOLUME/kept-SUFFIX".into()),
     }
 }
 
@@ -167,4 +177,17 @@ fn promote(dir: &Path, namespace: &str, name: &str, to: Option<&str>) -> anyhow:
         "the promotion is pending, waiting for a leader or for a node with a replica: kubectl describe -n \
          {namespace} pvc {name}"
     )
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn kept_data_can_be_named_by_its_path() {
+        for text in ["pvc-a/kept-update-7", "/data/volumes/pvc-a/kept-update-7", "/data/volumes/pvc-a/kept-update-7/"] {
+            assert_eq!(data_name(text).as_deref(), Ok("pvc-a/kept-update-7"));
+        }
+        assert!(data_name("/data/volumes/pvc-a/data-1").is_err());
+    }
 }

@@ -14,11 +14,13 @@ use tokio::sync::{Semaphore, watch};
 use tokio::time::Instant;
 
 use skein_api::{Api, Body, Caller};
+use skein_base::time::Wall;
 use skein_handle::Handle;
 use skein_insight::doctor::facts::Link;
 use skein_io::{Containers, PodFilter, Usage};
 use skein_object::Key;
 use skein_state::store::Entry;
+use skein_updates::rollback::loss::Warning;
 
 /// Age at which a node's usage is measured again, if a page asks for it.
 const USAGE_MAX_AGE: Duration = Duration::from_secs(25);
@@ -75,6 +77,17 @@ pub trait Histories: Send + Sync {
     /// # Errors
     /// A message if the change is unknown or cannot be reverted.
     fn revert(&self, key: &Key, current: &Value, change: &str, force: bool) -> Result<Value, String>;
+}
+
+/// A request to revert one change.
+#[derive(Clone, Copy)]
+pub struct Undo<'a> {
+    /// The change's id.
+    pub change: &'a str,
+    /// Whether later changes to the same fields are lost.
+    pub force: bool,
+    /// The warning that the user has accepted, or nothing.
+    pub accepted: &'a str,
 }
 
 /// A node, and the namespace and name prefix of the pods whose history is wanted.
@@ -232,13 +245,19 @@ impl Backend {
         Ok(history)
     }
 
-    pub(crate) async fn undo(&self, caller: &Caller, key: &Key, change: &str, force: bool) -> Result<(), Failure> {
-        let path = object_path(key);
+    pub(crate) async fn undo(&self, caller: &Caller, key: &Key, undo: Undo<'_>, now: Wall) -> Result<(), Failure> {
+        let (Undo { change, force, accepted }, path) = (undo, object_path(key));
         for _ in 0..MAX_UNDO_ATTEMPTS {
             let current = self.request(caller, Method::GET, &path, None).await?;
-            let (key, change) = (key.clone(), change.to_owned());
-            let reverted = self.with_histories(Box::new(move |it| it.revert(&key, &current, &change, force))).await?;
+            let (object, change) = (key.clone(), change.to_owned());
+            let reverted =
+                self.with_histories(Box::new(move |it| it.revert(&object, &current, &change, force))).await?;
             let reverted = reverted.map_err(|why| Failure::new(StatusCode::CONFLICT, why))?;
+            let warning = Warning::for_write(&self.handle.snapshot(), key, &reverted, now);
+            if let Some(warning) = warning.map(|it| format!("Warning: {it}. Undo anyway?")).filter(|it| it != accepted)
+            {
+                return Err(Failure::new(StatusCode::PRECONDITION_REQUIRED, warning));
+            }
             match self.request(caller, Method::PUT, &path, Some(&reverted)).await {
                 Err(failure) if failure.status == StatusCode::CONFLICT => {}
                 outcome => return outcome.map(drop),

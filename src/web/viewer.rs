@@ -17,7 +17,7 @@ use skein_io::{PodHistory, Usage};
 use skein_object::{Key, Kind, kinds};
 use skein_state::store::{Entry, Snapshot};
 
-use super::backend::{Backend, Failure, lock};
+use super::backend::{Backend, Failure, Undo, lock};
 
 /// The API group of resource usage.
 const METRICS_GROUP: &str = "metrics.k8s.io";
@@ -199,9 +199,10 @@ impl Viewer {
     /// Reverts one change of an object's history with an update as the user.
     ///
     /// # Errors
-    /// The API's error, or 409 if the change cannot be reverted.
-    pub async fn undo(&self, key: &Key, change: &str, force: bool) -> Result<(), Failure> {
-        self.backend.undo(&self.caller, key, change, force).await
+    /// The API's error, 409 if the change cannot be reverted, or 428 with a question if it takes back a new image and
+    /// the user has not accepted the cost.
+    pub async fn undo(&self, key: &Key, undo: Undo<'_>) -> Result<(), Failure> {
+        self.backend.undo(&self.caller, key, undo, self.now()).await
     }
 
     /// Authorizes a read, and audits it the first time that it has this outcome.

@@ -15,7 +15,7 @@ use super::session::Session;
 use super::snapshot::Snapshot;
 use super::target::Survey;
 use super::views::Discovery;
-use super::{lifecycle, plan, pull, record, report, sidecars, source, values};
+use super::{lifecycle, plan, pull, record, report, sidecars, source, updates, values};
 
 /// The resources that only reflect other objects.
 const DERIVED_RESOURCES: [&str; 3] = ["events", "endpoints", "endpointslices"];
@@ -54,6 +54,7 @@ pub async fn run(
         (args.volumes && !wider.is_empty()).then(|| source::load(&session.options, &wider, true)).transpose()?;
     let scope = VolumeScope { snapshot: &survey.snapshot, kept: &kept, project: wider.as_ref().or(project), named };
     let (deleted, retained): (Vec<_>, Vec<_>) = claims.partition(|claim| args.volumes && scope.contains(claim));
+    updates::report_open(namespace, &doomed, &retained).await;
     doomed.extend(deleted);
     for workload in kept.iter().filter(|workload| !survey.snapshot.workloads.contains(workload)) {
         if !session.dry_run {

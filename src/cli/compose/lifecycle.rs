@@ -181,13 +181,18 @@ pub async fn resume(namespace: &Namespace<'_>, workload: &Value, replicas: Optio
 
 /// Deletes an object, waits for its pods to go, and creates its successor.
 pub async fn replace(namespace: &Namespace<'_>, old: &Value, new: &Value) -> anyhow::Result<()> {
+    vacate(namespace, old).await?;
+    namespace.apply(new).await.map(drop)
+}
+
+/// Deletes an object that gets a successor, and waits until it and its pods are gone.
+pub async fn vacate(namespace: &Namespace<'_>, old: &Value) -> anyhow::Result<()> {
     warn_of_updates(old);
     namespace.delete(old, None).await?;
     if objects::is_workload(old) {
         await_removal(namespace, &|pod| objects::is_pod_of(pod, old), None).await?;
     }
-    await_deletion(namespace, old).await?;
-    namespace.apply(new).await.map(drop)
+    await_deletion(namespace, old).await
 }
 
 /// Returns the manifest of a Job that has been read from the server.

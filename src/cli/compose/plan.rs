@@ -1,6 +1,7 @@
 //! Compares the wanted objects with the cluster through a server-side dry run, and applies the difference.
 
 use anyhow::{bail, ensure};
+use futures_util::future::try_join_all;
 use futures_util::{StreamExt as _, TryStreamExt as _, stream};
 use hyper::{Method, StatusCode};
 use serde_json::Value;
@@ -15,6 +16,7 @@ use crate::client::{APPLY_PATCH, Refusal};
 use super::namespace::Namespace;
 use super::objects::{self, CLAIM};
 use super::target::Survey;
+use super::updates::rolls_back;
 use super::{lifecycle, report};
 
 /// The number of requests in flight.
@@ -203,6 +205,7 @@ impl Step<'_> {
     async fn apply(&self, namespace: &Namespace<'_>) -> anyhow::Result<()> {
         let stopped = self.existing.filter(|existing| objects::is_stopped(existing));
         match (self.action, self.existing) {
+            (Action::Replace, _) if objects::is_workload(self.wanted) => drop(namespace.apply(self.wanted).await?),
             (Action::Replace, Some(existing)) => lifecycle::replace(namespace, existing, self.wanted).await?,
             (Action::Keep, Some(existing)) if stopped.is_some() => lifecycle::restart(namespace, existing).await?,
             (Action::Keep, _) => {}
@@ -248,7 +251,13 @@ impl Plan<'_> {
     pub async fn apply(&self, namespace: &Namespace<'_>, grace: Option<u32>) -> anyhow::Result<()> {
         let (workloads, others): (Vec<_>, Vec<_>) = self.obsolete.iter().partition(|it| objects::is_workload(it));
         lifecycle::remove(namespace, workloads, grace).await?;
+        let replaced = self.steps.iter().filter(|it| it.action == Action::Replace && objects::is_workload(it.wanted));
+        let mut replaced: Vec<_> = replaced.filter_map(|step| step.existing).collect();
         for batch in self.batches() {
+            // Workloads are updated as one group only if no wait comes between their writes.
+            if batch.iter().any(|step| objects::is_workload(step.wanted)) {
+                try_join_all(replaced.drain(..).map(|old| lifecycle::vacate(namespace, old))).await?;
+            }
             let applied = stream::iter(batch).map(|step| step.apply(namespace)).buffered(MAX_CONCURRENT_REQUESTS);
             applied.try_collect::<()>().await?;
         }
@@ -261,7 +270,8 @@ impl Plan<'_> {
     }
 
     /// Groups the steps after the Namespace's, so that those of one group can be applied at once. A pod must find its
-    /// policy, its files and the new versions of its dependencies, and a route its middlewares.
+    /// policy, its files and the new versions of its dependencies, and a route its middlewares. Jobs come after a workload
+    /// that rolls back, so that a migration cannot get ahead of its checkpoint.
     pub fn batches(&self) -> Vec<Vec<&Step<'_>>> {
         let mut batches: Vec<Vec<&Step>> = vec![Vec::new(); self.steps.len() + 1];
         for step in self.steps.iter().skip(1) {
@@ -273,6 +283,11 @@ impl Plan<'_> {
                 false => usize::from(objects::kind(step.wanted) == "Ingress"),
             };
             batches[index].push(step);
+        }
+        if self.steps.iter().any(|step| step.action != Action::Keep && rolls_back(step.wanted)) {
+            let is_job = |step: &mut &Step| objects::kind(step.wanted) == "Job";
+            let jobs: Vec<Vec<_>> = batches.iter_mut().map(|batch| batch.extract_if(.., is_job).collect()).collect();
+            batches.extend(jobs);
         }
         batches.retain(|batch| !batch.is_empty());
         batches

@@ -209,6 +209,20 @@ fn workloads_are_applied_together_unless_one_waits_for_another() {
 }
 
 #[test]
+fn jobs_are_applied_after_a_workload_that_rolls_back() {
+    for (rollback, expected) in [("false", &["migrate app"][..]), ("true", &["app", "migrate"])] {
+        let mut wanted = [("Namespace", "shop"), ("Job", "migrate"), ("Deployment", "app")]
+            .map(|(kind, name)| json!({"kind": kind, "metadata": {"name": name}}));
+        wanted[2]["metadata"]["annotations"] = json!({"skein.dev/rollback": rollback});
+        let steps = wanted.iter().map(|wanted| plan::Step { wanted, existing: None, action: plan::Action::Recreate });
+        let plan = plan::Plan { steps: steps.collect(), obsolete: Vec::new() };
+        let names =
+            |batch: &Vec<&plan::Step>| batch.iter().map(|it| objects::name(it.wanted)).collect::<Vec<_>>().join(" ");
+        assert_eq!(plan.batches().iter().map(names).collect::<Vec<_>>(), expected);
+    }
+}
+
+#[test]
 fn a_secret_stays_while_a_revision_of_a_remaining_workload_names_it() {
     let mut snapshot = snapshot(&json!({}), &json!({}));
     snapshot.revisions[0]["spec"]["template"]["metadata"]["annotations"][names::VALUES] = "old".into();

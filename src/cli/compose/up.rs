@@ -68,7 +68,7 @@ pub async fn run(session: &Session, args: &Up) -> anyhow::Result<u8> {
         return Ok(0);
     }
     if args.yes == 0 && updates.iter().any(|update| update.gives_up_writes) {
-        crate::rollback::confirm_undo()?;
+        crate::prompt::confirm_at_terminal(crate::rollback::UNDO_QUESTION)?;
     }
     plan.open(&run.namespace).await?;
     let up = async |must_wait: bool| run.apply(&plan, &host_paths, must_wait).await;

@@ -1,13 +1,15 @@
 //! Follows the updates of services that roll back. Their pods alone mislead: after a rollback they are healthy.
 
+use std::collections::{BTreeMap, BTreeSet};
 use std::time::{Duration, Instant};
 
 use anyhow::{bail, ensure};
 use serde_json::Value;
 
+use skein_base::time::Wall;
 use skein_insight::rollback::Progress;
-use skein_insight::text::printable;
-use skein_updates::rollback::{Phase, Policy};
+use skein_insight::text::{self, printable};
+use skein_updates::rollback::{Failure, Phase, Policy};
 
 use crate::rollback::{BLOCKED_TIMEOUT, POLL_INTERVAL, Subject, describe, warn_of_undo};
 
@@ -20,12 +22,18 @@ use super::{objects, report};
 
 /// The time that the cluster gets to roll back a service which `up` would already call failed.
 const VERDICT_TIMEOUT: Duration = Duration::from_secs(15);
+/// The time that the old pods get to become ready after a rollback.
+const RETURN_TIMEOUT: Duration = Duration::from_mins(2);
+/// The time after which a blocked new workload counts as failed. Its condition cannot be that of a former spec.
+const NEW_BLOCKED_TIMEOUT: Duration = Duration::from_secs(2);
 
 /// The update of one workload.
 pub struct Update<'a> {
     subject: Subject<'a>,
     /// The workload's services.
     services: Vec<String>,
+    /// The workload's path in the API, if `up` creates it.
+    created: Option<String>,
     /// The progress before `up` changed anything, or at the last rollback that it has reported.
     before: Progress,
     /// Whether `up` takes back a new image, and with it writes.
@@ -38,30 +46,61 @@ pub struct Update<'a> {
     state: (String, Instant),
 }
 
-/// Notes the state of the existing workloads of `plan` that roll back, before it is applied, and warns of writes that
-/// it gives up.
+/// Returns whether an object is a workload that has opted in to rollbacks.
+pub fn rolls_back(object: &Value) -> bool {
+    objects::is_workload(object) && objects::kind(object) != "Job" && matches!(Policy::of(object), Ok(Some(_)))
+}
+
+/// Notes the state of the workloads of `plan` that roll back, before it is applied, and warns of writes that it gives up.
 pub async fn survey<'a>(namespace: &'a Namespace<'_>, plan: &Plan<'_>) -> anyhow::Result<Vec<Update<'a>>> {
-    let rolls_back = |it: &Value| objects::is_workload(it) && matches!(Policy::of(it), Ok(Some(_)));
     let (client, mut updates) = (namespace.client, Vec::new());
-    for step in plan.steps.iter().filter(|it| it.action != Action::Replace && objects::kind(it.wanted) != "Job") {
-        if !step.existing.is_some_and(|existing| rolls_back(existing) || rolls_back(step.wanted)) {
+    for step in &plan.steps {
+        let existing = step.existing.filter(|_| step.action != Action::Replace);
+        if !rolls_back(step.wanted) && !existing.is_some_and(rolls_back) {
             continue;
         }
         if updates.is_empty() && !Version::of(&client.get("/version").await?).git_version().contains("skein") {
             break;
         }
         let subject = Subject { client, object: objects::title(step.wanted), namespace: &namespace.name };
-        let services = objects::members(step.wanted).into_iter().map(|member| member.1).collect();
-        let before = subject.progress().await?;
+        let before = if existing.is_some() { subject.progress().await? } else { Progress::default() };
         let mut gives_up_writes = false;
         if before.warning.is_some() && step.action == Action::Recreate {
             let template = plan::applied_template(namespace, step.wanted).await?;
             gives_up_writes = template.is_some_and(|it| warn_of_undo(&subject.object, &before, &it));
         }
-        let state = (String::new(), Instant::now());
-        updates.push(Update { subject, services, before, gives_up_writes, has_warned: false, applied: None, state });
+        updates.push(Update {
+            subject,
+            services: services(step.wanted),
+            created: existing.is_none().then(|| objects::path(step.wanted)),
+            before,
+            gives_up_writes,
+            has_warned: false,
+            applied: None,
+            state: (String::new(), Instant::now()),
+        });
     }
     Ok(updates)
+}
+
+/// Names the workloads among `doomed` whose update has no verdict yet. `claims` are those that stay.
+pub async fn report_open(namespace: &Namespace<'_>, doomed: &[&Value], claims: &[&Value]) {
+    for workload in doomed.iter().filter(|object| rolls_back(object)) {
+        let subject =
+            Subject { client: namespace.client, object: objects::title(workload), namespace: &namespace.name };
+        if claims.iter().any(|claim| objects::uses(workload, claim))
+            && subject.progress().await.is_ok_and(|now| now.phase == Phase::Watching)
+        {
+            let has_checkpoint = matches!(Policy::of(workload), Ok(Some(Policy { with_data: true, .. })));
+            let kept = if has_checkpoint { "; its checkpoint is kept for the next `up`" } else { "" };
+            let service = services(workload).join(", ");
+            report::progress(&format!("note: the update of service {service:?} is still watched or undecided{kept}"));
+        }
+    }
+}
+
+fn services(workload: &Value) -> Vec<String> {
+    objects::members(workload).into_iter().map(|member| member.1).collect()
 }
 
 /// Waits until each new version has been ready for a moment or, with `to_the_end`, has passed its watch period.
@@ -78,8 +117,9 @@ pub async fn follow(
     let (start, mut reached) = (Instant::now(), Instant::now());
     loop {
         let (is_late, mut is_done) = (timeout.is_some_and(|timeout| start.elapsed() >= timeout), true);
+        let mut has_failed = false;
         for update in &mut *updates {
-            let now = match update.subject.progress().await {
+            let now = match update.read().await {
                 Ok(now) => now,
                 Err(error) if is_late || reached.elapsed() > OUTAGE_TIMEOUT => return Err(error),
                 Err(_) => {
@@ -88,13 +128,23 @@ pub async fn follow(
                 }
             };
             reached = Instant::now();
-            update.check_outcome(&now)?;
+            if update.failure(&now).is_some() {
+                has_failed = true;
+                break;
+            }
             update.warn_of_uncovered(&now);
             if !now.is_settled() {
                 let age = update.observe(namespace, &now, goals).await?;
                 ensure!(!is_late || now.is_on_trial(), "timed out: {} {}", update.subject.object, update.state.0);
-                is_done &= now.is_on_trial() && (is_late || !to_the_end && age >= SETTLE_TIME);
+                // Without a leader a new workload gets no record, and its pods start all the same.
+                let is_unseen = update.created.is_some() && now.running.is_empty() && now.blocked.is_none();
+                is_done &= now.is_on_trial() && (is_late || !to_the_end && age >= SETTLE_TIME)
+                    || is_unseen && age >= SETTLE_TIME;
             }
+        }
+        if has_failed {
+            let left = timeout.map_or(RETURN_TIMEOUT, |timeout| timeout.saturating_sub(start.elapsed()));
+            bail!(await_old_versions(updates, left.min(RETURN_TIMEOUT)).await);
         }
         if is_done {
             return Ok(());
@@ -103,7 +153,81 @@ pub async fn follow(
     }
 }
 
+/// A failed update, and the last known progress of its workload.
+struct Outcome {
+    service: String,
+    why: String,
+    failure: Failure,
+    now: Progress,
+}
+
+impl Outcome {
+    fn is_returning(&self) -> bool {
+        self.failure.not_reverted.is_none() && self.now.ready < self.now.replicas
+    }
+}
+
+/// Prints each cause of a failure once, waits for the old pods, and returns the message that ends `up`.
+async fn await_old_versions(updates: &mut [Update<'_>], timeout: Duration) -> String {
+    let (start, mut outcomes, mut printed) = (Instant::now(), BTreeMap::new(), BTreeSet::new());
+    loop {
+        let mut is_open = false;
+        for update in &mut *updates {
+            let now = update.read().await.ok();
+            is_open |= now.as_ref().is_none_or(|now| now.phase == Phase::Reverting);
+            let Some((failure, now)) = now.and_then(|now| Some((update.failure(&now)?, now))) else { continue };
+            let (service, why) = (update.services.join(", "), update.subject.why());
+            outcomes.insert(update.subject.object.clone(), Outcome { service, why, failure, now });
+        }
+        // The members of a group share the cause, and the one at fault has the log.
+        let mut by_log: Vec<_> = outcomes.iter().collect();
+        by_log.sort_by_key(|(_, it)| it.failure.log.is_empty());
+        for (_, Outcome { failure, .. }) in by_log {
+            if printed.insert(failure.cause.clone()) {
+                let members = outcomes.iter().filter(|(_, it)| it.failure.cause == failure.cause);
+                let members: Vec<_> = members.map(|(object, _)| object.as_str()).collect();
+                eprintln!("{}: {}", members.join(", "), describe(failure));
+            }
+        }
+        if !is_open && !outcomes.values().any(Outcome::is_returning) || start.elapsed() >= timeout {
+            return summary(&outcomes.into_values().collect::<Vec<_>>());
+        }
+        tokio::time::sleep(POLL_INTERVAL).await;
+    }
+}
+
+fn summary(outcomes: &[Outcome]) -> String {
+    let Some(first) = outcomes.iter().find(|it| it.is_returning()).or(outcomes.first()) else {
+        return "an update has failed; see `agent why`".into();
+    };
+    let mut clauses = Vec::new();
+    for (is_reverted, verb) in [(true, "was rolled back"), (false, "failed")] {
+        let found = outcomes.iter().filter(|it| it.failure.not_reverted.is_none() == is_reverted);
+        let names: Vec<_> = found.map(|it| format!("{:?}", it.service)).collect();
+        let plural = if names.len() == 1 { "" } else { "s" };
+        clauses
+            .extend((!names.is_empty()).then(|| format!("the update of service{plural} {} {verb}", names.join(", "))));
+    }
+    clauses.extend(outcomes.iter().filter(|it| it.is_returning()).map(|Outcome { service, now, .. }| {
+        format!("the old version of {service:?} has only {} of {} pods ready", now.ready, now.replicas)
+    }));
+    format!("{}; see `{}`", clauses.join("; "), first.why)
+}
+
 impl Update<'_> {
+    /// Reads the progress. A failure that a new workload has inherited with its record is no news.
+    async fn read(&mut self) -> anyhow::Result<Progress> {
+        let now = self.subject.progress().await?;
+        if let Some((path, failure)) = self.created.as_ref().zip(now.failure_since(&self.before)) {
+            let workload = self.subject.client.get(path).await?;
+            let created = text::time(&workload["metadata"]["creationTimestamp"]);
+            if Some(Wall::from_secs(failure.at)) < created {
+                self.before = now.clone();
+            }
+        }
+        Ok(now)
+    }
+
     fn warn_of_uncovered(&mut self, now: &Progress) {
         if !now.uncovered.is_empty() && !std::mem::replace(&mut self.has_warned, true) {
             let (service, data) = (self.services.join(", "), now.uncovered.join(", "));
@@ -111,17 +235,17 @@ impl Update<'_> {
         }
     }
 
-    fn check_outcome(&mut self, now: &Progress) -> anyhow::Result<()> {
+    /// Returns the failure of the version that `up` has applied.
+    fn failure(&mut self, now: &Progress) -> Option<Failure> {
         let applied = self.applied.get_or_insert_with(|| now.wanted.clone());
-        let Some(failure) = now.failure_since(&self.before) else { return Ok(()) };
-        eprintln!("{}: {}", self.subject.object, describe(failure));
-        // An `up` that replaces a watched version withdraws it, which is no failure of its own.
+        let failure = now.failure_since(&self.before)?;
         if !failure.is_manual || failure.version == *applied {
-            let outcome = if failure.not_reverted.is_some() { "failed" } else { "was rolled back" };
-            bail!("the update of service {:?} {outcome}; see `{}`", self.services.join(", "), self.subject.why());
+            return Some(failure.clone());
         }
+        // An `up` that replaces a watched version withdraws it, which is no failure of its own.
+        eprintln!("{}: {}", self.subject.object, describe(failure));
         self.before = now.clone();
-        Ok(())
+        None
     }
 
     /// Prints the state if it is new, and returns its age. Fails once a fault has lasted.
@@ -132,6 +256,7 @@ impl Update<'_> {
         goals: &[Awaited],
     ) -> anyhow::Result<Duration> {
         let fault = match &now.blocked {
+            Some(why) if self.created.is_some() => Some((format!("is not started. {why}"), NEW_BLOCKED_TIMEOUT)),
             Some(why) => Some((format!("is not updated. {why}"), BLOCKED_TIMEOUT)),
             None if now.phase == Phase::Watching && !now.is_on_trial() => self.fault(namespace, goals).await,
             None => None,
@@ -163,5 +288,26 @@ impl Update<'_> {
             let reason = reason.split(": ").next().unwrap_or_default();
             Some((format!("{reason}, and is rolled back at its deadline"), limit.saturating_add(VERDICT_TIMEOUT)))
         })
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn the_summary_names_all_services_and_those_that_are_not_back() {
+        let outcome = |service: &str, ready| Outcome {
+            service: service.into(),
+            why: format!("why {service}"),
+            failure: Failure::default(),
+            now: Progress { ready, replicas: 1, ..Progress::default() },
+        };
+        assert_eq!(summary(&[outcome("app", 1)]), r#"the update of service "app" was rolled back; see `why app`"#);
+        assert_eq!(
+            summary(&[outcome("app", 1), outcome("db", 0)]),
+            "the update of services \"app\", \"db\" was rolled back; the old version of \"db\" has only 0 of 1 pods \
+             ready; see `why db`"
+        );
     }
 }

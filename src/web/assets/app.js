@@ -1,5 +1,5 @@
 // Logs in, navigates, and keeps the page in step with the HTML that the server sends.
-import { Refusal, describe, element, follow, post } from "./client.js";
+import { Question, Refusal, describe, element, follow, post } from "./client.js";
 import { mount as mountLogs } from "./logs.js";
 import { mount as mountTerminal } from "./terminal.js";
 
@@ -178,17 +178,24 @@ async function act(form, button) {
   const question = button?.dataset.confirm ?? form.dataset.confirm;
   if (form.ariaBusy || (question && !(await confirmed(question, button)))) return;
   form.ariaBusy = "true";
+  for (let asked; (asked = await submit(form, url, fields)) && (await confirmed(asked, button)); ) fields.set("accepted", asked);
+  form.ariaBusy = null;
+}
+
+// Returns the server's question, if it has one.
+async function submit(form, url, fields) {
   let working;
   const slow = setTimeout(() => (working = toast("Working…", "busy")), 600);
   try {
     toast((await post("act", { url }, fields)).message, "ok");
     form.reset();
   } catch (error) {
+    if (error instanceof Question) return error.message;
     toast(describe(error), "bad");
+  } finally {
+    clearTimeout(slow);
+    working?.remove();
   }
-  clearTimeout(slow);
-  working?.remove();
-  form.ariaBusy = null;
 }
 
 function filter(form, button) {

@@ -10,6 +10,9 @@ export const element = (tag, className, text) =>
 // A refusal by the server, as opposed to a network failure.
 export class Refusal extends Error {}
 
+// A refusal that ends once the user accepts its message.
+export class Question extends Refusal {}
+
 function loggedOut(secret, message) {
   // A newer login may have replaced the session meanwhile.
   if (secret && localStorage.session === secret) {
@@ -27,6 +30,7 @@ async function request(path, params, options) {
   if (response.ok || type.includes("ndjson")) return response;
   if (!type.includes("json")) throw new Error(response.statusText);
   const { message } = await response.json();
+  if (response.status === 428) throw new Question(message);
   throw response.status === 401 ? loggedOut(secret, message) : new Refusal(message);
 }
 

@@ -9,7 +9,7 @@ use skein_object::kinds::{NODE, Subresource};
 
 use super::context::Fields;
 use super::{drain, rollbacks, updates, workloads};
-use crate::backend::{Failure, object_path};
+use crate::backend::{Failure, Undo, object_path};
 use crate::viewer::Viewer;
 
 /// Performs the action at `path` with the URL-encoded fields `form`, and returns a sentence about the result.
@@ -38,7 +38,8 @@ pub async fn act(viewer: &Viewer, path: &str, form: &str) -> Result<String, Fail
         }
         "drain" if *key.kind == NODE => drain::run(viewer, &key, force).await,
         "undo" => {
-            viewer.undo(&key, form.get("change"), force).await.map(|()| format!("The change to {name} is undone."))
+            let undo = Undo { change: form.get("change"), force, accepted: form.get("accepted") };
+            viewer.undo(&key, undo).await.map(|()| format!("The change to {name} is undone."))
         }
         _ => Err(Failure::new(StatusCode::NOT_FOUND, format!("{path:?} is not an action on a {}", key.kind.kind))),
     }

@@ -9,6 +9,7 @@ use futures_util::stream::{FuturesUnordered, StreamExt as _};
 use tokio::sync::Semaphore;
 use tokio::time::{sleep, timeout};
 
+use skein_base::features::Feature;
 use skein_host::clock;
 use skein_images::{UpdateStep, canonical};
 use skein_kubelet::pull_secrets;
@@ -208,9 +209,15 @@ impl Check<'_, '_> {
         dates: &mut Dates,
         sources: &[Source],
     ) -> Result<Answer, Failure> {
-        let tags = match container.track {
+        let mut tags = match container.track {
             Track::Digest => Vec::new(),
             Track::Range(_) => self.registries.tags(sources).await?,
+        };
+        let withheld = match &container.track {
+            Track::Range(range) if !Feature::Grants.is_enabled(self.updater.handle.trust_state().level) => {
+                range.withhold(Reference::parse(&container.declared).tag.unwrap_or_default(), &current.tag, &mut tags)
+            }
+            Track::Range(_) | Track::Digest => None,
         };
         let mut search = Search::new(self.workload, container, current, &tags, dates, clock::now().wall)?;
         // The list can take megabytes, and the search many round trips.
@@ -219,9 +226,9 @@ impl Check<'_, '_> {
             let result = match search.step() {
                 Step::Resolve(tag) => self.registries.release(sources, &tag).await.map(|it| search.resolved(it)),
                 Step::Date(release) => {
-                    self.registries.built(sources, &release).await.map(|it| search.dated(&release, it))
+                    self.registries.built(sources, &release, current).await.map(|it| search.dated(&release, it))
                 }
-                Step::Done(answer) => return Ok(answer),
+                Step::Done(answer) => return Ok(Answer { other_form: answer.other_form.or(withheld), ..answer }),
                 Step::Fail(message) => return Err(message.into()),
             };
             if let Err(failure) = result

@@ -153,10 +153,19 @@ impl<'a> Registries<'a> {
         Ok(Some(best.clone()))
     }
 
-    /// Returns the build date of a release, unless it has none or has been deleted.
-    pub async fn built(&mut self, sources: &[Source], release: &Release) -> Result<Option<Wall>, Failure> {
+    /// Returns the build date of a release, unless it has none. Only the `running` release may have been deleted:
+    /// another has just been resolved, and without its date an older image would pass for an update.
+    pub async fn built(
+        &mut self,
+        sources: &[Source],
+        release: &Release,
+        running: &Release,
+    ) -> Result<Option<Wall>, Failure> {
         match self.ask(sources.iter().collect(), Question::Created(release.digest.clone())).await {
-            Err(failure) if failure.is_missing => Ok(None),
+            Err(failure) if failure.is_missing && release.digest == running.digest => Ok(None),
+            Err(failure) if failure.is_missing => {
+                Err(format!("failed to read the build date of {release}: {}", failure.message).into())
+            }
             reply => Ok(reply?.concat().parse().ok().map(|date: jiff::Timestamp| Wall(date.as_microsecond()))),
         }
     }

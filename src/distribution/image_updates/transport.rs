@@ -7,7 +7,8 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use futures_util::future::BoxFuture;
-use hyper::{Request, Response};
+use hyper::header::LOCATION;
+use hyper::{Request, Response, StatusCode};
 use ipnet::IpNet;
 use rustls::ClientConfig;
 use url::Url;
@@ -23,6 +24,8 @@ use crate::tenants::Tenants;
 const REQUEST_TIMEOUT: Duration = Duration::from_secs(15);
 /// Maximum size of a response. Some registries list all tags on one page.
 const MAX_RESPONSE_BYTES: usize = 8 << 20;
+/// Maximum number of redirects after one to plain HTTP.
+const MAX_REDIRECTS: usize = 5;
 
 /// A way to reach a registry.
 pub struct Transport {
@@ -88,9 +91,43 @@ impl skein_images::Http for Transport {
         chosen_by: Option<&'a str>,
     ) -> BoxFuture<'a, Result<Response<Bytes>, String>> {
         Box::pin(async move {
-            self.tenants.send(&self.http, request, REQUEST_TIMEOUT, chosen_by).await.map_err(|error| error.to_string())
+            let send = |request| async move {
+                let sent = self.tenants.send(&self.http, request, REQUEST_TIMEOUT, chosen_by).await;
+                sent.map_err(|error| error.to_string())
+            };
+            send_following_blobs(request, send).await
         })
     }
+}
+
+/// Sends a request, and follows a blob's redirect to another server over plain HTTP, as Docker does. [`Repository`]
+/// checks the blob against its digest. That server gets no credentials, and only its success is passed on: its challenge
+/// would pass for the registry's, and be answered with the login.
+async fn send_following_blobs<F: Future<Output = Result<Response<Bytes>, String>>>(
+    request: Request<Bytes>,
+    send: impl Fn(Request<Bytes>) -> F,
+) -> Result<Response<Bytes>, String> {
+    let asked = Url::parse(&request.uri().to_string()).ok();
+    let blob = asked.filter(|url| url.path().rsplit('/').nth(1) == Some("blobs"));
+    let response = send(request).await?;
+    let plain =
+        |asked: Url| redirect(&asked, &response).filter(|to| to.scheme() == "http" && to.origin() != asked.origin());
+    let Some(mut url) = blob.and_then(plain) else { return Ok(response) };
+    for _ in 0..MAX_REDIRECTS {
+        let request = Request::get(url.as_str()).body(Bytes::new()).map_err(|_| "its redirect is invalid")?;
+        let response = send(request).await?;
+        match redirect(&url, &response) {
+            Some(next) => url = next,
+            None if response.status() == StatusCode::OK => return Ok(response),
+            None => return Err(format!("the server that it redirects to answered {}", response.status())),
+        }
+    }
+    Err("it redirects too often".into())
+}
+
+fn redirect(asked: &Url, response: &Response<Bytes>) -> Option<Url> {
+    let location = response.headers().get(LOCATION).filter(|_| response.status().is_redirection())?;
+    asked.join(location.to_str().ok()?).ok()
 }
 
 /// Trusts the host's CAs and the `*.crt` files in `directory`.
@@ -130,4 +167,30 @@ async fn find_insecure(updater: &Updater, registry: &str, url: &Url, chosen_by: 
         }
     }
     found
+}
+
+#[cfg(test)]
+mod tests {
+    use futures_util::FutureExt as _;
+    use hyper::header::AUTHORIZATION;
+
+    use super::*;
+
+    #[test]
+    fn only_a_blob_is_followed_to_plain_http_and_without_the_login() {
+        for (collection, at_store, expected) in
+            [("blobs", 200, Some(200)), ("blobs", 401, None), ("manifests", 200, Some(307))]
+        {
+            let send = |request: Request<Bytes>| {
+                let is_registry = request.uri().host() == Some("a.example");
+                assert_eq!(request.headers().contains_key(AUTHORIZATION), is_registry);
+                let response = Response::builder().status(if is_registry { 307_u16 } else { at_store });
+                std::future::ready(Ok(response.header(LOCATION, "http://store.example/x").body(Bytes::new()).unwrap()))
+            };
+            let request = Request::get(format!("https://a.example/v2/app/{collection}/sha256:0"));
+            let request = request.header(AUTHORIZATION, "Bearer a").body(Bytes::new()).unwrap();
+            let response = send_following_blobs(request, send).now_or_never().unwrap();
+            assert_eq!(response.ok().map(|it| it.status().as_u16()), expected, "{collection} {at_store}");
+        }
+    }
 }

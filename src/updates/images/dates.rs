@@ -13,7 +13,7 @@ const EARLIEST_BUILD: Wall = Wall(1_356_998_400_000_000);
 /// Maximum number of dates that failed checks may pile up. A successful check needs fewer.
 const MAX_DATES: usize = 64;
 
-/// Build dates by digest. An image that names none, or that its registry has deleted, has `None`.
+/// Build dates by digest. An image that names none, or a running one that its registry has deleted, has `None`.
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
 #[serde(transparent)]
 pub struct Dates(BTreeMap<String, Option<Wall>>);

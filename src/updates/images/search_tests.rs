@@ -158,3 +158,18 @@ fn real_tag_lists_are_ordered() {
     }
     assert!(images >= 20);
 }
+
+#[test]
+fn tags_from_which_the_last_release_would_go_back_can_be_withheld() {
+    let range = version::Range::parse("*").unwrap();
+    for (like, next, is_withheld) in [
+        ("5.1.2-r2-ls415", "5.1.4-r1-ls430", true),
+        ("5.1.2-r2-ls415", "5.1.4-r2-ls430", false),
+        ("16.4-alpine3.20", "16.10-alpine3.22", true),
+        ("4.0.15.2941-ls289", "4.0.19.2979-ls322", false),
+    ] {
+        let mut tags = vec![like.to_owned(), next.to_owned()];
+        assert_eq!(range.withhold(like, like, &mut tags).as_deref(), is_withheld.then_some(next));
+        assert_eq!(tags.len(), if is_withheld { 1 } else { 2 }, "{next}");
+    }
+}

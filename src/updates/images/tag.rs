@@ -80,6 +80,16 @@ impl<'a> Tag<'a> {
     }
 }
 
+/// Returns the part of a tag's suffix that release 0.2.0 keeps in an update; `None` if it follows no such tag.
+pub(super) fn legacy_variant(tag: &str) -> Option<&str> {
+    let (digits, suffix) = split_number(tag.strip_prefix('v').unwrap_or(tag));
+    parse_numbers(digits).filter(|numbers| numbers.len() <= 3)?;
+    let prerelease = split_prerelease(suffix).filter(|_| !suffix.trim_start_matches('-').starts_with("b."));
+    let suffix = prerelease.map_or(suffix, |(_, rest)| rest);
+    let stem = suffix.trim_end_matches(|c: char| c.is_ascii_digit());
+    ends_word(suffix).then_some(if stem.ends_with("-ls") || stem.ends_with("-r") { stem } else { suffix })
+}
+
 pub(super) fn is_tag(tag: &str) -> bool {
     matches!(tag.len(), 1..=128) && tag.chars().all(|c| c.is_ascii_alphanumeric() || "._-".contains(c))
 }

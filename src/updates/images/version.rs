@@ -9,7 +9,7 @@ use serde::{Deserialize, Serialize};
 
 pub use skein_base::image::Reference;
 
-use super::tag::{Tag, is_tag, split_number, split_prerelease};
+use super::tag::{Tag, is_tag, legacy_variant, split_number, split_prerelease};
 
 /// A tag and the digest that it had, written `TAG@DIGEST`. It cannot name another repository.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -72,6 +72,17 @@ impl Range {
     /// Returns whether `tag` is in the range and has the shape of the tag `like`.
     pub fn admits(&self, like: &str, tag: &str) -> bool {
         Tag::parse(like).zip(Tag::parse(tag)).is_some_and(|(like, tag)| like.shape == tag.shape && self.contains(&tag))
+    }
+
+    /// Removes the admitted tags that have another shape than `like` for a leader of release 0.2.0, which would go back
+    /// from them to a lower version. Returns the highest admitted tag if it is removed and above `current`.
+    pub fn withhold(&self, like: &str, current: &str, tags: &mut Vec<String>) -> Option<String> {
+        let is_withheld =
+            |tag: &str| tag != current && legacy_variant(tag) != legacy_variant(like) && self.admits(like, tag);
+        let highest = self.highest(like, tags, 1).pop();
+        let highest = highest.filter(|tag| is_withheld(tag) && Tag::parse(tag) > Tag::parse(current)).map(String::from);
+        tags.retain(|tag| !is_withheld(tag));
+        highest
     }
 
     /// Returns the `limit` highest of the tags that the range [admits](Self::admits), highest first.

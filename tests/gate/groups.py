@@ -96,7 +96,7 @@ GATE = {
     "e2e": modules("""
         three_nodes one_node traffic volumes tenant pods hosts access ui certificates sites sites_paths zones publishing costs
         rollback fencing volume_faults trash examples k3s backup scheduled_backups restore recover damage aggregation
-        monitoring node_metrics doctor notifications why what_if host_access image_updates updates power
+        monitoring node_metrics doctor notifications why what_if host_access image_updates updates update_groups power
     """),
     **{name: [rust(name)] for name in ("sim", "hostile", "scenarios", "formats", "imports")},
     **{name: [rust(name, lane=Lane.REAL_TIME)] for name in ("api", "contract", "traffic")},
@@ -113,7 +113,10 @@ GATE = {
 }
 
 LONG = {
-    "data": whole_modules("rollback restore scheduled_backups updates image_updates trash checkpoints compose_storage"),
+    "data": [
+        python("random_updates", SKEIN_SEED=str(DRAWN_SEED)),
+        *whole_modules("rollback restore scheduled_backups updates update_groups image_updates trash checkpoints compose_storage"),
+    ],
     "faults": [*whole_modules("volume_faults fencing"), python("damage", SKEIN_DAMAGE="20"), python("slow_disk", lane=Lane.ALONE)],
     "upgrade": [*upgrades("mixed_builds", RELEASES), *upgrades("upgrade", RELEASES), *upgrades("upgrade_level", RELEASES[1:]), *whole_modules("hosts")],
     "sites": whole_modules("sites_faults sites_paths zones publishing sites addresses sites_sample"),
@@ -128,6 +131,7 @@ LONG = {
         python("operators/patroni", builds=(AGENT, "tests/operators/patroni/build")),
         with_go("linearizable", "history"),
         with_go("operator", "operator"),
+        python("gitops", builds=(AGENT, "python3 tests/lib/golang.py kstatus")),
         script("tests/lint/go"),
     ],
     "random": [

@@ -3,6 +3,7 @@ module skein.dev/tests
 go 1.26.0
 
 require (
+	github.com/fluxcd/cli-utils v1.2.3
 	github.com/miekg/dns v1.1.72
 	golang.org/x/net v0.57.0
 	sigs.k8s.io/gateway-api/conformance v1.6.3

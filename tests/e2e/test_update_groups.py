@@ -1,0 +1,226 @@
+"""Updates of a Compose project with an app and PostgreSQL: one change is one update, also across `down` and `up`."""
+
+import json
+import os
+import sys
+import time
+import unittest
+from collections import Counter
+from pathlib import Path
+
+sys.path.insert(0, str(Path(__file__).resolve().parents[1] / "lib"))
+from commands import eventually
+from compose_lab import Project
+from ledger import DATABASE_IMAGE, SCHEMA, load_images
+from testnet import boot, get, identity, kubectl, on_said, pods
+
+long = unittest.skipUnless(os.environ.get("SKEIN_LONG"), "part of the group `long`")
+OLD, CRASHING, HEALTHY = 1, 2, 3
+# A pod that is wrongly let through reports its start within this time.
+QUIET_SECONDS = 8
+WORKER = f"""
+until psql -qc 'create table jobs (id uuid default gen_random_uuid())'; do sleep 0.3; done
+while :; do psql -qAtc "insert into jobs default values returning 'job', id, {SCHEMA}" 2>/dev/null; sleep 0.3; done
+"""
+
+
+def setUpModule():
+    global observer
+    boot("--nodes", "1", "--bare")
+    observer = load_images([OLD, CRASHING, HEALTHY], crashing=[CRASHING])
+
+
+def healthcheck(*command):
+    return {"test": ["CMD", *command], "interval": "1s", "timeout": "5s", "retries": 30}
+
+
+class Case(unittest.TestCase):
+    def open(self, name, watch="3s", app=(), **others):
+        """Starts the old release, which takes the entry 1."""
+        self.name, self.app = name, ("deployment/app", "-n", name)
+        database = {"image": DATABASE_IMAGE, "volumes": ["db:/data"], "healthcheck": healthcheck("pg_isready", "-h", "127.0.0.1")}
+        client = {"image": f"ledger:{OLD}", "depends_on": ["db"], "healthcheck": healthcheck("test", "-x", "/tmp/cgi-bin/write")}
+        self.services = {"app": client | dict(app), "db": database, **others}
+        for service, fields in self.services.items():
+            fields.update(restart="always", environment={"NAME": f"{name}.{service}", "TZ": "UTC"})
+        self.settings = {"rollback": True, "rollback-watch": watch}
+        self.project = Project(name, "")
+        self.addCleanup(self.project.run, "down", "--timeout=0")
+        self.succeeds(self.up("--wait"))
+        self.write(1)
+
+    def up(self, *args, release=None):
+        if release:
+            self.services["app"]["image"] = f"ledger:{release}"
+        self.project.write("compose.yaml", json.dumps({"services": self.services, "volumes": {"db": None}, "x-skein": self.settings}))
+        self.earlier_starts = len(observer.starts)
+        done = self.project.run("up", "-d", *args, timeout=90)
+        return done.returncode, done.stdout + done.stderr
+
+    def succeeds(self, result):
+        self.assertEqual(result[0], 0, result[1])
+
+    def fails(self, result, pattern=""):
+        self.assertEqual(result[0], 1, result[1])
+        self.assertIn(pattern, result[1])
+
+    def starts(self):
+        """Counts the starts of each service since the last `up` began."""
+        return Counter(it.name.removeprefix(f"{self.name}.") for it in observer.starts[self.earlier_starts:])
+
+    def run_in(self, service, *command):
+        return self.project("exec", "-T", service, *command).strip()
+
+    def sql(self, statement):
+        return self.run_in("db", "psql", "-qAtc", statement).split()
+
+    def write(self, entry):
+        self.run_in("app", "psql", "-qc", f"insert into entries values ({entry})")
+
+    def assert_serves(self, release, entries):
+        """Waits until the app is this release, and reads these entries from a schema of the same number."""
+        def look():
+            query = f"select $RELEASE, {SCHEMA}, string_agg(id::text, ',' order by id) from entries"
+            found = self.run_in("app", "sh", "-c", f'test -x /tmp/cgi-bin/write && psql -Atc "{query}"')
+            self.assertEqual(found, f"{release}|{release}|{entries}", "release|schema|entries")
+            return True
+
+        eventually(f"release {release} on its data", look, 30)
+        self.assertEqual([it for it in observer.starts if it.name == f"{self.name}.app" and it.schema > it.release], [], "old code on newer data")
+
+    def assert_app_does_not_start(self):
+        time.sleep(QUIET_SECONDS)
+        self.assertEqual(self.starts()["app"], 0, observer.starts[self.earlier_starts:])
+
+    def causes(self):
+        return [it["cause"] for it in json.loads(on_said("n1", "agent", "why", *self.app, "-o", "json")[1])["findings"]]
+
+    def assert_asks(self):
+        eventually("the question", lambda: self.assertIn("RollbackUndecided", self.causes()) or True, 20)
+
+    def roll_back_with_data(self):
+        result = on_said("n1", "agent", "rollback", *self.app, "--with-data", "--yes", "--timeout=90s", timeout=120)
+        self.succeeds(result)
+        self.assertRegex(result[1], "gives up .* claim db since")
+
+
+class OneUpdate(Case):
+    def change_both(self):
+        for fields in self.services.values():
+            fields["environment"]["TZ"] = "CET"
+        self.succeeds(self.up("--wait"))
+        self.assert_serves(OLD, "1")
+        self.assertEqual([self.run_in(it, "sh", "-c", "echo $TZ") for it in self.services], ["CET", "CET"])
+        self.assertEqual(self.starts(), {"app": 1, "db": 1})
+
+    def fail_to_migrate(self):
+        result = self.up(release=CRASHING)
+        self.fails(result, "fatal: bad migration")
+        self.assertIn("with the data", result[1])
+        self.assert_serves(OLD, "1")
+
+    def test_app_and_database_restart_once(self):
+        self.open("both")
+        self.change_both()
+
+    def test_app_and_database_restart_once_with_rollback_volumes(self):
+        self.open("named", app={"x-skein": {"rollback-volumes": ["db"]}})
+        self.change_both()
+
+    def test_a_failed_migration_takes_back_the_database_and_the_rest_of_the_change(self):
+        self.open("failed", cache={"image": DATABASE_IMAGE, "command": "sleep 1000", "stop_signal": "SIGKILL"})
+        self.services["cache"]["environment"]["TZ"] = "CET"
+        self.fail_to_migrate()
+        eventually("the old cache", lambda: self.run_in("cache", "sh", "-c", "echo $TZ") == "UTC")
+
+    @long
+    def test_a_failed_migration_alone_takes_back_the_database(self):
+        self.open("alone")
+        self.fail_to_migrate()
+
+    @long
+    def test_the_writes_of_another_service_go_only_on_request(self):
+        command = ["env", "PGHOST=db", "sh", "-c", WORKER]
+        self.open("shared", worker={"image": DATABASE_IMAGE, "command": command, "stop_signal": "SIGKILL", "depends_on": ["db"]})
+
+        def jobs(schema):
+            lines = (line.partition("job|")[2].split("|") for line in self.project("logs", "worker").splitlines() if "job|" in line)
+            return {job for job, found in lines if found == str(schema)}
+
+        before = eventually("a job", lambda: jobs(OLD))
+        self.fails(self.up(release=CRASHING))
+        self.assert_asks()
+        acknowledged = eventually("a job after the migration", lambda: jobs(CRASHING)) | jobs(OLD)
+        self.assertEqual(acknowledged - set(self.sql("select id from jobs")), set())
+        self.assertEqual(self.sql(f"select {SCHEMA}"), [str(CRASHING)])
+        self.roll_back_with_data()
+        self.assert_serves(OLD, "1")
+        self.assertEqual(before - set(self.sql("select id from jobs")), set())
+
+    @long
+    def test_an_image_that_cannot_be_pulled_stops_no_pod(self):
+        self.open("typo", app={"x-skein": {"rollback-volumes": ["db"], "rollback-deadline": "20s"}})
+        running = identity(pods("", self.name))
+        self.services["app"]["image"] = f"{observer.address}/ledger:404"
+        self.fails(self.up(), "ledger:404")
+        kubectl("wait", *self.app, "--for=condition=RolledBack", "--timeout=30s")
+        self.assert_serves(OLD, "1")
+        self.assertEqual(self.starts(), {})
+        self.assertEqual(identity(pods("", self.name)), running)
+
+
+@long
+class Recreated(Case):
+    """The data remembers its version when the workloads are deleted and created again."""
+
+    def migrate(self):
+        self.succeeds(self.up(release=HEALTHY))
+        self.write(2)
+        self.assert_serves(HEALTHY, "1,2")
+
+    def assert_the_old_release_waits_for_its_data(self):
+        self.assert_app_does_not_start()
+        self.assert_asks()
+        self.roll_back_with_data()
+        self.assert_serves(OLD, "1")
+
+    def test_the_old_image_does_not_start_on_migrated_data(self):
+        self.open("older", watch="5m")
+        self.migrate()
+        self.project("down")
+        self.fails(self.up(release=OLD))
+        self.assert_the_old_release_waits_for_its_data()
+
+    def test_nor_does_it_after_kubectl_replace(self):
+        self.open("replaced", watch="5m")
+        old = get(*self.app)
+        manifest = old | {"metadata": {key: old["metadata"][key] for key in ("name", "namespace", "labels", "annotations")}, "status": {}}
+        self.migrate()
+        self.earlier_starts = len(observer.starts)
+        kubectl("replace", "--force", "-f", "-", stdin=json.dumps(manifest))
+        self.assert_the_old_release_waits_for_its_data()
+
+    def test_the_failed_image_does_not_start_on_restored_data(self):
+        self.open("again", app={"x-skein": {"rollback-volumes": ["db"]}})
+        self.fails(self.up(release=CRASHING), "with the data")
+        self.assert_serves(OLD, "1")
+        self.project("down")
+        self.fails(self.up())
+        self.assert_app_does_not_start()
+        self.succeeds(self.up("--wait", release=OLD))
+        self.assert_serves(OLD, "1")
+
+    def test_a_new_image_after_down_gets_a_checkpoint(self):
+        self.open("newer")
+        self.project("down")
+        self.fails(self.up(release=CRASHING))
+        self.assert_asks()
+        self.assertEqual(self.sql(f"select {SCHEMA}"), [str(CRASHING)])
+        if self.up("--wait", release=OLD)[0] != 0:
+            self.assert_asks()
+            self.roll_back_with_data()
+        self.assert_serves(OLD, "1")
+
+
+if __name__ == "__main__":
+    unittest.main(verbosity=2)

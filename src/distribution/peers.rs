@@ -13,6 +13,7 @@ use skein_images::{Cluster, Http, Member, canonical};
 use skein_object::{Key, kinds};
 use skein_state::store::Snapshot;
 use skein_topology::site;
+use skein_updates::rollback::pull::Fetch;
 
 use crate::tenants::Tenants;
 
@@ -86,14 +87,15 @@ pub fn member(state: &TrustState, id: &NodeId) -> Option<Member> {
 }
 
 fn has_pod(view: &Snapshot, node: &str, namespace: &str, reference: &str) -> bool {
-    view.on_node(node).any(|pod| {
-        let pod = pod.value();
+    view.on_node(node).any(|entry| {
+        let is_next = |next: Fetch| next.images.iter().any(|(image, _)| canonical(image) == reference);
+        let pod = entry.value();
         let (metadata, spec) = (&pod["metadata"], &pod["spec"]);
         let lists = ["containers", "initContainers", "ephemeralContainers"].map(|list| spec[list].as_array());
         let mut images = lists.into_iter().flatten().flatten().filter_map(|container| container["image"].as_str());
         // A worker writes its mirror pods itself, so they could name any image.
         metadata["namespace"] == namespace
             && metadata["annotations"]["kubernetes.io/config.mirror"].is_null()
-            && images.any(|image| canonical(image) == reference)
+            && (images.any(|image| canonical(image) == reference) || Fetch::of(view, entry).is_some_and(is_next))
     })
 }

@@ -115,7 +115,7 @@ pub fn stake(scope: &Scope<'_>, workload: &Entry, record: &Record) -> Option<Str
             format!("Until {}, a rollback gives up {writes}. Later it asks.", Wall::from_secs(record.watch.until))
         }
         WayBack::WithoutData => "No image has changed, so a rollback gives up no writes.".into(),
-        WayBack::TooLate => "A rollback would give up too many writes, so it asks first.".into(),
+        WayBack::Ask => format!("A rollback asks first, since {}.", loss::objection(record, now)?),
     })
 }
 
@@ -156,7 +156,12 @@ pub fn propose(scope: &Scope<'_>, workload: &Entry, action: &str) -> Result<Prop
                 .map_err(|why| format!("cannot roll back {name}: {why}"))?;
         }
         "retry" => proposal.retry(scope, workload).ok_or(format!("{name} has no failed update to try again"))?,
-        "keep" => proposal.keep(scope, workload).ok_or(format!("{name} has no new version that is being watched"))?,
+        "keep" if proposal.before.phase != Phase::Watching => {
+            return Err(format!("{name} has no new version that is being watched"));
+        }
+        "keep" => {
+            proposal.keep(scope, workload).ok_or(format!("the new template of {name} is gone; apply it again"))?;
+        }
         _ => return Err(format!("the action must be spec, data, keep or retry, not {action:?}")),
     }
     Ok(proposal)
@@ -166,7 +171,11 @@ impl Proposal {
     fn undo(&mut self, scope: &Scope<'_>, workload: &Entry, with_data: bool) -> Result<(), String> {
         let manual = rollback::manual(scope.snapshot, workload, with_data)?;
         let (name, images) = (text::name(&workload.key), images(scope, manual.template));
-        self.effects.push(format!("{name} returns to revision {} ({images}).", manual.revision));
+        let revision = manual.revision.map_or("the template in its spec".into(), |it| format!("revision {it}"));
+        self.effects.push(format!("{name} returns to {revision} ({images})."));
+        if !manual.others.is_empty() {
+            self.effects.push(format!("The rest of that update is taken back too: {}.", manual.others.join(", ")));
+        }
         let claims = format!("claim{} {}", if manual.claims.len() == 1 { "" } else { "s" }, manual.claims.join(", "));
         let since = manual.since.map(Wall::from_secs);
         let since = since.map(|since| format!("{since} ({} ago)", text::duration(scope.now.since(since))));
@@ -203,6 +212,9 @@ impl Proposal {
         ]);
         let (name, images) = (text::name(&workload.key), images(scope, new.clone()));
         self.effects.push(format!("{name} keeps its new version ({images}), which is not watched any longer."));
+        if record.group.is_some() {
+            self.effects.push("So do the other workloads of that update.".into());
+        }
         self.effects.push("No writes are given up. Any checkpoint is kept for 24 hours.".into());
         Some(())
     }

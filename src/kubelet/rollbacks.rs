@@ -5,7 +5,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use skein_base::ids::{Revision, Uid};
 use skein_object::kinds;
 use skein_state::store::{Entry, Snapshot};
-use skein_updates::rollback::images::{self, Ids};
+use skein_updates::rollback::images;
 use skein_updates::rollback::pull::Fetch;
 use skein_updates::rollback::{History, Phase, Record, workload_of};
 
@@ -87,15 +87,10 @@ impl Summary {
         Some(Self {
             revision: lease.revision,
             is_preparing: record.phase == Phase::Preparing,
-            good: list(&record.images.good),
-            previous: record.previous.map(|it| list(&it.images)).unwrap_or_default(),
+            good: record.images.good.all().cloned().collect(),
+            previous: record.previous.map(|it| it.images.all().cloned().collect()).unwrap_or_default(),
         })
     }
-}
-
-fn list(ids: &Ids) -> Vec<String> {
-    let by_container = serde_json::to_value(ids).and_then(serde_json::from_value::<BTreeMap<String, Vec<String>>>);
-    by_container.unwrap_or_default().into_values().flatten().collect()
 }
 
 impl Worker {

@@ -9,7 +9,7 @@ use k8s_openapi::apimachinery::pkg::apis::meta::v1::Time;
 use skein_base::time::Wall;
 use skein_object::disruption::TARGET;
 use skein_object::time::KubeTime;
-use skein_updates::rollback::pull;
+use skein_updates::rollback::{UNHEALTHY, pull};
 
 use super::Output;
 use super::device_plugins;
@@ -30,9 +30,6 @@ const OWN_CONDITIONS: [&str; 8] = [
     "PodResizeInProgress",
     pull::CONDITION,
 ];
-
-/// Reason of `ContainersReady` and `Ready` while a container has used up the retries of its health check.
-const UNHEALTHY: &str = "ContainersUnhealthy";
 
 /// Waiting reason of an at-most-once pod that has no run-lease.
 const NO_LEASE: &str = "WaitingForRunLease";

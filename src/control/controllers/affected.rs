@@ -79,6 +79,8 @@ impl Triggers<'_> {
             self.pod(event);
         } else if key.kind == &kinds::NODE {
             self.node(event);
+        } else if let Some(workload) = rollback::gate::successor(self.view, event) {
+            self.own(&workload.key);
         } else if let Some(workload) = rollback::gate::workload(self.view, key) {
             // The record decides which template may have pods.
             self.own(&workload.key);

@@ -5,6 +5,7 @@ use std::sync::Arc;
 
 use serde_json::Value;
 
+use skein_base::ids::Uid;
 use skein_object::claims::IMAGE_VOLUME;
 use skein_object::container_options::{self, image_volumes};
 use skein_object::typed::{self, ClaimSource, Pod, PodSpec, PodVolume, Workload};
@@ -70,17 +71,22 @@ pub fn covered_replicas(view: &Snapshot, set: &Value, claims: &[SavedClaim]) -> 
     (0..u64::MAX).find(|n| !is_covered(*n)).filter(|count| *count > 0)
 }
 
-/// Lists the unfinished pods that use `claim` and are not of `workload`.
-pub fn other_users<'a>(view: &'a Snapshot, workload: &'a Entry, claim: &'a str) -> Vec<&'a Arc<Entry>> {
+/// Lists the unfinished pods that use `claim` and are of none of the `workloads`.
+pub fn other_users<'a>(
+    view: &'a Snapshot,
+    namespace: &'a str,
+    workloads: &[Uid],
+    claim: &'a str,
+) -> Vec<&'a Arc<Entry>> {
     let is_own =
-        |pod: &Entry| pod.controller.and_then(|it| workload_of(view, it)).is_some_and(|it| it.uid == workload.uid);
-    view.tied(&kinds::POD, Some(&workload.key.namespace), claim).filter(|it| !it.is_finished() && !is_own(it)).collect()
+        |pod: &Entry| pod.controller.and_then(|it| workload_of(view, it)).is_some_and(|it| workloads.contains(&it.uid));
+    view.tied(&kinds::POD, Some(namespace), claim).filter(|it| !it.is_finished() && !is_own(it)).collect()
 }
 
-/// Describes a pod that uses one of `claims` and may not be stopped.
-pub fn conflict(view: &Snapshot, workload: &Entry, claims: &[SavedClaim]) -> Option<String> {
+/// Describes a pod that uses one of `claims` and may not be stopped for an update of the `workloads`.
+pub fn conflict(view: &Snapshot, namespace: &str, workloads: &[Uid], claims: &[SavedClaim]) -> Option<String> {
     claims.iter().find_map(|SavedClaim { name, is_shared, .. }| {
-        let mut others = other_users(view, workload, name).into_iter().filter(|pod| !pod.terminating);
+        let mut others = other_users(view, namespace, workloads, name).into_iter().filter(|pod| !pod.terminating);
         let pod = &others.find(|pod| !is_shared || pod.controller.is_none())?.key.name;
         Some(if *is_shared {
             format!("claim {name} is also used by pod {pod}, which no controller would recreate; delete that pod")

@@ -5,15 +5,10 @@ use std::collections::{BTreeMap, BTreeSet};
 use serde::{Deserialize, Serialize};
 use serde_json::Value;
 
-use skein_object::kinds;
 use skein_object::typed::{Container, Pod};
-use skein_state::store::Snapshot;
 
 use crate::annotation;
 use crate::images::PINS;
-
-use super::Record;
-use super::record::NAMESPACE;
 
 /// Annotation on new pods of the good version, during an update and after a rollback: a [`Ran`] for each container.
 pub const RAN: &str = "skein.dev/ran-images";
@@ -69,7 +64,8 @@ impl Ids {
         self.0.is_empty()
     }
 
-    fn all(&self) -> impl Iterator<Item = &String> {
+    /// Iterates over the IDs of all containers.
+    pub fn all(&self) -> impl Iterator<Item = &String> {
         self.0.values().flatten()
     }
 }
@@ -115,19 +111,8 @@ pub fn ran(annotation: &str, container: &str) -> Option<Ran> {
     serde_json::from_str::<BTreeMap<String, Ran>>(annotation).ok()?.remove(container)
 }
 
-/// Lists the IDs of the images that a rollback may need.
-pub fn kept(view: &Snapshot) -> BTreeSet<String> {
-    let leases = view.list(&kinds::LEASE, Some(NAMESPACE)).filter(|lease| Record::workload(&lease.key).is_some());
-    let mut ids = BTreeSet::new();
-    for record in leases.filter_map(|lease| Record::read(lease)) {
-        let previous = record.previous.iter().flat_map(|it| it.images.all());
-        ids.extend(record.images.good.all().chain(previous).cloned());
-    }
-    ids
-}
-
 /// Returns a text that differs between two templates if they ask for different images.
-pub(super) fn declared(template: &Value) -> String {
+pub fn declared(template: &Value) -> String {
     let images: Vec<_> = Pod::of(template).spec().all_containers().map(Container::image).collect();
     skein_base::ids::Uid::derived(&[format!("{images:?}{:?}", choices(template)).as_bytes()]).to_string()
 }
@@ -140,6 +125,8 @@ fn choices(template: &Value) -> [Option<&str>; 2] {
 #[cfg(test)]
 mod tests {
     use serde_json::json;
+
+    use skein_object::kinds;
 
     use super::*;
 

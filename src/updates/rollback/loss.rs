@@ -8,21 +8,22 @@ use serde::{Deserialize, Serialize};
 use serde_json::Value;
 
 use skein_base::time::Wall;
-use skein_object::container_options::{self, Dependency};
+use skein_object::Key;
 use skein_object::typed::{Pod, PodVolume};
-use skein_object::{Key, kinds};
 use skein_state::store::{Entry, Snapshot};
 
+use crate::checkpoint;
 use crate::edit::{annotate, remove_annotations};
 use crate::images::PINS;
 use crate::reload::RELOADED;
 use crate::views::is_written;
-use crate::{annotation, checkpoint};
 
-use super::{Checkpoints, History, Phase, Record, claims, images, template_of, version};
+use super::{Checkpoints, History, Phase, Record, claims, dependencies, images, template_of, version};
 
 /// The template annotation that `kubectl rollout restart` sets.
 const RESTARTED_AT: &str = "kubectl.kubernetes.io/restartedAt";
+/// The reason to ask about an update that is older than its bound.
+pub const TOO_LATE: &str = "the watch period and the deadline have both passed";
 /// Seconds by which a leader's clock may be behind that of the leader who started the watch period.
 const MAX_CLOCK_SKEW: i64 = 60;
 /// Maximum number of uncovered volumes that a message names, and the length of each.
@@ -36,30 +37,41 @@ pub enum WayBack {
     WithData,
     /// Only the template is restored, since the same code has written the data.
     WithoutData,
-    /// None: old code must not meet the data, and too many writes would go.
-    TooLate,
+    /// None: old code must not meet the data, and only a person may give up its writes.
+    Ask,
 }
 
 /// Applies the rule to the update in `record` at the Unix time `now`.
 pub fn way_back(record: &Record, history: &History, now: i64) -> WayBack {
-    let template = |version| history.find(version).map(|it| &it.template);
-    let both = template(&record.good).zip(template(&record.candidate));
-    let is_same_code = both.is_some_and(|(good, candidate)| {
-        !record.images.have_changed(good, candidate) && (record.watch.has_served() || is_restart(good, candidate))
-    });
-    if is_same_code {
+    if !record.watch.has_new_code && is_same_code(record, history) {
         WayBack::WithoutData
-    } else if is_overdue(record, now) {
-        WayBack::TooLate
+    } else if objection(record, now).is_some() {
+        WayBack::Ask
     } else {
         WayBack::WithData
     }
 }
 
-/// Returns whether restoring the checkpoints at `now` could give up more writes than the bound allows.
-pub fn is_overdue(record: &Record, now: i64) -> bool {
+/// Returns whether the candidate of one workload can only have written what its good version would have.
+pub fn is_same_code(record: &Record, history: &History) -> bool {
+    let template = |version| history.find(version).map(|it| &it.template);
+    template(&record.good).zip(template(&record.candidate)).is_some_and(|(good, candidate)| {
+        !record.images.have_changed(good, candidate) && (record.watch.has_served() || is_restart(good, candidate))
+    })
+}
+
+/// Returns the reason why only a person may have the checkpoints restored at `now`, as a clause.
+pub fn objection(record: &Record, now: i64) -> Option<String> {
     let watch = &record.watch;
-    may_have_writes(record) && watch.until > 0 && !(watch.since - MAX_CLOCK_SKEW..=watch.until).contains(&now)
+    if !may_have_writes(record) {
+        None
+    } else if let Some(outsider) = record.checkpoints.as_ref().and_then(|it| it.outsider.as_ref()) {
+        Some(format!("{outsider} may also write to its database, and is not part of the update"))
+    } else if watch.was_interrupted {
+        Some("a workload of the update was deleted during the watch period".into())
+    } else {
+        (watch.until > 0 && !(watch.since - MAX_CLOCK_SKEW..=watch.until).contains(&now)).then(|| TOO_LATE.into())
+    }
 }
 
 /// Returns whether somebody may have been told that a write since the checkpoints has succeeded.
@@ -106,7 +118,13 @@ impl Undo {
         if both.is_some_and(|(good, new)| is_restart(good, new) && record.images.have_changed(good, new)) {
             return None;
         }
+        // In a group, the writes of another member's new image do not go for a harmless edit.
+        if record.group.is_some() && record.watch.has_new_code && is_same_code(record, history) {
+            return None;
+        }
         let declared = both.map(|(good, candidate)| (images::declared(good), images::declared(candidate)));
+        let recorded = || (record.declared.good.clone(), record.declared.candidate.clone());
+        let declared = declared.or_else(|| record.checkpoints.is_some().then(recorded));
         let images = declared.filter(|(good, candidate)| good != candidate).map(|(good, _)| good);
         Some(Self { version: record.good.clone(), images })
     }
@@ -143,7 +161,7 @@ impl Warning {
                 "this takes the new version back with its data, which gives up {writes}; to keep them, run \
                  `{command}` instead"
             ),
-            WayBack::TooLate => format!(
+            WayBack::Ask => format!(
                 "the old image does not start before you choose: `{command} --with-data` gives up {writes}, and \
                  `{command}` keeps them"
             ),
@@ -185,25 +203,13 @@ pub fn writes(saved: &Checkpoints, since: i64) -> String {
     format!("the writes to claim{plural} {} since {}", names.join(", "), Wall::from_secs(since))
 }
 
-/// Lists the workloads that the containers of `template` need to be running, from Compose's `depends_on`.
-pub fn dependencies<'a>(view: &'a Snapshot, namespace: &str, template: &Value) -> Vec<&'a Entry> {
-    let options = annotation::get(template, container_options::ANNOTATION);
-    let all = options.and_then(|it| container_options::parse(it).ok()).unwrap_or_default();
-    let find = |on: Dependency<'_>| {
-        let (kind, name) = on.workload.filter(|_| !on.optional)?;
-        let kinds = [&kinds::DEPLOYMENT, &kinds::STATEFUL_SET, &kinds::DAEMON_SET];
-        Some(&**view.get(&Key::new(kinds.into_iter().find(|it| it.kind == kind)?, namespace, name))?)
-    };
-    all.iter().flat_map(|(_, options)| options.dependencies()).filter_map(find).collect()
-}
-
 /// Describes the data that pods of `template` can write, directly or through a dependency, and that `saved` lacks.
 pub fn uncovered(view: &Snapshot, workload: &Entry, template: &Value, saved: &Checkpoints) -> Vec<String> {
     let (spec, mut found) = (Pod::of(template).spec(), Vec::new());
     let is_uncovered = |name: &&str| saved.claims.iter().all(|it| it.name != *name);
     found.extend(claims::writable(spec).filter(is_uncovered).map(|name| format!("claim {name}")));
     found.extend(spec.volumes().filter(|it| is_written(spec, *it)).filter_map(outside_claims));
-    for other in dependencies(view, &workload.key.namespace, template) {
+    for other in dependencies::required(view, &workload.key.namespace, template) {
         let (object, owner) = (other.value(), &other.key.name);
         let spec = Pod::of(template_of(&object)).spec();
         found.extend(claims::writable(spec).filter(is_uncovered).map(|name| format!("claim {name} of {owner}")));

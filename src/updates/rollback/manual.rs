@@ -8,7 +8,7 @@ use skein_state::store::{Entry, Snapshot};
 
 use crate::checkpoint::{self, Outcome, Step};
 
-use super::{Checkpoints, History, Phase, REQUEST, ROLLBACK, Record, claims, loss, template_of, version};
+use super::{Checkpoints, History, Phase, REQUEST, ROLLBACK, Record, claims, group, loss, template_of, version};
 
 /// A manual rollback that awaits the user's confirmation.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
@@ -17,8 +17,10 @@ pub struct Manual {
     pub patch: Value,
     /// The template that it returns to.
     pub template: Value,
-    /// That template's revision number.
-    pub revision: i64,
+    /// That template's revision number, unless only the spec has it.
+    pub revision: Option<i64>,
+    /// The other workloads that return to their earlier versions with it, as `kind/name`.
+    pub others: Vec<String>,
     /// The claims that have a checkpoint.
     pub claims: Vec<String>,
     /// The time of the checkpoints in Unix seconds. Restoring them gives up later writes.
@@ -47,8 +49,11 @@ pub fn manual(view: &Snapshot, workload: &Entry, with_data: bool) -> Result<Manu
         Some(target) => history.find(&target.version).filter(|it| with_data || it.version != record.running()),
         None => history.latest(&[&version(current), record.hold.as_ref().map_or("", |hold| &hold.version)]),
     };
-    let revision = revision.ok_or("it has no earlier revision to return to")?;
-    let template = revision.template.clone();
+    let applied = target.as_ref().filter(|it| it.version != record.running() && it.version == version(current));
+    let template = revision.map(|it| &it.template).or(applied.map(|_| current)).cloned().ok_or(match target {
+        Some(_) if record.phase == Phase::Watching => "its earlier template is gone; apply that first",
+        _ => "it has no earlier revision to return to",
+    })?;
     let checkpoints = target.as_ref().and_then(|it| it.checkpoints.as_ref());
     if with_data {
         let none = || format!("it has no checkpoint; an update takes one of local volumes if {ROLLBACK} is \"true\"");
@@ -66,7 +71,8 @@ pub fn manual(view: &Snapshot, workload: &Entry, with_data: bool) -> Result<Manu
     Ok(Manual {
         patch: json!([{"op": "test", "path": "/spec/template", "value": current}, write]),
         template,
-        revision: revision.number,
+        revision: revision.map(|it| it.number),
+        others: others(view, workload, &record, checkpoints.filter(|_| with_data)),
         claims: claims.map(|claim| claim.name.clone()).collect(),
         since,
         uncovered,
@@ -86,5 +92,18 @@ fn check_restore(view: &Snapshot, workload: &Entry, template: &Value, saved: &Ch
     if let Some(claim) = changed.find(|claim| saved.claims.iter().all(|it| it.uid != claim.uid)) {
         return Err(format!("claim {} was added after the update and has no checkpoint", claim.name));
     }
-    claims::conflict(view, workload, &saved.claims).map_or(Ok(()), Err)
+    let namespace = &workload.key.namespace;
+    let sharing: Vec<_> = group::sharing(view, namespace, &saved.id).iter().map(|(it, _)| it.uid).collect();
+    claims::conflict(view, namespace, &sharing, &saved.claims).map_or(Ok(()), Err)
+}
+
+fn others(view: &Snapshot, workload: &Entry, record: &Record, restored: Option<&Checkpoints>) -> Vec<String> {
+    let namespace = &workload.key.namespace;
+    let all: Vec<_> = match (restored, &record.group) {
+        (Some(saved), _) => group::sharing(view, namespace, &saved.id),
+        (None, Some(_)) => group::enrolled(view, namespace).filter(|(_, it)| it.group == record.group).collect(),
+        (None, None) => Vec::new(),
+    };
+    let others = all.iter().filter(|(it, _)| it.uid != workload.uid);
+    others.map(|(it, _)| format!("{}/{}", it.key.kind.singular, it.key.name)).collect()
 }

@@ -4,12 +4,15 @@
 //! workload controllers and the kubelet obey it.
 
 pub mod claims;
+pub mod dependencies;
+pub mod group;
 mod history;
 pub mod images;
 pub mod loss;
 mod manual;
 mod ownership;
 mod policy;
+pub mod pull;
 mod record;
 
 use serde_json::Value;
@@ -22,7 +25,7 @@ pub use history::{History, Revision, pods, version, workload_of};
 pub use manual::{Manual, manual};
 pub use ownership::restore_template;
 pub use policy::{CLAIMS, DEADLINE, Policy, REQUEST, RETRY, ROLLBACK, STRICT, WATCH, may_opt_in, validate};
-pub use record::{Checkpoints, Failure, Health, Hold, Phase, Previous, Record, SavedClaim, Watch};
+pub use record::{Checkpoints, Declared, Failure, Health, Hold, Phase, Previous, Record, SavedClaim, Watch};
 
 /// Condition type and Event reason of a workload that was rolled back.
 pub const ROLLED_BACK: &str = "RolledBack";
@@ -32,11 +35,15 @@ pub const ROLLBACK_FAILED: &str = "RollbackFailed";
 pub const UPDATE_BLOCKED: &str = "UpdateBlocked";
 /// Cause of a finding, and reason of the condition [`STALLED`], for an update that waits for the user's answer.
 pub const UNDECIDED: &str = "RollbackUndecided";
+/// Reason of the Event for a failure that is put down to another fault.
+pub const UPDATE_EXCUSED: &str = "UpdateExcused";
 /// Condition type by which kstatus, the library behind Flux and Helm, recognizes a failed rollout.
 pub const STALLED: &str = "Stalled";
 /// Annotation on the pods of a watched version, whose termination messages then hold their last log lines. If it names
 /// a container, the kubelet also reports that container's lines as a [`LAST_LOG`] Event once the pod has stopped.
 pub const REPORT_LOG: &str = "skein.dev/report-log";
+/// Reason of a pod's `ContainersReady` and `Ready` while a container has used up the retries of its health check.
+pub const UNHEALTHY: &str = "ContainersUnhealthy";
 /// Reason of the Event that [`REPORT_LOG`] asks for.
 pub const LAST_LOG: &str = "LastLog";
 

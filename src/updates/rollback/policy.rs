@@ -11,6 +11,7 @@ use skein_state::store::Entry;
 use crate::annotation::{duration, get};
 use crate::{Invalid, images, mentions};
 
+use super::group::{self, GROUP};
 use super::images::RAN;
 
 /// `true`, `spec` or `false` on a workload. `false` on a claim leaves its data out.
@@ -48,6 +49,8 @@ pub struct Policy {
     pub claims: Vec<String>,
     /// See [`STRICT`].
     pub is_strict: bool,
+    /// See [`GROUP`]. A workload that rolls back no data has none, since its pods must not be stopped.
+    pub group: Option<String>,
 }
 
 impl Policy {
@@ -82,7 +85,12 @@ impl Policy {
             Some(value @ ("true" | "false")) => value == "true",
             Some(_) => return Err(invalid(STRICT, r#"must be "true" or "false""#)),
         };
-        Ok(Self { with_data, watch, deadline: deadline.or(progress).unwrap_or(DEFAULT_DEADLINE), claims, is_strict })
+        let group = group::name(workload).map(str::to_owned);
+        if group.as_ref().is_some_and(|name| name.len() > MAX_NAME_LEN || !name.bytes().all(is_allowed)) {
+            return Err(invalid(GROUP, "must be a name of lower-case letters, digits, dots and hyphens"));
+        }
+        let deadline = deadline.or(progress).unwrap_or(DEFAULT_DEADLINE);
+        Ok(Self { with_data, watch, deadline, claims, is_strict, group: group.filter(|_| with_data) })
     }
 }
 

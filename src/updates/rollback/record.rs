@@ -9,15 +9,17 @@ use serde::{Deserialize, Serialize};
 use serde_json::{Value, json};
 
 use skein_base::ids::Uid;
+use skein_object::typed::Lease;
 use skein_object::{Key, Selector, kinds};
 use skein_state::storage::{self, VolumeBinding};
 use skein_state::store::{Change, Entry, Snapshot};
 
 use crate::annotation;
 
+use super::group::Group;
 use super::images::{Ids, Images};
 
-pub(super) const NAMESPACE: &str = "kube-system";
+const NAMESPACE: &str = "kube-system";
 const PREFIX: &str = "skein-rollback-";
 const ANNOTATION: &str = "skein.dev/rollback-record";
 /// The part of a Lease's 16 KiB that the annotation may take.
@@ -80,6 +82,27 @@ pub struct Record {
     /// A failure of the candidate, or its withdrawal, about which the user has to decide.
     #[serde(default)]
     pub question: Option<Failure>,
+    /// The time at which `Preparing` or `Stopping` began, or 0.
+    #[serde(default)]
+    pub began: i64,
+    /// The workloads that this update is shared with.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub group: Option<Group>,
+    /// Some of the claims with the workload's data. The record outlives the workload while one of them exists.
+    #[serde(default)]
+    pub data: Vec<Uid>,
+    /// The images that the versions ask for.
+    #[serde(default)]
+    pub declared: Declared,
+}
+
+/// Hashes of the images that two versions ask for. They identify a version whose revision went with its workload.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Declared {
+    /// That of the good version.
+    pub good: String,
+    /// That of the candidate.
+    pub candidate: String,
 }
 
 /// The checkpoints that one update takes together.
@@ -91,6 +114,9 @@ pub struct Checkpoints {
     pub claims: Vec<SavedClaim>,
     /// The number of a StatefulSet's replicas that they cover.
     pub replicas: Option<u64>,
+    /// A user of one of their databases that is not part of the update, and whose writes only a person may give up.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub outsider: Option<String>,
 }
 
 /// A claim that rolls back with a workload.
@@ -100,7 +126,7 @@ pub struct SavedClaim {
     pub name: String,
     /// The claim's uid.
     pub uid: Uid,
-    /// Whether [`CLAIMS`](super::CLAIMS) names it, which allows its other users to be stopped.
+    /// Whether [`CLAIMS`](super::CLAIMS) names it or it is a database's, which allows its other users to be stopped.
     pub is_shared: bool,
 }
 
@@ -134,6 +160,12 @@ pub struct Watch {
     /// Hashes of the Services that had no pods at the start.
     #[serde(default)]
     pub idle_services: Vec<String>,
+    /// Whether some member of the group runs other code than before.
+    #[serde(default)]
+    pub has_new_code: bool,
+    /// Whether a workload of the update was deleted, so that nobody has watched all writes.
+    #[serde(default)]
+    pub was_interrupted: bool,
 }
 
 /// The state of a candidate's pods.
@@ -175,6 +207,9 @@ pub struct Hold {
     pub config: Option<String>,
     /// The time at which the hold ends by itself.
     pub until: Option<i64>,
+    /// The id of the group that it was held with. A change of another member ends the hold too.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub group: Option<String>,
 }
 
 /// The reason for a rollback, and its outcome.
@@ -243,11 +278,40 @@ impl Record {
         view.selected(&kinds::LEASE, Some(NAMESPACE), &Selector::of_labels([(ACTIVE_LABEL, namespace)]))
     }
 
+    /// Lists the Leases of all workloads in `namespace`, also of deleted ones.
+    pub fn all<'a>(view: &'a Snapshot, namespace: &str) -> Vec<&'a Arc<Entry>> {
+        view.selected(&kinds::LEASE, Some(NAMESPACE), &Selector::of_labels([(OWNER_LABEL, namespace)]))
+    }
+
+    /// Returns the workload that has taken the kind and name of the deleted one whose record is in `lease`.
+    pub fn successor<'a>(view: &'a Snapshot, lease: &Entry) -> Option<&'a Arc<Entry>> {
+        Self::workload(&lease.key).filter(|uid| view.by_uid(*uid).is_none())?;
+        let (object, namespace) = (lease.value(), Self::namespace(lease)?);
+        let holder = Lease::of(&object).spec().holder_identity()?;
+        let name = holder.rsplit(['/', ' ']).next()?;
+        let keys =
+            [&kinds::DEPLOYMENT, &kinds::STATEFUL_SET, &kinds::DAEMON_SET].map(|it| Key::new(it, namespace, name));
+        view.get(keys.iter().find(|key| key.to_string() == holder)?)
+    }
+
     /// Returns the change that stores the record, on condition that the stored one is still that in `view`.
     pub fn write(&self, view: &Snapshot, workload: &Entry) -> Change {
-        let (key, namespace) = (Self::key(workload.uid), workload.key.namespace.as_str());
+        let key = Self::key(workload.uid);
         let lease = view.get(&key);
-        let mut object = lease.map_or(Value::Null, |lease| lease.value());
+        let mut object = self.encode(lease.map_or(Value::Null, |lease| lease.value()), &workload.key.namespace);
+        object["spec"] = json!({"holderIdentity": workload.key.to_string()});
+        match lease {
+            Some(lease) => storage::update(lease, object),
+            None => storage::create(key, object),
+        }
+    }
+
+    /// Returns the change that stores the record in the `lease` of a deleted workload.
+    pub fn rewrite(&self, lease: &Entry) -> Change {
+        storage::update(lease, self.encode(lease.value(), Self::namespace(lease).unwrap_or_default()))
+    }
+
+    fn encode(&self, mut object: Value, namespace: &str) -> Value {
         object["metadata"]["labels"] = json!({OWNER_LABEL: namespace});
         if self.phase != Phase::Idle || self.hold.is_some() || !self.awaited.is_empty() {
             object["metadata"]["labels"][ACTIVE_LABEL] = namespace.into();
@@ -261,11 +325,7 @@ impl Record {
             }
         }
         object["metadata"]["annotations"] = json!({ANNOTATION: text});
-        object["spec"] = json!({"holderIdentity": workload.key.to_string()});
-        match lease {
-            Some(lease) => storage::update(lease, object),
-            None => storage::create(key, object),
-        }
+        object
     }
 
     /// Returns the version that the workload's pods are created from.
@@ -276,6 +336,11 @@ impl Record {
     /// Returns whether no pod may use the claims, because checkpoints are being taken or restored.
     pub fn is_stopped(&self) -> bool {
         matches!(self.phase, Phase::Stopping | Phase::Reverting) && self.checkpoints.is_some()
+    }
+
+    /// Returns whether the checkpoints are restored whatever happens next.
+    pub fn is_committed(&self) -> bool {
+        self.phase == Phase::Reverting && self.failure.as_ref().is_some_and(|it| it.since.is_some())
     }
 
     /// Returns the claims of this update.

@@ -11,11 +11,11 @@ use skein_object::typed::{Condition, Metadata, Pod, Service};
 use skein_object::{Selector, kinds};
 use skein_state::storage::disk::StorageNode;
 use skein_state::store::Entry;
-use skein_updates::rollback::{self, Watch, claims, loss};
+use skein_updates::rollback::{self, Watch, claims, dependencies};
 
 use super::super::names;
-use super::Update;
 use super::health::seconds;
+use super::{Update, is_serving};
 
 /// Seconds for which a Service that is back may still be the cause of a failure.
 const RECENT: i64 = 90;
@@ -50,12 +50,13 @@ impl Update<'_> {
     }
 
     fn declared_fault(&self) -> Option<String> {
-        let template = &self.history.find(&self.record.candidate)?.template;
-        let mut needed = loss::dependencies(self.view, &self.entry.key.namespace, template).into_iter();
+        let (uids, templates) = (self.uids(), self.all().filter_map(|it| it.history.find(&it.record.candidate)));
+        let needed = templates.flat_map(|it| dependencies::required(self.view, self.namespace(), &it.template));
+        let mut needed = needed.filter(|it| !uids.contains(&it.uid));
         let down = needed.find(|it| !rollback::pods(self.view, it).into_iter().any(|pod| is_serving(pod)));
         down.map(|it| format!("{} {} has no ready pod", it.key.kind.singular, it.key.name)).or_else(|| {
             self.record.claims().iter().filter(|claim| claim.is_shared).find_map(|claim| {
-                let mut users = claims::other_users(self.view, self.entry, &claim.name).into_iter();
+                let mut users = claims::other_users(self.view, self.namespace(), &uids, &claim.name).into_iter();
                 let pod = &users.find(|pod| !is_serving(pod))?.key.name;
                 Some(format!("pod {pod}, which also uses claim {}, is not ready", claim.name))
             })
@@ -64,12 +65,12 @@ impl Update<'_> {
 
     /// Lists the Services of other workloads, each with its pods.
     fn services(&self) -> impl Iterator<Item = (&Entry, Vec<&Arc<Entry>>)> {
-        let own = self.workload().spec().template().metadata().labels();
+        let own: Vec<_> = self.all().map(|it| it.workload().spec().template().metadata().labels()).collect();
         self.view.list(&kinds::SERVICE, None).filter_map(move |service| {
             let (object, namespace) = (service.value(), service.key.namespace.as_str());
             let labels = Service::of(&object).spec().selector();
-            let is_own =
-                namespace == self.entry.key.namespace && labels.iter().all(|(key, value)| own.get(key) == Some(value));
+            let is_own = namespace == self.namespace()
+                && own.iter().any(|own| labels.iter().all(|(key, value)| own.get(key) == Some(value)));
             if labels.is_empty() || is_own {
                 return None;
             }
@@ -112,10 +113,6 @@ impl Update<'_> {
         let is_lost = nodes.any(|node| node.is_returning() || !node.is_reachable() && is_recent(&node));
         is_lost.then(|| Fault { text: "a node has just been lost".into(), came_first: false })
     }
-}
-
-fn is_serving(pod: &Entry) -> bool {
-    !pod.terminating && Pod::of(&pod.value()).is_ready()
 }
 
 fn hash(service: &Entry) -> String {

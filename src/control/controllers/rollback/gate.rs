@@ -8,12 +8,12 @@ use serde_json::Value;
 use skein_base::time::Wall;
 use skein_object::typed::{ClaimSource, Pod, Workload, has_rollouts};
 use skein_object::{Key, kinds};
-use skein_state::store::{Change, Entry, Snapshot};
+use skein_state::store::{Change, Entry, Snapshot, WatchEvent};
 use skein_updates::rollback::images::RAN;
 use skein_updates::rollback::{self, History, Phase, Policy, REPORT_LOG, Record, Revision};
 
 use super::super::{Plan, edit};
-use super::stalled;
+use super::{deleted, group, stalled};
 
 /// Retry interval for a pod that may not be created yet.
 const RETRY_INTERVAL: Duration = Duration::from_millis(250);
@@ -33,6 +33,9 @@ pub fn pinned(view: &Snapshot, key: &Key) -> Option<Pinned> {
     let entry = view.get(key)?;
     let mut pinned = Pinned { entry: Arc::clone(entry), is_altered: false, is_exclusive: false };
     let lease = view.get(&Record::key(entry.uid));
+    if lease.is_none() && deleted::must_inherit_first(view, entry) {
+        return None;
+    }
     if lease.is_none() && (!rollback::may_opt_in(entry) || matches!(Policy::of(&entry.value()), Ok(None))) {
         return Some(pinned);
     }
@@ -76,6 +79,11 @@ pub fn workload<'a>(view: &'a Snapshot, key: &Key) -> Option<&'a Arc<Entry>> {
     view.by_uid(Record::workload(key)?).filter(|it| has_rollouts(it.key.kind))
 }
 
+/// Returns the workload that waits for the record in `event`, which is that of a deleted one of the same name.
+pub fn successor<'a>(view: &'a Snapshot, event: &WatchEvent) -> Option<&'a Arc<Entry>> {
+    Record::successor(view, event.old.as_ref()?)
+}
+
 /// Removes from the plan for `key` the pods that may not start, and the deletions of revisions that are still needed.
 /// Pins the good version's pods to its images, and shows a failed update in the status.
 pub fn restrict(view: &Snapshot, key: &Key, mut plan: Plan, now: Wall) -> Plan {
@@ -91,7 +99,7 @@ pub fn restrict(view: &Snapshot, key: &Key, mut plan: Plan, now: Wall) -> Plan {
         return plan;
     }
     annotate_pods(record.as_ref(), owner, &mut plan.changes);
-    let may_create = record.is_none_or(|record| may_create(&record, owner));
+    let may_create = record.is_none_or(|record| may_create(&record, owner)) && !group::holds_job(view, owner, now);
     let active = Record::active(view, &key.namespace).into_iter().filter_map(|lease| Record::read(lease));
     let stopped: Vec<Record> = active.filter(Record::is_stopped).collect();
     let is_stopped =

@@ -4,11 +4,11 @@ use std::sync::Arc;
 
 use skein_base::time::Wall;
 use skein_object::typed::{Condition, ContainerStatus, Pod, Terminated};
-use skein_object::{Key, container_options, fit, kinds};
+use skein_object::{Key, fit, kinds};
 use skein_state::storage::disk::StorageNode;
 use skein_state::store::Entry;
 use skein_updates::rollback::images::Ids;
-use skein_updates::rollback::{self, Health};
+use skein_updates::rollback::{self, Health, UNHEALTHY};
 
 use super::super::node::Nodes;
 use super::Update;
@@ -24,13 +24,6 @@ const MAX_LOOP_RUN: i64 = 60;
 const MAX_LOG_LINES: usize = 10;
 /// Maximum length of each text that is quoted from a pod.
 const MAX_QUOTE_BYTES: usize = 700;
-
-skein_object::views! {
-    /// The container option with the parts of Docker's health check that a probe lacks.
-    struct HealthcheckTiming {
-        "startPeriodMs" => start_period_ms: Option<i64>,
-    }
-}
 
 /// The state of a candidate's pods.
 #[derive(Default)]
@@ -66,8 +59,6 @@ pub struct Symptom {
     pub is_loop: bool,
     /// Whether it has not been started again.
     pub persists: bool,
-    /// Seconds for which the workload must have been down, so that the verdict does not rest on the node's clock.
-    pub min_downtime: i64,
 }
 
 impl Update<'_> {
@@ -86,7 +77,7 @@ impl Update<'_> {
                 let is_candidate = self.history.version_of(pod) == Some(&self.record.candidate);
                 seen.has_served |= is_candidate && has_been_ready(Pod::of(&pod.value()));
             } else if self.history.version_of(pod) == Some(&self.record.candidate) {
-                seen.add(pod);
+                seen.add(pod, self.now);
                 self.add_images(&mut seen.images, pod);
             } else {
                 outdated += 1;
@@ -119,14 +110,14 @@ impl Update<'_> {
         }
     }
 
-    fn replicas(&self) -> u64 {
+    pub(super) fn replicas(&self) -> u64 {
         let wanted = self.workload().spec().replicas().or(self.workload().status().desired_number_scheduled());
         wanted.unwrap_or(1).min(self.record.checkpoints.as_ref().and_then(|it| it.replicas).unwrap_or(u64::MAX))
     }
 }
 
 impl Observation {
-    fn add(&mut self, pod: &Arc<Entry>) {
+    fn add(&mut self, pod: &Arc<Entry>, now: i64) {
         let value = pod.value();
         let object = Pod::of(&value);
         self.has_served |= has_been_ready(object);
@@ -147,17 +138,17 @@ impl Observation {
                 let is_loop =
                     container.restart_count() + u64::from(persists) >= MIN_LOOP_RUN && at - started <= MAX_LOOP_RUN;
                 let (pod, log) = (Arc::clone(pod), quote(exit.message()));
-                self.crash = Some(Symptom { pod, text, at, log, running: None, is_loop, persists, min_downtime: 0 });
+                self.crash = Some(Symptom { pod, text, at, log, running: None, is_loop, persists });
             }
         }
         if object.is_ready() {
             self.ready += 1;
         } else {
-            self.add_unready(pod, object);
+            self.add_unready(pod, object, now);
         }
     }
 
-    fn add_unready(&mut self, pod: &Arc<Entry>, object: Pod<'_>) {
+    fn add_unready(&mut self, pod: &Arc<Entry>, object: Pod<'_>, now: i64) {
         let container = object.status().all_containers().find(|it| !it.ready());
         let running = container.and_then(|it| it.state().running());
         let at = seconds(object.condition("Ready").and_then(Condition::last_transition_time));
@@ -169,15 +160,14 @@ impl Observation {
             running: running.and(container).map(|it| quote(it.name())),
             is_loop: false,
             persists: true,
-            min_downtime: UNREADY_GRACE,
         };
         // Both times are from the node's clock. A pod that is still starting was unready before its container ran.
         if running.is_some_and(|run| seconds(run.started_at()) < at) {
             self.lapse = Some(symptom("turned unready"));
-        } else if let Some((run, limit)) = running.zip(container.and_then(|it| health_check_time(object, it.name()))) {
-            let (at, failed) =
-                (seconds(run.started_at()) + limit, symptom("has used up the retries of its health check"));
-            self.lapse.get_or_insert(Symptom { at, min_downtime: limit, ..failed });
+        } else if object.condition("Ready").is_some_and(|it| it.reason() == UNHEALTHY) {
+            // The condition has not changed since the start, and the check has been failing for a while.
+            let failed = Symptom { at: now - UNREADY_GRACE, ..symptom("has used up the retries of its health check") };
+            self.lapse.get_or_insert(failed);
         }
         let (reason, message) = match container.and_then(|it| it.state().waiting()) {
             Some(waiting) => (waiting.reason(), waiting.message()),
@@ -196,17 +186,6 @@ impl Observation {
 fn has_been_ready(pod: Pod<'_>) -> bool {
     let changed = pod.condition("Ready").and_then(Condition::last_transition_time);
     pod.is_ready() || pod.status().start_time().is_some_and(|start| changed > Some(start))
-}
-
-/// Returns the seconds after which Docker would call a container unhealthy at the latest, if it has a Compose file's
-/// health check. A plain readiness probe has no such limit.
-fn health_check_time(pod: Pod<'_>, container: &str) -> Option<i64> {
-    let probe = pod.spec().all_containers().find(|it| it.name() == container)?.readiness_probe()?;
-    let all = container_options::parse(pod.metadata().annotation(container_options::ANNOTATION)?).ok()?;
-    let (_, options) = all.iter().find(|(name, options)| name == container && options.is_set())?;
-    let start = HealthcheckTiming::of(options.get("healthcheckTiming")).start_period_ms().unwrap_or(0) / 1000;
-    let round = probe.period_seconds()? + probe.timeout_seconds()?;
-    Some(round.saturating_mul(probe.failure_threshold()?).min(i32::MAX.into()) + start)
 }
 
 /// Returns whether an exit is the container's own doing. An ambiguous one counts once it has become a crash loop.

@@ -25,21 +25,27 @@ impl Update<'_> {
     pub(super) fn hold(&mut self, version: String, reason: String, until: Until) {
         let config = (until == Until::ConfigChange).then(|| self.config_hash(&version));
         let until = if let Until::Time(at) = until { Some(at) } else { None };
-        self.record.hold = Some(Hold { version, reason, retry: retry_hash(&self.object), config, until });
+        let group = self.record.group.as_ref().map(|it| it.id.clone());
+        self.record.hold = Some(Hold { version, reason, retry: retry_hash(&self.object), config, until, group });
+    }
+
+    /// Returns the hold on the wanted version, while it lasts.
+    pub(super) fn current_hold(&self) -> Option<&Hold> {
+        self.record.hold.as_ref().filter(|hold| {
+            hold.version == self.wanted
+                && hold.retry == retry_hash(&self.object)
+                && hold.config.as_ref().is_none_or(|config| *config == self.config_hash(&hold.version))
+                && hold.until.is_none_or(|until| until > self.now)
+        })
     }
 
     /// Returns the message for the user if the wanted version is held.
     pub(super) fn held(&mut self) -> Option<String> {
-        let hold =
-            self.record.hold.as_ref().filter(|it| it.version == self.wanted && it.retry == retry_hash(&self.object))?;
-        if hold.config.as_ref().is_some_and(|config| *config != self.config_hash(&hold.version)) {
-            return None;
+        let (text, until) = self.current_hold().map(|hold| (message(hold), hold.until))?;
+        if let Some(until) = until {
+            self.plan.requeue_after(Duration::from_secs(until.abs_diff(self.now)));
         }
-        if let Some(until) = hold.until {
-            let left = u64::try_from(until - self.now).ok().filter(|left| *left > 0)?;
-            self.plan.requeue_after(Duration::from_secs(left));
-        }
-        Some(message(hold))
+        Some(text)
     }
 
     /// Returns the message of a hold that ran out, so that the condition does not flap with each attempt.

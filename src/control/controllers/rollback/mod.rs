@@ -12,9 +12,14 @@
 //! The state is a [`Record`]. A reconcile either changes the record or acts on the stored one, so pods and volumes only
 //! see decisions that a quorum has committed, and any leader can continue. [`gate`] makes the other controllers obey.
 //! Writes are given up only by the rule in [`rollback::loss`]; otherwise the update stays in `Watching` and asks.
+//! In a [`group`], the lead's reconcile decides for all members, and theirs [`follow`].
 
 mod blame;
+mod claims;
+mod deleted;
+mod follow;
 pub mod gate;
+mod group;
 mod health;
 mod hold;
 mod report;
@@ -29,14 +34,16 @@ use std::time::Duration;
 
 use serde_json::Value;
 
+use skein_base::ids::Uid;
 use skein_base::time::{Now, Wall};
 use skein_object::typed::{Pod, Workload, has_rollouts};
 use skein_object::{Key, Note, NoteType, kinds};
-use skein_state::storage::{self, VolumeBinding, disk};
+use skein_state::storage::{VolumeBinding, disk};
 use skein_state::store::{Change, DeleteOptions, Entry, Precondition, Snapshot, WatchEvent};
 use skein_updates::Invalid;
 use skein_updates::checkpoint::{self, Outcome, Step};
-use skein_updates::rollback::{self, History, Phase, Policy, Record, UPDATE_BLOCKED, claims, template_of};
+use skein_updates::rollback::claims::other_users;
+use skein_updates::rollback::{self, History, Phase, Policy, Record, UPDATE_BLOCKED, dependencies, template_of};
 
 use super::{MAX_DEPENDENTS_PER_PLAN, Plan, note};
 
@@ -48,32 +55,19 @@ const BLOCKED_POLL_INTERVAL: Duration = Duration::from_secs(5);
 /// Grace period of a failed version's pods, in seconds. The good version cannot start until they are gone.
 const FAILED_GRACE: i64 = 3;
 
-/// Advances the update of the workload at `key`, or cleans up the record at `key` if its workload is deleted.
+/// Advances the update of the workload at `key`, or looks after the record at `key` if its workload is deleted.
 pub fn reconcile(view: &Snapshot, key: &Key, now: Now) -> Plan {
     let Some(entry) = view.get(key).filter(|entry| !entry.terminating) else { return Plan::default() };
     if let Some(uid) = Record::workload(key) {
-        let is_gone = view.by_uid(uid).is_none() && (view.is_gone(uid) || view.is_complete());
-        return Plan { changes: if is_gone { clean_up(view, entry, now.wall) } else { Vec::new() }, ..Plan::default() };
+        return if is_gone(view, uid) { deleted::reconcile(view, entry, now) } else { Plan::default() };
     }
-    let (object, stored) = (entry.value(), Record::of(view, entry.uid));
-    let mut update = Update {
-        view,
-        entry,
-        policy: Policy::of(&object),
-        wanted: rollback::version(template_of(&object)),
-        object,
-        history: History::of(view, entry),
-        record: stored.clone().unwrap_or_default(),
-        wall: now.wall,
-        now: now.wall.whole_seconds().as_second(),
-        blocked: None,
-        plan: Plan::default(),
-    };
+    let stored = Record::of(view, entry.uid);
+    let mut update = Update::of(view, entry, stored.clone().unwrap_or_default(), now.wall);
     let lease = Record::key(entry.uid);
     match &stored {
         Some(_) => update.step(),
         None if view.get(&lease).is_some() => update.blocked = Some(format!("{lease} is unreadable; delete it")),
-        None if update.has_opted_out() => {}
+        None if update.inherit() || update.has_opted_out() => {}
         None => update.enroll(),
     }
     if update.record == stored.unwrap_or_default() {
@@ -103,9 +97,17 @@ pub fn affected_keys(event: &WatchEvent, view: &Snapshot) -> Vec<Key> {
     } else if VolumeBinding::is_key(&entry.key) {
         leases.extend(VolumeBinding::claim_key(view, entry).iter().flat_map(|it| Record::active(view, &it.namespace)));
     } else if Record::workload(&entry.key).is_some() {
-        leases.push(entry);
+        leases.extend(event.old.iter().chain(&event.new));
     }
-    keys.extend(leases.into_iter().map(|lease| gate::workload(view, &lease.key).unwrap_or(lease).key.clone()));
+    leases.extend(deleted::affected(view, event));
+    for lease in leases {
+        keys.push(gate::workload(view, &lease.key).unwrap_or(lease).key.clone());
+        // The members wait for the lead's record, and the lead for their records and pods.
+        let group = Some(lease).filter(|it| it.mentions("members")).and_then(|it| Record::read(it)?.group);
+        let Some(group) = group else { continue };
+        let members = group.members.iter().filter(|_| lease.uid == entry.uid);
+        keys.extend(members.chain([&group.lead]).filter_map(|uid| Some(view.by_uid(*uid)?.key.clone())));
+    }
     keys
 }
 
@@ -116,20 +118,13 @@ pub fn refused(workload: &Entry, change: &Change, why: &str) -> Option<Note> {
     is_reported.then(|| note(workload, NoteType::Warning, COMPONENT, UPDATE_BLOCKED, message))
 }
 
-/// Settles the checkpoints of a deleted workload, and then deletes its record. Its claims may outlive it, so a restore
-/// that was decided is carried out on all of them, unless it has come to cost too many writes.
-fn clean_up(view: &Snapshot, lease: &Entry, now: Wall) -> Vec<Change> {
-    let record = Record::read(lease).unwrap_or_default();
-    let may_restore = record.failure.as_ref().is_some_and(|it| it.since.is_some())
-        || !rollback::loss::is_overdue(&record, now.whole_seconds().as_second());
-    let saved = record.checkpoints.unwrap_or_default();
-    let settle = |binding: &VolumeBinding| match record.phase {
-        Phase::Reverting if may_restore => checkpoint::request(binding, &saved.id, Step::Restore, now),
-        Phase::Reverting | Phase::Watching => checkpoint::release(binding, &saved.id, now),
-        Phase::Idle | Phase::Preparing | Phase::Stopping => checkpoint::discard(binding, &saved.id),
-    };
-    let changes: Vec<Change> = saved.bindings(view).iter().filter_map(settle).collect();
-    if changes.is_empty() { vec![storage::delete(lease)] } else { changes }
+/// Returns whether an object is deleted, and not just unknown to this leader.
+fn is_gone(view: &Snapshot, uid: Uid) -> bool {
+    view.by_uid(uid).is_none() && (view.is_gone(uid) || view.is_complete())
+}
+
+fn is_serving(pod: &Entry) -> bool {
+    !pod.terminating && Pod::of(&pod.value()).is_ready()
 }
 
 /// State of one reconcile.
@@ -149,14 +144,35 @@ struct Update<'a> {
     /// The reason why the update cannot proceed.
     blocked: Option<String>,
     plan: Plan,
+    /// The other members of the group that this workload leads. They are only read.
+    members: Vec<Self>,
 }
 
-impl Update<'_> {
-    fn step(&mut self) {
-        if self.is_spec_stale() {
-            let is_updating = !matches!(self.record.phase, Phase::Idle | Phase::Reverting);
-            self.wanted.clone_from(if is_updating { &self.record.candidate } else { &self.record.good });
+impl<'a> Update<'a> {
+    fn of(view: &'a Snapshot, entry: &'a Arc<Entry>, record: Record, wall: Wall) -> Self {
+        let object = entry.value();
+        let mut update = Self {
+            view,
+            entry,
+            policy: Policy::of(&object),
+            wanted: rollback::version(template_of(&object)),
+            object,
+            history: History::of(view, entry),
+            record,
+            wall,
+            now: wall.whole_seconds().as_second(),
+            blocked: None,
+            plan: Plan::default(),
+            members: Vec::new(),
+        };
+        if update.is_spec_stale() {
+            let is_updating = !matches!(update.record.phase, Phase::Idle | Phase::Reverting);
+            update.wanted.clone_from(if is_updating { &update.record.candidate } else { &update.record.good });
         }
+        update
+    }
+
+    fn step(&mut self) {
         if self.record.phase != Phase::Idle {
             self.plan.requeue_after(POLL_INTERVAL);
         }
@@ -164,12 +180,33 @@ impl Update<'_> {
             self.delete_strays();
             self.await_other_users();
         }
-        match self.record.phase {
-            Phase::Idle => self.idle(),
-            Phase::Preparing | Phase::Stopping => self.take_checkpoints(),
-            Phase::Watching => self.watch(),
-            Phase::Reverting => self.revert(),
+        if !self.keep_in_step() && !self.join_restore() {
+            match self.record.phase {
+                Phase::Idle => self.idle(),
+                Phase::Preparing | Phase::Stopping => self.take_checkpoints(),
+                Phase::Watching => self.watch(),
+                Phase::Reverting => self.revert(),
+            }
         }
+        self.note_declared();
+    }
+
+    /// Iterates over this workload and the members that it leads.
+    fn all(&self) -> impl Iterator<Item = &Self> {
+        std::iter::once(self).chain(&self.members)
+    }
+
+    fn uids(&self) -> Vec<Uid> {
+        self.all().map(|it| it.entry.uid).collect()
+    }
+
+    fn namespace(&self) -> &'a str {
+        &self.entry.key.namespace
+    }
+
+    /// Lists the workloads that the spec's template needs to be running.
+    fn required(&self) -> Vec<&'a Entry> {
+        dependencies::required(self.view, self.namespace(), template_of(&self.object))
     }
 
     /// Returns whether this leader has the record but not yet the spec behind it, which would look like an undo.
@@ -223,23 +260,27 @@ impl Update<'_> {
 
     /// Describes an unreachable node that has one of the volumes or of the workload's pods.
     fn missing_node(&self, bindings: &[VolumeBinding]) -> Option<String> {
-        let of_pods = rollback::pods(self.view, self.entry).into_iter().filter_map(|pod| pod.node.as_ref());
+        let of_pods = self.all().flat_map(|it| rollback::pods(self.view, it.entry)).filter_map(|pod| pod.node.as_ref());
         let mut nodes = bindings.iter().map(|binding| &binding.primary).chain(of_pods);
         let node = nodes.find(|node| !disk::is_reachable(self.view, node))?;
         Some(format!("node {node} has one of the pods or volumes, and is unreachable"))
     }
 
-    /// Stops the workload's pods, and then the other users of its shared claims, which may serve them to the end.
-    /// Returns whether all are gone.
+    /// Stops the pods of the update, each before those that it depends on, and then the other users of its claims, which
+    /// may serve them to the end. Returns whether all are gone.
     fn stop_pods(&mut self, grace: Option<i64>) -> bool {
-        let own = rollback::pods(self.view, self.entry);
+        let with_pods = self.all().map(|it| (it, rollback::pods(self.view, it.entry)));
+        let with_pods: Vec<_> = with_pods.filter(|(_, pods)| !pods.is_empty()).collect();
+        let needed: Vec<Uid> = with_pods.iter().flat_map(|(it, _)| it.required()).map(|it| it.uid).collect();
+        let (last, first): (Vec<_>, Vec<_>) = with_pods.into_iter().partition(|(it, _)| needed.contains(&it.entry.uid));
+        let own: Vec<_> = if first.is_empty() { last } else { first }.into_iter().flat_map(|(_, pods)| pods).collect();
         own.iter().for_each(|pod| self.delete(pod, grace));
         if !own.is_empty() {
             return false;
         }
         let claims = self.record.claims().to_vec();
         let others: Vec<_> =
-            claims.iter().flat_map(|it| claims::other_users(self.view, self.entry, &it.name)).collect();
+            claims.iter().flat_map(|it| other_users(self.view, self.namespace(), &[], &it.name)).collect();
         others.iter().for_each(|pod| self.delete(pod, None));
         others.is_empty()
     }

@@ -2,83 +2,150 @@
 
 use skein_object::NoteType;
 use skein_object::typed::Event;
-use skein_state::storage;
+use skein_state::storage::{self, VolumeBinding};
 use skein_updates::checkpoint::{self, Outcome, Step};
 use skein_updates::rollback::loss::{self, WayBack};
-use skein_updates::rollback::{self, Failure, LAST_LOG, Phase, Policy, REQUEST, ROLLBACK, Record, claims};
+use skein_updates::rollback::{
+    self, Failure, LAST_LOG, Phase, Policy, Previous, REQUEST, ROLLBACK, Record, claims, group,
+};
 
 use super::super::edit;
 use super::hold::Until;
-use super::verdict::TOO_LATE;
 use super::{FAILED_GRACE, Update, health};
 
 /// Maximum seconds from the verdict to the log of a pod that had to be stopped first.
 const LOG_TIMEOUT: i64 = FAILED_GRACE + 3;
-/// Maximum number of directories that the record names.
+/// Maximum number of directories, and of uncovered volumes, that the record names.
 const MAX_KEPT: usize = 8;
 
+/// A user's request, from [`REQUEST`].
+#[derive(Clone, Copy, PartialEq)]
+enum Request {
+    Keep,
+    Back { with_data: bool },
+}
+
 impl Update<'_> {
-    /// Carries out a user's request. Returns whether there is such a request.
-    pub(super) fn follow_request(&mut self) -> bool {
-        let Some(request) = edit::annotation(&self.object, REQUEST).map(str::to_owned) else { return false };
+    fn user_request(&self) -> Option<Request> {
+        let request = edit::annotation(&self.object, REQUEST)?;
         if self.record.phase == Phase::Watching && request == self.record.request_to_keep() {
-            self.accept();
-            self.record.serial += 1;
-            self.record_event(NoteType::Normal, "UpdateSucceeded", "A user has kept the new version".into());
-            return true;
+            return Some(Request::Keep);
         }
-        let with_data = request == self.record.request(true);
-        let is_current = with_data || request == self.record.request(false);
-        let Some(target) = self.record.target().filter(|_| is_current) else { return false };
+        let with_data = [true, false].into_iter().find(|it| request == self.record.request(*it))?;
+        self.record.target().map(|_| Request::Back { with_data })
+    }
+
+    fn requested_failure(&self) -> Failure {
+        let request = edit::annotation(&self.object, REQUEST).unwrap_or_default();
         let cause = format!("a user asked for it (request {request})");
-        let failure = Failure { cause, is_manual: true, at: self.now, ..Failure::default() };
-        let checkpoints = target.checkpoints.clone().filter(|_| with_data);
-        let rival = checkpoints.as_ref().and_then(|it| self.rival(&it.claims));
-        let not_reverted = rollback::manual(self.view, self.entry, with_data).err().or(rival);
-        if not_reverted.is_some() {
-            self.record.failure = Some(Failure { not_reverted, ..failure });
-            self.record.serial += 1;
+        Failure { cause, is_manual: true, at: self.now, ..Failure::default() }
+    }
+
+    /// Returns the reason why the user's request cannot be carried out.
+    fn refusal(&self) -> Option<String> {
+        let Request::Back { with_data } = self.user_request()? else { return None };
+        let rival = || self.rival(&self.record.target()?.checkpoints.filter(|_| with_data)?);
+        rollback::manual(self.view, self.entry, with_data).err().or_else(rival)
+    }
+
+    /// Answers a request that cannot be carried out. Returns whether there is one.
+    pub(super) fn refuse_request(&mut self) -> bool {
+        let Some(why) = self.refusal() else { return false };
+        self.record.failure = Some(Failure { not_reverted: Some(why), ..self.requested_failure() });
+        self.record.serial += 1;
+        true
+    }
+
+    /// Carries out a user's request about any member. Returns whether there is such a request.
+    pub(super) fn follow_request(&mut self) -> bool {
+        if self.refuse_request() {
             return true;
         }
+        let of_member =
+            |it: &Self| Some((it.user_request().filter(|_| it.refusal().is_none())?, it.requested_failure()));
+        let request = self.all().find_map(of_member);
+        match (request, self.record.target()) {
+            (Some((Request::Keep, _)), _) => {
+                self.accept();
+                self.record.serial += 1;
+                self.record_event(NoteType::Normal, "UpdateSucceeded", "A user has kept the new version".into());
+            }
+            (Some((Request::Back { with_data }, failure)), Some(target)) => self.return_to(target, with_data, failure),
+            _ => return false,
+        }
+        true
+    }
+
+    /// Returns to the version of the checkpoints if another workload that shares them restores them. Returns whether so.
+    pub(super) fn join_restore(&mut self) -> bool {
+        let Some(target) = self.record.target().filter(|_| self.record.group.is_none()) else { return false };
+        let Some(saved) = &target.checkpoints else { return false };
+        let is_of_these =
+            |it: &Record| it.is_committed() && it.checkpoints.as_ref().is_some_and(|it| it.id == saved.id);
+        let mut active = Record::active(self.view, self.namespace()).into_iter().filter_map(|it| Record::read(it));
+        let is_restored = |it: &VolumeBinding| {
+            matches!(checkpoint::outcome(it, &saved.id, Step::Restore), Outcome::Pending | Outcome::Done)
+        };
+        let failure = active.find(is_of_these).and_then(|it| it.failure).or_else(|| {
+            let cause = "the rest of its update was rolled back".into();
+            saved.bindings(self.view).iter().any(is_restored).then(|| Failure { cause, ..Failure::default() })
+        });
+        failure.map(|failure| self.return_to(target, true, failure)).is_some()
+    }
+
+    /// Starts a rollback that needs no further review.
+    fn return_to(&mut self, target: Previous, with_data: bool, failure: Failure) {
         let record = &mut self.record;
         if record.phase == Phase::Idle {
             record.images.candidate = std::mem::replace(&mut record.images.good, target.images.clone());
+            record.declared.candidate = std::mem::take(&mut record.declared.good);
         }
         record.candidate = record.running().to_owned();
         record.good.clone_from(&target.version);
-        record.checkpoints = checkpoints;
+        record.checkpoints = target.checkpoints.clone().filter(|_| with_data);
         // If the old version cannot read the new data, the user can still ask for its own.
         record.previous = Some(target).filter(|it| !with_data && it.checkpoints.is_some());
         // A held template in the spec has to stay held.
-        if self.record.candidate != self.record.good && self.held().is_none() {
+        if self.record.candidate != self.record.good && self.current_hold().is_none() {
             self.hold_candidate();
         }
-        self.start_revert(failure);
+        self.begin_revert(failure);
         self.commit_to_restore();
-        true
     }
 
     pub(super) fn hold_candidate(&mut self) {
         self.hold(self.record.candidate.clone(), "it was rolled back before".into(), Until::ConfigChange);
     }
 
+    /// Starts a rollback, unless there is nothing to return to.
     pub(super) fn start_revert(&mut self, failure: Failure) {
         let is_pointless = self.record.is_unproven && !failure.is_manual;
-        self.record.failure = Some(Failure { version: self.record.candidate.clone(), at: self.now, ..failure });
+        self.begin_revert(failure);
+        if is_pointless {
+            self.give_up("no earlier revision has worked".into());
+        } else if self.record.checkpoints.is_none() && self.is_good_template_gone() {
+            self.give_up("the last good revision was deleted".into());
+        }
+    }
+
+    pub(super) fn is_good_template_gone(&self) -> bool {
+        self.history.find(&self.record.good).is_none() && self.wanted != self.record.good
+    }
+
+    pub(super) fn begin_revert(&mut self, failure: Failure) {
+        // If another member's change is taken back, this one is still wanted, and is rolled out again afterwards.
+        let is_bystander =
+            self.record.group.is_some() && self.record.hold.is_none() && self.wanted == self.record.candidate;
+        let version = if is_bystander { String::new() } else { self.record.candidate.clone() };
+        self.record.failure = Some(Failure { version, at: self.now, ..failure });
         (self.record.phase, self.record.question) = (Phase::Reverting, None);
         let images = &mut self.record.images;
-        if self.record.candidate != self.record.good {
+        if self.record.candidate != self.record.good && !images.candidate.is_empty() {
             images.failed.clone_from(&images.candidate);
         }
         images.is_pinned = true;
         self.record.serial += 1;
-        if is_pointless {
-            self.give_up("no earlier revision has worked".into());
-        } else if self.history.find(&self.record.good).is_none() && self.wanted != self.record.good {
-            self.give_up("the last good revision was deleted".into());
-        } else {
-            self.note_other_users();
-        }
+        self.note_other_users();
     }
 
     pub(super) fn revert(&mut self) {
@@ -111,12 +178,14 @@ impl Update<'_> {
 
     /// Returns whether all checkpoints are restored.
     fn restore_data(&mut self) -> bool {
-        if self.record.checkpoints.is_none() {
-            return true;
-        }
+        let Some(saved) = &self.record.checkpoints else { return true };
+        let sharing = group::sharing(self.view, self.namespace(), &saved.id);
+        let uids: Vec<_> = sharing.iter().map(|(it, _)| it.uid).collect();
         let has_begun = self.outcomes(Step::Restore).iter().any(|it| matches!(it, Outcome::Pending | Outcome::Done));
-        let conflict = claims::conflict(self.view, self.entry, self.record.claims());
+        let conflict = claims::conflict(self.view, self.namespace(), &uids, &saved.claims);
         match (self.failure_of(Step::Restore), conflict) {
+            // Each member finds the loss for itself.
+            (Some(_), _) if self.record.group.is_some() => self.record.group = None,
             (Some(why), _) if !has_begun => self.give_up(why),
             (Some(_), _) if self.has_opted_out() => {
                 self.plan.changes.extend(self.view.get(&Record::key(self.entry.uid)).map(|it| storage::delete(it)));
@@ -131,8 +200,10 @@ impl Update<'_> {
             (None, None) => {
                 self.blocked = self.missing_node(&self.bindings()).map(|why| format!("The rollback waits: {why}"));
                 let grace = self.record.failure.as_ref().filter(|it| !it.is_manual).map(|_| FAILED_GRACE);
-                if has_begun || self.record.failure.as_ref().is_none_or(|it| it.since.is_some()) {
-                    return self.stop_pods(grace) && self.request(Step::Restore);
+                if has_begun || self.record.failure.is_none() || self.record.is_committed() {
+                    // No new version may start on the old data, so all must know before any volume changes.
+                    let are_all_told = has_begun || sharing.iter().all(|(_, it)| it.phase == Phase::Reverting);
+                    return self.stop_pods(grace) && are_all_told && self.request(Step::Restore);
                 }
                 self.review(grace);
             }
@@ -142,16 +213,14 @@ impl Update<'_> {
 
     /// Applies the rule again once the pods have stopped, since those on an unreachable node go on serving.
     fn review(&mut self, grace: Option<i64>) {
-        let seen = self.observe();
+        let seen = self.observe_group();
         self.note_writes(&seen);
+        self.note_outsider();
         match self.way_back() {
             Some(WayBack::WithoutData) => self.spare_data(),
-            Some(WayBack::TooLate) => {
-                let failure = self.record.failure.take().unwrap_or_default();
-                (self.record.phase, self.record.hold) = (Phase::Watching, None);
-                self.record.awaited.clear();
-                self.record.serial += 1;
-                self.ask(failure, TOO_LATE);
+            Some(WayBack::Ask) => {
+                let failure = self.resume_watch();
+                self.ask(failure, &self.objection().unwrap_or_default());
             }
             Some(WayBack::WithData) | None => {
                 if self.stop_pods(grace) && self.blocked.is_none() {
@@ -161,20 +230,35 @@ impl Update<'_> {
         }
     }
 
+    /// Calls off a rollback that is not committed, and returns its reason.
+    pub(super) fn resume_watch(&mut self) -> Failure {
+        (self.record.phase, self.record.hold) = (Phase::Watching, None);
+        self.record.awaited.clear();
+        self.record.serial += 1;
+        self.record.failure.take().unwrap_or_default()
+    }
+
     /// Records which writes go. From here on the restore is carried out, however long it takes.
     fn commit_to_restore(&mut self) {
-        let (Some(saved), Some(failure)) = (&self.record.checkpoints, &mut self.record.failure) else { return };
+        let Some(saved) = &self.record.checkpoints else { return };
+        let of_member = |it: &Self| {
+            Some(loss::uncovered(self.view, it.entry, &it.history.find(&it.record.candidate)?.template, saved))
+        };
+        let mut uncovered: Vec<_> = self.all().filter_map(of_member).flatten().collect();
+        let Some(failure) = &mut self.record.failure else { return };
         failure.since = Some(loss::taken_at(self.view, saved).unwrap_or(self.record.watch.since));
-        if let Some(failed) = self.history.find(&self.record.candidate) {
-            failure.uncovered = loss::uncovered(self.view, self.entry, &failed.template, saved);
+        if uncovered.len() > MAX_KEPT {
+            uncovered.splice(MAX_KEPT.., ["others".into()]);
         }
+        failure.uncovered = uncovered;
     }
 
     /// Writes the good template if the spec has the failed one. Returns whether it did.
     fn restore_spec(&mut self) -> bool {
         let current = rollback::version(rollback::template_of(&self.object));
         let is_restart = self.record.phase == Phase::Reverting && self.is_restart_of_candidate();
-        let is_failed = (current == self.record.candidate || is_restart) && current != self.record.good;
+        let has_failed = self.record.failure.as_ref().is_some_and(|it| it.version == self.record.candidate);
+        let is_failed = has_failed && (current == self.record.candidate || is_restart) && current != self.record.good;
         let Some(good) = self.history.find(&self.record.good).filter(|_| is_failed) else { return false };
         // A tool that waits for its template is to see it fail, and would only apply it again.
         let is_strict = matches!(self.policy, Ok(Some(Policy { is_strict: true, .. })));
@@ -190,8 +274,7 @@ impl Update<'_> {
 
     /// Restores the spec again if that write has not survived the leader that made it.
     pub(super) fn repeat_lost_revert(&mut self) {
-        let has_failed = self.record.failure.as_ref().is_some_and(|it| it.version == self.record.candidate);
-        if has_failed && self.generation() < self.record.generation {
+        if self.generation() < self.record.generation {
             self.restore_spec();
         }
     }
@@ -199,6 +282,7 @@ impl Update<'_> {
     /// Leaves the failed version in place, since the data is its own.
     fn give_up(&mut self, why: String) {
         self.record.hold = None;
+        self.record.awaited.clear();
         if self.record.checkpoints.is_some() {
             self.hold(self.record.good.clone(), "a later version has written to its volumes".into(), Until::Retry);
         }

@@ -11,7 +11,9 @@ use skein_object::kinds;
 use skein_object::typed::{Condition, Workload, WorkloadStatus};
 use skein_state::store::{Change, Entry};
 use skein_updates::edit::remove;
-use skein_updates::rollback::{self, Failure, Phase, Policy, ROLLED_BACK, Record, STALLED, UNDECIDED, template_of};
+use skein_updates::rollback::{
+    self, Failure, Phase, Policy, ROLLBACK_FAILED, ROLLED_BACK, Record, STALLED, UNDECIDED, template_of,
+};
 
 use super::hold::retry_hash;
 use super::watch::EARLY_PERIOD;
@@ -38,7 +40,8 @@ pub fn adjust(workload: &Entry, record: Option<&Record>, changes: &mut Vec<Chang
 fn rewrite(status: &mut Value, workload: &Entry, stored: &Value, record: Option<&Record>, now: Wall) {
     let (typed, wanted) = (Workload::of(stored), rollback::version(template_of(stored)));
     let failure = record.and_then(|record| failure(record, stored, &wanted));
-    let was_stalled = typed.condition(STALLED).is_some_and(|it| [ROLLED_BACK, UNDECIDED].contains(&it.reason()));
+    let was_stalled =
+        typed.condition(STALLED).is_some_and(|it| [ROLLED_BACK, ROLLBACK_FAILED, UNDECIDED].contains(&it.reason()));
     if failure.is_some() || was_stalled {
         let is_replaced = |it: Condition<'_>| {
             it.kind() == STALLED || it.kind() == PROGRESSING && (failure.is_some() || it.reason() == TIMED_OUT)
@@ -79,6 +82,9 @@ fn failure<'a>(record: &'a Record, workload: &Value, wanted: &str) -> Option<(&'
         return record.question.as_ref().filter(is_about_spec).map(|asked| (UNDECIDED, asked));
     }
     let is_held = record.hold.as_ref().is_some_and(|it| it.version == wanted && it.retry == retry_hash(workload));
-    let failure = record.failure.as_ref().filter(|it| it.version == wanted && is_held && record.phase == Phase::Idle);
-    failure.map(|failure| (ROLLED_BACK, failure))
+    let failure = record.failure.as_ref().filter(|it| it.version == wanted && record.phase == Phase::Idle)?;
+    match failure.not_reverted {
+        None => (is_held && wanted != record.good).then_some((ROLLED_BACK, failure)),
+        Some(_) => record.is_unproven.then_some((ROLLBACK_FAILED, failure)),
+    }
 }

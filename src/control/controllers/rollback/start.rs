@@ -2,18 +2,20 @@
 
 use std::time::Duration;
 
+use skein_base::ids::Uid;
+use skein_object::NoteType;
 use skein_object::typed::{Pod, Workload};
-use skein_object::{NoteType, kinds};
 use skein_state::storage;
-use skein_state::storage::kept::{self, Share};
-use skein_updates::checkpoint::{self, Step};
+use skein_state::store::Entry;
+use skein_updates::checkpoint::{self, Outcome, Step};
+use skein_updates::rollback::claims::other_users;
 use skein_updates::rollback::images::Ids;
-use skein_updates::rollback::{
-    self, Checkpoints, DEADLINE, Phase, Policy, ROLLBACK, Record, SavedClaim, UPDATE_BLOCKED, Watch, claims, loss,
-};
+use skein_updates::rollback::pull::{self, Pull};
+use skein_updates::rollback::{self, DEADLINE, Failure, Phase, Policy, ROLLBACK, Record, UPDATE_BLOCKED, Watch};
 
+use super::super::edit;
 use super::hold::Until;
-use super::{BLOCKED_POLL_INTERVAL, POLL_INTERVAL, Update};
+use super::{BLOCKED_POLL_INTERVAL, POLL_INTERVAL, Update, is_serving};
 
 /// Seconds after which a copy that failed is tried again.
 const PREPARE_RETRY: i64 = 60;
@@ -21,8 +23,8 @@ const PREPARE_RETRY: i64 = 60;
 const OTHER_USERS_TIMEOUT: i64 = 120;
 /// Time that the pods and the checkpoints get to stop and complete, unless the workload's deadline is longer.
 const STOP_TIMEOUT: Duration = Duration::from_mins(10);
-/// Maximum number of claims of one workload. Two lists of them must fit into a Lease.
-const MAX_CLAIMS: usize = 32;
+/// The same for pulling the images and copying the volumes, while the old pods run.
+const PREPARE_TIMEOUT: Duration = Duration::from_hours(2);
 
 impl Update<'_> {
     /// Creates the record. The good version is the last one rolled out, so the write that opts in may also update.
@@ -32,6 +34,10 @@ impl Update<'_> {
         // A workload that is scaled to zero cannot show that it works.
         self.record.is_unproven = is_first && self.workload().spec().replicas() != Some(0);
         self.record.serial = self.now;
+        // A backup has no records, so in a restored cluster only the condition tells of a failed template.
+        if self.wanted != self.record.good && self.workload().condition(UPDATE_BLOCKED).is_some() {
+            self.hold(self.wanted.clone(), "it was blocked when the cluster was backed up".into(), Until::Retry);
+        }
     }
 
     /// Cleans up after the last update, and starts the next.
@@ -39,7 +45,9 @@ impl Update<'_> {
         if !self.settle_checkpoints() || self.follow_request() {
             return;
         }
-        if self.has_opted_out() {
+        // `kubectl replace` drops the annotation, and must not start a failed version without a checkpoint by that.
+        if self.has_opted_out() && (edit::annotation(&self.object, ROLLBACK).is_some() || self.current_hold().is_none())
+        {
             return self.plan.changes.extend(self.view.get(&Record::key(self.entry.uid)).map(|it| storage::delete(it)));
         }
         if self.record.is_unproven {
@@ -48,13 +56,17 @@ impl Update<'_> {
         }
         self.repeat_lost_revert();
         self.note_good_images();
-        if self.wanted == self.record.good || self.is_paused() {
+        self.note_data();
+        if self.wanted == self.record.good || self.is_paused() || self.join() {
             return;
         }
         self.blocked = self.held();
-        if self.blocked.is_none()
-            && !self.yields_to_dependency()
-            && let Err(why) = self.start()
+        if self.blocked.is_some() {
+            return;
+        }
+        let has_siblings = self.gather();
+        if !self.yields_to_dependency()
+            && let Err(why) = self.start(has_siblings)
         {
             self.blocked = Some(format!("The update has not started: {why}"));
             self.plan.requeue_after(BLOCKED_POLL_INTERVAL);
@@ -74,18 +86,19 @@ impl Update<'_> {
         self.record.images.is_pinned |= self.wanted != self.record.good;
     }
 
-    /// Returns whether the update of a dependency goes first. The new pods would wait for its new version with the old
-    /// ones stopped, while it waits for this verdict if the two share a claim.
+    /// Returns whether the update of a dependency outside the group goes first. The new pods would wait for its new
+    /// version with the old ones stopped, while it waits for this verdict if the two share a claim.
     fn yields_to_dependency(&mut self) -> bool {
-        let Ok(Some(Policy { with_data: true, claims: shared, .. })) = &self.policy else { return false };
-        let mut needed = loss::dependencies(self.view, &self.entry.key.namespace, rollback::template_of(&self.object));
-        needed.retain(|other| {
-            Record::of(self.view, other.uid).is_some_and(|record| {
+        let Ok(Some(Policy { with_data: true, .. })) = &self.policy else { return false };
+        let uids = self.uids();
+        let shared: Vec<_> = self.all().flat_map(Self::named_claims).collect();
+        let is_first = |other: &&Entry| {
+            Record::of(self.view, other.uid).filter(|_| !uids.contains(&other.uid)).is_some_and(|record| {
                 let is_due = record.running() != rollback::version(rollback::template_of(&other.value()));
-                is_due || record.phase != Phase::Idle && record.claims().iter().any(|it| shared.contains(&it.name))
+                is_due || record.phase != Phase::Idle && record.claims().iter().any(|it| shared.contains(&&it.name))
             })
-        });
-        let Some(other) = needed.first() else { return false };
+        };
+        let Some(other) = self.all().flat_map(Self::required).find(is_first) else { return false };
         if Workload::of(&other.value()).condition(UPDATE_BLOCKED).is_some() {
             let (kind, name) = (other.key.kind.singular, &other.key.name);
             self.blocked = Some(format!("The update waits for that of {kind} {name}, which is blocked"));
@@ -110,116 +123,104 @@ impl Update<'_> {
         is_done
     }
 
-    /// Makes the wanted version the candidate.
-    pub(super) fn start(&mut self) -> Result<(), String> {
-        let Some(policy) = self.policy.clone().map_err(|invalid| invalid.to_string())? else { return Ok(()) };
-        let checkpoints = self.plan_checkpoints(&policy)?;
-        self.record.serial += 1;
-        self.record.candidate.clone_from(&self.wanted);
+    /// Makes the wanted version the candidate. If it `has_siblings`, it first waits a moment for those to change too.
+    pub(super) fn start(&mut self, has_siblings: bool) -> Result<(), String> {
+        if self.policy.clone().map_err(|invalid| invalid.to_string())?.is_none() {
+            return Ok(());
+        }
+        let checkpoints = self.plan_checkpoints()?;
+        if !self.is_next_lead() {
+            self.plan.requeue_after(POLL_INTERVAL);
+            return Ok(());
+        }
+        self.record.group = has_siblings.then(|| self.new_group());
         self.record.checkpoints = checkpoints;
-        if self.record.checkpoints.is_some() {
-            self.record.phase = Phase::Preparing;
+        self.choose_candidate();
+        if self.record.checkpoints.is_some() || has_siblings {
+            (self.record.phase, self.record.began, self.record.watch.at) = (Phase::Preparing, self.now, self.now);
         } else {
             self.start_watch();
         }
         Ok(())
     }
 
-    /// Chooses the claims to save for an update to the spec's template.
-    pub(super) fn plan_checkpoints(&self, policy: &Policy) -> Result<Option<Checkpoints>, String> {
-        if !policy.with_data {
-            return Ok(None);
-        }
-        let claims = claims::of(self.view, self.entry, rollback::template_of(&self.object), &policy.claims)?;
-        if claims.is_empty() {
-            return Ok(None);
-        }
-        let remedy = format!("set {ROLLBACK} to \"spec\"");
-        if claims.len() > MAX_CLAIMS {
-            return Err(format!("it has {} claims, and at most {MAX_CLAIMS} roll back; {remedy}", claims.len()));
-        }
-        if self.workload().spec().update_strategy().rolling_update().partition() > Some(0) {
-            return Err(format!("all pods must stop for a checkpoint; set the partition to 0, or {remedy}"));
-        }
-        if let Some(why) = self.exceeded_quota() {
-            return Err(format!("{why}, raise the quota, or {remedy} to update without a checkpoint"));
-        }
-        let id = format!("{:.8}-{}", self.entry.uid.to_string(), self.record.serial);
-        let saved = Checkpoints { id, replicas: claims::covered_replicas(self.view, &self.object, &claims), claims };
-        self.obstacle(&saved).map_or(Ok(Some(saved)), Err)
-    }
-
-    /// Describes a quota that is exceeded with the data of earlier rollbacks. A rollback must never wait for a quota, so
-    /// the update that might need one does.
-    fn exceeded_quota(&self) -> Option<String> {
-        let namespace = self.entry.key.namespace.as_str();
-        self.view.list(&kinds::RESOURCE_QUOTA, Some(namespace)).find_map(|quota| {
-            let shares = kept::shares(self.view, quota, self.wall);
-            let Share { resource, kept, used, hard } = shares.into_iter().find(|it| it.used > it.hard)?;
-            Some(format!(
-                "quota {} is exceeded ({resource}: {used} of {hard}), and {kept} of that is data that rollbacks have \
-                 kept; free it on a node with `agent volume ls -n {namespace}` and `agent volume purge NAME`",
-                quota.key.name
-            ))
-        })
-    }
-
-    /// Returns the reason why the pods should not be stopped for `saved` now.
-    fn obstacle(&self, saved: &Checkpoints) -> Option<String> {
-        let conflict = claims::conflict(self.view, self.entry, &saved.claims);
-        conflict.or_else(|| self.missing_node(&saved.bindings(self.view))).or_else(|| self.rival(&saved.claims))
-    }
-
-    /// Describes another workload's update of one of `claims`. Of two that start at once, the lower uid continues.
-    pub(super) fn rival(&self, claims: &[SavedClaim]) -> Option<String> {
-        Record::active(self.view, &self.entry.key.namespace).into_iter().find_map(|lease| {
-            let uid = Record::workload(&lease.key).filter(|uid| *uid != self.entry.uid)?;
-            let other = Record::read(lease).filter(|it| it.phase != Phase::Idle)?;
-            let claim = claims.iter().find(|claim| other.claims().iter().any(|it| it.uid == claim.uid))?;
-            let is_first = other.phase != self.record.phase || uid < self.entry.uid;
-            is_first.then(|| format!("claim {} is part of another workload's update", claim.name))
-        })
+    pub(super) fn choose_candidate(&mut self) {
+        self.record.serial += 1;
+        self.record.candidate.clone_from(&self.wanted);
+        self.record.images.candidate = Ids::default();
     }
 
     /// Prepares the checkpoints, or stops the pods and takes them.
     pub(super) fn take_checkpoints(&mut self) {
         let is_preparing = self.record.phase == Phase::Preparing;
-        let with_data = matches!(self.policy, Ok(Some(Policy { with_data: true, .. })));
-        let is_wanted = self.wanted == self.record.candidate
-            && with_data
-            && !self.is_paused()
-            && !(is_preparing && self.yields_to_dependency());
-        let limit = self.policy.iter().flatten().fold(STOP_TIMEOUT, |limit, policy| limit.max(policy.deadline));
-        // A released build does not record when the pods began to stop.
-        let began = Some(self.record.watch.since).filter(|it| *it > 0 && !is_preparing);
+        let is_wanted = self.all().all(Self::wants_candidate)
+            && !(is_preparing && (self.has_group_changed() || self.yields_to_dependency()));
+        let (what, limit) = match is_preparing {
+            true => ("pulling the images and copying the volumes", PREPARE_TIMEOUT),
+            false => ("stopping the pods and taking the checkpoints", STOP_TIMEOUT),
+        };
+        let limit = self.group_policy().map_or(limit, |policy| limit.max(policy.deadline));
         if let Some(why) = self.failure_of(if is_preparing { Step::Prepare } else { Step::Take }) {
             // Each attempt to take one stops the pods, so only a preparation is repeated unasked.
             let until = if is_preparing { Until::Time(self.now + PREPARE_RETRY) } else { Until::Retry };
             self.hold(self.record.candidate.clone(), format!("of {why}"), until);
-            self.record.phase = Phase::Idle;
+            self.abandon();
         } else if !is_wanted || self.record.checkpoints.as_ref().is_some_and(|it| self.obstacle(it).is_some()) {
-            self.record.phase = Phase::Idle;
-        } else if began.is_some_and(|it| self.now.abs_diff(it) > limit.as_secs()) {
-            let reason = format!("stopping the pods and taking the checkpoints took over {limit:?} (see {DEADLINE})");
+            self.abandon();
+        } else if self.record.began > 0 && self.now.abs_diff(self.record.began) > limit.as_secs() {
+            let reason = format!("{what} took over {limit:?} (see {DEADLINE})");
             self.hold(self.record.candidate.clone(), reason, Until::Retry);
-            self.record.phase = Phase::Idle;
+            self.abandon();
         } else if !is_preparing {
             if self.stop_pods(None) && self.request(Step::Take) {
                 self.start_watch();
             }
-        } else if self.request(Step::Prepare) {
-            (self.record.phase, self.record.watch.since) = (Phase::Stopping, self.now);
-            self.note_other_users();
-        } else {
-            self.blocked = self.retried();
-        }
-        if self.record.phase == Phase::Idle {
-            // The wait for the other users starts now.
-            self.record.watch.at = self.now;
+        } else if self.is_gathered() {
+            self.prepare();
         }
     }
 
-    fn start_watch(&mut self) {
+    /// Returns whether the spec still asks for the update that is being prepared. A member that has yet to join is idle.
+    fn wants_candidate(&self) -> bool {
+        matches!(self.policy, Ok(Some(Policy { with_data: true, .. })))
+            && !self.is_paused()
+            && (self.wanted == self.record.candidate || self.record.phase == Phase::Idle)
+    }
+
+    pub(super) fn abandon(&mut self) {
+        // The wait for the other users starts now.
+        (self.record.phase, self.record.watch.at) = (Phase::Idle, self.now);
+    }
+
+    /// Has the images pulled, and then the volumes copied.
+    fn prepare(&mut self) {
+        if self.record.checkpoints.is_none() {
+            return self.start_watch();
+        }
+        // A version that never worked has nothing to lose by an outage, and nothing to return to.
+        if !self.record.is_unproven && self.outcomes(Step::Prepare).iter().all(|it| *it == Outcome::Unrequested) {
+            let pulls: Vec<_> = self.all().map(|it| pull::state(self.view, it.entry, &it.record, self.now)).collect();
+            if let Some(Pull::Failed(cause)) = pulls.iter().find(|it| matches!(it, Pull::Failed(_))) {
+                self.record.checkpoints = None;
+                self.hold_candidate();
+                return self.begin_revert(Failure { cause: cause.clone(), ..Failure::default() });
+            } else if pulls.contains(&Pull::Pending) {
+                return;
+            }
+        }
+        if self.request(Step::Prepare) {
+            self.start_stopping();
+        } else {
+            self.blocked = self.retried();
+        }
+    }
+
+    pub(super) fn start_stopping(&mut self) {
+        (self.record.phase, self.record.began) = (Phase::Stopping, self.now);
+        self.note_other_users();
+    }
+
+    pub(super) fn start_watch(&mut self) {
         let idle_services = self.idle_services();
         let record = &mut self.record;
         record.phase = Phase::Watching;
@@ -228,17 +229,25 @@ impl Update<'_> {
         (record.hold, record.question, record.images.candidate) = (None, None, Ids::default());
         record.superseded =
             record.failure.take().filter(|it| !it.is_manual || it.is_announced).or(record.superseded.take());
-        let message = match record.claims().len() {
-            0 => "Watching the new version".to_owned(),
-            count => format!("Watching the new version, with a checkpoint of {count} volume(s)"),
-        };
+        let others = record.group.as_ref().map(|it| format!(" and that of {} other workload(s)", it.members.len()));
+        let saved =
+            record.checkpoints.as_ref().map(|it| format!(", with a checkpoint of {} volume(s)", it.claims.len()));
+        let message = format!("Watching the new version{}{}", others.unwrap_or_default(), saved.unwrap_or_default());
         self.record_event(NoteType::Normal, "UpdateWatched", message);
     }
 
-    /// Records the claims whose other users are about to be stopped.
+    /// Records the claims whose other users are about to be stopped. Two members must not wait for each other, so one
+    /// waits for the other only if it names that one's claim without mounting it.
     pub(super) fn note_other_users(&mut self) {
+        let users = |workloads: &[Uid], claim: &str| other_users(self.view, self.namespace(), workloads, claim).len();
+        let group = self.record.group.iter().flat_map(|it| it.members.iter().chain([&it.lead]));
+        let (own, group) = ([self.entry.uid], Vec::from_iter(group.copied().chain([self.entry.uid])));
+        let is_awaited = |claim: &String| {
+            let is_remote = || self.named_claims().contains(claim) && users(&own, claim) == users(&[], claim);
+            users(&group, claim) > 0 || users(&own, claim) > 0 && is_remote()
+        };
         let shared = self.record.claims().iter().filter(|it| it.is_shared).map(|it| it.name.clone());
-        self.record.awaited = shared.filter(|it| !claims::other_users(self.view, self.entry, it).is_empty()).collect();
+        self.record.awaited = shared.filter(is_awaited).collect();
     }
 
     /// Lets the workload's pods start once those users are back: an application may crash without its database.
@@ -247,8 +256,7 @@ impl Update<'_> {
             return;
         }
         let is_served = |claim: &String| {
-            let users = claims::other_users(self.view, self.entry, claim);
-            users.iter().any(|pod| !pod.terminating && Pod::of(&pod.value()).is_ready())
+            other_users(self.view, self.namespace(), &[self.entry.uid], claim).iter().any(|pod| is_serving(pod))
         };
         if self.record.awaited.iter().all(is_served) || self.now - self.record.watch.at > OTHER_USERS_TIMEOUT {
             self.record.awaited.clear();

@@ -9,14 +9,26 @@ use super::super::edit;
 use super::Update;
 use super::health::Symptom;
 
-/// The reason to ask about an update that is older than its bound.
-pub const TOO_LATE: &str = "the watch period and the deadline have both passed";
+/// The reason to ask if the revisions went with a deleted workload.
+const UNKNOWN_TEMPLATE: &str = "the old template is gone, and has to be applied again first";
 /// The reason to ask if the failed image would start on the restored data.
 const UNKNOWN_IMAGE: &str = "the old image is not known, and its name now stands for the new one";
 
 impl Update<'_> {
     pub(super) fn way_back(&self) -> Option<WayBack> {
         self.record.checkpoints.as_ref().map(|_| loss::way_back(&self.record, &self.history, self.now))
+    }
+
+    /// Returns the reason why the rule leaves the way back to the user.
+    pub(super) fn objection(&self) -> Option<String> {
+        loss::objection(&self.record, self.now).filter(|_| self.way_back() == Some(WayBack::Ask))
+    }
+
+    /// Returns the reason why the good version could not start on the restored data.
+    fn missing_part(&self) -> Option<&'static str> {
+        self.is_good_template_gone()
+            .then_some(UNKNOWN_TEMPLATE)
+            .or(self.is_old_image_unknown().then_some(UNKNOWN_IMAGE))
     }
 
     fn is_old_image_unknown(&self) -> bool {
@@ -30,6 +42,7 @@ impl Update<'_> {
         let version = std::mem::replace(&mut record.good, std::mem::take(&mut record.candidate));
         let images = std::mem::take(&mut record.images);
         record.images.good = images.candidate;
+        record.declared.good = std::mem::take(&mut record.declared.candidate);
         record.previous = Some(Previous { version, checkpoints: record.checkpoints.take(), images: images.good });
         (record.phase, record.is_unproven, record.question) = (Phase::Idle, false, None);
     }
@@ -41,7 +54,7 @@ impl Update<'_> {
             Some(WayBack::WithData) => {
                 self.start_revert(Failure { is_announced: loss::may_have_writes(&self.record), ..failure });
             }
-            Some(WayBack::TooLate) => self.ask(failure, TOO_LATE),
+            Some(WayBack::Ask) => self.ask(failure, &self.objection().unwrap_or_default()),
             Some(WayBack::WithoutData) | None => {
                 if self.record.checkpoints.is_some() {
                     // The checkpoint of the update before is the one that a user who looks for a fault may need.
@@ -64,9 +77,10 @@ impl Update<'_> {
         if let Some(symptom) = &symptom {
             (failure.pod, failure.log) = (Some(symptom.pod.key.name.clone()), symptom.log.clone());
         }
-        let way = self.way_back();
-        let doubt = doubt.or((way == Some(WayBack::TooLate)).then_some(TOO_LATE));
-        let doubt = doubt.or((way == Some(WayBack::WithData) && self.is_old_image_unknown()).then_some(UNKNOWN_IMAGE));
+        let (way, objection) = (self.way_back(), self.objection());
+        let missing = self.all().find_map(Self::missing_part);
+        let missing = missing.filter(|_| matches!(way, Some(WayBack::WithData | WayBack::Ask)));
+        let doubt = missing.or(doubt).or(objection.as_deref());
         if let Some(doubt) = doubt.filter(|_| !self.record.is_unproven) {
             return self.ask(failure, doubt);
         }

@@ -3,12 +3,11 @@
 use std::time::Duration;
 
 use skein_object::NoteType;
-use skein_updates::rollback::loss::{self, Undo, WayBack};
-use skein_updates::rollback::{Failure, Health, Phase, Policy, WATCH, Watch, template_of};
+use skein_updates::rollback::loss::{self, TOO_LATE, Undo, WayBack};
+use skein_updates::rollback::{Failure, Health, Phase, Policy, UPDATE_EXCUSED, WATCH, Watch, images, template_of};
 
 use super::Update;
 use super::health::{Observation, Symptom, UNREADY_GRACE};
-use super::verdict::TOO_LATE;
 
 /// Seconds between writes of the counted time. A gap of more than two of these means that there was no leader or that
 /// the clock jumped, and is not counted.
@@ -24,12 +23,22 @@ const PULL_GRACE: i64 = 30;
 
 impl Update<'_> {
     pub(super) fn watch(&mut self) {
+        self.recognize_good_template();
         if self.follow_request() {
             return;
         }
-        let seen = self.observe();
+        let seen = self.observe_group();
         self.note_writes(&seen);
-        if self.is_taken_back() {
+        let is_taken_back = self.all().any(Self::is_taken_back);
+        let is_replaced = self.all().any(Self::is_replaced);
+        // The next template may be the old code, and writes of a version that works must not be given up.
+        let is_unused = !self.record.watch.has_served() && seen.health != Health::Unknown;
+        let ends_early = is_taken_back || is_replaced && (is_unused || self.record.checkpoints.is_none());
+        if ends_early && self.record.group.is_some() && matches!(self.way_back(), None | Some(WayBack::WithoutData)) {
+            // No data ties the members together, so each goes its own way.
+            return self.record.group = None;
+        }
+        if is_taken_back {
             // The last status of an unreachable pod does not tell whether it has served.
             if seen.health == Health::Unknown && self.record.checkpoints.is_some() && !self.record.watch.has_served() {
                 self.blocked = Some("The return to the old template waits for a node of its pods or volumes".into());
@@ -39,33 +48,70 @@ impl Update<'_> {
             return self.report_question();
         }
         self.record.question.take_if(|asked| asked.is_manual);
-        let policy = match self.policy.clone() {
-            Ok(Some(policy)) => policy,
-            Ok(None) if self.has_opted_out() => return self.accept(),
-            Ok(None) => return,
-            Err(invalid) => return self.blocked = Some(format!("The new version is not judged: {invalid}")),
+        if self.all().any(Self::has_opted_out) {
+            return self.accept();
+        }
+        let policy = match (self.group_policy(), &self.policy) {
+            (_, Err(invalid)) => return self.blocked = Some(format!("The new version is not judged: {invalid}")),
+            (Some(policy), _) => policy,
+            (None, _) => return,
         };
-        if self.wanted != self.record.candidate && !self.is_paused() {
-            if self.record.checkpoints.is_none() && self.plan_checkpoints(&policy) == Ok(None) {
-                return self.blocked = self.start().err();
+        if is_replaced {
+            if self.record.checkpoints.is_none() && self.plan_checkpoints() == Ok(None) {
+                return self.blocked = self.start(false).err();
             }
-            // The next template may be the old code, and writes of a version that works must not be given up.
-            let is_unused = !self.record.watch.has_served() && seen.health != Health::Unknown;
-            if is_unused && self.way_back() != Some(WayBack::TooLate) {
+            if is_unused && self.way_back() != Some(WayBack::Ask) {
                 return self.withdraw("the template was replaced before any of its pods was ready");
             }
             // The user answers with a repair, which starts from the present data. A restart repairs nothing.
-            if self.record.question.is_some() && !self.is_restart_of_candidate() {
+            if self.record.question.is_some() && self.all().any(|it| it.is_replaced() && !it.is_restart_of_candidate())
+            {
                 return self.accept();
             }
-            self.blocked = Some(format!("The update waits for the end of the previous one's watch period ({WATCH})"));
+            if self.replace_candidate() {
+                return;
+            }
         }
-        if self.record.awaited.is_empty() {
+        if self.all().all(|it| it.record.awaited.is_empty()) {
             self.judge(&policy, seen);
         } else if seen.health == Health::Unknown {
             self.record.watch.health = Health::Unknown;
         }
         self.report_question();
+    }
+
+    /// Returns whether the spec has another template than the candidate, and wants it rolled out.
+    fn is_replaced(&self) -> bool {
+        self.wanted != self.record.candidate && !self.is_paused()
+    }
+
+    /// Lets a third template take the candidate's place in this update, or says that it waits. Returns whether it did.
+    ///
+    /// Where the data cannot go back by itself, a member that never worked need not hold up its repair until the
+    /// deadline. Nor need a member that runs its old images wait for the others.
+    pub(super) fn replace_candidate(&mut self) -> bool {
+        if !self.is_replaced() || self.is_taken_back() {
+            return false;
+        }
+        let (record, seen) = (&self.record, self.observe());
+        let is_in_group = record.group.is_some();
+        let has_writes = self.way_back() == Some(WayBack::Ask) || is_in_group && record.watch.has_served();
+        let has_worked = seen.has_served || seen.health == Health::Unknown || record.watch.up > 0;
+        let is_repair = !has_worked && (is_in_group || !record.watch.has_served());
+        let is_harmless = is_in_group
+            && record.watch.has_new_code
+            && loss::is_same_code(record, &self.history)
+            && images::declared(template_of(&self.object)) == record.declared.good;
+        let is_covered = self
+            .own_claims()
+            .is_ok_and(|own| own.iter().all(|it| record.claims().iter().any(|saved| saved.uid == it.uid)));
+        let may_replace = record.question.is_none() && has_writes && is_covered && (is_repair || is_harmless);
+        if may_replace {
+            self.choose_candidate();
+        } else {
+            self.blocked = Some(format!("The update waits for the end of the previous one's watch period ({WATCH})"));
+        }
+        may_replace
     }
 
     pub(super) fn is_restart_of_candidate(&self) -> bool {
@@ -85,6 +131,7 @@ impl Update<'_> {
         let taken = self.record.checkpoints.as_ref().filter(|_| self.record.watch.since == 0);
         let since = taken.and_then(|saved| loss::taken_at(self.view, saved));
         let is_untouched = !loss::may_have_writes(&self.record) && seen.images.is_empty();
+        let policy = self.group_policy();
         let watch = &mut self.record.watch;
         if is_untouched && watch.health == Health::Suspended && seen.health != Health::Suspended {
             watch.since = self.now;
@@ -97,10 +144,17 @@ impl Update<'_> {
             watch.ready_at = if watch.peak > 0 { watch.since } else { self.now };
         }
         watch.had_outage |= seen.health == Health::Unknown;
-        if let Ok(Some(policy)) = &self.policy {
+        if let Some(policy) = policy {
             watch.until = watch.since.saturating_add_unsigned((policy.watch + policy.deadline).as_secs());
         }
         self.record.images.candidate.clone_from(&seen.images);
+        for member in &mut self.members {
+            member.record.watch.clone_from(&self.record.watch);
+        }
+        if self.record.group.is_some() {
+            let has_new_code = self.all().any(|it| !loss::is_same_code(&it.record, &it.history));
+            self.record.watch.has_new_code = has_new_code;
+        }
     }
 
     fn judge(&mut self, policy: &Policy, seen: Observation) {
@@ -110,7 +164,8 @@ impl Update<'_> {
         if is_due || has_changed || (before.up + 1..=watch.up).contains(&EARLY_PERIOD) {
             self.record.watch = watch.clone();
         }
-        let is_counted = watch.health != Health::Unknown && self.now > watch.excused && !self.is_paused();
+        let is_counted =
+            watch.health != Health::Unknown && self.now > watch.excused && !self.all().any(Self::is_paused);
         let failure = (is_counted && !self.awaits_answer()).then(|| self.failure(policy, &watch, seen));
         if let Some((cause, symptom)) = failure.flatten() {
             self.blame(cause, symptom, &watch);
@@ -129,14 +184,17 @@ impl Update<'_> {
 
     /// Returns whether the user was asked about writes. A failure that costs none needs no answer.
     fn awaits_answer(&self) -> bool {
-        let is_asked = self.record.question.is_some() && loss::may_have_writes(&self.record);
-        is_asked && matches!(self.way_back(), Some(WayBack::WithData | WayBack::TooLate))
+        let is_stuck = self.all().any(Self::is_good_template_gone);
+        let is_asked = self.record.question.is_some() && (is_stuck || loss::may_have_writes(&self.record));
+        is_asked && matches!(self.way_back(), Some(WayBack::WithData | WayBack::Ask))
     }
 
     /// Returns whether the candidate has taken writes for longer than one crash may cost.
     fn is_established(&self) -> bool {
-        let ready_at = self.record.watch.ready_at;
-        self.record.checkpoints.is_some() && ready_at > 0 && self.now - ready_at > EARLY_PERIOD
+        let Watch { ready_at, up, excused, had_outage, .. } = self.record.watch;
+        // A group's first ready pod is its database's, and the last member may start much later.
+        let is_starting = self.record.group.is_some() && up < EARLY_PERIOD && excused == 0 && !had_outage;
+        self.record.checkpoints.is_some() && ready_at > 0 && self.now - ready_at > EARLY_PERIOD && !is_starting
     }
 
     /// Returns the description and the symptom of a failure, if the candidate has failed.
@@ -145,8 +203,9 @@ impl Update<'_> {
         let is_proof = |it: &Symptom| it.is_loop || is_lasting && it.persists;
         let crash = seen.crash.filter(|it| !self.is_established() || is_proof(it));
         let has_writes = self.record.checkpoints.is_some() && watch.has_served();
+        // The count of the downtime keeps the verdict from resting on the node's clock.
         let lapse = seen.lapse.filter(|it| {
-            watch.down >= it.min_downtime && self.now - it.at >= UNREADY_GRACE && (!has_writes || is_lasting)
+            watch.down >= UNREADY_GRACE && self.now - it.at >= UNREADY_GRACE && (!has_writes || is_lasting)
         });
         let is_outage = self.record.checkpoints.is_some() && watch.peak == 0 && watch.down >= PULL_GRACE;
         let unexcused = [crash, lapse].into_iter().flatten().find(|it| it.at > watch.excused);
@@ -164,7 +223,7 @@ impl Update<'_> {
             Some(fault) if fault.came_first => {
                 self.record.watch = Watch { excused: self.now + RECOVERY_PERIOD, down: 0, ..watch.clone() };
                 let message = format!("The new version is not judged for now, because {}", fault.text);
-                self.record_event(NoteType::Normal, "UpdateExcused", message);
+                self.record_event(NoteType::Normal, UPDATE_EXCUSED, message);
             }
             Some(fault) if self.is_established() => {
                 self.fail(cause, symptom, Some(&format!("it may not be to blame, since {}", fault.text)));
@@ -173,7 +232,7 @@ impl Update<'_> {
         }
     }
 
-    fn report_question(&mut self) {
+    pub(super) fn report_question(&mut self) {
         let (Some(asked), Phase::Watching) = (&self.record.question, self.record.phase) else { return };
         let command = loss::command(&self.entry.key);
         self.blocked = Some(format!(

@@ -50,7 +50,8 @@ pub fn explain(scope: &Scope<'_>, entry: &Entry) -> Vec<Finding> {
     }
     if let Some(finding) = findings.first_mut().filter(|_| record.phase == Phase::Watching) {
         let since = Some(Wall::from_secs(record.watch.since));
-        let excuse = events::about(scope, entry).into_iter().find(|it| it.reason == "UpdateExcused" && it.at >= since);
+        let excuse =
+            events::about(scope, entry).into_iter().find(|it| it.reason == rollback::UPDATE_EXCUSED && it.at >= since);
         finding.evidence.extend(excuse.map(|it| it.line(scope.now)));
     }
     findings.extend(record.failure.filter(|_| record.phase != Phase::Reverting).map(|it| outcome(scope, key, &it)));
@@ -102,7 +103,9 @@ fn outcome(scope: &Scope<'_>, key: &Key, failure: &Failure) -> Finding {
     };
     if !failure.kept.is_empty() {
         let since = failure.since.map(|it| format!(" since {}", Wall::from_secs(it))).unwrap_or_default();
-        finding.evidence.push(format!("What the newer version wrote{since} is kept in {}.", failure.kept.join(", ")));
+        finding
+            .evidence
+            .push(format!("What the newer version wrote{since} was set aside in {}.", failure.kept.join(", ")));
         let namespace = text::quote(&key.namespace);
         finding.evidence.push(format!("While it is there, `agent why -n {namespace}` says how to copy from it."));
         if !failure.uncovered.is_empty() {

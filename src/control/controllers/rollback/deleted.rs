@@ -1,0 +1,208 @@
+//! The record of a deleted workload. It stays while the claims do, and a new workload of the same kind and name inherits
+//! it, so that `compose down` and `kubectl replace --force` do not forget which version the data belongs to.
+//!
+//! The revisions go with the workload, so a version is recognized by the images that it asks for.
+
+use std::sync::Arc;
+
+use skein_base::time::{Now, Wall};
+use skein_object::kinds;
+use skein_object::typed::has_rollouts;
+use skein_state::storage::{self, VolumeBinding};
+use skein_state::store::{Change, Entry, Snapshot, WatchEvent};
+use skein_updates::checkpoint::{self, Outcome, Step};
+use skein_updates::rollback::{self, Health, Phase, Policy, ROLLBACK, Record, group, images, loss, template_of};
+
+use super::super::{Plan, edit};
+use super::hold::retry_hash;
+use super::{POLL_INTERVAL, Update, follow};
+
+/// Settles the update of a deleted workload, and deletes its record once nobody can inherit it.
+pub fn reconcile(view: &Snapshot, lease: &Entry, now: Now) -> Plan {
+    let (record, mut plan) = (Record::read(lease).unwrap_or_default(), Plan::default());
+    if !is_settled(&record) {
+        plan.requeue_after(POLL_INTERVAL);
+        plan.changes = settle(view, lease, record, now.wall);
+        return plan;
+    }
+    match Record::successor(view, lease).filter(|_| has_data(view, &record)) {
+        None if has_data(view, &record) => {}
+        Some(heir) if view.get(&Record::key(heir.uid)).is_some() => plan.changes.push(storage::delete(lease)),
+        Some(heir) if predecessor(view, heir).is_some() => return super::reconcile(view, &heir.key, now),
+        _ => {
+            let saved = record.checkpoints.unwrap_or_default();
+            let bindings = saved.bindings(view);
+            plan.changes.extend(bindings.iter().filter_map(|it| checkpoint::release(it, &saved.id, now.wall)));
+            plan.changes.push(storage::delete(lease));
+        }
+    }
+    plan
+}
+
+fn is_settled(record: &Record) -> bool {
+    let is_idle = record.phase == Phase::Idle && record.checkpoints.is_none();
+    record.group.is_none() && (is_idle || record.phase == Phase::Watching)
+}
+
+fn has_data(view: &Snapshot, record: &Record) -> bool {
+    let mut claims = record.data.iter().chain(record.claims().iter().map(|it| &it.uid));
+    claims.any(|uid| view.by_uid(*uid).is_some_and(|claim| !claim.terminating))
+}
+
+/// Discards the checkpoints of an update that had not begun, and completes a restore that the rule allows.
+fn settle(view: &Snapshot, lease: &Entry, mut record: Record, now: Wall) -> Vec<Change> {
+    if let Some(group) = record.group.clone() {
+        let is_lead = Record::workload(&lease.key) == Some(group.lead);
+        let mut live = group::enrolled(view, Record::namespace(lease).unwrap_or_default());
+        // The members have yet to copy the lead's last decision.
+        if is_lead && live.any(|(_, it)| it.group == record.group) {
+            return Vec::new();
+        }
+        follow::leave(&mut record, is_lead);
+        return vec![record.rewrite(lease)];
+    }
+    let saved = record.checkpoints.clone().unwrap_or_default();
+    let bindings = saved.bindings(view);
+    let is_reverting = record.phase == Phase::Reverting;
+    if is_reverting && !record.is_committed() && loss::objection(&record, now.whole_seconds().as_second()).is_some() {
+        if record.checkpoints.is_some() {
+            (record.phase, record.hold, record.failure) = (Phase::Watching, None, None);
+            return vec![record.rewrite(lease)];
+        }
+    } else if let Some(failure) =
+        record.failure.as_mut().filter(|it| is_reverting && it.since.is_none() && !bindings.is_empty())
+    {
+        failure.since = Some(loss::taken_at(view, &saved).unwrap_or(record.watch.since));
+        return vec![record.rewrite(lease)];
+    }
+    let step = |binding: &VolumeBinding| match is_reverting {
+        true => checkpoint::request(binding, &saved.id, Step::Restore, now),
+        false => checkpoint::discard(binding, &saved.id),
+    };
+    let mut changes: Vec<Change> = bindings.iter().filter_map(step).collect();
+    let outcomes: Vec<_> = bindings.iter().map(|it| checkpoint::outcome(it, &saved.id, Step::Restore)).collect();
+    if changes.is_empty() && !outcomes.contains(&Outcome::Pending) {
+        if is_reverting && !bindings.is_empty() && !outcomes.contains(&Outcome::Done) {
+            // The checkpoints are lost, so the data is still the candidate's.
+            (record.phase, record.hold, record.failure) = (Phase::Watching, None, None);
+        } else {
+            (record.phase, record.checkpoints) = (Phase::Idle, None);
+        }
+        changes.push(record.rewrite(lease));
+    }
+    changes
+}
+
+/// Finds the record that a workload without one inherits. One that has not opted in inherits only an unfinished update
+/// or a failed version, and one that has opted out nothing.
+fn predecessor<'a>(view: &'a Snapshot, workload: &Entry) -> Option<&'a Arc<Entry>> {
+    let namespace = &workload.key.namespace;
+    let has_opted_in = rollback::may_opt_in(workload);
+    let leases = if has_opted_in { Record::all(view, namespace) } else { Record::active(view, namespace) };
+    let lease = leases.into_iter().find(|it| Record::successor(view, it).is_some_and(|it| it.uid == workload.uid))?;
+    (edit::annotation(&workload.value(), ROLLBACK) != Some("false")).then_some(lease)
+}
+
+/// Returns whether a workload without a record may have no pods yet, because the data may be another version's.
+pub fn must_inherit_first(view: &Snapshot, workload: &Entry) -> bool {
+    predecessor(view, workload).and_then(|lease| Record::read(lease)).is_some_and(|record| {
+        let is_same = record.good == rollback::version(template_of(&workload.value()));
+        !is_same || record.phase != Phase::Idle || record.images.is_pinned
+    })
+}
+
+/// Lists the records of deleted workloads that `event` may let go.
+pub fn affected<'a>(view: &'a Snapshot, event: &WatchEvent) -> Vec<&'a Arc<Entry>> {
+    let Some(entry) = event.new.as_ref().or(event.old.as_ref()) else { return Vec::new() };
+    let namespace = match entry.key.kind {
+        kind if has_rollouts(kind) && event.old.as_ref().is_none_or(|old| old.uid != entry.uid) => {
+            Some(&*entry.key.namespace)
+        }
+        kind if *kind == kinds::PERSISTENT_VOLUME_CLAIM && (event.new.is_none() || entry.terminating) => {
+            Some(&*entry.key.namespace)
+        }
+        _ if event.old.is_none() => Record::workload(&entry.key).and_then(|_| Record::namespace(entry)),
+        _ => None,
+    };
+    let mut leases = namespace.map(|namespace| Record::all(view, namespace)).unwrap_or_default();
+    leases.retain(|lease| Record::workload(&lease.key).is_some_and(|uid| view.by_uid(uid).is_none()));
+    leases
+}
+
+impl Update<'_> {
+    /// Takes over the record of a deleted workload of the same kind and name. Returns whether there is one.
+    pub(super) fn inherit(&mut self) -> bool {
+        let record = predecessor(self.view, self.entry).and_then(|lease| Record::read(lease));
+        let Some(record) = record.filter(|it| has_data(self.view, it)) else { return false };
+        if !is_settled(&record) {
+            self.plan.requeue_after(POLL_INTERVAL);
+            return true;
+        }
+        self.record = Record { generation: 0, awaited: Vec::new(), ..record };
+        let declared = images::declared(template_of(&self.object));
+        if self.record.phase == Phase::Watching {
+            self.inherit_watch(&declared);
+        }
+        if self.record.phase == Phase::Idle {
+            self.inherit_versions(&declared);
+        }
+        true
+    }
+
+    fn inherit_watch(&mut self, declared: &str) {
+        let Record { good, declared: known, watch, question, checkpoints, .. } = &self.record;
+        let is_same_code = known.good == known.candidate && !known.good.is_empty() && !watch.has_new_code;
+        let is_candidate = self.wanted == self.record.candidate || self.wanted != *good && declared == known.candidate;
+        let is_good = !is_candidate && (self.wanted == *good || declared == known.good);
+        let has_lasted = is_candidate && question.is_none() && watch.health == Health::Up && self.now > watch.until;
+        let has_policy = matches!(self.policy, Ok(Some(Policy { .. })));
+        if checkpoints.is_none() || is_same_code || has_lasted || !(is_good || is_candidate && has_policy) {
+            return self.accept();
+        }
+        let record = &mut self.record;
+        if is_good { &mut record.good } else { &mut record.candidate }.clone_from(&self.wanted);
+        (record.watch.health, record.watch.at, record.watch.was_interrupted) = (Health::Suspended, self.now, true);
+    }
+
+    fn inherit_versions(&mut self, declared: &str) {
+        let record = &mut self.record;
+        let was_held = record.hold.as_ref().is_some_and(|it| it.version == self.wanted);
+        if declared == record.declared.good && !was_held {
+            record.good.clone_from(&self.wanted);
+        }
+        let Some(hold) = &mut record.hold else { return };
+        // The annotations and the configuration are new objects, which is no request to try again.
+        (hold.retry, hold.config) = (retry_hash(&self.object), None);
+        if hold.version == record.candidate && declared == record.declared.candidate && self.wanted != record.good {
+            hold.version.clone_from(&self.wanted);
+            record.candidate.clone_from(&self.wanted);
+            record.failure.iter_mut().for_each(|it| it.version.clone_from(&self.wanted));
+        }
+    }
+
+    /// Takes a template with the old images for the good one, if that went with a deleted workload.
+    pub(super) fn recognize_good_template(&mut self) {
+        let known = &self.record.declared;
+        if self.wanted != self.record.candidate
+            && self.is_good_template_gone()
+            && known.good != known.candidate
+            && known.good == images::declared(template_of(&self.object))
+        {
+            self.record.good.clone_from(&self.wanted);
+        }
+    }
+
+    /// Records the images that the two versions ask for, while their templates are known.
+    pub(super) fn note_declared(&mut self) {
+        let spec = (rollback::version(template_of(&self.object)), template_of(&self.object));
+        let record = &mut self.record;
+        for (version, declared) in
+            [(&record.good, &mut record.declared.good), (&record.candidate, &mut record.declared.candidate)]
+        {
+            let template = self.history.find(version).map(|it| &it.template);
+            if let Some(template) = template.or((spec.0 == *version).then_some(spec.1)) {
+                *declared = images::declared(template);
+            }
+        }
+    }
+}

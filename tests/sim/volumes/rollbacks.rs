@@ -2,7 +2,11 @@
 //!
 //! A volume holds the set of images that have written to it. Every step checks that [`OLD`] sees no other's writes.
 
+mod disks;
+mod groups;
 mod loss;
+mod pulls;
+mod recreated;
 mod status;
 
 use std::collections::{BTreeMap, BTreeSet};
@@ -15,10 +19,8 @@ use skein_kubelet::fake::{Image, Life};
 use skein_object::kinds::{self, DAEMON_SET, DEPLOYMENT, STATEFUL_SET};
 use skein_object::typed::Pod;
 use skein_object::{Key, Kind, write};
-use skein_state::storage::disk::StorageNode;
-use skein_state::storage::{self, Claim, Volume, VolumeBinding, items, text};
+use skein_state::storage::{self, Claim, items, text};
 use skein_state::store::{Change, Snapshot};
-use skein_updates::checkpoint::primary::{self, Answer, CheckpointAction, CheckpointKey, Stage};
 use skein_updates::rollback::{self, CLAIMS, DEADLINE, Phase, RETRY, ROLLBACK, ROLLED_BACK, UPDATE_BLOCKED, WATCH};
 
 use crate::sample;
@@ -27,26 +29,13 @@ use crate::seeds;
 use crate::volumes::fake_volumes::NODES;
 use crate::world::World;
 
+use disks::Disk;
+
 const OLD: &str = "app:1";
 const NEW: &str = "app:2";
 const CRASHES: &str = "app:crashes";
 const UNREADY: &str = "app:unready";
 const LOG: &str = "column owner does not exist";
-
-type Writers = BTreeSet<String>;
-
-#[derive(Default)]
-struct Disk {
-    data: Writers,
-    checkpoints: BTreeMap<CheckpointKey, (Stage, Writers)>,
-    is_full: bool,
-    /// The acknowledged writes: their time, and the image that served each.
-    writes: Vec<(Duration, String)>,
-    /// The number of writes in each checkpoint.
-    saved: BTreeMap<CheckpointKey, usize>,
-    /// The writes that restores have taken out of the volume.
-    lost: Vec<(Duration, String)>,
-}
 
 struct App {
     world: World,
@@ -203,52 +192,40 @@ impl App {
             self.pods.entry(pod.uid).or_insert_with(|| (image(), pod.ties.to_vec()));
         }
         let mut used = BTreeSet::new();
-        for (image, claims) in self.running().iter().map(|pod| &self.pods[pod]) {
-            for claim in claims {
-                let data = &mut self.disks.entry(claim.clone()).or_default().data;
-                assert!(image != OLD || data.iter().all(|it| it == OLD || it == "db"), "{OLD} runs on {data:?}");
-                data.insert(image.clone());
-                used.insert(claim.clone());
-            }
-        }
-        // A ready pod takes a write from its own node's clients, whatever the others think of it.
-        for host in &self.world.hosts {
-            let is_ready = |pod: &Uid| host.view.by_uid(*pod).is_some_and(|it| Pod::of(&it.value()).is_ready());
-            for (image, claims) in host.docker.running().filter(is_ready).map(|pod| &self.pods[&pod]) {
+        for (index, host) in self.world.hosts.iter().enumerate() {
+            // A ready pod takes a write from its own node's clients, whatever the others think of it.
+            let is_ready = |pod: Uid| host.view.by_uid(pod).is_some_and(|it| Pod::of(&it.value()).is_ready());
+            for pod in host.docker.running() {
+                let (image, claims) = &self.pods[&pod];
                 for claim in claims {
-                    self.disks.entry(claim.clone()).or_default().writes.push((self.world.now, image.clone()));
+                    used.insert((index, claim.clone()));
+                    let disk = self.disks.entry(claim.clone()).or_default();
+                    if disk.is_on(index) {
+                        let data = &mut disk.data;
+                        assert!(
+                            image != OLD || data.iter().all(|it| it == OLD || it == "db"),
+                            "{OLD} runs on {data:?}"
+                        );
+                        data.insert(image.clone());
+                        disk.writes.extend(is_ready(pod).then(|| (self.world.now, image.clone())));
+                    }
                 }
             }
         }
         (0..self.world.hosts.len()).for_each(|host| self.manage_volumes(host, &used));
     }
 
-    fn manage_volumes(&mut self, index: usize, used: &BTreeSet<String>) {
-        let Some(host) = self.world.hosts.get(index).filter(|host| host.node.is_some()) else { return };
-        let (view, now) = (host.view.clone(), host.clock(self.world.now).wall);
-        let mut changes =
-            Vec::from_iter(StorageNode::of(&view, NODES[index]).and_then(|it| it.update_capacity(10 << 30)));
-        for binding in VolumeBinding::of_node(&view, NODES[index]) {
-            let Some(claim) = binding.claim.and_then(|uid| Claim::by_uid(&view, uid)) else { continue };
-            let disk = self.disks.entry(claim.entry.key.name.clone()).or_default();
-            let local = disk.checkpoints.iter().map(|(key, (stage, _))| (*key, *stage)).collect();
-            if Volume::named(&view, &binding.volume).is_none() {
-                changes.extend(claim.class(&view).map(|class| Volume::provisioned(&binding, &claim, &class)));
-            } else if let Some((key, action)) = primary::next(&view, &binding, true, &local, now) {
-                let answer = disk.execute(key, action, used.contains(&claim.entry.key.name));
-                changes.extend(answer.and_then(|answer| primary::answer(&binding, key, &answer, now)));
-            }
-        }
-        changes.into_iter().for_each(|change| submit_change(&mut self.world, index, change));
-    }
-
-    fn reboot(&mut self, index: usize, seconds: u64) {
+    fn power_off(&mut self, index: usize) {
         self.world.kill(index).expect("invariants hold");
         self.world.keep_down(index);
         let host = &mut self.world.hosts[index];
         for pod in Vec::from_iter(host.docker.running()) {
             host.docker.kill_pod(host.clock(self.world.now), pod);
         }
+    }
+
+    fn reboot(&mut self, index: usize, seconds: u64) {
+        self.power_off(index);
         self.pass(seconds);
         self.world.bring_back(index).expect("invariants hold");
     }
@@ -270,30 +247,6 @@ impl App {
         let object = json!({"spec": spec("db", "db", Some("data"))});
         create_object(&mut self.world, 0, &Key::new(&DEPLOYMENT, "default", "db"), object);
         self.until(20, |app| app.has_written("db"));
-    }
-}
-
-impl Disk {
-    fn execute(&mut self, key: CheckpointKey, action: CheckpointAction, is_used: bool) -> Option<Answer> {
-        match action {
-            CheckpointAction::Take | CheckpointAction::Restore if is_used => {}
-            CheckpointAction::Prepare | CheckpointAction::Take if self.is_full => {
-                return Some(Answer::Failed("no room".into()));
-            }
-            CheckpointAction::Prepare => return Some(Answer::Prepared),
-            CheckpointAction::Take => {
-                self.checkpoints.insert(key, (Stage::Taken, self.data.clone()));
-                self.saved.insert(key, self.writes.len());
-            }
-            CheckpointAction::Restore | CheckpointAction::FinishRestore => {
-                self.lost.extend(self.writes.split_off(self.saved[&key]));
-                self.data = self.checkpoints.insert(key, (Stage::Restored, Writers::new())).expect("it was taken").1;
-            }
-            CheckpointAction::ReportRestored => return Some(Answer::Restored("kept-update".into())),
-            CheckpointAction::Report(answer) => return Some(answer),
-            CheckpointAction::SetAside | CheckpointAction::Delete => drop(self.checkpoints.remove(&key)),
-        }
-        None
     }
 }
 
@@ -519,7 +472,7 @@ fn has_record(app: &App) -> bool {
 }
 
 #[test]
-fn opting_out_or_deleting_midway_leaves_no_record() {
+fn opting_out_or_deleting_with_the_claim_leaves_no_record() {
     let mut app = App::new(&DEPLOYMENT, 1, true);
     app.update(CRASHES);
     app.until(15, |app| app.phase() == Phase::Reverting);
@@ -529,7 +482,10 @@ fn opting_out_or_deleting_midway_leaves_no_record() {
     app.update(NEW);
     app.until(15, |app| app.phase() == Phase::Stopping);
     submit_change(&mut app.world, 0, Change::Delete { key: app.key.clone(), options: Default::default() });
-    app.until(15, |app| !has_record(app) && app.disks["data"].checkpoints.is_empty());
+    app.until(15, |app| app.running().is_empty() && app.disks["data"].checkpoints.is_empty());
+    let key = Key::new(&kinds::PERSISTENT_VOLUME_CLAIM, "default", "data");
+    submit_change(&mut app.world, 0, Change::Delete { key, options: Default::default() });
+    app.until(15, |app| !has_record(app));
 }
 
 #[test]
@@ -591,4 +547,18 @@ fn long_outage_of_any_host_at_any_moment_changes_no_verdict() {
         let ticks = [0, 1, 2, 3, 4, 6, 12, 22, 24, 26, 30][case % 11];
         update_with_outage(kind, image, ticks, case / 66 % 3, case / 198);
     }
+}
+
+#[test]
+fn update_gives_up_on_a_checkpoint_that_is_never_taken() {
+    let mut app = App::new(&DEPLOYMENT, 1, true);
+    app.edit(|object| object["spec"]["template"]["spec"]["terminationGracePeriodSeconds"] = 700.into());
+    let stubborn = Image { life: Life::IgnoreTerm, ..Image::default() };
+    app.world.hosts[0].docker.set_image("app:3", stubborn);
+    app.update("app:3");
+    app.settle_on("app:3", 800);
+    app.update(NEW);
+    app.until(620, |app| app.condition(UPDATE_BLOCKED).contains("took over 10 minutes"));
+    app.until(120, |app| app.runs("app:3"));
+    assert!(!app.has_written(NEW));
 }

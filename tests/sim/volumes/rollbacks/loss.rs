@@ -10,6 +10,7 @@ use serde_json::json;
 use skein_kubelet::fake::{Image, Life};
 use skein_object::Key;
 use skein_object::kinds::{self, DEPLOYMENT, STATEFUL_SET};
+use skein_updates::checkpoint::primary::Stage;
 use skein_updates::rollback::loss::Warning;
 use skein_updates::rollback::{DEADLINE, Phase, REQUEST, ROLLED_BACK, Record, UPDATE_BLOCKED, WATCH};
 
@@ -38,6 +39,9 @@ impl App {
         create_object(&mut app.world, 0, &Key::new(&DEPLOYMENT, "default", "stuck"), json!({"spec": stuck}));
         let service = json!({"spec": {"selector": {"app": "stuck"}, "ports": [{"port": 80}]}});
         create_object(&mut app.world, 0, &Key::new(&kinds::SERVICE, "default", "stuck"), service);
+        if hosts > 1 {
+            app.replicate();
+        }
         app.annotate(WATCH, "1s");
         app.update(NEW);
         app.settle_on(NEW, 40);
@@ -89,6 +93,14 @@ impl App {
         self.edit(|object| object["spec"]["paused"] = true.into());
         self.pass(seconds);
         self.edit(|object| object["spec"]["paused"] = false.into());
+    }
+
+    /// Does what `kubectl rollout restart` does.
+    fn rollout_restart(&mut self) {
+        let now = format!("{:?}", self.world.now);
+        self.edit(|object| {
+            object["spec"]["template"]["metadata"]["annotations"]["kubectl.kubernetes.io/restartedAt"] = now.into();
+        });
     }
 
     fn warning(&self, image: &str) -> Option<String> {
@@ -161,9 +173,7 @@ fn failure_that_another_service_follows_is_left_to_the_user() {
     app.set_healthy("db", false);
     app.until(40, |app| app.condition(UPDATE_BLOCKED).contains("Service db has no ready pod"));
     app.until(3, |app| super::status::verdict(&app.object()) == super::status::Verdict::Failed);
-    app.edit(|object| {
-        object["spec"]["template"]["metadata"]["annotations"]["kubectl.kubernetes.io/restartedAt"] = "now".into();
-    });
+    app.rollout_restart();
     app.pass(3);
     assert!(app.record().question.is_some(), "a restart is no answer");
     // A repair is one.
@@ -207,6 +217,44 @@ fn rollback_returns_to_the_image_that_ran_although_its_name_has_moved() {
     }
 }
 
+#[test]
+fn checkpoint_follows_a_drain_and_a_failover() {
+    for (kind, moves) in [(&DEPLOYMENT, [App::drain, App::fail_over]), (&STATEFUL_SET, [App::fail_over, App::drain])] {
+        let mut app = App::guarded(kind, 3);
+        app.annotate(WATCH, "10m");
+        app.update("app:3");
+        app.serve(3);
+        for move_away in moves {
+            let from = app.primary();
+            move_away(&mut app, from);
+            assert_ne!(app.primary(), from);
+            app.pass(10);
+            app.until(90, |app| app.runs("app:3"));
+        }
+        app.pass(40);
+        assert!(app.has_written("app:3") && app.lost().is_empty());
+        app.set_healthy("app:3", false);
+        app.settle_on(NEW, 120);
+        assert!(!app.has_written("app:3") && app.has_written(NEW), "{}", app.object());
+        assert!(app.disks.values().all(|disk| disk.left_behind == 0));
+    }
+}
+
+#[test]
+fn checkpoint_is_used_up_only_once_the_old_version_stays_ready() {
+    let mut app = App::guarded(&DEPLOYMENT, 1);
+    let has_spare = |app: &App| app.disks["data"].checkpoints.values().any(|it| matches!(it.0, Stage::Spare(_)));
+    app.update(CRASHES);
+    app.until(15, |app| app.has_written(CRASHES));
+    app.set_healthy(NEW, false);
+    app.until(20, has_spare);
+    app.pass(60);
+    app.set_healthy(NEW, true);
+    app.pass(25);
+    assert!(has_spare(&app));
+    app.until(20, |app| !has_spare(app));
+}
+
 /// Makes one random update, disturbs it, and checks the writes that it has cost. Returns whether there are any.
 fn random_update(app: &mut App, rng: &mut StdRng, round: usize) -> bool {
     let before = app.object()["spec"]["template"].take();
@@ -222,13 +270,16 @@ fn random_update(app: &mut App, rng: &mut StdRng, round: usize) -> bool {
     app.set_life(image, &if is_faulty { exit_after(2) } else { Life::Run });
     let mut story = vec![format!("{old} to {image}, faulty {is_faulty}, exits once {exits_once}")];
     for _ in 0..rng.random_range(0..3) {
-        let (fault, seconds) = (rng.random_range(0..4), [3, 20, 45, 150][rng.random_range(0..4)]);
+        let (fault, seconds) = (rng.random_range(0..7), [3, 20, 45, 150][rng.random_range(0..4)]);
         let host = rng.random_range(0..app.world.hosts.len());
         story.push(format!("fault {fault} of host {host} for {seconds} s"));
         match fault {
             0 if *app.key.kind == DEPLOYMENT => app.pause(seconds),
             1 => app.reboot(host, seconds.min(45)),
             2 if app.world.hosts.len() > 1 => app.isolate(host, seconds),
+            3 if app.world.hosts.len() > 1 => app.drain(app.primary()),
+            4 if app.world.hosts.len() > 1 => app.fail_over(app.primary()),
+            5 if app.phase() == Phase::Watching => app.rollout_restart(),
             _ => app.lose_database(image, seconds),
         }
         app.pass(8);
@@ -263,6 +314,9 @@ fn random_update(app: &mut App, rng: &mut StdRng, round: usize) -> bool {
     app.pass(2);
     let wanted = app.object()["spec"]["template"]["spec"]["containers"][0]["image"].take();
     app.settle_on(wanted.as_str().expect("an image"), 400);
+    // A restart that has waited for the verdict is an update of its own.
+    app.settle_on(wanted.as_str().expect("an image"), 400);
+    assert!(!is_faulty || wanted == old && !app.has_written(image), "the faulty version or its data stays");
     app.disks.values_mut().for_each(|disk| disk.lost.clear());
     !lost.is_empty()
 }

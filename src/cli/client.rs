@@ -382,6 +382,7 @@ pub fn wait_for_write<T>(request: impl Future<Output = anyhow::Result<T>>) -> an
 pub(crate) struct Blocking(tokio::runtime::Runtime);
 
 impl Blocking {
+    /// Starts a runtime on the current thread.
     pub fn new() -> anyhow::Result<Self> {
         Ok(Self(tokio::runtime::Builder::new_current_thread().enable_all().build()?))
     }

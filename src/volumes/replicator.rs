@@ -34,6 +34,8 @@ pub struct Replicator {
     replicas: BTreeMap<String, ReplicaSync>,
     /// The time of the last `TooFewCopies` warning.
     warned: Option<Instant>,
+    /// The time since which a move has waited only for checkpoints.
+    moving_since: Option<Instant>,
 }
 
 /// Sync state of one replica.
@@ -63,6 +65,7 @@ impl Replicator {
         binding: &VolumeBinding,
         claim: &Claim,
     ) -> io::Result<Duration> {
+        self.moving_since.take_if(|_| binding.to.is_none());
         let view = manager.handle.snapshot();
         let (policy, wanted) =
             (claim.replica_policy(&view), replicas::wanted(&view, claim, binding, (manager.clock)()));
@@ -103,16 +106,17 @@ impl Replicator {
         Ok(next)
     }
 
-    /// Sends the target of a move the final sync, and the checkpoints.
+    /// Sends the target of a move the final sync, and the checkpoints. Returns the binding to hand over.
     pub async fn complete(
         &mut self,
         manager: &VolumeManager,
         volume_dir: &VolumeDir,
         binding: &VolumeBinding,
         node: &str,
-    ) -> io::Result<()> {
+    ) -> io::Result<VolumeBinding> {
         self.sync(manager, volume_dir, binding, node).await?;
-        self.replicas.entry(node.to_owned()).or_default().checkpoints.complete(manager, binding, node).await
+        let since = *self.moving_since.get_or_insert_with(Instant::now);
+        self.replicas.entry(node.to_owned()).or_default().checkpoints.complete(manager, binding, node, since).await
     }
 
     /// Runs one sync to `node` and reports the result in the claim.

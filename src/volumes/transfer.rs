@@ -61,7 +61,8 @@ impl VolumeManager {
             return Err(Error::other("the volume is about to move"));
         }
         let stream = self.call(binding, node, VolumeOp::Receive).await?;
-        self.send(binding, self.volume_dir(&binding.volume)?.data(binding.generation), index, stream, predicate).await
+        let data = self.volume_dir(&binding.volume)?.data(binding.generation);
+        self.send(binding, data, index, stream, self.wait_while(binding, predicate)).await
     }
 
     /// Waits for a sync permit. Stops waiting once the volume is to move, because a pod is then waiting for it.
@@ -120,7 +121,8 @@ impl VolumeManager {
             (Err(why), _) => refuse(stream, &format!("node {} refuses: {why}", self.config.node)).await,
             (Ok((binding, _)), VolumeOp::Send) => {
                 let data = volume_dir.data(binding.generation);
-                self.send(&binding, data, None, stream, |now| is_unchanged(&binding, now)).await.map(drop)
+                let changed = self.wait_while(&binding, |now| is_unchanged(&binding, now));
+                self.send(&binding, data, None, stream, changed).await.map(drop)
             }
             (Ok((binding, _)), VolumeOp::Checkpoint(serial)) => self.receive_checkpoint(&binding, serial, stream).await,
             (Ok((binding, volume_uid)), VolumeOp::Receive) => {
@@ -147,7 +149,10 @@ impl VolumeManager {
             }
             (Ok(_), VolumeOp::Import | VolumeOp::Capture | VolumeOp::Trash) => Err(ErrorKind::Unsupported.into()),
             (Ok(_), VolumeOp::Discard) => {
-                run_detached(move || volume_dir.discard_replica()).await?;
+                // The volume lives on, and no pod has stayed ready on the data that a spare is a copy of.
+                let checkpoints = CheckpointDir(volume_dir.clone());
+                run_detached(move || checkpoints.set_spares_aside().and_then(|()| volume_dir.discard_replica()))
+                    .await?;
                 stream.write_u8(1).await?;
                 stream.shutdown().await
             }
@@ -201,14 +206,14 @@ impl VolumeManager {
         Ok(replica)
     }
 
-    /// Sends one sync of a directory of the volume, and aborts it if its binding stops satisfying the predicate.
+    /// Sends one sync of a directory of the volume, and aborts it at `end`.
     pub(super) async fn send(
         &self,
         binding: &VolumeBinding,
         dir: PathBuf,
         index: Option<Arc<Index>>,
         stream: Stream,
-        predicate: impl Fn(&VolumeBinding) -> bool,
+        end: impl Future<Output = ()>,
     ) -> io::Result<SyncReport> {
         let (local_end, thread_end) = UnixStream::pair()?;
         let volume_dir = self.volume_dir(&binding.volume)?;
@@ -216,7 +221,7 @@ impl VolumeManager {
         let spool =
             self.config.socket.parent().filter(|_| index.is_none() && binding.to.is_some() && volume_dir.is_full());
         let work = self.sync_task(dir, spool.map(PathBuf::from), index, move |job| job.send(&thread_end));
-        self.relay(self.wait_while(binding, predicate), local_end, stream, run_detached(work)).await
+        self.relay(end, local_end, stream, run_detached(work)).await
     }
 
     /// Returns a closure that runs one sync of a directory on a thread. Temporary files go into `spool`, or else beside

@@ -176,7 +176,9 @@ impl VolumeDir {
     pub fn discard_replica(&self) -> io::Result<()> {
         let has_volume = !self.local_state()?.generations.is_empty();
         if !has_volume {
-            CheckpointDir(self.clone()).delete_replicas()?;
+            let checkpoints = CheckpointDir(self.clone());
+            checkpoints.delete_replicas()?;
+            checkpoints.delete_restored()?;
         }
         self.delete(|name| {
             name == "copy"

@@ -136,9 +136,8 @@ impl VolumeWorker {
                 (self.replicator, self.limited) = (Replicator::default(), None);
                 return Ok(Some(Duration::ZERO));
             }
-            // A move would leave the checkpoint behind.
             (Progress::Blocked, Some(VolumeAction::HandOver(binding, _)))
-                if checkpoint::is_urgent(binding) || checkpoint::primary::awaits_adoption(binding) =>
+                if self.checkpointer.holds_up_move(binding) =>
             {
                 self.check_health(binding).await.ok();
                 return Ok(Some(SHORT_POLL_INTERVAL));
@@ -328,7 +327,7 @@ impl VolumeWorker {
     }
 
     async fn hand_over(&mut self, binding: &VolumeBinding, to: &str) -> io::Result<()> {
-        self.replicator.complete(&self.manager, &self.volume_dir, binding, to).await?;
+        let binding = self.replicator.complete(&self.manager, &self.volume_dir, binding, to).await?;
         if self.manager.commit(binding.hand_over(to)).await? {
             self.emit_event(
                 Normal,

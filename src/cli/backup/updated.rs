@@ -8,13 +8,13 @@ use std::sync::Arc;
 use serde_json::Value;
 
 use skein_backup::Error;
-use skein_base::ids::Revision;
+use skein_base::ids::{Revision, Uid};
 use skein_insight::text::{items, string};
 use skein_object::{Key, kinds};
 use skein_state::storage::VolumeBinding;
 use skein_state::store::Entry;
 use skein_updates::checkpoint;
-use skein_updates::rollback::Record;
+use skein_updates::rollback::{Phase, Record};
 
 use crate::client;
 use crate::repository::local_client;
@@ -36,7 +36,7 @@ impl Baseline {
         Ok(Self { serials, records: records(&all) })
     }
 
-    /// Fails if `volume` has got a checkpoint since then, or its workload has gone back to another version.
+    /// Fails if `volume` has got a checkpoint since then, or its workload was between two versions or has changed its version.
     pub fn check(&self, dir: &Path, volume: &str) -> Result<(), Error> {
         let name = VolumeBinding::key(volume).name;
         let read = |suffix: &str| leases(dir, suffix).map_err(|error| Error::Source(format!("{error:#}")));
@@ -45,17 +45,23 @@ impl Baseline {
             return Err(Error::Source("its workload was updated during the backup".into()));
         }
         let claim = VolumeBinding::read(&entry(&lease)).and_then(|binding| binding.claim);
-        let is_covered = |(_, record): &(&String, &Record)| {
-            let saved = record.target().and_then(|target| target.checkpoints);
-            saved.is_some_and(|saved| saved.claims.iter().any(|it| Some(it.uid) == claim))
-        };
-        for (name, before) in self.records.iter().filter(is_covered) {
+        for (name, before) in self.records.iter().filter(|(_, record)| claim.is_some_and(|it| covers(record, it))) {
+            // The saved spec may be of either version, whichever the data ends up with.
+            if matches!(before.phase, Phase::Stopping | Phase::Reverting) {
+                return Err(Error::Source("its workload was changing its version when the backup began".into()));
+            }
             if records(&read("")?).get(name).is_some_and(|now| now.running() != before.running()) {
                 return Err(Error::Source("its workload changed its version during the backup".into()));
             }
         }
         Ok(())
     }
+}
+
+/// Returns whether a claim's data changes with the version of the record's workload.
+fn covers(record: &Record, claim: Uid) -> bool {
+    let saved = record.target().and_then(|target| target.checkpoints).unwrap_or_default();
+    saved.claims.iter().chain(record.claims()).any(|it| it.uid == claim)
 }
 
 fn records(leases: &Value) -> BTreeMap<String, Record> {
@@ -72,4 +78,21 @@ fn entry(lease: &Value) -> Arc<Entry> {
 
 fn leases(dir: &Path, suffix: &str) -> anyhow::Result<Value> {
     client::wait(local_client(dir)?.get(&format!("/apis/coordination.k8s.io/v1/namespaces/kube-system/leases{suffix}")))
+}
+
+#[cfg(test)]
+mod tests {
+    use skein_updates::rollback::{Checkpoints, SavedClaim};
+
+    use super::*;
+
+    #[test]
+    fn claim_is_covered_in_every_phase_of_its_update() {
+        let claims = vec![SavedClaim { name: "data".into(), uid: Uid([1; 16]), is_shared: false }];
+        let checkpoints = Some(Checkpoints { claims, ..Checkpoints::default() });
+        for phase in [Phase::Preparing, Phase::Stopping, Phase::Watching, Phase::Reverting] {
+            let record = Record { phase, checkpoints: checkpoints.clone(), ..Record::default() };
+            assert_eq!([1, 2].map(|byte| covers(&record, Uid([byte; 16]))), [true, false], "{phase:?}");
+        }
+    }
 }

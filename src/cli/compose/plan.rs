@@ -202,10 +202,13 @@ impl Step<'_> {
         Some(format!("{} {verb}", objects::title(self.wanted)))
     }
 
-    async fn apply(&self, namespace: &Namespace<'_>) -> anyhow::Result<()> {
+    /// Makes the change. `is_vacated` says that the workloads which are replaced are gone already.
+    async fn apply(&self, namespace: &Namespace<'_>, is_vacated: bool) -> anyhow::Result<()> {
         let stopped = self.existing.filter(|existing| objects::is_stopped(existing));
         match (self.action, self.existing) {
-            (Action::Replace, _) if objects::is_workload(self.wanted) => drop(namespace.apply(self.wanted).await?),
+            (Action::Replace, _) if is_vacated && objects::is_workload(self.wanted) => {
+                namespace.apply(self.wanted).await?;
+            }
             (Action::Replace, Some(existing)) => lifecycle::replace(namespace, existing, self.wanted).await?,
             (Action::Keep, Some(existing)) if stopped.is_some() => lifecycle::restart(namespace, existing).await?,
             (Action::Keep, _) => {}
@@ -241,7 +244,7 @@ impl Plan<'_> {
     /// Fails if the server refuses.
     pub async fn open(&self, namespace: &Namespace<'_>) -> anyhow::Result<()> {
         let Some(step) = self.steps.first() else { return Ok(()) };
-        step.apply(namespace).await
+        step.apply(namespace, false).await
     }
 
     /// Makes the other changes. Obsolete workloads go first, since their successors may use the same data.
@@ -253,12 +256,14 @@ impl Plan<'_> {
         lifecycle::remove(namespace, workloads, grace).await?;
         let replaced = self.steps.iter().filter(|it| it.action == Action::Replace && objects::is_workload(it.wanted));
         let mut replaced: Vec<_> = replaced.filter_map(|step| step.existing).collect();
+        let vacates_early = self.rolls_back();
         for batch in self.batches() {
             // Workloads are updated as one group only if no wait comes between their writes.
-            if batch.iter().any(|step| objects::is_workload(step.wanted)) {
+            if vacates_early && batch.iter().any(|step| objects::is_workload(step.wanted)) {
                 try_join_all(replaced.drain(..).map(|old| lifecycle::vacate(namespace, old))).await?;
             }
-            let applied = stream::iter(batch).map(|step| step.apply(namespace)).buffered(MAX_CONCURRENT_REQUESTS);
+            let applied =
+                stream::iter(batch).map(|step| step.apply(namespace, vacates_early)).buffered(MAX_CONCURRENT_REQUESTS);
             applied.try_collect::<()>().await?;
         }
         for object in others {
@@ -284,13 +289,18 @@ impl Plan<'_> {
             };
             batches[index].push(step);
         }
-        if self.steps.iter().any(|step| step.action != Action::Keep && rolls_back(step.wanted)) {
+        if self.rolls_back() {
             let is_job = |step: &mut &Step| objects::kind(step.wanted) == "Job";
             let jobs: Vec<Vec<_>> = batches.iter_mut().map(|batch| batch.extract_if(.., is_job).collect()).collect();
             batches.extend(jobs);
         }
         batches.retain(|batch| !batch.is_empty());
         batches
+    }
+
+    /// Returns whether the plan changes a workload that rolls back.
+    fn rolls_back(&self) -> bool {
+        self.steps.iter().any(|step| step.action != Action::Keep && rolls_back(step.wanted))
     }
 
     fn summarize(&self) {

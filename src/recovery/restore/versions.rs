@@ -31,6 +31,7 @@ pub enum Fit {
 }
 
 impl Fit {
+    /// Compares a saved object's template with its newest revision among `objects`.
     pub fn of(objects: &Objects, key: &Key, object: &Value) -> Self {
         if !rolls_back(key, object) {
             return Self::Spec;

@@ -81,6 +81,7 @@ pub fn request(binding: &VolumeBinding, id: &str, step: Step, now: Wall) -> Opti
         checkpoint.phase = phase;
         return record.write(binding);
     }
+    record.note_losses(binding);
     let mut previous = record.checkpoints.drain(..).rfind(|it| it.is_restorable(binding));
     previous.iter_mut().for_each(|it| it.release(now));
     // Starting from the time keeps serial numbers unique even if the binding is recreated.
@@ -130,6 +131,7 @@ pub fn release(binding: &VolumeBinding, id: &str, now: Wall) -> Option<Change> {
 pub fn discard(binding: &VolumeBinding, id: &str) -> Option<Change> {
     let mut record = Record::of(binding)?;
     let at = record.checkpoints.iter().position(|it| it.id == id && it.phase != Phase::Restoring)?;
+    record.note_losses(binding);
     record.checkpoints.remove(at);
     record.write(binding)
 }

@@ -200,10 +200,11 @@ fn clean_up(
             checkpoint.filter(|it| it.taken.is_some() && (it.is_restorable(binding) || it.is_urgent(binding)));
         return match (stage, phase) {
             (Stage::Replica, _) if followed.is_some() => None,
-            // On any other node it is a copy whose answer was lost, and a later primary has taken other data.
             (Stage::Taken, _) if followed.is_some_and(|it| it.holders.iter().any(|it| it == me)) => Some(Demote),
-            (Stage::Taken, None) if record.adopted.contains(&key.serial) => Some(Delete),
-            (_, Some(Phase::Released | Phase::Restored)) | (Stage::Replica, None) => Some(Delete),
+            (Stage::Taken | Stage::Replica, None) if record.adopted.contains(&key.serial) => Some(Delete),
+            (_, Some(Phase::Released | Phase::Restored)) => Some(Delete),
+            // It may be the only copy of data that the volume left behind. If it is taken but not by a holder, its answer
+            // was lost, and a later primary has taken other data.
             (Stage::Taken | Stage::Replica, _) => Some(SetAside),
             _ => Some(Delete),
         };
@@ -253,7 +254,10 @@ pub(super) fn answered(binding: &VolumeBinding, key: CheckpointKey, answer: &Ans
     let checkpoint = &mut record.checkpoints[at];
     let bounded = |text: &str| text[..text.floor_char_boundary(MAX_DETAIL_BYTES)].replace(char::is_control, " ");
     match (checkpoint.phase, answer) {
-        (_, Answer::Expired) if !checkpoint.is_urgent(binding) => drop(record.checkpoints.remove(at)),
+        (_, Answer::Expired) if !checkpoint.is_urgent(binding) => {
+            record.note_losses(binding);
+            record.checkpoints.remove(at);
+        }
         _ if checkpoint.is_left_behind(binding) => return None,
         (_, Answer::Adopted) if checkpoint.awaits_adoption(binding) => {
             checkpoint.taken.as_mut()?.generation = key.generation;

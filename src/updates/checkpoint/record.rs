@@ -27,7 +27,7 @@ pub(super) struct Record {
     /// The nodes that have received the volume since its last restore; `None` if there was no restore.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub resynced: Option<Vec<String>>,
-    /// The serial numbers of the last checkpoints that followed the volume, for a former primary that returns after they
+    /// The serial numbers of the last checkpoints that followed the volume, for a holder that returns after they
     /// were dropped.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub adopted: Vec<i64>,
@@ -106,6 +106,16 @@ impl Record {
 
     pub fn is_restoring(&self, binding: &VolumeBinding) -> bool {
         self.checkpoints.iter().any(|it| it.phase == Phase::Restoring && !it.is_left_behind(binding))
+    }
+
+    /// Forgets the adoption of checkpoints that a later move has lost, so that their holders keep them once they are
+    /// dropped.
+    pub fn note_losses(&mut self, binding: &VolumeBinding) {
+        let is_lost = |it: &&Checkpoint| match it.phase {
+            Phase::Taken | Phase::Restoring => it.is_left_behind(binding),
+            phase => phase == Phase::Missing,
+        };
+        self.adopted.retain(|serial| self.checkpoints.iter().filter(is_lost).all(|it| it.serial != *serial));
     }
 
     pub fn numbered(&self, serial: i64) -> Option<&Checkpoint> {

@@ -3,14 +3,20 @@
 //!
 //! The claim's conditions cannot say so: a new leader may see them late, and their times come from several clocks.
 
+use std::time::Duration;
+
 use skein_state::storage::VolumeBinding;
 use skein_state::store::Change;
 
 use super::primary::CheckpointKey;
-use super::record::{MAX_NAME_BYTES, Record};
+use super::record::{MAX_NAME_BYTES, Phase, Record};
 
 /// Maximum number of nodes that are remembered. A forgotten one is added again by its next sync.
 const MAX_RESYNCED: usize = 8;
+/// Time for which a move waits for the checkpoint of an update that has not succeeded.
+const MOVE_WAIT: Duration = Duration::from_secs(300);
+/// The same after it has, when only a manual rollback could need the checkpoint.
+const RELEASED_MOVE_WAIT: Duration = Duration::from_secs(10);
 
 /// Lists the checkpoints that every replica should have, newest first.
 pub fn wanted(binding: &VolumeBinding) -> Vec<CheckpointKey> {
@@ -23,6 +29,12 @@ pub fn wanted(binding: &VolumeBinding) -> Vec<CheckpointKey> {
 pub fn holds(binding: &VolumeBinding, key: CheckpointKey, node: &str) -> bool {
     Record::of(binding)
         .is_some_and(|it| it.numbered(key.serial).is_some_and(|it| it.holders.iter().any(|it| it == node)))
+}
+
+/// Returns the time for which a move, and so its pod, waits until the target has a checkpoint.
+pub fn max_move_wait(binding: &VolumeBinding, key: CheckpointKey) -> Duration {
+    let phase = Record::of(binding).and_then(|record| Some(record.numbered(key.serial)?.phase));
+    if phase == Some(Phase::Taken) { MOVE_WAIT } else { RELEASED_MOVE_WAIT }
 }
 
 /// Returns whether a replica may store a checkpoint. Its snapshot may not show it as taken yet.

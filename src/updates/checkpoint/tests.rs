@@ -110,6 +110,23 @@ fn lost_restore_is_not_revived_by_a_move_to_a_holder() {
 }
 
 #[test]
+fn holder_that_returns_late_keeps_a_checkpoint_that_was_left_behind() {
+    let adopted = reply(&moved(&copied(), "n2"), CheckpointKey { generation: 1, ..FIRST }, &Answer::Adopted);
+    for lost in [moved(&copied(), "n3"), moved(&adopted, "n3")] {
+        let expired = reply(&lost, CheckpointKey { generation: lost.generation, ..FIRST }, &Answer::Expired);
+        for dropped in [stored(lease(discard(&lost, "a"))), ask(&lost, "b", Step::Prepare), expired] {
+            assert_eq!(action_of("n1", &dropped, (FIRST, Stage::Replica), NOW), Some(CheckpointAction::SetAside));
+        }
+    }
+}
+
+#[test]
+fn move_waits_only_briefly_for_the_checkpoint_of_a_successful_update() {
+    let released = stored(lease(release(&taken(), "a", NOW)));
+    assert_eq!([taken(), released].map(|it| replicas::max_move_wait(&it, FIRST).as_secs()), [300, 10]);
+}
+
+#[test]
 fn holder_without_its_copy_reports_the_loss() {
     let (arrived, key) = (moved(&copied(), "n2"), CheckpointKey { generation: 1, ..FIRST });
     assert_eq!(action_of("n2", &arrived, (key, Stage::Draft), NOW), Some(CheckpointAction::Report(Answer::Missing)));

@@ -13,13 +13,14 @@ use std::fs::{self, File};
 use std::io::{self, ErrorKind};
 use std::os::unix::fs::{DirBuilderExt as _, MetadataExt as _};
 use std::path::PathBuf;
+use std::sync::atomic::AtomicBool;
 
 use skein_base::time::Wall;
 use skein_io::safe_fs::{self, ignore_not_found};
 use skein_updates::checkpoint::primary::{CheckpointKey, LocalCheckpoints, Stage};
 
 use crate::quota;
-use crate::replication::Mirror;
+use crate::replication::{MakeRoom, Mirror};
 use crate::trash::make_room;
 use crate::volume_dir::{KEPT_UPDATE, VolumeDir};
 
@@ -61,20 +62,26 @@ impl CheckpointDir {
     }
 
     /// Starts an empty draft, in place of one that a crash may have left.
-    pub fn begin(&self, key: CheckpointKey) -> io::Result<Mirror> {
-        self.begin_from(key, self.0.data(key.generation))
+    pub fn begin(&self, key: CheckpointKey, cancelled: &AtomicBool) -> io::Result<Mirror> {
+        let volumes = self.0.0.with_file_name("");
+        self.begin_from(key, self.0.data(key.generation), Box::new(move |bytes| make_room(&volumes, bytes)), cancelled)
     }
 
     /// Like [`Self::begin`], for a copy of `source`.
-    pub fn begin_from(&self, key: CheckpointKey, source: PathBuf) -> io::Result<Mirror> {
+    pub fn begin_from(
+        &self,
+        key: CheckpointKey,
+        source: PathBuf,
+        make_room: MakeRoom,
+        cancelled: &AtomicBool,
+    ) -> io::Result<Mirror> {
         let data = self.data(key, Stage::Draft);
         self.delete(key, Stage::Draft)?;
         fs::DirBuilder::new().recursive(true).mode(0o700).create(&data)?;
         // In a project of its own the copy does not count against the volume, and can take over its limit.
         quota::create_project(&data).ok();
         File::open(self.path(key, Stage::Draft))?.sync_all()?;
-        let volumes = self.0.0.with_file_name("");
-        Mirror::new(source, data, Box::new(move |bytes| make_room(&volumes, bytes)))
+        Mirror::new(source, data, make_room, cancelled)
     }
 
     pub fn advance(&self, key: CheckpointKey, from: Stage, to: Stage) -> io::Result<()> {
@@ -90,6 +97,19 @@ impl CheckpointDir {
     pub fn delete_replicas(&self) -> io::Result<()> {
         let mut replicas = self.list()?.into_iter().filter(|(_, stage)| matches!(stage, Stage::Replica | Stage::Draft));
         replicas.try_for_each(|(key, stage)| self.delete(key, stage))
+    }
+
+    /// Keeps the spares for the administrator.
+    pub fn set_spares_aside(&self) -> io::Result<()> {
+        let mut spares = self.list()?.into_iter().filter(|(_, stage)| matches!(stage, Stage::Spare(_)));
+        spares.try_for_each(|(key, stage)| self.set_aside(key, stage).map(drop))
+    }
+
+    /// Deletes what restores have left on a former primary, including their spares.
+    pub fn delete_restored(&self) -> io::Result<()> {
+        let mut all = self.list()?.into_iter().filter(|(_, stage)| matches!(stage, Stage::Restored | Stage::Spare(_)));
+        all.try_for_each(|(key, _)| self.delete(key, Stage::Restored))?;
+        super::spare::delete_unfinished(self)
     }
 
     /// Replaces the volume with a checkpoint, limited to `quota_bytes` where the file system has quotas.

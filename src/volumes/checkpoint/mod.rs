@@ -33,6 +33,8 @@ const STOP_POLL_INTERVAL: Duration = Duration::from_millis(20);
 const STOP_TIMEOUT: Duration = Duration::from_secs(30);
 /// Minimum interval between Events about an action that cannot proceed.
 const WARNING_INTERVAL: Duration = Duration::from_secs(30);
+/// Time for which a failing adoption holds up a move.
+const ADOPTION_TIMEOUT: Duration = Duration::from_secs(60);
 
 /// The result of [`Checkpointer::step`].
 pub enum Progress {
@@ -58,27 +60,49 @@ pub struct Checkpointer {
     /// The start of the wait for pods to stop.
     waiting_since: Option<Instant>,
     warned_at: Option<Instant>,
+    /// The time since which every step has been [`Progress::Blocked`].
+    blocked_since: Option<Instant>,
 }
 
 impl Checkpointer {
     pub fn new(manager: Arc<VolumeManager>, volume: String, volume_dir: VolumeDir) -> Self {
         let dir = CheckpointDir(volume_dir);
-        Self { manager, volume, dir, draft: None, is_clean: false, waiting_since: None, warned_at: None }
+        Self {
+            manager,
+            volume,
+            dir,
+            draft: None,
+            is_clean: false,
+            waiting_since: None,
+            warned_at: None,
+            blocked_since: None,
+        }
     }
 
     /// Executes the next action, if any. `served` is the binding if this node is the primary and has the data.
     pub async fn step(&mut self, served: Option<&VolumeBinding>) -> Progress {
+        let blocked_since = self.blocked_since.take().unwrap_or_else(Instant::now);
         // A replica's node receives checkpoints between two steps.
         if self.is_clean && served.is_some_and(|binding| !primary::has_checkpoints(binding)) {
             return Progress::Idle;
         }
         let Some(binding) = served.cloned().or_else(|| self.binding()) else { return Progress::Idle };
-        match self.try_step(&binding, served.is_some()).await {
+        let progress = match self.try_step(&binding, served.is_some()).await {
             Ok(progress) => progress,
             // The volume's own health check reports a failed disk.
             Err(_) if !primary::has_checkpoints(&binding) => Progress::Idle,
             Err(error) => self.blocked(&error.to_string()),
+        };
+        self.blocked_since = matches!(progress, Progress::Blocked).then_some(blocked_since);
+        progress
+    }
+
+    /// Returns whether a move must wait for the blocked action, because it would leave the checkpoint behind.
+    pub fn holds_up_move(&self, binding: &VolumeBinding) -> bool {
+        if primary::awaits_adoption(binding) {
+            return self.blocked_since.is_none_or(|since| since.elapsed() < ADOPTION_TIMEOUT);
         }
+        is_urgent(binding)
     }
 
     async fn try_step(&mut self, binding: &VolumeBinding, is_primary: bool) -> io::Result<Progress> {
@@ -87,6 +111,9 @@ impl Checkpointer {
             let local = dir.list()?;
             if is_over && dir.is_busy() && local.values().all(|stage| *stage != Stage::Restoring) {
                 dir.set_busy(false)?;
+            }
+            if is_over {
+                spare::delete_unfinished(dir).ok();
             }
             Ok(local)
         };
@@ -205,7 +232,7 @@ impl Checkpointer {
         let (draft, cancelled) = (self.draft.take().filter(|(of, _)| *of == key), Arc::new(AtomicBool::new(false)));
         let flag = Arc::clone(&cancelled);
         let work = self.with_dir(move |dir| {
-            let mirror = draft.map_or_else(|| dir.begin(key), |(_, mirror)| Ok(mirror))?;
+            let mirror = draft.map_or_else(|| dir.begin(key, &flag), |(_, mirror)| Ok(mirror))?;
             update(&mirror, &flag).map(|()| mirror)
         });
         // The thread works under the volume's lock, so it is awaited even after it is cancelled.

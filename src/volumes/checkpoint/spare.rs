@@ -21,6 +21,8 @@ const TIMEOUT: Duration = Duration::from_secs(3);
 /// Maximum size of a copy that shares no blocks. Writing back a larger one would hold up the restore even after the
 /// timeout.
 const MAX_BYTES: u64 = 512 << 20;
+/// The name of a spare's directory while it is being made.
+const SCRATCH: &str = "checkpoint-spare";
 
 /// A directory that is deleted when dropped, so that a copy which nobody waits for cleans up after itself.
 struct Scratch(PathBuf);
@@ -41,20 +43,25 @@ impl Drop for Scratch {
     }
 }
 
+/// Deletes what a killed agent has left of a spare that it was making.
+pub fn delete_unfinished(dir: &CheckpointDir) -> io::Result<()> {
+    Scratch(dir.0.0.join(SCRATCH)).clear()
+}
+
 /// Puts a spare into a checkpoint's directory. Only a copy that was complete before this returns gets there.
 pub async fn make(dir: &CheckpointDir, key: CheckpointKey) -> io::Result<()> {
     let (source, spare) = (dir.data(key, Stage::Taken), dir.path(key, Stage::Taken).join(SPARE));
     if spare.try_exists()? {
         return Ok(());
     }
-    let (path, cancelled) = (dir.0.0.join("checkpoint-spare"), Arc::new(AtomicBool::new(false)));
+    let (path, cancelled) = (dir.0.0.join(SCRATCH), Arc::new(AtomicBool::new(false)));
     let flag = Arc::clone(&cancelled);
     let copy = run_detached(move || {
         let (data, scratch) = (path.join("data"), Scratch(path));
         scratch.clear()?;
         fs::DirBuilder::new().recursive(true).mode(0o700).create(&data)?;
         // A precaution is no reason to purge the trash.
-        let mirror = Mirror::new(source, data, Box::new(|_| false))?;
+        let mirror = Mirror::new(source, data, Box::new(|_| false), &flag)?;
         if mirror.bytes() > MAX_BYTES {
             return Err(Error::other(format!("copying {} MiB would delay the rollback", mirror.bytes() >> 20)));
         }

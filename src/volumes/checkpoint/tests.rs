@@ -14,9 +14,10 @@ fn updated(top: &Path) -> CheckpointDir {
     let dir = CheckpointDir(VolumeDir::of(top, "pvc-checkpoint").unwrap());
     dir.0.promote(&dir.0.prepare_new().unwrap(), 0).unwrap();
     fs::write(dir.0.data(0).join("note"), "old").unwrap();
-    dir.begin(KEY).unwrap();
+    let go_on = AtomicBool::new(false);
+    dir.begin(KEY, &go_on).unwrap();
     fs::write(dir.data(KEY, Stage::Draft).join("left by a crash"), "").unwrap();
-    dir.begin(KEY).unwrap().finish(&AtomicBool::new(false)).unwrap();
+    dir.begin(KEY, &go_on).unwrap().finish(&go_on).unwrap();
     dir.advance(KEY, Stage::Draft, Stage::Taken).unwrap();
     fs::write(dir.0.data(0).join("note"), "new").unwrap();
     dir
@@ -113,6 +114,25 @@ fn received_checkpoint_goes_with_its_replica() {
     dir.advance(KEY, Stage::Taken, Stage::Replica).unwrap();
     dir.0.demote(0, None).and_then(|()| dir.0.discard_replica()).unwrap();
     assert!(!dir.0.0.exists());
+}
+
+#[tokio::test]
+async fn spare_goes_with_the_replica_of_a_former_primary_unless_set_aside() {
+    for is_kept in [false, true] {
+        let top = tempfile::tempdir().unwrap();
+        let dir = updated(top.path());
+        spare::make(&dir, KEY).await.unwrap();
+        dir.restore(KEY, 0).unwrap();
+        fs::remove_dir_all(dir.kept(KEY)).unwrap();
+        fs::create_dir_all(dir.0.0.join("checkpoint-spare/data")).unwrap();
+        dir.0.demote(0, None).unwrap();
+        if is_kept {
+            dir.set_spares_aside().unwrap();
+        }
+        dir.0.discard_replica().unwrap();
+        let left = fs::read_dir(&dir.0.0).into_iter().flatten().map(|it| note(&it.unwrap().path()));
+        assert_eq!(left.collect::<Vec<_>>(), ["old"][..usize::from(is_kept)]);
+    }
 }
 
 #[test]

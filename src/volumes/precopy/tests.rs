@@ -75,7 +75,7 @@ fn a_tree_that_changes_between_passes_comes_out_equal_by_replica_checkpoint_and_
     fs::write(from.join("racy"), "one").unwrap();
     let (before, cancelled) = (listing(&from), AtomicBool::new(false));
 
-    let mirror = Mirror::new(from.clone(), checkpoint.clone(), Box::new(|_| false)).unwrap();
+    let mirror = Mirror::new(from.clone(), checkpoint.clone(), Box::new(|_| false), &cancelled).unwrap();
     mirror.catch_up(&cancelled).unwrap();
     let backup = capture::start(&from, |dir| fs::write(dir.join("table"), "after the thaw").unwrap());
     let first = capture::store(&backup, &Stored::new());

@@ -33,13 +33,13 @@ struct Difference {
 }
 
 /// Compares the first `size` bytes of a file with the index on `threads` threads, sends the differences and updates the
-/// index. The replica's file must already have that size.
+/// index. The replica's file must already have that size. `send` is called for each segment, even an unchanged one.
 pub fn compare(
     rows: &mut Rows<'_>,
     path: &[u8],
     (file, size): (&File, u64),
     threads: usize,
-    mut send: impl FnMut(FileOp) -> io::Result<()>,
+    mut send: impl FnMut(Vec<FileOp>) -> io::Result<()>,
 ) -> io::Result<()> {
     let (mut buffers, mut from) = (vec![Vec::new(); threads], 0);
     let (batch_size, key) =
@@ -55,7 +55,7 @@ pub fn compare(
         let found = parallel::map(&batch, &mut buffers, |segment, bytes| segment.compare(file, size, bytes));
         for (segment, difference) in batch.iter().zip(found) {
             let Difference { ops, hashes } = difference?;
-            ops.into_iter().try_for_each(&mut send)?;
+            send(ops)?;
             if hashes != segment.known {
                 rows.set(&key(segment.number), &hashes)?;
             }

@@ -34,6 +34,11 @@ pub enum PassMode<'a> {
 pub trait Sink {
     fn send(&mut self, path: &[u8], op: FileOp) -> io::Result<()>;
 
+    /// Fails if the pass should end. It is called for each entry and between reads, which may yield no operation.
+    fn check(&self) -> io::Result<()> {
+        Ok(())
+    }
+
     /// Returns whether [`Self::reflink`] is worth trying.
     fn can_reflink(&self) -> bool {
         false
@@ -119,6 +124,7 @@ impl<'a, 'r> Diff<'a, 'r> {
         // Becomes `None` at the first entry that the next pass must recheck.
         let mut sum = Some(0);
         listing.for_each(|entry, found| {
+            self.out.check()?;
             let scanned = found.and_then(|found| Ok((self.scan_entry(path, entry, &found)?, found)));
             let scanned = ignore_not_found(scanned).map_err(with_path(entry.name))?;
             if scanned.is_none() {
@@ -232,7 +238,10 @@ impl<'a, 'r> Diff<'a, 'r> {
             self.send(path, FileOp::Resize(size))?;
         }
         let Self { rows, out, mode, result, threads, .. } = self;
-        blocks::compare(rows, path, (file, size), *threads, |op| send(*out, *mode, result, path, op))
+        blocks::compare(rows, path, (file, size), *threads, |ops| {
+            out.check()?;
+            ops.into_iter().try_for_each(|op| send(*out, *mode, result, path, op))
+        })
     }
 
     fn remove(&mut self, parent: &[u8], name: &[u8]) -> io::Result<()> {

@@ -22,7 +22,7 @@ use crate::precopy::{Policy, scanner, temp_file};
 const METADATA_BYTES: u64 = 1 << 10;
 
 /// A callback that tries to free the given number of bytes beyond the disk's reserve.
-type MakeRoom = Box<dyn Fn(u64) -> bool + Send + Sync>;
+pub type MakeRoom = Box<dyn Fn(u64) -> bool + Send + Sync>;
 
 /// A copy in progress.
 pub struct Mirror {
@@ -39,11 +39,12 @@ impl Mirror {
     ///
     /// # Errors
     /// [`ErrorKind::StorageFull`] if the copy would not fit.
-    pub fn new(from: PathBuf, to: PathBuf, make_room: MakeRoom) -> io::Result<Self> {
+    pub fn new(from: PathBuf, to: PathBuf, make_room: MakeRoom, cancelled: &AtomicBool) -> io::Result<Self> {
         let spool = to.parent().unwrap_or(&to);
         let can_reflink = rustix::fs::ioctl_ficlone(temp_file(spool)?, temp_file(spool)?).is_ok();
         let bytes = |it: Metadata| METADATA_BYTES + if can_reflink && it.is_file() { 0 } else { it.blocks() * 512 };
-        let needed: u64 = scanner::inodes(walkdir::WalkDir::new(&from)).map(bytes).sum();
+        let sizes = scanner::inodes(walkdir::WalkDir::new(&from)).map(|it| check(cancelled).map(|()| bytes(it)));
+        let needed = sizes.sum::<io::Result<u64>>()?;
         make_room(needed);
         let (free, reserve) = free_and_reserve(&to)?;
         if free < needed + reserve {
@@ -87,9 +88,7 @@ struct MirrorSink<'a> {
 
 impl Sink for MirrorSink<'_> {
     fn send(&mut self, path: &[u8], op: FileOp) -> io::Result<()> {
-        if self.cancelled.load(Ordering::Relaxed) {
-            return Err(ErrorKind::Interrupted.into());
-        }
+        self.check()?;
         self.unchecked_bytes += if let FileOp::Write(_, bytes) = &op { bytes.len() as u64 } else { METADATA_BYTES };
         if self.unchecked_bytes >= SPACE_CHECK_BYTES {
             self.unchecked_bytes = 0;
@@ -102,6 +101,10 @@ impl Sink for MirrorSink<'_> {
         self.tree.apply(path, &op).map_err(io::Error::other)
     }
 
+    fn check(&self) -> io::Result<()> {
+        check(self.cancelled)
+    }
+
     fn can_reflink(&self) -> bool {
         self.mirror.can_reflink
     }
@@ -109,4 +112,8 @@ impl Sink for MirrorSink<'_> {
     fn reflink(&mut self, path: &[u8], source: &File) -> io::Result<bool> {
         Ok(rustix::fs::ioctl_ficlone(self.tree.file(path).map_err(io::Error::other)?, source).is_ok())
     }
+}
+
+fn check(cancelled: &AtomicBool) -> io::Result<()> {
+    if cancelled.load(Ordering::Relaxed) { Err(ErrorKind::Interrupted.into()) } else { Ok(()) }
 }

@@ -28,13 +28,14 @@ mod index;
 mod mirror;
 mod replica;
 mod sender;
+mod watched;
 mod wire;
 
 #[cfg(test)]
 pub(crate) mod tests;
 
 pub(crate) use apply::Tree;
-pub(crate) use mirror::Mirror;
+pub(crate) use mirror::{MakeRoom, Mirror};
 pub(crate) use replica::reserve_bytes;
 pub(crate) use wire::FileOp;
 

@@ -24,6 +24,7 @@ use skein_io::safe_fs::{self, ignore_not_found};
 use super::apply::Tree;
 use super::diff::{Diff, PassMode};
 use super::index::Index;
+use super::watched::Watched;
 use super::wire::{FileOp, Message, VERSION, check_version, invalid_message, refusal};
 use crate::precopy::{EntryKind, temp_file, with_path};
 
@@ -172,7 +173,7 @@ impl Replica {
         out.write_all(&Message::Hello(previous, Some(VERSION)).frame())?;
         let sync_id = loop {
             match Message::read(input)? {
-                (Message::Describe, _) => self.describe(BufWriter::new(out))?,
+                (Message::Describe, _) => self.describe(out)?,
                 (Message::Op(path, op), frame) => {
                     self.check_space(&mut incoming, &op, state.is_some(), make_room)?;
                     if state.is_some() {
@@ -260,9 +261,10 @@ impl Replica {
         })
     }
 
-    fn describe(&self, mut out: impl Write) -> io::Result<()> {
+    fn describe(&self, stream: &UnixStream) -> io::Result<()> {
+        let (mut out, mut sink) = (BufWriter::new(stream), Watched { out: io::sink(), stream });
         Index::temporary(&self.0)?.with(|rows| {
-            Diff::new(rows, &mut io::sink(), PassMode::Describe).run(&safe_fs::open_root(&self.data())?)?;
+            Diff::new(rows, &mut sink, PassMode::Describe).run(&safe_fs::open_root(&self.data())?)?;
             rows.for_each(|key, value| out.write_all(&Message::Row(key.to_vec().into(), value.to_vec().into()).frame()))
         })?;
         out.write_all(&Message::Done.frame())?;

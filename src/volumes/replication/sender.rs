@@ -2,12 +2,9 @@
 
 use std::io::{self, BufReader, BufWriter, Seek as _, Write};
 use std::net::Shutdown;
-use std::os::fd::AsRawFd as _;
 use std::os::unix::net::UnixStream;
 use std::path::Path;
 use std::time::{Duration, Instant};
-
-use nix::sys::socket::{MsgFlags, recv};
 
 use skein_io::safe_fs;
 
@@ -15,6 +12,7 @@ use super::diff::{Diff, PassMode};
 use super::digests::DirDigests;
 use super::index::{Index, Rows};
 use super::replica::Replica;
+use super::watched::{Watched, expect_silence};
 use super::wire::{Message, check_version, invalid_message, refusal};
 use crate::precopy::{Freeze, Policy, run_frozen, temp_file};
 
@@ -80,7 +78,7 @@ impl SyncJob<'_> {
         let mut digests = DirDigests::default();
         let backlog = Policy::SYNC.run_live(&mut || {
             (report.as_of, digests) = (Instant::now(), DirDigests::default());
-            let scanned = Diff::new(rows, &mut out, PassMode::Live).run(&root)?;
+            let scanned = Diff::new(rows, &mut Watched { out: &mut out, stream }, PassMode::Live).run(&root)?;
             report.changed |= scanned.ops > 0;
             digests = scanned.digests;
             out.write_all(&Message::EndPass.frame())?;
@@ -96,7 +94,8 @@ impl SyncJob<'_> {
             spool.rewind()?;
             io::copy(&mut spool, &mut out)?;
             report.frozen = frozen;
-            report.changed |= Diff::new(rows, &mut out, PassMode::Live).finish(scanned)? > 0;
+            report.changed |=
+                Diff::new(rows, &mut Watched { out: &mut out, stream }, PassMode::Live).finish(scanned)? > 0;
             out.write_all(&Message::EndPass.frame())?;
         }
         // Fail if the source directory was deleted manually, rather than emptying the replica too.
@@ -139,9 +138,7 @@ struct CountingWriter<'a> {
 
 impl Write for CountingWriter<'_> {
     fn write(&mut self, bytes: &[u8]) -> io::Result<usize> {
-        if recv(self.stream.as_raw_fd(), &mut [0], MsgFlags::MSG_PEEK | MsgFlags::MSG_DONTWAIT).is_ok() {
-            return Message::read(&mut BufReader::new(self.stream)).and(Err(invalid_message()));
-        }
+        expect_silence(self.stream)?;
         self.stream.write(bytes).inspect(|written| self.bytes += *written as u64)
     }
 

@@ -37,7 +37,7 @@ fn dirs(top: &Path) -> [PathBuf; 2] {
 }
 
 fn begin(from: &Path, to: &Path) -> io::Result<Mirror> {
-    Mirror::new(from.into(), to.into(), Box::new(|_| false))
+    Mirror::new(from.into(), to.into(), Box::new(|_| false), &NOT_CANCELLED)
 }
 
 fn fill(path: &Path, mebibytes: usize) -> File {

@@ -258,3 +258,29 @@ fn corrupt_frame_is_rejected_and_reported() {
     assert_eq!(Message::read(&mut responses).unwrap().0, Message::Hello(None, Some(1)));
     assert_eq!(Message::read(&mut responses).unwrap_err().to_string(), "a sync message is corrupt or unexpected");
 }
+
+#[test]
+fn pass_that_only_reads_ends_with_its_peer() {
+    struct Impatient(Cell<u32>);
+    impl diff::Sink for Impatient {
+        fn send(&mut self, _: &[u8], _: FileOp) -> io::Result<()> {
+            Ok(())
+        }
+
+        fn check(&self) -> io::Result<()> {
+            self.0.set(self.0.get().checked_sub(1).ok_or(io::ErrorKind::Interrupted)?);
+            Ok(())
+        }
+    }
+    let (pair, (stream, peer)) = (Pair::new(), UnixStream::pair().unwrap());
+    fs::write(pair.from.join("table"), vec![1; 4 << 20]).unwrap();
+    let root = skein_io::safe_fs::open_root(&pair.from).unwrap();
+    let describe = |sink: &mut dyn diff::Sink| {
+        pair.index.with(|rows| Diff::new(rows, sink, PassMode::Describe).run(&root)).err().map(|it| it.kind())
+    };
+    assert_eq!(describe(&mut Impatient(Cell::new(3))), Some(io::ErrorKind::Interrupted), "within a file");
+    let mut watched = watched::Watched { out: io::sink(), stream: &stream };
+    assert_eq!(describe(&mut watched), None);
+    peer.shutdown(std::net::Shutdown::Both).unwrap();
+    assert_eq!(describe(&mut watched), Some(io::ErrorKind::UnexpectedEof));
+}

@@ -204,11 +204,10 @@ impl Proposal {
         let (current, new) = (rollback::template_of(&object), &history.find(&record.candidate)?.template);
         // The old template would be rolled out next, on the new data.
         let is_taken_back = loss::Undo::of(&record, &history).is_some_and(|it| it.is_done_by(current));
-        let annotation = format!("/metadata/annotations/{}", REQUEST.replace('/', "~1"));
         self.patch = json!([
             {"op": "test", "path": "/spec/template", "value": current},
             {"op": "replace", "path": "/spec/template", "value": if is_taken_back { new } else { current }},
-            {"op": "add", "path": annotation, "value": record.request_to_keep()},
+            rollback::annotation_patch(&object, REQUEST, &record.request_to_keep()),
         ]);
         let (name, images) = (text::name(&workload.key), images(scope, new.clone()));
         self.effects.push(format!("{name} keeps its new version ({images}), which is not watched any longer."));
@@ -228,14 +227,17 @@ impl Proposal {
             record.failure.filter(|it| it.version == hold.version)?;
             History::of(scope.snapshot, workload).find(&hold.version)?.template.clone()
         };
-        let annotation = format!("/metadata/annotations/{}", RETRY.replace('/', "~1"));
         self.patch = json!([
             {"op": "test", "path": "/spec/template", "value": current},
             {"op": "replace", "path": "/spec/template", "value": template},
-            {"op": "add", "path": annotation, "value": record.serial.to_string()},
+            rollback::annotation_patch(&workload.value(), RETRY, &record.serial.to_string()),
         ]);
         let (name, images) = (text::name(&workload.key), images(scope, template));
         self.effects.push(format!("{name} tries the template with {images}, although {}.", hold.reason));
+        if hold.group.is_some() {
+            self.effects
+                .push("The rest of its group is tried with it only where the new templates are applied again.".into());
+        }
         self.effects.push("No writes are given up: it starts on the present data.".into());
         Some(())
     }

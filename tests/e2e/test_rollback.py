@@ -109,7 +109,8 @@ class Rollback(ShopTest):
     def test_6_a_mistyped_image_does_not_wait_for_the_deadline(self):
         shop, before = self.open_shop("typo")
         kubectl("set", "image", "deployment/typo", "app=127.0.0.1:1/shop:2")
-        self.assert_rolled_back(shop, before)
+        eventually("the condition RolledBack", shop.condition, 90, every=0.5)
+        self.assertEqual(shop.serving(1)["metadata"]["uid"], before["metadata"]["uid"], "the old pod was stopped")
         self.assertIn("127.0.0.1:1/shop:2", shop.condition()["message"])
 
     @long

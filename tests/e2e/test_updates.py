@@ -207,9 +207,10 @@ class Compose(Case):
         self.runs("v3: v1 v3")
 
     def test_5_each_automatic_rollback_was_announced_once(self):
-        expected = 2 if os.environ.get("SKEIN_LONG") else 1
-        eventually("the announcements", lambda: len(announced()) >= expected)
-        self.assertEqual(["Log: migrated to v2" in text for text in announced()], [True] * expected)
+        expected = ["Log: migrated to v2"] * 2 + ["web:404"] if os.environ.get("SKEIN_LONG") else ["Log: migrated to v2"]
+        eventually("the announcements", lambda: len(announced()) >= len(expected))
+        for words, text in zip(expected, announced(), strict=True):
+            self.assertIn(words, text)
 
     @long
     def test_6_the_ui_rolls_back_with_the_data(self):

@@ -33,9 +33,15 @@ pub fn submit_change(world: &mut World, host: usize, change: Change) {
 
 /// Creates an object on a host.
 pub fn create_object(world: &mut World, host: usize, key: &Key, mut object: Value) {
+    object["metadata"] = json!({});
+    create_with_metadata(world, host, key, object);
+}
+
+/// Like [`create_object`], but keeps the labels and annotations.
+pub fn create_with_metadata(world: &mut World, host: usize, key: &Key, mut object: Value) {
     object["apiVersion"] = key.kind.api_version().into();
     object["kind"] = key.kind.kind.into();
-    object["metadata"] = json!({"name": key.name, "namespace": key.namespace});
+    (object["metadata"]["name"], object["metadata"]["namespace"]) = (json!(key.name), json!(key.namespace));
     let written = write::create_value(key.kind, &key.namespace, object).expect("valid object");
     submit_change(world, host, Change::Create { key: key.clone(), object: written.object });
 }

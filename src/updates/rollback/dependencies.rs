@@ -3,6 +3,7 @@
 use serde_json::Value;
 
 use skein_base::ids::Uid;
+use skein_base::image::Reference;
 use skein_object::container_options::{self, Dependency};
 use skein_object::typed::{Container, Pod, Service};
 use skein_object::{Key, Kind, kinds};
@@ -13,6 +14,25 @@ use crate::annotation;
 use super::{Policy, SavedClaim, claims, template_of};
 
 static WORKLOADS: [&Kind; 3] = [&kinds::DEPLOYMENT, &kinds::STATEFUL_SET, &kinds::DAEMON_SET];
+/// The beginnings of the words that name a database, besides those that end in `db`.
+const DATABASES: [&str; 16] = [
+    "database",
+    "postgres",
+    "postgis",
+    "pg",
+    "mysql",
+    "mssql",
+    "percona",
+    "mongo",
+    "redis",
+    "valkey",
+    "elasticsearch",
+    "opensearch",
+    "meilisearch",
+    "clickhouse",
+    "cassandra",
+    "neo4j",
+];
 
 /// Lists the workloads that the containers of `template` need to be running.
 pub fn required<'a>(view: &'a Snapshot, namespace: &str, template: &Value) -> Vec<&'a Entry> {
@@ -40,17 +60,29 @@ fn awaited<'a>(view: &'a Snapshot, namespace: &str, template: &Value) -> Vec<(&'
     all.iter().flat_map(|(_, options)| options.dependencies()).filter_map(find).collect()
 }
 
-/// Lists the databases of `template` that have opted in, each with its claims. A *database* is a dependency that has
-/// none of its own: restoring a service in the middle would set its volumes back against those behind it.
-pub fn databases<'a>(view: &'a Snapshot, namespace: &str, template: &Value) -> Vec<(&'a Entry, Vec<SavedClaim>)> {
-    let with_claims = |database: &'a Entry| {
-        let object = database.value();
-        Policy::of(&object)
-            .ok()?
-            .filter(|it| it.with_data && used(view, namespace, template_of(&object)).is_empty())?;
-        Some((database, claims::of(view, database, template_of(&object), &[]).ok()?))
-    };
-    used(view, namespace, template).into_iter().filter_map(with_claims).collect()
+/// Lists the dependencies of `template` that have none of their own. Restoring a service in the middle would set its
+/// volumes back against those behind it.
+pub fn leaves<'a>(view: &'a Snapshot, namespace: &str, template: &Value) -> Vec<&'a Entry> {
+    let mut all = used(view, namespace, template);
+    all.retain(|it| used(view, namespace, template_of(&it.value())).is_empty());
+    all
+}
+
+/// Lists the claims of a workload that has opted in with its data.
+pub fn claims_of(view: &Snapshot, workload: &Entry) -> Vec<SavedClaim> {
+    let object = workload.value();
+    let Ok(Some(Policy { with_data: true, .. })) = Policy::of(&object) else { return Vec::new() };
+    claims::of(view, workload, template_of(&object), &[]).unwrap_or_default()
+}
+
+/// Returns whether the name of a workload or of one of its images is that of a database. A proxy or an exporter depends
+/// on an app in the same way, and its failure is no reason to restore that app.
+pub fn is_database(workload: &Entry) -> bool {
+    let object = workload.value();
+    let images = Pod::of(template_of(&object)).spec().containers().map(|it| Reference::parse(it.image()).repository);
+    let is_known = |word: &str| word.ends_with("db") || DATABASES.iter().any(|it| word.starts_with(it));
+    let has_word = |name: &str| name.rsplit('/').next().is_some_and(|name| name.split(['-', '_', '.']).any(is_known));
+    has_word(&workload.key.name) || images.into_iter().any(|it| has_word(it))
 }
 
 /// Describes something besides `updated` that may write to `database`.
@@ -69,17 +101,24 @@ pub fn other_user(view: &Snapshot, database: &Entry, updated: &[Uid]) -> Option<
     user.or_else(|| is_published(view, database).then(|| format!("a client of the ports of {}", database.key.name)))
 }
 
-/// Returns whether a workload has a port on the nodes.
+/// Returns whether a workload has a port on the nodes, or a route.
 fn is_published(view: &Snapshot, workload: &Entry) -> bool {
-    let object = workload.value();
+    let (object, namespace) = (workload.value(), Some(workload.key.namespace.as_str()));
     let pod = Pod::of(template_of(&object));
-    let selects = |service: &Value| {
-        let (spec, labels) = (Service::of(service).spec(), pod.metadata().labels());
-        ["NodePort", "LoadBalancer"].contains(&spec.kind())
-            && !spec.selector().is_empty()
+    let is_routed = |name: &str| view.list(&kinds::INGRESS, namespace).any(|it| it.mentions(&format!("{name:?}")));
+    let publishes = |service: &Entry| {
+        let object = service.value();
+        let (spec, labels) = (Service::of(&object).spec(), pod.metadata().labels());
+        !spec.selector().is_empty()
             && spec.selector().iter().all(|(key, value)| labels.get(key) == Some(value))
+            && (["NodePort", "LoadBalancer"].contains(&spec.kind()) || is_routed(&service.key.name))
     };
     pod.spec().host_network()
         || pod.spec().all_containers().flat_map(Container::ports).any(|port| port.host_port() > Some(0))
-        || view.list(&kinds::SERVICE, Some(&workload.key.namespace)).any(|it| selects(&it.value()))
+        || view.list(&kinds::SERVICE, namespace).any(|it| publishes(it))
+}
+
+/// Returns whether the containers of `template` wait for `job`.
+pub fn awaits(view: &Snapshot, template: &Value, job: &Entry) -> bool {
+    awaited(view, &job.key.namespace, template).iter().any(|(it, _)| it.uid == job.uid)
 }

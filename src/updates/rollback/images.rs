@@ -111,10 +111,26 @@ pub fn ran(annotation: &str, container: &str) -> Option<Ran> {
     serde_json::from_str::<BTreeMap<String, Ran>>(annotation).ok()?.remove(container)
 }
 
-/// Returns a text that differs between two templates if they ask for different images.
+/// Returns a text that differs between two templates if they ask for different images. It is a hash of their names,
+/// followed by one of each annotation that chooses among the images of a name, if there is any.
 pub fn declared(template: &Value) -> String {
-    let images: Vec<_> = Pod::of(template).spec().all_containers().map(Container::image).collect();
-    skein_base::ids::Uid::derived(&[format!("{images:?}{:?}", choices(template)).as_bytes()]).to_string()
+    let hash = |text: &str| format!("{:.13}", skein_base::ids::Uid::derived(&[text.as_bytes()]).to_string());
+    let names = hash(&Pod::of(template).spec().all_containers().map(Container::image).collect::<Vec<_>>().join(" "));
+    match choices(template).map(|it| it.map(hash)) {
+        [None, None] => names,
+        [pins, ids] => format!("{names}:{}:{}", pins.unwrap_or_default(), ids.unwrap_or_default()),
+    }
+}
+
+/// Returns whether a new workload that has [`declared`] `new` asks for the images of a deleted one. The choices among the
+/// images of a name were in the deleted template alone.
+pub fn is_declared_again(deleted: &str, new: &str) -> bool {
+    deleted == new || deleted.split(':').next() == Some(new)
+}
+
+/// Returns whether an image update had chosen the images that were [`declared`].
+pub fn was_updated(declared: &str) -> bool {
+    declared.split(':').nth(1).is_some_and(|pins| !pins.is_empty())
 }
 
 /// Returns the annotations that choose among the images of one name.

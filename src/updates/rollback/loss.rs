@@ -56,7 +56,9 @@ pub fn way_back(record: &Record, history: &History, now: i64) -> WayBack {
 pub fn is_same_code(record: &Record, history: &History) -> bool {
     let template = |version| history.find(version).map(|it| &it.template);
     template(&record.good).zip(template(&record.candidate)).is_some_and(|(good, candidate)| {
-        !record.images.have_changed(good, candidate) && (record.watch.has_served() || is_restart(good, candidate))
+        let has_outsider = record.checkpoints.as_ref().is_some_and(|it| it.outsider.is_some());
+        !record.images.have_changed(good, candidate)
+            && (record.watch.has_served() || has_outsider || is_restart(good, candidate))
     })
 }
 

@@ -63,8 +63,7 @@ pub fn manual(view: &Snapshot, workload: &Entry, with_data: bool) -> Result<Manu
     let uncovered = checkpoints.map(|saved| loss::uncovered(view, workload, current, saved)).unwrap_or_default();
     let claims = checkpoints.filter(|_| since.is_some()).into_iter().flat_map(|it| &it.claims);
     let write = if target.is_some() {
-        let path = format!("/metadata/annotations/{}", REQUEST.replace('/', "~1"));
-        json!({"op": "add", "path": path, "value": record.request(with_data)})
+        annotation_patch(&object, REQUEST, &record.request(with_data))
     } else {
         json!({"op": "replace", "path": "/spec/template", "value": template})
     };
@@ -78,6 +77,16 @@ pub fn manual(view: &Snapshot, workload: &Entry, with_data: bool) -> Result<Manu
         uncovered,
         is_request: target.is_some(),
     })
+}
+
+/// Returns the operation of a JSON Patch that gives `workload` an annotation.
+pub fn annotation_patch(workload: &Value, name: &str, value: &str) -> Value {
+    match Workload::of(workload).metadata().annotations().is_empty() {
+        true => json!({"op": "add", "path": "/metadata/annotations", "value": {name: value}}),
+        false => {
+            json!({"op": "add", "path": format!("/metadata/annotations/{}", name.replace('/', "~1")), "value": value})
+        }
+    }
 }
 
 fn check_restore(view: &Snapshot, workload: &Entry, template: &Value, saved: &Checkpoints) -> Result<(), String> {

@@ -49,8 +49,14 @@ impl Update<'_> {
         idle.map(|(service, _)| hash(service)).take(MAX_IDLE_SERVICES).collect()
     }
 
+    /// Iterates over the members whose faults are the update's. A user may have scaled the others to zero.
+    fn judged(&self) -> impl Iterator<Item = &Self> {
+        self.all().filter(|it| it.replicas() > 0 || self.members.is_empty())
+    }
+
     fn declared_fault(&self) -> Option<String> {
-        let (uids, templates) = (self.uids(), self.all().filter_map(|it| it.history.find(&it.record.candidate)));
+        let uids: Vec<_> = self.judged().map(|it| it.entry.uid).collect();
+        let templates = self.all().filter_map(|it| it.history.find(&it.record.candidate));
         let needed = templates.flat_map(|it| dependencies::required(self.view, self.namespace(), &it.template));
         let mut needed = needed.filter(|it| !uids.contains(&it.uid));
         let down = needed.find(|it| !rollback::pods(self.view, it).into_iter().any(|pod| is_serving(pod)));
@@ -65,7 +71,7 @@ impl Update<'_> {
 
     /// Lists the Services of other workloads, each with its pods.
     fn services(&self) -> impl Iterator<Item = (&Entry, Vec<&Arc<Entry>>)> {
-        let own: Vec<_> = self.all().map(|it| it.workload().spec().template().metadata().labels()).collect();
+        let own: Vec<_> = self.judged().map(|it| it.workload().spec().template().metadata().labels()).collect();
         self.view.list(&kinds::SERVICE, None).filter_map(move |service| {
             let (object, namespace) = (service.value(), service.key.namespace.as_str());
             let labels = Service::of(&object).spec().selector();

@@ -1,9 +1,11 @@
 //! Chooses the claims that an update saves, and finds what keeps their pods from being stopped.
 
+use std::collections::BTreeMap;
+
 use skein_object::kinds;
 use skein_state::storage::kept::{self, Share};
 use skein_updates::rollback::{
-    Checkpoints, Phase, Policy, ROLLBACK, Record, SavedClaim, claims, dependencies, loss, template_of,
+    Checkpoints, Phase, Policy, ROLLBACK, Record, SavedClaim, claims, dependencies, images, loss, template_of,
 };
 
 use super::Update;
@@ -24,12 +26,12 @@ impl Update<'_> {
         let Ok(Some(Policy { with_data: true, .. })) = &self.policy else { return Ok(Vec::new()) };
         let template = template_of(&self.object);
         let mut own = claims::of(self.view, self.entry, template, self.named_claims())?;
-        // A restart cannot migrate a database, and so does not stop it.
-        if self.wanted == self.record.good
-            || !self.history.find(&self.record.good).is_some_and(|good| loss::is_restart(&good.template, template))
-        {
-            let databases = dependencies::databases(self.view, self.namespace(), template).into_iter();
-            own.extend(databases.flat_map(|(_, claims)| claims).map(|it| SavedClaim { is_shared: true, ..it }));
+        // Only new code is worth stopping the databases for.
+        if self.wanted == self.record.good || images::declared(template) != self.record.declared.good {
+            let leaves = dependencies::leaves(self.view, self.namespace(), template).into_iter();
+            let claims =
+                leaves.filter(|it| dependencies::is_database(it)).flat_map(|it| dependencies::claims_of(self.view, it));
+            own.extend(claims.map(|it| SavedClaim { is_shared: true, ..it }));
         }
         Ok(own)
     }
@@ -86,10 +88,12 @@ impl Update<'_> {
         let is_unnamed = |claim: &SavedClaim| {
             saved.iter().any(|it| it.uid == claim.uid) && !self.all().any(|it| it.named_claims().contains(&claim.name))
         };
-        let databases =
-            self.all().flat_map(|it| dependencies::databases(self.view, self.namespace(), template_of(&it.object)));
-        let mut databases = databases.filter(|(_, claims)| claims.iter().any(is_unnamed));
-        databases.find_map(|(database, _)| dependencies::other_user(self.view, database, &self.uids()))
+        let leaves =
+            self.all().flat_map(|it| dependencies::leaves(self.view, self.namespace(), template_of(&it.object)));
+        let leaves: BTreeMap<_, _> = leaves.map(|it| (it.uid, it)).collect();
+        let mut leaves =
+            leaves.into_values().filter(|it| dependencies::claims_of(self.view, it).iter().any(is_unnamed));
+        leaves.find_map(|database| dependencies::other_user(self.view, database, &self.uids()))
     }
 
     /// Records a user of a database that has appeared since the checkpoints were planned.
@@ -140,7 +144,12 @@ impl Update<'_> {
             let theirs = other.checkpoints.as_ref().filter(|it| is_live && it.id != saved.id)?;
             let claim = saved.claims.iter().find(|claim| theirs.claims.iter().any(|it| it.uid == claim.uid))?;
             let is_first = other.phase != self.record.phase || uid < self.entry.uid;
-            is_first.then(|| format!("claim {} is part of another workload's update", claim.name))
+            let remedy = self.view.by_uid(uid).filter(|_| other.phase == Phase::Watching).map(|it| {
+                format!("; it goes on once that has its verdict, or after `{} --keep`", loss::command(&it.key))
+            });
+            is_first.then(|| {
+                format!("claim {} is part of another workload's update{}", claim.name, remedy.unwrap_or_default())
+            })
         })
     }
 }

@@ -11,7 +11,9 @@ use skein_object::typed::has_rollouts;
 use skein_state::storage::{self, VolumeBinding};
 use skein_state::store::{Change, Entry, Snapshot, WatchEvent};
 use skein_updates::checkpoint::{self, Outcome, Step};
-use skein_updates::rollback::{self, Health, Phase, Policy, ROLLBACK, Record, group, images, loss, template_of};
+use skein_updates::rollback::{
+    self, Health, Phase, Policy, ROLLBACK, Record, claims, group, images, loss, template_of,
+};
 
 use super::super::{Plan, edit};
 use super::hold::retry_hash;
@@ -64,15 +66,16 @@ fn settle(view: &Snapshot, lease: &Entry, mut record: Record, now: Wall) -> Vec<
     let saved = record.checkpoints.clone().unwrap_or_default();
     let bindings = saved.bindings(view);
     let is_reverting = record.phase == Phase::Reverting;
-    if is_reverting && !record.is_committed() && loss::objection(&record, now.whole_seconds().as_second()).is_some() {
-        if record.checkpoints.is_some() {
-            (record.phase, record.hold, record.failure) = (Phase::Watching, None, None);
-            return vec![record.rewrite(lease)];
+    let ask =
+        |record: Record| vec![Record { phase: Phase::Watching, hold: None, failure: None, ..record }.rewrite(lease)];
+    if is_reverting && !record.is_committed() && !bindings.is_empty() {
+        // The users of a shared claim have not been stopped, and go on writing.
+        let is_shared = saved.claims.iter().any(|it| it.is_shared);
+        if is_shared || loss::objection(&record, now.whole_seconds().as_second()).is_some() {
+            return ask(record);
         }
-    } else if let Some(failure) =
-        record.failure.as_mut().filter(|it| is_reverting && it.since.is_none() && !bindings.is_empty())
-    {
-        failure.since = Some(loss::taken_at(view, &saved).unwrap_or(record.watch.since));
+        let since = loss::taken_at(view, &saved).unwrap_or(record.watch.since);
+        record.failure.get_or_insert_default().since = Some(since);
         return vec![record.rewrite(lease)];
     }
     let step = |binding: &VolumeBinding| match is_reverting {
@@ -81,14 +84,18 @@ fn settle(view: &Snapshot, lease: &Entry, mut record: Record, now: Wall) -> Vec<
     };
     let mut changes: Vec<Change> = bindings.iter().filter_map(step).collect();
     let outcomes: Vec<_> = bindings.iter().map(|it| checkpoint::outcome(it, &saved.id, Step::Restore)).collect();
-    if changes.is_empty() && !outcomes.contains(&Outcome::Pending) {
-        if is_reverting && !bindings.is_empty() && !outcomes.contains(&Outcome::Done) {
-            // The checkpoints are lost, so the data is still the candidate's.
-            (record.phase, record.hold, record.failure) = (Phase::Watching, None, None);
-        } else {
-            (record.phase, record.checkpoints) = (Phase::Idle, None);
-        }
-        changes.push(record.rewrite(lease));
+    if outcomes.contains(&Outcome::Pending) {
+        // The restore would otherwise wait for their next restart, and take all their writes until then.
+        let namespace = Record::namespace(lease).unwrap_or_default();
+        let users = saved.claims.iter().flat_map(|it| claims::other_users(view, namespace, &[], &it.name));
+        changes.extend(
+            users.filter(|pod| !pod.terminating && pod.controller.is_some()).take(1).map(|pod| storage::delete(pod)),
+        );
+    } else if changes.is_empty() && is_reverting && outcomes.iter().any(|it| *it != Outcome::Done) {
+        // A checkpoint is lost, so some data is still the candidate's.
+        return ask(record);
+    } else if changes.is_empty() {
+        changes.push(Record { phase: Phase::Idle, checkpoints: None, ..record }.rewrite(lease));
     }
     changes
 }
@@ -107,7 +114,7 @@ fn predecessor<'a>(view: &'a Snapshot, workload: &Entry) -> Option<&'a Arc<Entry
 pub fn must_inherit_first(view: &Snapshot, workload: &Entry) -> bool {
     predecessor(view, workload).and_then(|lease| Record::read(lease)).is_some_and(|record| {
         let is_same = record.good == rollback::version(template_of(&workload.value()));
-        !is_same || record.phase != Phase::Idle || record.images.is_pinned
+        !is_same || images::was_updated(&record.declared.good) || record.phase != Phase::Idle || record.images.is_pinned
     })
 }
 
@@ -151,9 +158,11 @@ impl Update<'_> {
 
     fn inherit_watch(&mut self, declared: &str) {
         let Record { good, declared: known, watch, question, checkpoints, .. } = &self.record;
-        let is_same_code = known.good == known.candidate && !known.good.is_empty() && !watch.has_new_code;
-        let is_candidate = self.wanted == self.record.candidate || self.wanted != *good && declared == known.candidate;
-        let is_good = !is_candidate && (self.wanted == *good || declared == known.good);
+        let [as_good, as_candidate] = [&known.good, &known.candidate].map(|it| images::is_declared_again(it, declared));
+        // If the two differ only in the image behind a name, that name has come to stand for the candidate's.
+        let is_same_code = as_good && as_candidate && !(known.good == known.candidate && watch.has_new_code);
+        let is_candidate = self.wanted == self.record.candidate || self.wanted != *good && as_candidate;
+        let is_good = !is_candidate && (self.wanted == *good || as_good);
         let has_lasted = is_candidate && question.is_none() && watch.health == Health::Up && self.now > watch.until;
         let has_policy = matches!(self.policy, Ok(Some(Policy { .. })));
         if checkpoints.is_none() || is_same_code || has_lasted || !(is_good || is_candidate && has_policy) {
@@ -167,13 +176,16 @@ impl Update<'_> {
     fn inherit_versions(&mut self, declared: &str) {
         let record = &mut self.record;
         let was_held = record.hold.as_ref().is_some_and(|it| it.version == self.wanted);
-        if declared == record.declared.good && !was_held {
+        if images::is_declared_again(&record.declared.good, declared) && !was_held {
+            // The template's own tag is older than the release that has written the data.
+            record.images.is_pinned |= images::was_updated(&record.declared.good);
             record.good.clone_from(&self.wanted);
         }
         let Some(hold) = &mut record.hold else { return };
         // The annotations and the configuration are new objects, which is no request to try again.
         (hold.retry, hold.config) = (retry_hash(&self.object), None);
-        if hold.version == record.candidate && declared == record.declared.candidate && self.wanted != record.good {
+        let has_failed = images::is_declared_again(&record.declared.candidate, declared);
+        if hold.version == record.candidate && has_failed && self.wanted != record.good {
             hold.version.clone_from(&self.wanted);
             record.candidate.clone_from(&self.wanted);
             record.failure.iter_mut().for_each(|it| it.version.clone_from(&self.wanted));

@@ -7,8 +7,8 @@ use skein_base::time::Wall;
 use skein_object::kinds;
 use skein_object::typed::{Condition, Metadata, Pod};
 use skein_state::store::{Entry, Snapshot};
-use skein_updates::rollback::group::{self, Group};
-use skein_updates::rollback::{self, Health, Phase, Policy, template_of};
+use skein_updates::rollback::group::{self, GROUP, Group};
+use skein_updates::rollback::{self, Health, Phase, Policy, dependencies, template_of};
 
 use super::claims::MAX_CLAIMS;
 use super::health::{Observation, seconds};
@@ -44,7 +44,7 @@ impl<'a> Update<'a> {
             }
         }
         changed.retain(|it| it.group_name().is_some() && !it.is_paused() && it.wanted != it.record.good);
-        // Any new template in a group that has failed makes a new change, so the held ones are tried with it.
+        // A repair or retry of one member of a failed group is tried together with the held ones.
         let retried = changed.iter().chain([self]).filter(|it| it.current_hold().is_none());
         let retried: Vec<String> = retried.filter_map(|it| it.record.hold.as_ref()?.group.clone()).collect();
         changed.retain(|it| it.current_hold().is_none_or(|hold| hold.group.iter().any(|id| retried.contains(id))));
@@ -62,11 +62,11 @@ impl<'a> Update<'a> {
         !is_too_large
     }
 
-    /// Returns whether this workload leads the gathered ones: it has the lowest uid, and no earlier attempt is left.
-    pub(super) fn is_next_lead(&self) -> bool {
-        self.members
-            .iter()
-            .all(|it| it.record.phase == Phase::Idle && (it.entry.uid > self.entry.uid || it.current_hold().is_some()))
+    /// Returns the gathered workload that goes first: one with a lower uid leads, and an earlier attempt has to end.
+    pub(super) fn other_lead(&self) -> Option<&'a Entry> {
+        let is_first =
+            |it: &&Self| it.record.phase != Phase::Idle || it.entry.uid < self.entry.uid && it.current_hold().is_none();
+        self.members.iter().filter(is_first).min_by_key(|it| it.entry.uid).map(|it| &**it.entry)
     }
 
     pub(super) fn new_group(&self) -> Group {
@@ -133,10 +133,13 @@ impl<'a> Update<'a> {
 
     /// Drops the symptoms that `member` may have because the update has also restarted a workload that it needs.
     fn excuse_start(&self, member: &Self, seen: &mut Observation, crashed: &[Uid]) {
+        if seen.crash.is_none() && seen.lapse.is_none() {
+            return;
+        }
         let (uids, mut needed) = (self.uids(), member.required());
         let is_needed = || self.all().flat_map(Self::required).any(|it| it.uid == member.entry.uid);
         if needed.is_empty() && !self.members.is_empty() && !is_needed() {
-            // Manifests declare no dependencies.
+            // Without a declaration, it may need any of the others.
             let others = self.all().filter(|it| it.entry.uid != member.entry.uid && it.replicas() > 0);
             needed = others.map(|it| &**it.entry).collect();
         }
@@ -145,6 +148,7 @@ impl<'a> Update<'a> {
             match usable_since(self.view, other) {
                 Some((ready, usable)) if is_member || ready >= self.record.watch.since => {
                     seen.crash.take_if(|it| it.at < ready || it.at < usable && !it.is_loop);
+                    seen.lapse.take_if(|it| it.at < ready && is_member);
                 }
                 None if is_member => {
                     // Two members that both keep crashing do not excuse each other.
@@ -175,15 +179,25 @@ pub fn holds_job(view: &Snapshot, owner: &Entry, now: Wall) -> bool {
     }
     let job = owner.value();
     let Some(name) = group::name(&job) else { return false };
-    let age = seconds(Some(now)) - seconds(Metadata::of_object(&job).creation_timestamp());
+    let created = seconds(Metadata::of_object(&job).creation_timestamp());
+    let (age, is_named) = (seconds(Some(now)) - created, Metadata::of_object(&job).annotation(GROUP).is_some());
     group::enrolled(view, &owner.key.namespace).any(|(workload, record)| {
         let is_waiting = match record.phase {
             Phase::Preparing | Phase::Stopping => true,
-            Phase::Idle => {
-                (0..GATHER_PERIOD).contains(&age) || age < JOIN_TIMEOUT && rollback::state(view, workload).is_busy
-            }
+            Phase::Idle => (0..GATHER_PERIOD).contains(&age),
             Phase::Watching | Phase::Reverting => false,
         };
-        is_waiting && !record.data.is_empty() && group::name(&workload.value()) == Some(name)
+        let object = workload.value();
+        let is_other_version = || {
+            let has_failed = record.failure.as_ref().is_some_and(|it| it.since.is_some() && created < it.at);
+            has_failed
+                || record.phase == Phase::Reverting
+                || rollback::version(template_of(&object)) != record.running()
+        };
+        // A Job that no template needs may be a user's repair, which a blocked update must not hold up.
+        let is_needed = || is_named || dependencies::awaits(view, template_of(&object), owner);
+        !record.data.is_empty()
+            && group::name(&object) == Some(name)
+            && (is_waiting || is_other_version() && is_needed())
     })
 }

@@ -73,6 +73,10 @@ fn rewrite(status: &mut Value, workload: &Entry, stored: &Value, record: Option<
     if failure.is_some() || is_observed && (wanted != record.running() || is_too_early()) {
         remove(status, "", &["updatedReplicas", "updatedNumberScheduled"]);
     }
+    // Helm 3 counts the ready pods of the new ReplicaSet, as soon as the Deployment's status has the spec's generation.
+    if failure.is_none() && is_observed && *workload.key.kind == kinds::DEPLOYMENT && is_too_early() {
+        status["observedGeneration"] = typed.metadata().generation().map(|it| it - 1).into();
+    }
 }
 
 /// Returns the failure of the template in the spec, with the reason of its condition.

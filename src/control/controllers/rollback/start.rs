@@ -11,7 +11,9 @@ use skein_updates::checkpoint::{self, Outcome, Step};
 use skein_updates::rollback::claims::other_users;
 use skein_updates::rollback::images::Ids;
 use skein_updates::rollback::pull::{self, Pull};
-use skein_updates::rollback::{self, DEADLINE, Failure, Phase, Policy, ROLLBACK, Record, UPDATE_BLOCKED, Watch};
+use skein_updates::rollback::{
+    self, DEADLINE, Failure, Phase, Policy, ROLLBACK, Record, UPDATE_BLOCKED, Watch, dependencies,
+};
 
 use super::super::edit;
 use super::hold::Until;
@@ -65,7 +67,9 @@ impl Update<'_> {
             return;
         }
         let has_siblings = self.gather();
-        if !self.yields_to_dependency()
+        if let Some(lead) = self.other_lead() {
+            self.wait_for(lead);
+        } else if !self.yields_to_dependency()
             && let Err(why) = self.start(has_siblings)
         {
             self.blocked = Some(format!("The update has not started: {why}"));
@@ -98,13 +102,22 @@ impl Update<'_> {
                 is_due || record.phase != Phase::Idle && record.claims().iter().any(|it| shared.contains(&&it.name))
             })
         };
-        let Some(other) = self.all().flat_map(Self::required).find(is_first) else { return false };
-        if Workload::of(&other.value()).condition(UPDATE_BLOCKED).is_some() {
-            let (kind, name) = (other.key.kind.singular, &other.key.name);
-            self.blocked = Some(format!("The update waits for that of {kind} {name}, which is blocked"));
-        }
+        // One that needs a member in turn waits for this update.
+        let needs_member = |other: &Entry| {
+            let needed = dependencies::required(self.view, self.namespace(), rollback::template_of(&other.value()));
+            needed.iter().any(|it| uids.contains(&it.uid))
+        };
+        let other = self.all().flat_map(Self::required).find(|it| is_first(it) && !needs_member(it));
+        other.map(|other| self.wait_for(other)).is_some()
+    }
+
+    /// Waits for the update of `other`, and says so if that cannot proceed.
+    fn wait_for(&mut self, other: &Entry) {
+        let (object, kind, name) = (other.value(), other.key.kind.singular, &other.key.name);
+        let paused = Workload::of(&object).spec().paused().then_some("paused");
+        let state = paused.or(Workload::of(&object).condition(UPDATE_BLOCKED).map(|_| "blocked"));
+        self.blocked = state.map(|state| format!("The update waits for that of {kind} {name}, which is {state}"));
         self.plan.requeue_after(POLL_INTERVAL);
-        true
     }
 
     /// Discards the checkpoints of an abandoned update and releases those of a good one. Returns whether that is done.
@@ -114,7 +127,10 @@ impl Update<'_> {
             changes.extend(self.bindings().iter().filter_map(|it| checkpoint::discard(it, &saved.id)));
             self.record.checkpoints.take_if(|_| changes.is_empty());
             self.blocked = self.held();
-        } else if let Some(saved) = self.record.previous.as_ref().and_then(|it| it.checkpoints.as_ref()) {
+        } else if let Some(saved) = self.record.previous.as_ref().and_then(|it| it.checkpoints.as_ref())
+            // A node that returns keeps the checkpoint of an update that failed for want of it.
+            && self.record.failure.as_ref().is_none_or(|it| it.is_manual || it.not_reverted.is_none())
+        {
             let bindings = saved.bindings(self.view);
             changes.extend(bindings.iter().filter_map(|it| checkpoint::release(it, &saved.id, self.wall)));
         }
@@ -129,10 +145,6 @@ impl Update<'_> {
             return Ok(());
         }
         let checkpoints = self.plan_checkpoints()?;
-        if !self.is_next_lead() {
-            self.plan.requeue_after(POLL_INTERVAL);
-            return Ok(());
-        }
         self.record.group = has_siblings.then(|| self.new_group());
         self.record.checkpoints = checkpoints;
         self.choose_candidate();
@@ -168,7 +180,7 @@ impl Update<'_> {
         } else if !is_wanted || self.record.checkpoints.as_ref().is_some_and(|it| self.obstacle(it).is_some()) {
             self.abandon();
         } else if self.record.began > 0 && self.now.abs_diff(self.record.began) > limit.as_secs() {
-            let reason = format!("{what} took over {limit:?} (see {DEADLINE})");
+            let reason = format!("{what} took over {} minutes (a longer {DEADLINE} allows more)", limit.as_secs() / 60);
             self.hold(self.record.candidate.clone(), reason, Until::Retry);
             self.abandon();
         } else if !is_preparing {

@@ -64,8 +64,9 @@ impl Update<'_> {
                 return self.withdraw("the template was replaced before any of its pods was ready");
             }
             // The user answers with a repair, which starts from the present data. A restart repairs nothing.
-            if self.record.question.is_some() && self.all().any(|it| it.is_replaced() && !it.is_restart_of_candidate())
-            {
+            let is_at_fault = |it: &Self| self.members.is_empty() || it.observe().health != Health::Up;
+            let is_repaired = |it: &Self| it.is_replaced() && !it.is_restart_of_candidate() && is_at_fault(it);
+            if self.record.question.is_some() && self.all().any(is_repaired) {
                 return self.accept();
             }
             if self.replace_candidate() {

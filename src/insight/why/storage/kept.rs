@@ -69,9 +69,10 @@ impl Place<'_> {
             Origin::Failover => {
                 (DATA_KEPT, "A failover or restore set it aside. It may have writes that the volume lacks.")
             }
-            Origin::Checkpoint => {
-                (DATA_KEPT, "It is the data from before an update, during which the volume moved away.")
-            }
+            Origin::Checkpoint => (
+                DATA_KEPT,
+                "It is the data from before an update: the volume moved without it, or no pod stayed ready on it.",
+            ),
             Origin::Replica => (DATA_KEPT, "It is a replica from before a restore, and may be newer than the backup."),
         };
         let key = self.owner(&directory.claim);

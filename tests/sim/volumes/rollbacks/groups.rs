@@ -1,0 +1,261 @@
+//! Workloads that change together, and the databases that they depend on.
+
+use serde_json::{Value, json};
+
+use skein_kubelet::fake::Image;
+use skein_object::container_options::ANNOTATION;
+use skein_object::kinds::{self, DEPLOYMENT};
+use skein_object::{Key, Kind};
+use skein_state::store::Change;
+use skein_updates::rollback::group::GROUP;
+use skein_updates::rollback::{self, CLAIMS, DEADLINE, Phase, ROLLBACK, ROLLED_BACK, Record, UPDATE_BLOCKED, WATCH};
+
+use super::{App, CRASHES, NEW, OLD, spec};
+use crate::scenarios::{create_with_metadata, submit_change};
+
+const MIGRATED: &str = "migrated";
+
+fn key(name: &str) -> Key {
+    Key::new(&DEPLOYMENT, "default", name)
+}
+
+fn settings() -> Value {
+    json!({ROLLBACK: "true", GROUP: "shop", WATCH: "20s", DEADLINE: "60s"})
+}
+
+fn needs_db() -> Value {
+    json!({"main": {"waitFor": [{"kind": "Deployment", "name": "db", "condition": "ready"}]}}).to_string().into()
+}
+
+impl App {
+    /// Runs `app` and `db`, each with a claim, in one group. `app` depends on `db`.
+    fn shop(kind: &'static Kind, hosts: usize) -> Self {
+        let mut app = Self::new(kind, hosts, true);
+        for host in &mut app.world.hosts {
+            for image in ["db:2", "mail", "mail:2"] {
+                host.docker.set_image(image, Image::default());
+            }
+        }
+        let claim = json!({"spec": {"accessModes": ["ReadWriteOnce"], "resources": {"requests": {"storage": "1Gi"}}}});
+        create_with_metadata(&mut app.world, 0, &Key::new(&kinds::PERSISTENT_VOLUME_CLAIM, "default", "db"), claim);
+        let db = json!({"metadata": {"annotations": settings()}, "spec": spec("db", "db", Some("db"))});
+        create_with_metadata(&mut app.world, 0, &key("db"), db);
+        app.edit(|object| object["spec"]["template"]["metadata"]["annotations"][ANNOTATION] = needs_db());
+        app.pass(15);
+        app.edit(|object| json_patch::merge(&mut object["metadata"]["annotations"], &settings()));
+        app.settle_on(OLD, 40);
+        app
+    }
+
+    /// Adds a second user of the database, which has no claim.
+    fn add_mail(&mut self) {
+        let mut mail = json!({"metadata": {"annotations": settings()}, "spec": spec("mail", "mail", None)});
+        mail["spec"]["template"]["metadata"]["annotations"][ANNOTATION] = needs_db();
+        create_with_metadata(&mut self.world, 0, &key("mail"), mail);
+        self.until(20, |app| app.is_up("mail"));
+        self.pass(4);
+    }
+
+    /// Calls `action` as if the Deployment `name` were the app.
+    fn with<T>(&mut self, name: &str, action: impl FnOnce(&mut Self) -> T) -> T {
+        let own = std::mem::replace(&mut self.key, key(name));
+        let result = action(self);
+        self.key = own;
+        result
+    }
+
+    fn set_zone(&mut self, name: &str, zone: Option<&str>) {
+        let env = zone.map(|zone| json!([{"name": "TZ", "value": zone}]));
+        self.with(name, |it| it.edit(|object| object["spec"]["template"]["spec"]["containers"][0]["env"] = env.into()));
+    }
+
+    fn is_up(&self, image: &str) -> bool {
+        self.running().iter().any(|pod| self.pods[pod].0 == image)
+    }
+
+    fn records(&self) -> Vec<Record> {
+        Record::all(self.view(), "default").into_iter().filter_map(|it| Record::read(it)).collect()
+    }
+
+    fn are_all(&self, phase: Phase) -> bool {
+        self.records().iter().all(|it| it.phase == phase && (phase != Phase::Idle || it.group.is_none()))
+    }
+
+    fn pods_of(&self, image: &str) -> usize {
+        self.pods.values().filter(|(it, _)| it == image).count()
+    }
+
+    /// Lets `image` change the database's schema as soon as it runs.
+    fn migrate_with(&mut self, image: &str) {
+        self.until(40, |app| app.is_up(image));
+        self.disks.get_mut("db").expect("it runs").data.insert(MIGRATED.into());
+    }
+}
+
+#[test]
+fn app_and_database_change_together_in_either_order() {
+    for (is_db_first, names_claim) in [(true, true), (false, true), (false, false)] {
+        let mut app = App::shop(&DEPLOYMENT, 1);
+        if names_claim {
+            app.annotate(CLAIMS, "db");
+        }
+        let before = app.pods_of("db");
+        for name in if is_db_first { ["db", "app"] } else { ["app", "db"] } {
+            app.set_zone(name, Some("UTC"));
+        }
+        app.until(15, |app| app.are_all(Phase::Watching) && app.runs(OLD));
+        let ids: Vec<_> =
+            app.records().into_iter().map(|it| it.checkpoints.map(|it| (it.id, it.claims.len()))).collect();
+        assert!(ids[0] == ids[1] && ids[0].as_ref().is_some_and(|it| it.1 == 2), "{ids:?}");
+        app.until(40, |app| app.are_all(Phase::Idle));
+        assert_eq!((app.pods_of("db") - before, app.lost(), app.condition(ROLLED_BACK)), (1, vec![], String::new()));
+    }
+}
+
+#[test]
+fn database_of_a_failed_app_is_restored_with_it() {
+    for kind in [&DEPLOYMENT, &kinds::STATEFUL_SET] {
+        let mut app = App::shop(kind, 1);
+        app.update(CRASHES);
+        app.migrate_with(CRASHES);
+        app.until(15, |app| app.runs(OLD));
+        assert!(!app.has_written(MIGRATED) && app.condition(ROLLED_BACK).contains("with the data"), "{}", app.object());
+    }
+}
+
+#[test]
+fn one_failure_takes_the_whole_change_back_and_a_repair_brings_it_all() {
+    let mut app = App::shop(&DEPLOYMENT, 1);
+    app.add_mail();
+    app.with("mail", |it| it.update("mail:2"));
+    app.update(CRASHES);
+    app.migrate_with(CRASHES);
+    app.until(15, |app| app.runs(OLD) && app.is_up("mail") && app.are_all(Phase::Idle));
+    assert!(!app.has_written(MIGRATED) && app.pods_of("mail:2") == 1);
+    let message = app.condition(ROLLED_BACK);
+    assert_eq!(app.with("mail", |it| it.condition(ROLLED_BACK)), message);
+
+    app.with("mail", |it| it.update("mail:2"));
+    app.pass(6);
+    assert!(app.is_up("mail"));
+    app.update(NEW);
+    app.until(20, |app| app.runs(NEW) && app.is_up("mail:2"));
+}
+
+#[test]
+fn writes_of_another_user_of_the_database_go_only_on_request() {
+    let mut app = App::shop(&DEPLOYMENT, 1);
+    app.add_mail();
+    app.update(CRASHES);
+    app.migrate_with(CRASHES);
+    app.until(20, |app| app.condition(UPDATE_BLOCKED).contains("deployment mail may also write"));
+    app.pass(30);
+    assert!(app.lost().is_empty() && app.has_written(MIGRATED) && !app.is_up(OLD));
+    app.roll_back(true).unwrap();
+    app.settle_on(OLD, 20);
+    assert!(!app.has_written(MIGRATED));
+
+    // Naming the claim is the consent.
+    app.annotate(CLAIMS, "db");
+    app.update(CRASHES);
+    app.annotate(rollback::RETRY, "1");
+    app.migrate_with(CRASHES);
+    app.settle_on(OLD, 20);
+    assert!(!app.has_written(MIGRATED));
+}
+
+#[test]
+fn taking_back_one_members_variable_costs_no_writes() {
+    for has_new_image in [true, false] {
+        let mut app = App::shop(&DEPLOYMENT, 1);
+        app.set_zone("db", Some("UTC"));
+        if has_new_image {
+            app.update(NEW);
+        } else {
+            app.set_zone("app", Some("UTC"));
+        }
+        let image = if has_new_image { NEW } else { OLD };
+        app.until(20, |app| app.are_all(Phase::Watching) && app.runs(image));
+        app.pass(4);
+        app.set_zone("db", None);
+        app.pass(2);
+        app.until(90, |app| app.are_all(Phase::Idle) && app.runs(image));
+        assert_eq!(app.lost(), []);
+        assert!(app.view().list(&kinds::POD, None).all(|it| it.labels["app"] != "db" || !it.mentions("UTC")));
+    }
+}
+
+#[test]
+fn taking_back_one_members_image_restores_the_data_and_rolls_the_others_out_again() {
+    let mut app = App::shop(&DEPLOYMENT, 1);
+    app.with("db", |it| it.update("db:2"));
+    app.update(NEW);
+    app.migrate_with(NEW);
+    app.pass(4);
+    app.update(OLD);
+    app.pass(10);
+    app.until(90, |app| app.are_all(Phase::Idle) && app.runs(OLD) && app.is_up("db:2"));
+    assert!(!app.has_written(MIGRATED));
+}
+
+#[test]
+fn manual_rollback_with_the_data_takes_all_members_back() {
+    for has_passed in [false, true] {
+        for asked in ["app", "db"] {
+            let mut app = App::shop(&DEPLOYMENT, 1);
+            app.with("db", |it| it.update("db:2"));
+            app.update(NEW);
+            app.migrate_with(NEW);
+            app.until(40, |app| app.are_all(if has_passed { Phase::Idle } else { Phase::Watching }));
+            app.pass(3);
+            app.with(asked, |it| it.roll_back(true)).unwrap();
+            app.until(20, |app| app.are_all(Phase::Idle) && app.runs(OLD) && app.is_up("db"));
+            assert!(!app.has_written(MIGRATED) && !app.has_written("db:2") && !app.has_written(NEW));
+        }
+    }
+}
+
+#[test]
+fn deleting_a_member_leaves_the_verdict_to_the_user() {
+    // One of the two is the lead.
+    for deleted in ["mail", "db"] {
+        let mut app = App::shop(&DEPLOYMENT, 1);
+        app.add_mail();
+        app.with("mail", |it| it.update("mail:2"));
+        app.set_zone("db", Some("UTC"));
+        app.update(NEW);
+        app.until(20, |app| app.runs(NEW) && app.is_up("mail:2"));
+        app.pass(4);
+        submit_change(&mut app.world, 0, Change::Delete { key: key(deleted), options: Default::default() });
+        app.pass(4);
+        app.update(OLD);
+        app.until(10, |app| app.condition(UPDATE_BLOCKED).contains("was deleted"));
+        assert_eq!(app.lost(), []);
+    }
+}
+
+#[test]
+fn job_of_the_group_starts_after_the_checkpoints() {
+    let mut app = App::shop(&DEPLOYMENT, 1);
+    let pod = json!({"restartPolicy": "Never", "containers": [{"name": "main", "image": "mail"}]});
+    let job = json!({"metadata": {"annotations": {GROUP: "shop"}}, "spec": {"template": {"spec": pod}}});
+    create_with_metadata(&mut app.world, 0, &Key::new(&kinds::JOB, "default", "migrate"), job);
+    app.update(NEW);
+    app.until(20, |app| app.pods_of("mail") > 0);
+    assert_eq!(app.phase(), Phase::Watching);
+}
+
+#[test]
+fn group_reaches_one_verdict_whenever_a_host_fails() {
+    for (ticks, host) in [(2, 0), (10, 1), (13, 2), (16, 0), (36, 1), (40, 2)] {
+        let mut app = App::shop(&DEPLOYMENT, 3);
+        app.annotate(DEADLINE, "10m");
+        app.with("db", |it| it.update("db:2"));
+        app.update(CRASHES);
+        (0..ticks).for_each(|_| app.tick());
+        app.reboot(host, 1);
+        let is_back = |app: &App| app.are_all(Phase::Idle) && app.runs(OLD) && app.is_up("db");
+        app.until(200, |app| is_back(app) && !app.condition(ROLLED_BACK).is_empty());
+        assert!(!app.has_written("db:2"), "host {host} after {ticks} ticks");
+    }
+}

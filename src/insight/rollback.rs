@@ -236,7 +236,7 @@ impl Proposal {
         self.effects.push(format!("{name} tries the template with {images}, although {}.", hold.reason));
         if hold.group.is_some() {
             self.effects
-                .push("The rest of its group is tried with it only where the new templates are applied again.".into());
+                .push("To retry the other workloads of that update too, apply their new templates first.".into());
         }
         self.effects.push("No writes are given up: it starts on the present data.".into());
         Some(())

@@ -177,7 +177,7 @@ class Compose(Case):
         self.shop.edit("VERSION: v1, OLD: +old", "VERSION: v2")
         self.check(self.up(), 1, r'(?s)migrated to v2.*service "app" was rolled back')
         self.runs("v1+old: v1")
-        self.assertRegex(on("n1", "agent", "why"), r"(?s)shop/app was rolled back with its data.*kept in.*Log: migrated to v2")
+        self.assertRegex(on("n1", "agent", "why"), r"(?s)shop/app was rolled back with its data.*set aside in.*Log: migrated to v2")
 
     @long
     def test_2_the_failed_version_runs_again_only_on_request(self):

@@ -5,7 +5,7 @@ use serde_json::Value;
 use skein_base::ids::Uid;
 use skein_base::image::Reference;
 use skein_object::container_options::{self, Dependency};
-use skein_object::typed::{Container, Pod, Service};
+use skein_object::typed::{Container, Pod, Service, Workload};
 use skein_object::{Key, Kind, kinds};
 use skein_state::store::{Entry, Snapshot};
 
@@ -82,7 +82,7 @@ pub fn is_database(workload: &Entry) -> bool {
     let images = Pod::of(template_of(&object)).spec().containers().map(|it| Reference::parse(it.image()).repository);
     let is_known = |word: &str| word.ends_with("db") || DATABASES.iter().any(|it| word.starts_with(it));
     let has_word = |name: &str| name.rsplit('/').next().is_some_and(|name| name.split(['-', '_', '.']).any(is_known));
-    has_word(&workload.key.name) || images.into_iter().any(|it| has_word(it))
+    has_word(&workload.key.name) || images.into_iter().any(has_word)
 }
 
 /// Describes something besides `updated` that may write to `database`.
@@ -116,6 +116,17 @@ fn is_published(view: &Snapshot, workload: &Entry) -> bool {
     pod.spec().host_network()
         || pod.spec().all_containers().flat_map(Container::ports).any(|port| port.host_port() > Some(0))
         || view.list(&kinds::SERVICE, namespace).any(|it| publishes(it))
+}
+
+/// Names a Job that the containers of `template` would wait for in vain, since it is gone or has failed.
+pub fn missing_job(view: &Snapshot, namespace: &str, template: &Value) -> Option<String> {
+    let all = container_options::parse(annotation::get(template, container_options::ANNOTATION)?).ok()?;
+    let named = all.iter().flat_map(|(_, options)| options.dependencies()).filter(|on| !on.optional);
+    let mut jobs = named.filter_map(|on| on.workload).filter(|(kind, _)| *kind == kinds::JOB.kind);
+    let has_failed = |job: &Entry| Workload::of(&job.value()).status().conditions().is_true("Failed");
+    let missing =
+        jobs.find(|(_, name)| view.get(&Key::new(&kinds::JOB, namespace, *name)).is_none_or(|it| has_failed(it)));
+    missing.map(|(_, name)| name.to_owned())
 }
 
 /// Returns whether the containers of `template` wait for `job`.

@@ -160,8 +160,8 @@ impl Warning {
         let message = match way {
             WayBack::WithoutData => return None,
             WayBack::WithData => format!(
-                "this takes the new version back with its data, which gives up {writes}; to keep them, run \
-                 `{command}` instead"
+                "this takes the new version back with its data, which gives up {writes}; `{command}` would \
+                 keep them, and run the old version on the new data"
             ),
             WayBack::Ask => format!(
                 "the old image does not start before you choose: `{command} --with-data` gives up {writes}, and \

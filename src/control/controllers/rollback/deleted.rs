@@ -192,15 +192,18 @@ impl Update<'_> {
         }
     }
 
-    /// Takes a template with the old images for the good one, if that went with a deleted workload.
-    pub(super) fn recognize_good_template(&mut self) {
-        let known = &self.record.declared;
-        if self.wanted != self.record.candidate
-            && self.is_good_template_gone()
-            && known.good != known.candidate
-            && known.good == images::declared(template_of(&self.object))
+    /// Takes a template with the images of one of the two versions for that version, if it went with a deleted workload.
+    pub(super) fn recognize_template(&mut self) {
+        let (record, declared) = (&mut self.record, images::declared(template_of(&self.object)));
+        if [&record.good, &record.candidate].contains(&&self.wanted)
+            || record.declared.good == record.declared.candidate
         {
-            self.record.good.clone_from(&self.wanted);
+            return;
+        }
+        let versions = [(&mut record.candidate, &record.declared.candidate), (&mut record.good, &record.declared.good)];
+        let mut gone = versions.into_iter().filter(|(version, _)| self.history.find(version).is_none());
+        if let Some((version, _)) = gone.find(|(_, known)| images::is_declared_again(known, &declared)) {
+            version.clone_from(&self.wanted);
         }
     }
 

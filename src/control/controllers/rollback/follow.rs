@@ -124,7 +124,7 @@ impl Update<'_> {
         self.record.watch.clone_from(&lead.watch);
         self.record.question = lead.question.clone().map(|it| Failure { version: self.record.candidate.clone(), ..it });
         self.record.images.candidate = self.observe().images;
-        self.recognize_good_template();
+        self.recognize_template();
         if !self.refuse_request() {
             self.replace_candidate();
             self.report_question();

@@ -13,7 +13,7 @@ use skein_updates::rollback::images::RAN;
 use skein_updates::rollback::{self, History, Phase, Policy, REPORT_LOG, Record, Revision};
 
 use super::super::{Plan, edit};
-use super::{deleted, group, stalled};
+use super::{deleted, jobs, stalled};
 
 /// Retry interval for a pod that may not be created yet.
 const RETRY_INTERVAL: Duration = Duration::from_millis(250);
@@ -99,7 +99,7 @@ pub fn restrict(view: &Snapshot, key: &Key, mut plan: Plan, now: Wall) -> Plan {
         return plan;
     }
     annotate_pods(record.as_ref(), owner, &mut plan.changes);
-    let may_create = record.is_none_or(|record| may_create(&record, owner)) && !group::holds_job(view, owner, now);
+    let may_create = record.is_none_or(|record| may_create(&record, owner)) && !jobs::is_held(view, owner, now);
     let active = Record::active(view, &key.namespace).into_iter().filter_map(|lease| Record::read(lease));
     let stopped: Vec<Record> = active.filter(Record::is_stopped).collect();
     let is_stopped =
@@ -119,6 +119,9 @@ fn annotate_pods(record: Option<&Record>, owner: &Arc<Entry>, changes: &mut [Cha
         let Change::Create { object, .. } = change else { continue };
         if record.is_some_and(|it| it.phase == Phase::Watching) {
             edit::annotate(object, REPORT_LOG, "");
+        }
+        if record.filter(is_good).is_some_and(|it| it.images.is_pinned && it.phase != Phase::Watching) {
+            jobs::skip_waits(object);
         }
         // A template must not choose an image that admission has not seen.
         skein_updates::edit::remove_annotations(object, &[RAN]);

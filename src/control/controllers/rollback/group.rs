@@ -3,19 +3,17 @@
 use std::sync::Arc;
 
 use skein_base::ids::Uid;
-use skein_base::time::Wall;
-use skein_object::kinds;
-use skein_object::typed::{Condition, Metadata, Pod};
+use skein_object::typed::{Condition, Pod};
 use skein_state::store::{Entry, Snapshot};
-use skein_updates::rollback::group::{self, GROUP, Group};
-use skein_updates::rollback::{self, Health, Phase, Policy, dependencies, template_of};
+use skein_updates::rollback::group::{self, Group};
+use skein_updates::rollback::{self, Health, Phase, Policy, template_of};
 
 use super::claims::MAX_CLAIMS;
 use super::health::{Observation, seconds};
 use super::{Update, is_serving};
 
 /// Seconds for which a group waits for further members, since a tool writes its workloads one after the other.
-const GATHER_PERIOD: i64 = 2;
+pub const GATHER_PERIOD: i64 = 2;
 /// Seconds after which a lead starts over if a member has not joined.
 const JOIN_TIMEOUT: i64 = 10;
 /// Maximum number of workloads in a group, whose uids must fit into a Lease.
@@ -170,34 +168,4 @@ fn usable_since(view: &Snapshot, workload: &Entry) -> Option<(i64, i64)> {
         (ready, if has_probe { ready } else { ready + UNPROBED_START })
     };
     rollback::pods(view, workload).into_iter().filter(|pod| is_serving(pod)).map(since).min()
-}
-
-/// Returns whether `owner` is a Job whose pods wait for the checkpoints of its group: it may migrate a database.
-pub fn holds_job(view: &Snapshot, owner: &Entry, now: Wall) -> bool {
-    if *owner.key.kind != kinds::JOB {
-        return false;
-    }
-    let job = owner.value();
-    let Some(name) = group::name(&job) else { return false };
-    let created = seconds(Metadata::of_object(&job).creation_timestamp());
-    let (age, is_named) = (seconds(Some(now)) - created, Metadata::of_object(&job).annotation(GROUP).is_some());
-    group::enrolled(view, &owner.key.namespace).any(|(workload, record)| {
-        let is_waiting = match record.phase {
-            Phase::Preparing | Phase::Stopping => true,
-            Phase::Idle => (0..GATHER_PERIOD).contains(&age),
-            Phase::Watching | Phase::Reverting => false,
-        };
-        let object = workload.value();
-        let is_other_version = || {
-            let has_failed = record.failure.as_ref().is_some_and(|it| it.since.is_some() && created < it.at);
-            has_failed
-                || record.phase == Phase::Reverting
-                || rollback::version(template_of(&object)) != record.running()
-        };
-        // A Job that no template needs may be a user's repair, which a blocked update must not hold up.
-        let is_needed = || is_named || dependencies::awaits(view, template_of(&object), owner);
-        !record.data.is_empty()
-            && group::name(&object) == Some(name)
-            && (is_waiting || is_other_version() && is_needed())
-    })
 }

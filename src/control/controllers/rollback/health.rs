@@ -3,6 +3,7 @@
 use std::sync::Arc;
 
 use skein_base::time::Wall;
+use skein_object::container_options::DEPENDENCY_FAILED;
 use skein_object::typed::{Condition, ContainerStatus, Pod, Terminated};
 use skein_object::{Key, fit, kinds};
 use skein_state::storage::disk::StorageNode;
@@ -176,6 +177,10 @@ impl Observation {
         let parts = ["is not ready".to_owned(), quote(reason), quote(message)];
         let described = || Some(symptom(parts.join(": ").trim_end_matches([':', ' '])));
         self.unready = described();
+        // A dependency that has failed for good, such as a migration, keeps the containers from ever starting.
+        if reason == DEPENDENCY_FAILED && self.crash.is_none() {
+            self.crash = described().map(|it| Symptom { at: now, is_loop: true, ..it });
+        }
         if object.status().all_containers().any(|it| PULL_FAILURES.contains(&it.waiting_reason())) {
             self.failed_pull = described();
         }

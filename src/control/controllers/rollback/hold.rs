@@ -45,7 +45,9 @@ impl Update<'_> {
         if let Some(until) = until {
             self.plan.requeue_after(Duration::from_secs(until.abs_diff(self.now)));
         }
-        Some(text)
+        let other =
+            if self.history.0.is_empty() { ". No pod runs until then, or until you apply the old one" } else { "" };
+        Some(text + other)
     }
 
     /// Returns the message of a hold that ran out, so that the condition does not flap with each attempt.
@@ -65,10 +67,11 @@ pub fn retry_hash(workload: &Value) -> String {
 }
 
 fn message(hold: &Hold) -> String {
+    let retry = format!("give {RETRY} a new value, as `agent rollback --retry` does");
     let remedy = match hold {
         Hold { until: Some(_), .. } => "It is tried again every minute".to_owned(),
-        Hold { config: Some(_), .. } => format!("Change it or its ConfigMaps or Secrets, or give {RETRY} a new value"),
-        _ => format!("To try it anyway, give {RETRY} a new value"),
+        Hold { config: Some(_), .. } => format!("Change it or its ConfigMaps or Secrets, or {retry}"),
+        _ => format!("To try it anyway, {retry}"),
     };
     format!("The template is not rolled out because {}. {remedy}", hold.reason)
 }

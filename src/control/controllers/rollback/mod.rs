@@ -22,6 +22,7 @@ pub mod gate;
 mod group;
 mod health;
 mod hold;
+mod jobs;
 mod report;
 mod revert;
 mod stalled;

@@ -149,7 +149,11 @@ impl Update<'_> {
     }
 
     pub(super) fn revert(&mut self) {
-        if self.collect_log() || !self.restore_data() {
+        if self.collect_log() {
+            return;
+        }
+        let has_jobs = (self.record.checkpoints.is_none() || self.record.is_committed()) && self.delete_jobs();
+        if !self.restore_data() || has_jobs {
             return;
         }
         let Some(failure) = &self.record.failure else { return self.record.phase = Phase::Idle };

@@ -10,7 +10,7 @@ use super::Update;
 use super::health::Symptom;
 
 /// The reason to ask if the revisions went with a deleted workload.
-const UNKNOWN_TEMPLATE: &str = "the old template is gone, and has to be applied again first";
+const UNKNOWN_TEMPLATE: &str = "the old template is gone with the deleted workload";
 /// The reason to ask if the failed image would start on the restored data.
 const UNKNOWN_IMAGE: &str = "the old image is not known, and its name now stands for the new one";
 

@@ -23,7 +23,7 @@ const PULL_GRACE: i64 = 30;
 
 impl Update<'_> {
     pub(super) fn watch(&mut self) {
-        self.recognize_good_template();
+        self.recognize_template();
         if self.follow_request() {
             return;
         }
@@ -110,7 +110,10 @@ impl Update<'_> {
         if may_replace {
             self.choose_candidate();
         } else {
-            self.blocked = Some(format!("The update waits for the end of the previous one's watch period ({WATCH})"));
+            self.blocked = Some(format!(
+                "The update starts by itself at the end of the previous one's watch period ({WATCH}), or after `{} --keep`",
+                loss::command(&self.entry.key)
+            ));
         }
         may_replace
     }
@@ -236,13 +239,21 @@ impl Update<'_> {
     pub(super) fn report_question(&mut self) {
         let (Some(asked), Phase::Watching) = (&self.record.question, self.record.phase) else { return };
         let command = loss::command(&self.entry.key);
-        self.blocked = Some(format!(
-            "Nothing is rolled back, although {}: {}. Run `{command}` with --keep to keep the new version, with \
-             --with-data to return to the old version and its data, or with neither for the old version on the present \
-             data",
-            asked.cause,
-            asked.not_reverted.as_deref().unwrap_or_default()
-        ));
+        let (keep, with_data, without) = (
+            "--keep to keep the new version",
+            "--with-data to return to the old version and its data",
+            "for the old version on the present data",
+        );
+        let answers = match (self.is_good_template_gone(), self.history.find(&self.record.candidate)) {
+            (true, _) => format!("To go back, apply the old template or Compose file. Or run `{command}` with {keep}"),
+            (false, None) => format!(
+                "Apply the new template or Compose file again to keep it. Or run `{command}` with {with_data}, or without \
+                 it {without}"
+            ),
+            (false, Some(_)) => format!("Run `{command}` with {keep}, with {with_data}, or with neither {without}"),
+        };
+        let why = asked.not_reverted.as_deref().unwrap_or_default();
+        self.blocked = Some(format!("Nothing is rolled back, although {}: {why}. {answers}", asked.cause));
     }
 }
 

@@ -6,7 +6,9 @@ use skein_base::time::Wall;
 use skein_object::typed::Workload;
 use skein_object::{Key, kinds};
 use skein_state::store::Entry;
-use skein_updates::rollback::{self, Failure, Phase, ROLLBACK_FAILED, ROLLED_BACK, Record, UNDECIDED, UPDATE_BLOCKED};
+use skein_updates::rollback::{
+    self, Failure, History, Phase, ROLLBACK_FAILED, ROLLED_BACK, Record, UNDECIDED, UPDATE_BLOCKED,
+};
 
 use super::cause::kubectl;
 use super::{events, scan};
@@ -30,7 +32,7 @@ pub fn explain(scope: &Scope<'_>, entry: &Entry) -> Vec<Finding> {
     let record = Record::of(scope.snapshot, entry.uid).unwrap_or_default();
     let object = if scan::status_has(entry, UPDATE_BLOCKED) { entry.value() } else { serde_json::Value::Null };
     if let Some(asked) = record.question.as_ref().filter(|_| record.phase == Phase::Watching) {
-        findings.push(question(scope, key, &record, asked));
+        findings.push(question(scope, entry, &record, asked));
     } else if let Some(condition) = Workload::of(&object).condition(UPDATE_BLOCKED) {
         let summary = format!("The update of {name} is blocked. {}.", condition.message());
         let wanted = rollback::version(Workload::of(&object).spec().template().json());
@@ -69,15 +71,24 @@ pub fn superseded_rollbacks(scope: &Scope<'_>) -> Vec<Finding> {
 }
 
 /// Explains an update that waits for the user, with a command for each answer.
-fn question(scope: &Scope<'_>, key: &Key, record: &Record, asked: &Failure) -> Finding {
+fn question(scope: &Scope<'_>, entry: &Entry, record: &Record, asked: &Failure) -> Finding {
+    let key = &entry.key;
     let (name, why) = (text::name(key), asked.not_reverted.as_deref().unwrap_or_default());
     let summary = format!("{name} needs your decision: {}, but {why}. No writes were given up.", asked.cause);
     let saved = record.checkpoints.as_ref();
     let writes = saved.and_then(|it| Some(rollback::loss::writes(it, rollback::loss::taken_at(scope.snapshot, it)?)));
-    let mut finding = Finding::problem(UNDECIDED, key, summary)
-        .evidence(format!("To keep the new version and its data: {} --keep", command(key)))
-        .evidence(format!("To run the old version on the present data: {}", command(key)));
-    let with_data = |writes| format!("To return to the old version and give up {writes}: {} --with-data", command(key));
+    // The revisions of a workload that was created again are gone.
+    let (history, wanted) =
+        (History::of(scope.snapshot, entry), rollback::version(rollback::template_of(&entry.value())));
+    let is_known = |version: &str| version == wanted || history.find(version).is_some();
+    let (command, apply) = (command(key), "apply its template or Compose file again");
+    let keep = if is_known(&record.candidate) { format!("{command} --keep") } else { apply.into() };
+    let mut finding =
+        Finding::problem(UNDECIDED, key, summary).evidence(format!("To keep the new version and its data: {keep}"));
+    let has_old = is_known(&record.good);
+    finding.evidence.extend(has_old.then(|| format!("To run the old version on the present data: {command}")));
+    let back = if has_old { format!("{command} --with-data") } else { apply.into() };
+    let with_data = |writes| format!("To return to the old version and give up {writes}: {back}");
     finding.evidence.extend(writes.map(with_data).into_iter().chain(log(asked)));
     finding.since(Some(Wall::from_secs(asked.at)))
 }

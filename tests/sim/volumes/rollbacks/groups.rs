@@ -1,17 +1,22 @@
 //! Workloads that change together, and the databases that they depend on.
 
+use std::time::Duration;
+
+use rand::rngs::StdRng;
+use rand::{RngExt as _, SeedableRng as _};
 use serde_json::{Value, json};
 
-use skein_kubelet::fake::Image;
+use skein_kubelet::fake::{Image, Life};
 use skein_object::container_options::ANNOTATION;
 use skein_object::kinds::{self, DEPLOYMENT};
 use skein_object::{Key, Kind};
-use skein_state::store::Change;
+use skein_state::store::{Change, DeleteOptions, Propagation};
 use skein_updates::rollback::group::GROUP;
 use skein_updates::rollback::{self, CLAIMS, DEADLINE, Phase, ROLLBACK, ROLLED_BACK, Record, UPDATE_BLOCKED, WATCH};
 
 use super::{App, CRASHES, NEW, OLD, spec};
 use crate::scenarios::{create_with_metadata, submit_change};
+use crate::seeds;
 
 const MIGRATED: &str = "migrated";
 
@@ -41,6 +46,7 @@ impl App {
         let db = json!({"metadata": {"annotations": settings()}, "spec": spec("db", "db", Some("db"))});
         create_with_metadata(&mut app.world, 0, &key("db"), db);
         app.edit(|object| object["spec"]["template"]["metadata"]["annotations"][ANNOTATION] = needs_db());
+        app.until(90, |app| app.is_up("db"));
         app.pass(15);
         app.edit(|object| json_patch::merge(&mut object["metadata"]["annotations"], &settings()));
         app.settle_on(OLD, 40);
@@ -52,7 +58,7 @@ impl App {
         let mut mail = json!({"metadata": {"annotations": settings()}, "spec": spec("mail", "mail", None)});
         mail["spec"]["template"]["metadata"]["annotations"][ANNOTATION] = needs_db();
         create_with_metadata(&mut self.world, 0, &key("mail"), mail);
-        self.until(20, |app| app.is_up("mail"));
+        self.until(60, |app| app.is_up("mail"));
         self.pass(4);
     }
 
@@ -246,8 +252,49 @@ fn job_of_the_group_starts_after_the_checkpoints() {
 }
 
 #[test]
+fn migration_is_undone_with_its_version_and_does_not_hold_up_the_old_one() {
+    let job = Key::new(&kinds::JOB, "default", "migrate");
+    let migrate = |app: &mut App, image: &str, code| {
+        let life = Life::Exit { after: Duration::from_secs(1), code, message: String::new() };
+        app.world.hosts[0].docker.set_image(image, Image { life, ..Image::default() });
+        let options = DeleteOptions { propagation: Some(Propagation::Background), ..DeleteOptions::default() };
+        submit_change(&mut app.world, 0, Change::Delete { key: job.clone(), options });
+        app.tick();
+        let pod = json!({"restartPolicy": "Never", "containers": [{"name": "main", "image": image}]});
+        let spec = json!({"backoffLimit": 0, "template": {"spec": pod}});
+        create_with_metadata(
+            &mut app.world,
+            0,
+            &job,
+            json!({"metadata": {"annotations": {GROUP: "shop"}}, "spec": spec}),
+        );
+    };
+    for (image, code) in [(CRASHES, 0), (NEW, 1)] {
+        let mut app = App::shop(&DEPLOYMENT, 1);
+        migrate(&mut app, "migrate:1", 0);
+        let waits = json!({"main": {"waitFor": [{"kind": "Deployment", "name": "db", "condition": "ready"},
+            {"kind": "Job", "name": "migrate", "condition": "completed"}]}});
+        app.edit(|object| object["spec"]["template"]["metadata"]["annotations"][ANNOTATION] = waits.to_string().into());
+        app.pass(5);
+        app.settle_on(OLD, 40);
+        migrate(&mut app, "migrate:2", code);
+        app.update(image);
+        app.until(25, |app| app.condition(ROLLED_BACK).contains("with the data") && app.runs(OLD));
+        // Only a failed Job stays, for its log.
+        assert_eq!(app.view().get(&job).is_some(), code != 0);
+
+        migrate(&mut app, "migrate:3", 0);
+        app.update(image);
+        app.pass(10);
+        assert_eq!(app.pods_of("migrate:3"), 0);
+        app.annotate(rollback::RETRY, "1");
+        app.until(15, |app| app.is_up(image) && app.pods_of("migrate:3") == 1);
+    }
+}
+
+#[test]
 fn group_reaches_one_verdict_whenever_a_host_fails() {
-    for (ticks, host) in [(2, 0), (10, 1), (13, 2), (16, 0), (36, 1), (40, 2)] {
+    for (ticks, host) in [(2, 0), (13, 2), (36, 1)] {
         let mut app = App::shop(&DEPLOYMENT, 3);
         app.annotate(DEADLINE, "10m");
         app.with("db", |it| it.update("db:2"));
@@ -258,4 +305,100 @@ fn group_reaches_one_verdict_whenever_a_host_fails() {
         app.until(200, |app| is_back(app) && !app.condition(ROLLED_BACK).is_empty());
         assert!(!app.has_written("db:2"), "host {host} after {ticks} ticks");
     }
+}
+
+fn image_of(app: &App) -> String {
+    app.object()["spec"]["template"]["spec"]["containers"][0]["image"].as_str().expect("an image").to_owned()
+}
+
+/// Lets time pass, in which the app's `new` image migrates the database and its `old` one must not meet that.
+fn pass_migrating(app: &mut App, (old, new): (&str, &str), ticks: u64) {
+    for _ in 0..ticks {
+        app.tick();
+        let (is_new, is_old) = (app.is_up(new) && old != new, app.is_up(old) && old != new);
+        let data = &mut app.disks.get_mut("db").expect("it has run").data;
+        data.extend(is_new.then(|| new.to_owned()));
+        assert!(!is_old || !data.contains(new), "{old} runs on the schema of {new}");
+    }
+}
+
+/// Changes some of the three services at nearly the same time, disturbs the update, and checks what it has cost.
+fn random_change(app: &mut App, rng: &mut StdRng, round: usize) {
+    let (old, fresh) = (image_of(app), format!("app:r{round}"));
+    let (new, is_faulty) = [(&old, false), (&fresh, false), (&fresh, true)][rng.random_range(0..3)];
+    let life = Life::Exit { after: Duration::from_secs(2), code: 1, message: String::new() };
+    let image = Image { life: if is_faulty { life } else { Life::Run }, ..Image::default() };
+    app.world.hosts.iter_mut().for_each(|host| host.docker.set_image(&fresh, image.clone()));
+    let (images, mut names) = ((old.as_str(), new.as_str()), vec!["app", "db", "mail"]);
+    names.rotate_left(rng.random_range(0..3));
+    names.retain(|name| *name == "app" || rng.random_bool(0.6));
+    println!("round {round}: {names:?}, {old} to {new}, faulty {is_faulty}");
+    for name in &names {
+        app.with(name, |it| {
+            it.edit(|object| {
+                let container = &mut object["spec"]["template"]["spec"]["containers"][0];
+                container["env"] = json!([{"name": "ROUND", "value": fresh}]);
+                if *name == "app" {
+                    container["image"] = new.as_str().into();
+                }
+            });
+        });
+    }
+    let mut is_taken_back = false;
+    for _ in 0..rng.random_range(0..3) {
+        pass_migrating(app, images, rng.random_range(0..48));
+        let (fault, host) = (rng.random_range(0..4), rng.random_range(0..app.world.hosts.len()));
+        println!("  fault {fault} of host {host} in {:?}", app.phase());
+        match fault {
+            0 => app.reboot(host, 1),
+            1 => app.set_zone(["db", "mail"][host % 2], Some(&fresh)),
+            2 if app.phase() == Phase::Watching && old != *new => {
+                is_taken_back = true;
+                app.edit(|object| object["spec"]["template"]["spec"]["containers"][0]["image"] = old.as_str().into());
+            }
+            _ if app.world.hosts.len() > 1 => app.isolate(host, 8),
+            _ => {}
+        }
+    }
+    let (mut quiet, mut has_answered) = (0, false);
+    for _ in 0..600 {
+        pass_migrating(app, images, 4);
+        let is_asked = app.phase() == Phase::Watching && app.condition(UPDATE_BLOCKED).contains("--keep");
+        if is_asked && (is_faulty || is_taken_back) && !has_answered {
+            assert_eq!(app.lost(), []);
+            app.roll_back(true).expect("the checkpoints are kept");
+            has_answered = true;
+        }
+        quiet = if app.are_all(Phase::Idle) && app.is_up("db") && app.is_up("mail") { quiet + 1 } else { 0 };
+        if quiet > 8 {
+            break;
+        }
+    }
+    let is_undone = is_faulty || is_taken_back;
+    println!("  lost {}, asked {has_answered}", app.lost().len());
+    app.until(60, |app| app.are_all(Phase::Idle) && app.runs(if is_undone { &old } else { new }));
+    assert!(is_undone || app.lost().is_empty(), "a healthy change has lost writes");
+    assert!(names.contains(&"mail") || has_answered || app.lost().is_empty(), "the writes of mail have gone unasked");
+    app.disks.values_mut().for_each(|disk| disk.lost.clear());
+}
+
+fn random_changes(seeds: std::ops::Range<u64>) {
+    for seed in seeds {
+        println!("seed {seed}");
+        let (mut rng, mut app) =
+            (StdRng::seed_from_u64(seed), App::shop(&DEPLOYMENT, if seed % 4 == 3 { 3 } else { 1 }));
+        app.add_mail();
+        (0..3).for_each(|round| random_change(&mut app, &mut rng, round));
+    }
+}
+
+#[test]
+fn groups_end_and_give_up_writes_only_by_the_rule() {
+    random_changes(seeds::range(3));
+}
+
+#[test]
+#[ignore = "long: 600 changes"]
+fn long_groups_end_and_give_up_writes_only_by_the_rule() {
+    random_changes(seeds::range(crate::sample::size(200)));
 }

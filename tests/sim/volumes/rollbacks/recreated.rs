@@ -51,6 +51,24 @@ fn old_code_does_not_start_on_the_data_of_an_unfinished_update() {
 }
 
 #[test]
+fn applying_the_new_version_again_answers_the_question() {
+    let mut app = App::new(&DEPLOYMENT, 1, true);
+    app.update(NEW);
+    app.until(20, |app| app.runs(NEW));
+    app.pass(4);
+    app.recreate(OLD, 1);
+    app.assert_waits("Apply the new template");
+    // Compose gives the Secret with the variables another name.
+    app.edit(|object| {
+        let container = &mut object["spec"]["template"]["spec"]["containers"][0];
+        (container["image"], container["env"]) = (NEW.into(), json!([{"name": "SALT", "value": "2"}]));
+    });
+    app.until(5, |app| app.runs(NEW));
+    app.settle_on(NEW, 90);
+    assert_eq!(app.lost(), []);
+}
+
+#[test]
 fn same_version_goes_on_and_passes() {
     let mut app = App::new(&DEPLOYMENT, 1, true);
     app.update(NEW);

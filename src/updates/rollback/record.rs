@@ -245,6 +245,9 @@ pub struct Failure {
     /// Whether a manual rollback is announced, since it gives up writes without a confirmation.
     #[serde(default)]
     pub is_announced: bool,
+    /// The member of a group whose pod failed.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub member: Option<Uid>,
 }
 
 impl Record {

@@ -3,7 +3,7 @@
 use skein_object::NoteType;
 use skein_state::store::{Change, Precondition};
 use skein_updates::rollback::loss::{self, WayBack};
-use skein_updates::rollback::{Failure, Phase, Previous, REPORT_LOG};
+use skein_updates::rollback::{self, Failure, Phase, Previous, REPORT_LOG};
 
 use super::super::edit;
 use super::Update;
@@ -76,6 +76,8 @@ impl Update<'_> {
         let mut failure = Failure { cause, ..Failure::default() };
         if let Some(symptom) = &symptom {
             (failure.pod, failure.log) = (Some(symptom.pod.key.name.clone()), symptom.log.clone());
+            let workload = symptom.pod.controller.and_then(|it| rollback::workload_of(self.view, it));
+            failure.member = workload.filter(|_| self.record.group.is_some()).map(|it| it.uid);
         }
         let (way, objection) = (self.way_back(), self.objection());
         let missing = self.all().find_map(Self::missing_part);

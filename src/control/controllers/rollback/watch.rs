@@ -64,7 +64,8 @@ impl Update<'_> {
                 return self.withdraw("the template was replaced before any of its pods was ready");
             }
             // The user answers with a repair, which starts from the present data. A restart repairs nothing.
-            let is_at_fault = |it: &Self| self.members.is_empty() || it.observe().health != Health::Up;
+            let culprit = self.record.question.as_ref().and_then(|it| it.member).filter(|_| !self.members.is_empty());
+            let is_at_fault = |it: &Self| culprit.is_none_or(|uid| uid == it.entry.uid);
             let is_repaired = |it: &Self| it.is_replaced() && !it.is_restart_of_candidate() && is_at_fault(it);
             if self.record.question.is_some() && self.all().any(is_repaired) {
                 return self.accept();

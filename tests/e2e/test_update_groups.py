@@ -42,7 +42,7 @@ class Case(unittest.TestCase):
         client = {"image": f"ledger:{OLD}", "depends_on": ["db"], "healthcheck": healthcheck("test", "-x", "/tmp/cgi-bin/write")}
         self.services = {"app": client | dict(app), "db": database, **others}
         for service, fields in self.services.items():
-            fields.update(restart="always", environment={"NAME": f"{name}.{service}", "TZ": "UTC"})
+            fields.update(restart=fields.get("restart", "always"), environment={"NAME": f"{name}.{service}", "TZ": "UTC"})
         self.settings = {"rollback": True, "rollback-watch": watch}
         self.project = Project(name, "")
         self.addCleanup(self.project.run, "down", "--timeout=0")
@@ -167,6 +167,28 @@ class OneUpdate(Case):
         self.assert_serves(OLD, "1")
         self.assertEqual(self.starts(), {})
         self.assertEqual(identity(pods("", self.name)), running)
+
+
+@long
+class Migration(Case):
+    def test_a_job_runs_with_its_own_version_only(self):
+        script = f'[ $$RELEASE = {OLD} ] || psql -qc "insert into entries values ($$RELEASE * 10)"; [ $$RELEASE != {CRASHING} ]'
+        job = {"image": f"ledger:{OLD}", "command": ["sh", "-c", script], "restart": "no", "depends_on": {"db": {"condition": "service_healthy"}}}
+        needs = {"db": {"condition": "service_healthy"}, "migrate": {"condition": "service_completed_successfully"}}
+        self.open("job", app={"depends_on": needs}, migrate=job)
+
+        job["image"] = f"ledger:{CRASHING}"
+        self.fails(self.up(release=CRASHING), "Job migrate")
+        self.assert_serves(OLD, "1")
+
+        job["image"], self.services["app"]["command"] = f"ledger:{HEALTHY}", ["false"]
+        self.fails(self.up(release=HEALTHY), "with the data")
+        self.assert_serves(OLD, "1")
+
+        # The Job's definition is the same, but the rollback has undone its work.
+        del self.services["app"]["command"]
+        self.succeeds(self.up("--wait"))
+        self.assert_serves(HEALTHY, "1,30")
 
 
 @long

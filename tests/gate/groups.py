@@ -118,7 +118,8 @@ LONG = {
         *whole_modules("rollback restore scheduled_backups updates update_groups image_updates trash checkpoints compose_storage"),
     ],
     "faults": [*whole_modules("volume_faults fencing"), python("damage", SKEIN_DAMAGE="20"), python("slow_disk", lane=Lane.ALONE)],
-    "upgrade": [*upgrades("mixed_builds", RELEASES), *upgrades("upgrade", RELEASES), *upgrades("upgrade_level", RELEASES[1:]), *whole_modules("hosts")],
+    "upgrade": [*upgrades("mixed_builds", RELEASES), *upgrades("upgrade", RELEASES), *upgrades("upgrade_level", RELEASES[1:]),
+                *upgrades("upgrade_rollback", RELEASES[2:]), *whole_modules("hosts")],
     "sites": whole_modules("sites_faults sites_paths zones publishing sites addresses sites_sample"),
     "upstream": [
         *whole_modules("differential/live clients/tools compose/compose_config monitoring certificates"),

@@ -65,13 +65,6 @@ impl Update<'_> {
             let why = format!("all pods must stop for a checkpoint; set the partition to 0, or {remedy}");
             return Err(self.about(member, why));
         }
-        let job =
-            self.all().find_map(|it| dependencies::missing_job(self.view, self.namespace(), template_of(&it.object)));
-        if let Some(job) = job {
-            return Err(format!(
-                "it needs Job {job}, which is gone or has failed; `agent compose up` creates it again"
-            ));
-        }
         if let Some(why) = self.exceeded_quota() {
             return Err(format!("{why}, raise the quota, or {remedy} to update without a checkpoint"));
         }

@@ -55,6 +55,19 @@ pub fn skip_waits(pod: &mut Value) {
 }
 
 impl Update<'_> {
+    /// Returns whether the old pods have to go on, because the new ones would wait for a Job in vain.
+    pub(super) fn awaits_job(&mut self) -> bool {
+        let job =
+            self.all().find_map(|it| dependencies::missing_job(self.view, self.namespace(), template_of(&it.object)));
+        // A tool may write the Job after the workloads.
+        if let Some(job) = job.as_ref().filter(|_| self.now - self.record.began > GATHER_PERIOD) {
+            self.blocked = Some(format!(
+                "The update needs Job {job}, which is gone or has failed. `agent compose up` creates it again"
+            ));
+        }
+        job.is_some()
+    }
+
     /// Deletes the candidate's Jobs that could still run, and those whose work the restore undoes, so that the next
     /// update creates them again. One that has failed stays for its log. Returns whether any is left.
     pub(super) fn delete_jobs(&mut self) -> bool {

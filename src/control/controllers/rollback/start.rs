@@ -209,6 +209,9 @@ impl Update<'_> {
         if self.record.checkpoints.is_none() {
             return self.start_watch();
         }
+        if self.awaits_job() {
+            return;
+        }
         // A version that never worked has nothing to lose by an outage, and nothing to return to.
         if !self.record.is_unproven && self.outcomes(Step::Prepare).iter().all(|it| *it == Outcome::Unrequested) {
             let pulls: Vec<_> = self.all().map(|it| pull::state(self.view, it.entry, &it.record, self.now)).collect();

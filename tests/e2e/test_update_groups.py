@@ -193,6 +193,13 @@ class Migration(Case):
 
 @long
 class Recreated(Case):
+    def test_pull_says_that_a_service_which_is_down_gets_no_checkpoint(self):
+        self.open("pulled")
+        warning = "will start without a checkpoint"
+        self.assertNotIn(warning, self.project.run("pull", "app").stderr)
+        self.project("down", "--timeout=0")
+        self.assertIn(warning, self.project.run("pull", "app").stderr)
+
     """The data remembers its version when the workloads are deleted and created again."""
 
     def migrate(self):

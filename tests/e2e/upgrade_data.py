@@ -85,7 +85,7 @@ class Checkpoint:
         kubectl("annotate", "pvc", "shop-data", "skein.dev/backup=false")
         self.first = self.shop.serving(1)
         self.shop.sql("insert into orders values ('tea')")
-        self.shop.deploy(3)
+        self.shop.deploy(3, self.shop.new_image())
         self.shop.serving(3)
         self.shop.sql("insert into orders values ('coffee')")
 

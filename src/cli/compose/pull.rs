@@ -20,6 +20,7 @@ use super::selection::Selection;
 use super::session::Session;
 use super::snapshot::{Container, Poll};
 use super::target::{Survey, describe};
+use super::updates::rolls_back;
 use super::wait::{self, Verdict};
 use super::{record, report};
 
@@ -71,6 +72,9 @@ pub async fn images(
     if survey.namespace.is_none() {
         namespace.apply(object).await?;
     }
+    if policy == "Always" {
+        warn_of_missing_checkpoints(survey, selection, conversion);
+    }
     let (pods, services): (Vec<_>, Vec<_>) = pullers(survey, selection, conversion, policy).into_iter().unzip();
     let outcomes = outcomes(namespace, &pods).await;
     remove_pullers(namespace).await?;
@@ -93,6 +97,21 @@ pub async fn images(
     let failures: Vec<_> = failures.iter().map(|(service, reason)| format!("service {service:?} {reason}")).collect();
     ensure!(failures.is_empty(), "{}", printable(&failures.join("; ")));
     Ok(())
+}
+
+/// Warns of the services that roll back and are down. With no pod to compare, `up` cannot tell that their tags have moved.
+fn warn_of_missing_checkpoints(survey: &Survey, selection: &Selection, conversion: &Conversion) {
+    let members = conversion.objects.iter().filter(|it| rolls_back(it)).flat_map(objects::members);
+    let existing = survey.snapshot.services();
+    let down: Vec<_> =
+        members.map(|it| it.1).filter(|it| selection.services.contains(it) && !existing.contains(it)).collect();
+    if !down.is_empty() && survey.contents.iter().any(|it| objects::kind(it) == objects::CLAIM.1) {
+        report::warn(&format!(
+            "a newer image under the same tag will start without a checkpoint in service {:?}, which is down; to get \
+             one, pull while it runs",
+            down.join(", ")
+        ));
+    }
 }
 
 /// Returns a pod for each image and each node that runs it or has it, with the service that it is for.

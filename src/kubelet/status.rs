@@ -250,7 +250,7 @@ impl Worker {
             out.push(self.condition(cx, OWN_CONDITIONS[6], true, why));
         }
         if let Some((ok, reason, message)) = self.prefetch.as_ref().map(|it| it.answer.condition(it.fetch.serial)) {
-            out.push(self.condition(cx, pull::CONDITION, ok, Some((reason.into(), Some(message)))));
+            out.push(self.condition(cx, pull::CONDITION, ok, Some((reason, Some(message)))));
         }
         if let Some((_, message)) = self.failure.clone().filter(|_| self.evicted) {
             out.push(self.condition(cx, TARGET, true, Some(("TerminationByKubelet".into(), Some(message)))));

@@ -70,9 +70,13 @@ pub fn state(view: &Snapshot, workload: &Entry, record: &Record, now: i64) -> Pu
         let Some(node) = pod.node.as_deref().filter(|node| is_reachable(view, node)) else { continue };
         let is_expected =
             || now.abs_diff(record.watch.at) <= ANSWER_TIMEOUT && Fetch::new(view, workload, record, pod).is_some();
-        let (object, prefix) = (pod.value(), prefix(record.serial));
-        let condition = Pod::of(&object).condition(CONDITION);
-        match condition.and_then(|it| Some((it.reason(), it.message().strip_prefix(&prefix)?))) {
+        let object = pod.value();
+        // An answer to an earlier update has another number.
+        let answer = Pod::of(&object).condition(CONDITION).and_then(|it| {
+            let (step, serial) = it.reason().rsplit_once(':')?;
+            (serial.parse() == Ok(record.serial)).then_some((step, it.message()))
+        });
+        match answer {
             Some((FAILED, text)) => return Pull::Failed(format!("node {node} {}", bounded(text))),
             Some((PULLING, _)) => state = Pull::Pending,
             None if state == Pull::Done && is_expected() => state = Pull::Pending,
@@ -83,15 +87,15 @@ pub fn state(view: &Snapshot, workload: &Entry, record: &Record, now: i64) -> Pu
 }
 
 impl Answer {
-    /// Returns whether the condition is true, its reason and its message.
-    pub fn condition(&self, serial: i64) -> (bool, &'static str, String) {
+    /// Returns whether the condition is true, its reason with the update's serial number, and its message.
+    pub fn condition(&self, serial: i64) -> (bool, String, String) {
         let (reason, text) = match self {
             Self::Pulling => (PULLING, "the node is pulling the new images"),
             Self::Pulled => ("Pulled", "the node has the new images"),
             Self::Deferred => ("Deferred", "the node gets the key of a pull secret only with the new pod"),
             Self::Failed(text) => (FAILED, text.as_str()),
         };
-        (*self == Self::Pulled, reason, prefix(serial) + &bounded(text))
+        (*self == Self::Pulled, format!("{reason}:{serial}"), bounded(text))
     }
 }
 
@@ -165,11 +169,6 @@ fn secrets(view: &Snapshot, namespace: &str, next: Pod<'_>, old: Pod<'_>) -> Vec
     }
     let added = Vec::from_iter(of(old).into_iter().filter(|name| !names.contains(name)));
     [names, added].concat()
-}
-
-/// Returns the start of a condition's message, by which an answer to an earlier update is told apart.
-fn prefix(serial: i64) -> String {
-    format!("update {serial}: ")
 }
 
 fn bounded(text: &str) -> String {

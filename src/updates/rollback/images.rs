@@ -34,7 +34,7 @@ pub struct Ran {
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Ids(BTreeMap<String, BTreeSet<String>>);
 
-/// The images of the versions in a [`Record`].
+/// The images of the versions in a [`Record`](super::Record).
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default)]
 pub struct Images {

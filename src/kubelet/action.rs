@@ -197,6 +197,8 @@ pub enum VolumeSource {
         path: String,
         /// `spec.volumes[].hostPath.type`; empty for no check.
         kind: String,
+        /// The restore after which the path must not be [empty](skein_updates::restored_paths).
+        restore: Option<String>,
     },
 }
 

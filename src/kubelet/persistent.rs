@@ -14,7 +14,7 @@ use skein_updates::rollback;
 use super::action::{VolumeSource, VolumeSpec};
 use super::env::secret;
 use super::persistent_source::is_persistent;
-use super::volumes::fs_group;
+use super::volumes::{fs_group, host_path};
 
 pub use super::persistent_source::{CsiVolume, NfsShare, PersistentSource, StringMap};
 
@@ -91,7 +91,7 @@ impl VolumeResolver<'_> {
     /// Resolves `spec`: the PersistentVolume's spec, or the pod's inline volume if `volume` is `None`.
     fn of_source(&self, spec: &Value, volume: Option<&Volume>) -> Result<VolumeSpec, Failure> {
         if let Some(host) = spec.get("hostPath") {
-            let source = VolumeSource::Host { path: text(&host["path"]).into(), kind: text(&host["type"]).into() };
+            let source = host_path(self.view, self.pod, text(&host["path"]), text(&host["type"]));
             Ok(VolumeSpec { name: self.volume.name.clone(), source, group: None })
         } else if let Some(local) = spec.get("local") {
             Ok(self.spec(PersistentSource::Dir(text(&local["path"]).into()), true))

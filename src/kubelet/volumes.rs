@@ -10,6 +10,7 @@ use skein_object::cause::Failure;
 use skein_object::cause::kubelet::{DataKind, Missing, mount_failure};
 use skein_object::{Key, Quantity, kinds};
 use skein_state::store::Snapshot;
+use skein_updates::restored_paths;
 
 use super::action::{FileSpec, VolumeSource, VolumeSpec};
 use super::env::{config_map, require, secret};
@@ -37,6 +38,15 @@ pub(super) fn volumes(
             Ok(VolumeSpec { name: volume.name.clone(), source, group: fs_group(downward.pod) })
         })
         .collect()
+}
+
+/// Resolves a host path of a pod.
+pub(super) fn host_path(view: &Snapshot, pod: &Pod, path: &str, kind: &str) -> VolumeSource {
+    let namespace = view.get(&Key::cluster(&kinds::NAMESPACE, pod.metadata.namespace.as_deref().unwrap_or_default()));
+    let restored =
+        namespace.filter(|it| it.mentions(restored_paths::ANNOTATION)).map(|it| restored_paths::of(&it.value()));
+    let restore = restored.and_then(|mut paths| paths.remove(path.trim_end_matches('/')));
+    VolumeSource::Host { path: path.into(), kind: kind.into(), restore }
 }
 
 /// Returns the group that owns the pod's volumes.
@@ -128,7 +138,7 @@ fn source(
         return Ok(VolumeSource::Empty { memory: v.medium.as_deref() == Some("Memory"), limit });
     }
     if let Some(v) = &volume.host_path {
-        return Ok(VolumeSource::Host { path: v.path.clone(), kind: v.type_.clone().unwrap_or_default() });
+        return Ok(host_path(view, downward.pod, &v.path, v.type_.as_deref().unwrap_or_default()));
     }
     let files = if let Some(v) = &volume.config_map {
         files.of_config_map(&v.name, v.items.as_deref(), v.optional, v.default_mode)
@@ -340,7 +350,7 @@ mod tests {
         );
         assert_eq!(
             resolve(&json!({"name": "v", "hostPath": {"path": "/srv", "type": "Directory"}})),
-            Ok(VolumeSource::Host { path: "/srv".into(), kind: "Directory".into() })
+            Ok(VolumeSource::Host { path: "/srv".into(), kind: "Directory".into(), restore: None })
         );
     }
 

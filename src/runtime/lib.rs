@@ -73,6 +73,17 @@ pub trait Writers: Send + Sync {
     /// Returns whether any container of those pods is running.
     fn is_in_use(&self, dir: PathBuf) -> BoxFuture<'_, Result<bool, String>>;
 
-    /// Freezes the processes of those pods for at most a few seconds, and blocks container starts meanwhile.
-    fn freeze(&self, dir: PathBuf) -> BoxFuture<'_, Result<Frozen, String>>;
+    /// Freezes the processes of some pods for at most a few seconds, and blocks container starts meanwhile.
+    fn freeze(&self, users: Users) -> BoxFuture<'_, Result<Frozen, String>>;
+
+    /// Returns the place where a pod's persistent volume is mounted.
+    fn mount_point(&self, pod: Uid, volume: &str) -> PathBuf;
+}
+
+/// A choice of pods.
+pub enum Users {
+    /// Those that mount this directory through a symlink.
+    Of(PathBuf),
+    /// Those with these uids.
+    Pods(Vec<Uid>),
 }

@@ -5,6 +5,7 @@ pub mod checkpoint;
 pub mod edit;
 pub mod images;
 pub mod reload;
+pub mod restored_paths;
 pub mod rollback;
 pub mod views;
 

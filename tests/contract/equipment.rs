@@ -168,7 +168,7 @@ fn read_only_is_recursive_only_on_request(driver: &mut DockerDriver) {
     mount(Some("tmpfs"), &top.join("disk"), Some("tmpfs"), MsFlags::empty(), None::<&str>).expect("a mount");
     let is_new = minor_api_version(driver) >= 44 && !host::is_podman();
     let mut pod = Pod::new(driver, "reading");
-    let source = VolumeSource::Host { path: top.display().to_string(), kind: String::new() };
+    let source = VolumeSource::Host { path: top.display().to_string(), kind: String::new(), restore: None };
     pod.plan.volumes = vec![VolumeSpec { name: "top".into(), source, group: None }];
     pod.sandbox();
     for (name, required) in [("disabled", None), ("possible", Some(false)), ("enabled", Some(true))] {

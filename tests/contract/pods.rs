@@ -128,7 +128,7 @@ fn volumes_are_shared_kept_and_cleaned_up(driver: &mut DockerDriver) {
     pod.plan.volumes = vec![
         volume("data", VolumeSource::Empty { memory: false, limit: None }),
         volume("memory", VolumeSource::Empty { memory: true, limit: Some(1 << 20) }),
-        volume("host", VolumeSource::Host { path: own.display().to_string(), kind: "Directory".into() }),
+        volume("host", VolumeSource::Host { path: own.display().to_string(), kind: "Directory".into(), restore: None }),
     ];
     pod.sandbox();
     let mut spec = pod.container("writer", 0, &Behaviour::Run);
@@ -153,7 +153,8 @@ fn volumes_are_shared_kept_and_cleaned_up(driver: &mut DockerDriver) {
     let (reader, _) = pod.start_spec(spec);
     assert_eq!(pod.exited(&reader).code, 0);
 
-    pod.plan.volumes = vec![volume("bad", VolumeSource::Host { path: "/no/such".into(), kind: "File".into() })];
+    pod.plan.volumes =
+        vec![volume("bad", VolumeSource::Host { path: "/no/such".into(), kind: "File".into(), restore: None })];
     pod.act(PodStep::WriteVolumes(pod.plan.volumes.clone()));
     let message = pod.expect("SandboxFailed", |e| match e {
         PodEvent::SandboxFailed { message } => Some(message.clone()),
@@ -169,7 +170,7 @@ fn mounting_the_data_dir_needs_permission(driver: &mut DockerDriver) {
     fs::create_dir_all(&own).expect("a directory");
     std::os::unix::fs::symlink(&agents, own.join("link")).expect("a link");
     let volume = |name: &str, path: &std::path::Path| {
-        let source = VolumeSource::Host { path: path.display().to_string(), kind: String::new() };
+        let source = VolumeSource::Host { path: path.display().to_string(), kind: String::new(), restore: None };
         VolumeSpec { name: name.into(), source, group: None }
     };
     let mount = |volume: &str, sub_path: &str| {
@@ -207,7 +208,7 @@ fn mounts_propagate_as_requested(driver: &mut DockerDriver) {
     let shared = driver.dir.join("shared");
     fs::create_dir_all(shared.join("disk")).expect("a directory");
     let mut pod = Pod::new(driver, "mounting");
-    let source = VolumeSource::Host { path: shared.display().to_string(), kind: String::new() };
+    let source = VolumeSource::Host { path: shared.display().to_string(), kind: String::new(), restore: None };
     pod.plan.volumes = vec![VolumeSpec { name: "shared".into(), source, group: None }];
     pod.sandbox();
     let ids = [("mounts", Some(true)), ("looks", Some(false)), ("apart", None)].map(|(name, bidirectional)| {

@@ -35,7 +35,7 @@ async fn the_socket_appears_with_the_first_pod_that_mounts_the_usual_path() {
     let volumes = |path: &str| {
         [VolumeSpec {
             name: "v".into(),
-            source: VolumeSource::Host { path: path.into(), kind: String::new() },
+            source: VolumeSource::Host { path: path.into(), kind: String::new(), restore: None },
             group: None,
         }]
     };

@@ -17,7 +17,7 @@ use tokio::time::{sleep, timeout};
 use skein_base::ids::Uid;
 use skein_kubelet::action::labels;
 
-use crate::{Frozen, Writers};
+use crate::{Frozen, Users, Writers};
 
 use super::cgroup::{FreezerFile, ThawGuard};
 use super::container::state_of;
@@ -33,13 +33,19 @@ const EXEC_START_DELAY: Duration = Duration::from_millis(300);
 
 impl Writers for Docker {
     fn is_in_use(&self, dir: PathBuf) -> BoxFuture<'_, Result<bool, String>> {
-        Box::pin(async { Ok(!self.engine.running_on(dir).await.map_err(|error| error.to_string())?.is_empty()) })
+        Box::pin(async {
+            Ok(!self.engine.running(Users::Of(dir)).await.map_err(|error| error.to_string())?.is_empty())
+        })
     }
 
-    fn freeze(&self, dir: PathBuf) -> BoxFuture<'_, Result<Frozen, String>> {
+    fn mount_point(&self, pod: Uid, volume: &str) -> PathBuf {
+        self.engine.dir(pod).persistent().join(volume)
+    }
+
+    fn freeze(&self, users: Users) -> BoxFuture<'_, Result<Frozen, String>> {
         let ((frozen_tx, frozen), (release, released)) = (oneshot::channel(), oneshot::channel());
         // Not cancelled at shutdown, which would leave the pod frozen.
-        let held = self.engine.tasks.spawn(hold_frozen(Arc::clone(&self.engine), dir, frozen_tx, released));
+        let held = self.engine.tasks.spawn(hold_frozen(Arc::clone(&self.engine), users, frozen_tx, released));
         let thaw: Frozen = Box::pin(async move {
             drop(release);
             held.await.map_err(|error| error.to_string())?.map_err(|error| error.to_string())
@@ -50,12 +56,12 @@ impl Writers for Docker {
 
 async fn hold_frozen(
     engine: Arc<Engine>,
-    dir: PathBuf,
+    users: Users,
     frozen: oneshot::Sender<()>,
     released: oneshot::Receiver<()>,
 ) -> Result<Duration, Error> {
     let _lock = engine.freeze_lock.write().await;
-    let freezers = engine.freezer_files(dir).await?;
+    let freezers = engine.freezer_files(users).await?;
     let (list, lines) =
         (engine.frozen_list(), String::from_iter(freezers.iter().map(|one| format!("{}\n", one.0.display()))));
     fs::write(&list, lines).map_err(failed("write", &list))?;
@@ -105,9 +111,9 @@ impl Engine {
         format!("/run/skein-frozen-{}", self.config.node).into()
     }
 
-    async fn freezer_files(&self, dir: PathBuf) -> Result<Vec<FreezerFile>, Error> {
+    async fn freezer_files(&self, users: Users) -> Result<Vec<FreezerFile>, Error> {
         let mut freezers = Vec::new();
-        for id in self.running_on(dir).await?.into_iter().filter(|c| !is_sandbox(c)).filter_map(|c| c.id) {
+        for id in self.running(users).await?.into_iter().filter(|c| !is_sandbox(c)).filter_map(|c| c.id) {
             let state = state_of(&self.client()?.inspect(&id).await?);
             // Leave externally paused containers paused.
             let Some(pid) = state.pid.filter(|pid| *pid > 0 && state.paused != Some(true)) else { continue };
@@ -118,17 +124,20 @@ impl Engine {
         Ok(freezers)
     }
 
-    /// Lists the running containers and sandboxes of the pods that link to a directory.
-    async fn running_on(&self, dir: PathBuf) -> Result<Vec<ContainerSummary>, Error> {
+    /// Lists the running containers and sandboxes of some pods.
+    async fn running(&self, users: Users) -> Result<Vec<ContainerSummary>, Error> {
         let entries = |dir: PathBuf| fs::read_dir(dir).into_iter().flatten().flatten();
         let pods = entries(self.config.dir.join("pods")).filter_map(|pod| pod.file_name().to_str()?.parse().ok());
-        let links_to_dir = |pod: &Uid| {
-            entries(self.dir(*pod).persistent()).any(|link| fs::read_link(link.path()).is_ok_and(|to| to == dir))
+        let is_user = |pod: &Uid| match &users {
+            Users::Of(dir) => {
+                entries(self.dir(*pod).persistent()).any(|link| fs::read_link(link.path()).is_ok_and(|to| to == *dir))
+            }
+            Users::Pods(uids) => uids.contains(pod),
         };
         let mut running = Vec::new();
         // Killed pods need no Docker call, so their volumes can move while it is down.
         let is_killed = |pod: &Uid| lock(&self.pods).get(pod).is_some_and(|known| known.is_killed);
-        for pod in pods.filter(links_to_dir).filter(|pod| !is_killed(pod)).collect::<Vec<_>>() {
+        for pod in pods.filter(is_user).filter(|pod| !is_killed(pod)).collect::<Vec<_>>() {
             let labels = [body::node_label(&self.config.node), format!("{}={pod}", labels::POD_UID)];
             running.extend(self.client()?.list(&labels).await?.into_iter().filter(is_listed_running));
         }

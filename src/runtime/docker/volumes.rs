@@ -131,7 +131,10 @@ impl PodDir {
                     }
                 }
                 VolumeSource::Persistent { .. } => {}
-                VolumeSource::Host { path: target, kind } => {
+                VolumeSource::Host { path: target, kind, restore } => {
+                    if let Some(restore) = restore.as_ref().filter(|_| !path.is_symlink()) {
+                        host_paths::check_restored(Path::new(target), restore, self.data_dir())?;
+                    }
                     host_paths::check_creatable(Path::new(target), self.data_dir())?;
                     host_path(Path::new(target), kind)?;
                     link(&path, Path::new(target))?;
@@ -427,7 +430,7 @@ mod tests {
     }
 
     fn host(path: &Path, kind: &str) -> VolumeSpec {
-        volume("host", VolumeSource::Host { path: path.display().to_string(), kind: kind.into() })
+        volume("host", VolumeSource::Host { path: path.display().to_string(), kind: kind.into(), restore: None })
     }
 
     #[test]

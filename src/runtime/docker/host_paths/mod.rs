@@ -7,6 +7,7 @@
 mod mask;
 mod mount_table;
 mod propagation;
+mod restored;
 
 use std::fs::{self, File};
 use std::path::{Path, PathBuf};
@@ -24,6 +25,7 @@ use super::paths::failed;
 use mount_table::{aliases, locate, mount_table, open};
 
 pub use propagation::{propagation, remove_shared_mounts, remove_unused_shared_mounts};
+pub use restored::check_restored;
 
 /// The capabilities with which a container can unmount a mask, or pass it through the host's `/proc/PID/root`.
 const UNMASKING_CAPABILITIES: [&str; 3] = ["ALL", "SYS_ADMIN", "SYS_PTRACE"];
@@ -112,6 +114,11 @@ pub fn check_creatable(path: &Path, data_dir: &Path) -> Result<(), Error> {
         Some(link) if link == path && !path.exists() => open(path).map(drop),
         _ => Ok(()),
     }
+}
+
+/// Returns whether an open path is in `dir` or contains it, through any mount, or that cannot be ruled out.
+pub fn overlaps(opened: &File, dir: &Path) -> bool {
+    !matches!(exposure(opened, dir), Ok(Exposure::Contains(below)) if below.is_empty())
 }
 
 fn exposure(opened: &File, data_dir: &Path) -> Result<Exposure, Error> {

@@ -135,4 +135,7 @@ pub enum VolumeOp {
     /// Receives the checkpoint with this serial number beside the local replica. One byte says whether `replication`
     /// frames follow. Needs feature level 10.
     Checkpoint(i64),
+    /// Reads or restores a directory that is not a volume's primary copy. `skein_volumes::directory` defines what the
+    /// stream carries. Needs feature level 10.
+    Directory,
 }

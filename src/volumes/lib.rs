@@ -13,6 +13,7 @@
 
 pub mod backup;
 pub mod capture;
+pub mod directory;
 pub mod import;
 pub mod trash;
 
@@ -47,6 +48,8 @@ pub use nfs::TempMount;
 pub struct Config {
     /// This node's name.
     pub node: String,
+    /// The agent's data directory.
+    pub data: PathBuf,
     /// The directory that holds the volumes.
     pub dir: PathBuf,
     /// Bandwidth limit for all syncs together, in bytes per second; 0 for no limit.

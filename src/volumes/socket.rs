@@ -1,6 +1,6 @@
 //! The agent's root-only volume socket. A local command writes one line, and is connected to the node that serves it.
 //!
-//! The line is a volume's name for a sync, `capture VOLUME` or `trash NODE`.
+//! The line is a volume's name for a sync, `capture VOLUME`, `directory NODE` or `trash NODE`.
 
 use std::fs;
 use std::io::{self, Error, Write as _};
@@ -19,7 +19,7 @@ use skein_state::storage::{VolumeBinding, VolumeKind};
 
 use super::manager::{POLL_INTERVAL, VolumeManager};
 use super::transfer::answer;
-use super::{capture, replication, trash};
+use super::{capture, directory, replication, trash};
 
 /// Maximum number of commands that are served at once.
 const MAX_COMMANDS: usize = 16;
@@ -65,12 +65,15 @@ async fn dispatch(manager: &VolumeManager, mut stream: BufReader<UnixStream>) ->
     let (line, of) = (line.trim_end(), |volume| VolumeBinding::of(&manager.handle.snapshot(), volume));
     let (op, binding, refusal): (_, _, fn(&str) -> Vec<u8>) = if let Some(node) = line.strip_prefix(trash::COMMAND) {
         (VolumeOp::Trash, Some(VolumeBinding::new("", VolumeKind::Local, None, node)), trash::refusal)
+    } else if let Some(node) = line.strip_prefix(directory::COMMAND) {
+        (VolumeOp::Directory, Some(VolumeBinding::new("", VolumeKind::Local, None, node)), directory::refusal)
     } else if let Some(volume) = line.strip_prefix(capture::COMMAND) {
         (VolumeOp::Capture, of(volume), capture::refusal)
     } else {
         (VolumeOp::Send, of(line), replication::refusal)
     };
-    if op != VolumeOp::Send && !Feature::Updates.is_enabled(manager.handle.trust_state().level) {
+    let feature = if op == VolumeOp::Directory { Feature::Grants } else { Feature::Updates };
+    if op != VolumeOp::Send && !feature.is_enabled(manager.handle.trust_state().level) {
         return answer(stream, &refusal("this needs a newer Skein on every node")).await;
     }
     let Some(binding) = binding else {
@@ -79,6 +82,9 @@ async fn dispatch(manager: &VolumeManager, mut stream: BufReader<UnixStream>) ->
     if op == VolumeOp::Capture && manager.local_binding(&binding.volume).is_some() {
         // Nothing is buffered, because the client waits for the listing.
         return manager.serve_local_capture(&binding, stream.into_inner().into_std()?).await;
+    }
+    if op == VolumeOp::Directory && binding.primary == manager.config.node {
+        return manager.serve_local_directory(stream.into_inner().into_std()?).await;
     }
     if binding.primary == manager.config.node {
         return manager.serve(&binding.volume, (&binding.primary, binding.generation), op, Box::new(stream)).await;

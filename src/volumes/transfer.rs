@@ -14,6 +14,7 @@ use tokio::time::{Instant, sleep_until, timeout};
 use skein_base::ids::Uid;
 use skein_io::{Call, Stream, VolumeOp};
 use skein_object::NoteType::Warning;
+use skein_runtime::{Users, Writers};
 use skein_state::storage::replicas::FREEZE_FAILED;
 use skein_state::storage::{self, Claim, Volume, VolumeBinding, actions};
 use skein_updates::checkpoint::is_urgent;
@@ -103,6 +104,7 @@ impl VolumeManager {
             VolumeOp::Import => return self.import(volume, stream).await,
             VolumeOp::Capture => return self.serve_capture(volume, stream).await,
             VolumeOp::Trash => return self.serve_trash(stream).await,
+            VolumeOp::Directory => return self.serve_directory(stream).await,
             VolumeOp::Receive | VolumeOp::Send | VolumeOp::Discard | VolumeOp::Checkpoint(_) => {}
         }
         let (_lock, volume_dir) = (self.locks.lock(volume).await, self.volume_dir(volume)?);
@@ -147,7 +149,9 @@ impl VolumeManager {
                 let changed = self.wait_while(&binding, |now| is_unchanged(&binding, now));
                 self.relay(changed, local_end, stream, run_detached(work)).await
             }
-            (Ok(_), VolumeOp::Import | VolumeOp::Capture | VolumeOp::Trash) => Err(ErrorKind::Unsupported.into()),
+            (Ok(_), VolumeOp::Import | VolumeOp::Capture | VolumeOp::Trash | VolumeOp::Directory) => {
+                Err(ErrorKind::Unsupported.into())
+            }
             (Ok(_), VolumeOp::Discard) => {
                 // The volume lives on, and no pod has stayed ready on the data that a spare is a copy of.
                 let checkpoints = CheckpointDir(volume_dir.clone());
@@ -245,19 +249,7 @@ impl VolumeManager {
     /// Returns a closure with which a thread of the given niceness freezes the pods that use a directory.
     pub(super) fn freezer(&self, dir: PathBuf, niceness: i32) -> impl Fn() -> io::Result<Thaw> + use<> {
         let (writers, executor) = (Arc::clone(&self.writers), tokio::runtime::Handle::current());
-        move || -> io::Result<Thaw> {
-            // Raise the priority, since a frozen pod now waits for this thread.
-            set_niceness(0);
-            let frozen = executor.block_on(async { writers.freeze(dir.clone()).await });
-            let frozen = frozen.map_err(|why| Error::other(format!("{FREEZE_FAILED}: {why}")))?;
-            let executor = executor.clone();
-            Ok(Box::new(move || {
-                executor
-                    .block_on(frozen)
-                    .inspect(|_| set_niceness(niceness))
-                    .map_err(|why| Error::new(FAILED_AFTER_FREEZE, format!("{FREEZE_FAILED}: {why}")))
-            }))
-        }
+        move || freeze(&*writers, &executor, Users::Of(dir.clone()), niceness)
     }
 
     /// Relays between a thread's socket and a stream until `end`. Returns only after the thread has finished, because
@@ -327,6 +319,26 @@ impl VolumeManager {
     ) -> bool {
         VolumeBinding::of(&self.handle.snapshot(), &binding.volume).is_some_and(|now| predicate(&now))
     }
+}
+
+/// Freezes pods, from a thread of the given niceness.
+pub(super) fn freeze(
+    writers: &dyn Writers,
+    executor: &tokio::runtime::Handle,
+    users: Users,
+    niceness: i32,
+) -> io::Result<Thaw> {
+    // Raise the priority, since a frozen pod now waits for this thread.
+    set_niceness(0);
+    let frozen = executor.block_on(async { writers.freeze(users).await });
+    let frozen = frozen.map_err(|why| Error::other(format!("{FREEZE_FAILED}: {why}")))?;
+    let executor = executor.clone();
+    Ok(Box::new(move || {
+        executor
+            .block_on(frozen)
+            .inspect(|_| set_niceness(niceness))
+            .map_err(|why| Error::new(FAILED_AFTER_FREEZE, format!("{FREEZE_FAILED}: {why}")))
+    }))
 }
 
 async fn write_with_timeout(chunk: &[u8], to: &mut (impl AsyncWrite + Unpin), limit: Duration) -> io::Result<()> {

@@ -134,6 +134,7 @@ pub(crate) fn volumes_config(config: &Config) -> volumes::Config {
     let absolute = |path: &PathBuf| std::path::absolute(path).unwrap_or_else(|_| path.clone());
     volumes::Config {
         node: config.node_name.clone(),
+        data: absolute(&config.data),
         dir: absolute(&config.volumes),
         bandwidth: config.copy_bandwidth,
         min_free_disk: config.kubelet.min_free_disk,

@@ -279,6 +279,7 @@ fn forbidden(view: &skein_state::store::Snapshot, worker: &str, call: &Call) -> 
         // Each request is authorized by the image that it names.
         Call::Image => None,
         Call::Volume { op: VolumeOp::Send | VolumeOp::Capture, .. } => Some("read volumes of other nodes"),
+        Call::Volume { op: VolumeOp::Directory, .. } => Some("read or write directories of other nodes"),
         Call::Volume { op: VolumeOp::Trash, .. } => Some("manage the deleted volumes of other nodes"),
         Call::Volume { volume, primary, .. }
             if primary == worker
@@ -326,6 +327,7 @@ mod tests {
             volume(VolumeOp::Discard),
             volume(VolumeOp::Capture),
             volume(VolumeOp::Trash),
+            volume(VolumeOp::Directory),
             volume(VolumeOp::Checkpoint(1)),
         ] {
             assert!(forbidden(&view, "w", &call).is_some(), "{call:?}");

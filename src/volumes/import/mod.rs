@@ -17,7 +17,9 @@ mod unpack;
 #[cfg(test)]
 mod tests;
 
+pub(crate) use offline::pipe;
 pub use offline::restore;
 pub use pack::{Member, Packer, pack};
+pub(crate) use server::Chunks;
 pub use server::{DONE, LocalFirst, READY};
-pub use unpack::is_harmless_device;
+pub(crate) use unpack::unpack;

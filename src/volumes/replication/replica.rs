@@ -85,6 +85,11 @@ impl Replica {
         read_state(&self.0).filter(|_| self.data().is_dir())
     }
 
+    /// Returns whether the replica is complete, and no sync is partly applied to it.
+    pub fn is_whole(&self) -> bool {
+        self.state().is_some() && !self.0.join("committed").exists()
+    }
+
     /// Creates the replica's directories. Returns whether they are new.
     pub fn prepare(&self) -> io::Result<bool> {
         if self.data().is_dir() {

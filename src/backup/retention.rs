@@ -10,7 +10,8 @@ use crate::Generation;
 /// The generations to keep: those that any rule selects, or all if every number is 0.
 ///
 /// A rule for a period selects the newest generation in each of the last periods that have one. If that is partial,
-/// it also selects the period's newest complete generation, and its newest copy of each claim that failed.
+/// it also selects the period's newest complete generation. For each claim that a selected generation has failed to
+/// save, the rules also apply to only those generations that have it.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct Retention {
     /// The number of newest generations.
@@ -31,7 +32,7 @@ impl Retention {
     /// Returns which of one owner's `generations`, oldest first, to forget.
     ///
     /// Beyond the rules it keeps the newest generation that is not partial, and the newest sound copy of the state and
-    /// of each claim that a selected generation has or has failed to save.
+    /// of each claim that a selected generation has, has failed to save, or has left uncovered.
     /// So a deleted claim expires with the generations from its lifetime.
     pub(crate) fn expired<'a>(
         &self,
@@ -43,33 +44,18 @@ impl Retention {
             return Vec::new();
         }
         let newest_first = || generations.iter().rev();
-        let mut kept: Vec<_> = newest_first().take(self.last as usize).collect();
-        let rules = [
-            (self.hourly, "%F %H %z"),
-            (self.daily, "%F"),
-            (self.weekly, "%G %V"),
-            (self.monthly, "%Y %m"),
-            (self.yearly, "%Y"),
-        ];
-        for (count, format) in rules {
-            let mut periods = BTreeSet::new();
-            let period = |generation: &Generation| generation.time.to_zoned(zone.clone()).strftime(format).to_string();
-            for newest in newest_first().filter(|generation| periods.insert(period(generation))).take(count as usize) {
-                kept.push(newest);
-                // One bad night at the end of a month must not cost a claim that month's copy.
-                let its_period = period(newest);
-                let others = || newest_first().filter(|generation| period(generation) == its_period);
-                kept.extend(others().find(|generation| !generation.partial));
-                for claim in &newest.failed {
-                    kept.extend(others().find(|generation| generation.volume(claim).is_some()));
-                }
-            }
+        let mut kept = self.select(newest_first().collect(), zone);
+        // A generation that lacks a claim takes no place from those that have it.
+        let failed = BTreeSet::from_iter(kept.iter().flat_map(|generation| &generation.failed));
+        for claim in failed {
+            kept.extend(self.select(newest_first().filter(|it| it.volume(claim).is_some()).collect(), zone));
         }
         // If a snapshot has disappeared, its claim is not known, so every claim is protected.
         let unknown = kept.iter().any(|generation| generation.lost_volumes > 0);
         let mut claims = BTreeSet::new();
         for generation in if unknown { newest_first().collect() } else { kept.clone() } {
             claims.extend(generation.volumes.iter().map(|volume| &volume.claim).chain(&generation.failed));
+            claims.extend(&generation.notes.uncovered);
         }
         let sound = |generation: &&Generation| !damaged.contains(&generation.state.id);
         kept.extend(newest_first().find(sound));
@@ -81,5 +67,29 @@ impl Retention {
             kept.extend(good.or_else(|| copies().next()).map(|(generation, _)| generation));
         }
         generations.iter().filter(|generation| kept.iter().all(|kept| kept.id != generation.id)).collect()
+    }
+
+    /// Applies the rules to some generations, the newest first.
+    fn select<'a>(&self, generations: Vec<&'a Generation>, zone: &TimeZone) -> Vec<&'a Generation> {
+        let mut kept = Vec::new();
+        let rules = [
+            (self.hourly, "%F %H %z"),
+            (self.daily, "%F"),
+            (self.weekly, "%G %V"),
+            (self.monthly, "%Y %m"),
+            (self.yearly, "%Y"),
+        ];
+        for (count, format) in rules {
+            let mut periods = BTreeSet::new();
+            let period = |generation: &Generation| generation.time.to_zoned(zone.clone()).strftime(format).to_string();
+            for newest in generations.iter().filter(|it| periods.insert(period(it))).take(count as usize) {
+                kept.push(*newest);
+                // One bad night at the end of a month must not cost that month's complete generation.
+                let its_period = period(newest);
+                kept.extend(generations.iter().copied().find(|it| !it.partial && period(it) == its_period));
+            }
+        }
+        kept.extend(generations.into_iter().take(self.last as usize));
+        kept
     }
 }

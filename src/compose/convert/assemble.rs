@@ -8,7 +8,7 @@ use super::context::{Context, Pod};
 use super::conversion::{Conversion, Converted, WorkloadKind};
 use super::names::{self, MANAGED_BY, MANAGER, PINNED, PROJECT};
 use super::pod::{self, lifecycle, process};
-use super::storage::{Source, Storage};
+use super::storage::{Source, Storage, backups};
 use super::target::Target;
 use super::value::scalar;
 use super::{keys, network, placement, services, settings, traefik, updates, values, workload};
@@ -86,6 +86,7 @@ fn workloads<'a>(cx: &mut Context<'a>, storage: Storage<'a>, conversion: &mut Co
             object["metadata"]["annotations"][PINNED] = node.as_str().into();
         }
         updates::annotate(cx, pod, &storage.claims, &mut object)?;
+        backups::annotate(cx, &storage, pod, &mut object)?;
         workloads.push(object);
         record(cx, &storage, pod, kind, conversion);
     }

@@ -21,7 +21,7 @@ pub const TRAEFIK: &str = "skein.dev/compose-traefik";
 /// The workload's annotation that maps its containers' names to their services' exact names, as a JSON object.
 pub const SERVICES: &str = "skein.dev/compose-services";
 /// The workload's annotation that names the node with its host paths.
-pub const PINNED: &str = "skein.dev/compose-node";
+pub const PINNED: &str = skein_recovery::restore::pins::COMPOSE_NODE;
 /// The annotation, with the value `true`, of a claim that `down -v` keeps: an external volume, or a path's data.
 pub const KEEP: &str = "skein.dev/compose-keep";
 /// The pod annotation that holds a digest of the ConfigMaps and Secrets that the pod uses.

@@ -13,7 +13,8 @@ pub use crate::model::SETTINGS_KEY as KEY;
 pub const REPLICATION: [&str; 4] = ["copies", "copies-on", "copy-every", "when-lost"];
 
 const OF_CLAIM: &str = "size, copies, copies-on, copy-every, when-lost, trash, backup, rollback";
-const OF_SERVICE: &str = "node, volumes, backup-hook, backup-hook-timeout, update, rollback-volumes";
+const OF_SERVICE: &str =
+    "node, volumes, backup-hook, backup-hook-timeout, backup-include, backup-exclude, update, rollback-volumes";
 const OF_PROJECT: &str = "node, volumes, size, copies, copies-on, copy-every, when-lost, trash, backup, update";
 
 /// Whether `key` is a setting at any level.

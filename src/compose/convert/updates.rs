@@ -26,6 +26,7 @@ pub fn objection(key: &str, value: &Value, is_of_claim: bool) -> Option<String> 
     let is_list = value.as_array().is_some_and(|list| list.iter().all(Value::is_string));
     match key {
         "rollback-volumes" => return (!is_list).then(|| "must be a list of volumes".into()),
+        "backup-include" | "backup-exclude" => return (!is_list).then(|| "must be a list of host paths".into()),
         // YAML reads 1.20 as 1.2.
         "update" if value.is_f64() => return Some("must be in quotes".into()),
         "backup-hook" if !is_list && !value.is_string() => return Some("must be a string or a list of strings".into()),

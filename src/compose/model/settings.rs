@@ -14,6 +14,8 @@ model! {
         "volumes" => volumes: Entries<'a, Settings<'a>>,
         "size" => size: &'a Value,
         "copies" => copies: &'a Value,
+        "backup-include" => backup_include: List<'a, &'a str>,
+        "backup-exclude" => backup_exclude: List<'a, &'a str>,
         "rollback-volumes" => rollback_volumes: List<'a, &'a str>,
     }
 }

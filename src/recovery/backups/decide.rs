@@ -85,7 +85,8 @@ impl Schedule {
             return Wall(0);
         }
         let retry = last.and_then(|last| {
-            let delay = RETRY_DELAYS.get(self.status.failures.checked_sub(1)? as usize).copied();
+            let failures = if last.outcome.is_unfinished { 1 } else { self.status.failures };
+            let delay = RETRY_DELAYS.get(failures.checked_sub(1)? as usize).copied();
             // One broken hook must not have all volumes read every hour.
             Some(last.ended + delay.or(last.outcome.generation.is_none().then_some(MAX_RETRY_DELAY))?)
         });
@@ -107,7 +108,9 @@ impl Schedule {
     pub fn runner<'a>(&self, nodes: &[&'a str]) -> Option<&'a str> {
         let chosen = match (&self.settings.node, &self.status.last) {
             (Some(pinned), _) => return nodes.iter().copied().find(|node| node == pinned),
-            (None, Some(last)) if last.outcome.is_success() => nodes.iter().find(|node| **node == last.run.node),
+            (None, Some(last)) if last.outcome.is_success() || last.outcome.is_unfinished => {
+                nodes.iter().find(|node| **node == last.run.node)
+            }
             (None, Some(last)) => nodes.iter().find(|node| **node > last.run.node.as_str()),
             (None, None) => None,
         };

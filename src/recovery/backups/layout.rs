@@ -4,6 +4,9 @@ use serde::{Deserialize, Serialize};
 
 use skein_object::{Key, kinds};
 
+use super::directories::Directory;
+use super::images::SavedImage;
+
 /// The cluster state, as `agent backup FILE` writes it.
 pub const STATE_FILE: &str = "cluster.backup";
 /// The file that holds the [`Contents`].
@@ -18,6 +21,12 @@ pub struct Contents {
     pub node: String,
     /// The volumes whose data was saved.
     pub volumes: Vec<SavedVolume>,
+    /// The data outside local volumes that had not opted out. `None` in a generation of release 0.2.0.
+    #[serde(default)]
+    pub directories: Option<Vec<Directory>>,
+    /// The images that were saved because no registry has them.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub images: Vec<SavedImage>,
     /// The reasons why the generation is partial.
     pub problems: Vec<String>,
 }
@@ -31,6 +40,29 @@ pub struct SavedVolume {
     pub claim: String,
     /// The PersistentVolume's name.
     pub volume: String,
+    /// The replica that was read, because the volume's node was down.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub replica: Option<SavedReplica>,
+}
+
+/// The replica that stands in for a volume.
+#[derive(Clone, Debug, Serialize, Deserialize)]
+#[serde(rename_all = "camelCase")]
+pub struct SavedReplica {
+    /// Its node.
+    pub node: String,
+    /// The time up to which it has the volume's writes.
+    pub as_of: String,
+}
+
+impl SavedVolume {
+    /// Says that the data is a replica's, if it is.
+    pub fn warning(&self) -> Option<String> {
+        let (SavedReplica { node, as_of }, Self { namespace, claim, .. }) = (self.replica.as_ref()?, self);
+        Some(format!(
+            "claim {namespace}/{claim} was saved from its replica on node {node}, without writes after {as_of}"
+        ))
+    }
 }
 
 /// Returns the path of the `List` that holds one resource of a namespace, or of the cluster if `namespace` is empty.

@@ -2,7 +2,12 @@
 //!
 //! A schedule is a Secret, because it holds the repository's password. Its annotations hold its [`Status`].
 
+pub mod directories;
+pub mod images;
 pub mod layout;
+pub mod paths;
+pub mod shares;
+pub mod survey;
 
 mod decide;
 mod hook;
@@ -25,7 +30,7 @@ use skein_updates::{Invalid, annotation};
 pub use decide::{Action, REQUEST, Schedule};
 pub use hook::{HOOK, Hook, MAX_HOOK_TIMEOUT};
 pub use settings::{Access, BadSetting, Keep, Location, Settings, set_setting, setting};
-pub use status::{Finished, Outcome, Run, Status, known_repository, set_known_repository};
+pub use status::{Finished, Outcome, Progress, Run, Status, Uncovered, known_repository, set_known_repository};
 
 /// The namespace of the schedules' Secrets.
 pub const NAMESPACE: &str = "kube-system";
@@ -33,8 +38,20 @@ pub const NAMESPACE: &str = "kube-system";
 pub const PREFIX: &str = "skein-backup-";
 /// The label that makes such a Secret a schedule.
 pub const LABEL: &str = "skein.dev/backup-schedule";
-/// The annotation of a claim or namespace that, if `"false"`, leaves volume data out of scheduled backups.
+/// The annotation of a claim or namespace that, if `"false"`, leaves volume data out of scheduled backups. A claim
+/// that has no local volume is covered only with `"true"`.
 pub const BACKUP: &str = "skein.dev/backup";
+/// The annotation of the Namespace `kube-system` with the clusters that this one was restored from, separated by commas.
+/// Each is `CLUSTER@TIME`, with the time of that restore.
+pub const RESTORED_FROM: &str = "skein.dev/restored-from";
+
+/// Reads [`RESTORED_FROM`].
+pub fn restored_from(namespace: &Value) -> Vec<(String, jiff::Timestamp)> {
+    let entries = annotation::get(namespace, RESTORED_FROM).unwrap_or_default().split(',');
+    entries
+        .filter_map(|it| it.split_once('@').and_then(|(id, time)| Some((id.to_owned(), time.parse().ok()?))))
+        .collect()
+}
 
 /// Lists the Secrets that are schedules, with one lookup if there are none.
 pub fn secrets(view: &Snapshot) -> Vec<&Arc<Entry>> {
@@ -67,6 +84,7 @@ pub fn validate(kind: &Kind, object: &Value) -> Result<(), Invalid> {
     {
         return Err(Invalid::new(BACKUP, value, r#"must be "true" or "false""#));
     }
+    paths::validate(object)?;
     let pod = if *kind == kinds::POD { object } else { spec.template().json() };
     match (Hook::of(pod)?, annotation::get(object, HOOK)) {
         (None, Some(value)) if pod.is_object() && Verbatim::of(object).metadata().owner_references().is_none() => {

@@ -1,5 +1,7 @@
 //! The record of a schedule's runs, in the annotations of its Secret.
 
+use std::fmt;
+
 use serde::{Deserialize, Serialize};
 use serde_json::Value;
 
@@ -8,6 +10,7 @@ use skein_updates::annotation;
 use skein_updates::edit::annotate;
 
 use super::Location;
+use super::directories::{Directory, State};
 
 const STATUS: &str = "skein.dev/backup-status";
 /// The annotation with the repository's id and location, separated by a space.
@@ -15,6 +18,8 @@ const REPOSITORY: &str = "skein.dev/backup-repository";
 /// Maximum number of problems in a status. The generation itself lists all.
 const MAX_PROBLEMS: usize = 10;
 const MAX_PROBLEM_CHARS: usize = 600;
+/// Maximum number of uncovered directories and of warnings in a status.
+const MAX_NAMED: usize = 30;
 
 /// The status of a schedule.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
@@ -28,6 +33,57 @@ pub struct Status {
     pub last_success: Option<Wall>,
     /// The number of runs since then.
     pub failures: u32,
+    /// The progress of the run in progress.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub progress: Option<Progress>,
+}
+
+/// The progress of a run.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(default, rename_all = "camelCase")]
+pub struct Progress {
+    /// The data that is being saved.
+    pub item: String,
+    /// Its size.
+    pub total_bytes: u64,
+    /// The part of it that is in the repository.
+    pub done_bytes: u64,
+    /// The time that the rest takes at the present speed.
+    pub seconds_left: Option<u64>,
+    /// The number of other volumes and directories that have yet to be saved.
+    pub waiting: usize,
+}
+
+/// Writable data that a backup has not covered.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(default, rename_all = "camelCase")]
+pub struct Uncovered {
+    /// Its namespace.
+    pub namespace: String,
+    /// The path or claim, for the user.
+    pub data: String,
+    /// The reason.
+    pub reason: String,
+    /// Whether the reason is that nobody has included or excluded it.
+    pub is_undecided: bool,
+}
+
+impl Uncovered {
+    /// Describes a directory, if it is uncovered.
+    pub fn of(directory: &Directory) -> Option<Self> {
+        Some(Self {
+            namespace: directory.namespace.clone(),
+            data: format!("{:.MAX_PROBLEM_CHARS$}", directory.to_string()),
+            reason: format!("{:.MAX_PROBLEM_CHARS$}", directory.reason_uncovered()?),
+            is_undecided: directory.state == State::Undecided,
+        })
+    }
+}
+
+impl fmt::Display for Uncovered {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        write!(f, "{} is not backed up: {}", self.data, self.reason)
+    }
 }
 
 /// One attempt at a backup.
@@ -64,6 +120,15 @@ pub struct Outcome {
     pub is_partial: bool,
     /// Everything that went wrong.
     pub problems: Vec<String>,
+    /// The writable data that the generation lacks without being partial.
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    pub uncovered: Vec<Uncovered>,
+    /// The other things to know about a generation that may be complete.
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    pub warnings: Vec<String>,
+    /// Whether time ran out for data of which more was saved, so that another run gets further.
+    #[serde(skip_serializing_if = "std::ops::Not::not")]
+    pub is_unfinished: bool,
 }
 
 impl Status {
@@ -89,7 +154,15 @@ impl Status {
         let first = outcome.problems.iter().take(MAX_PROBLEMS).map(|problem| format!("{problem:.MAX_PROBLEM_CHARS$}"));
         let omitted = outcome.problems.len().saturating_sub(MAX_PROBLEMS);
         let problems = first.chain((omitted > 0).then(|| format!("and {omitted} more problems"))).collect();
-        self.last = Some(Finished { run, ended, outcome: Outcome { problems, ..outcome.clone() } });
+        let mut outcome = Outcome { problems, ..outcome.clone() };
+        let unnamed =
+            outcome.uncovered.len().saturating_sub(MAX_NAMED) + outcome.warnings.len().saturating_sub(MAX_NAMED);
+        outcome.uncovered.truncate(MAX_NAMED);
+        outcome.warnings.truncate(MAX_NAMED);
+        outcome
+            .warnings
+            .extend((unnamed > 0).then(|| format!("{unnamed} more warnings: see `agent backup ls -o json`")));
+        (self.last, self.progress) = (Some(Finished { run, ended, outcome }), None);
     }
 }
 
@@ -102,6 +175,11 @@ impl Outcome {
     /// Returns whether a generation was saved and nothing went wrong.
     pub fn is_success(&self) -> bool {
         self.generation.is_some() && self.problems.is_empty()
+    }
+
+    /// Lists what has to be said beside the verdict.
+    pub fn all_warnings(&self) -> impl Iterator<Item = String> {
+        self.uncovered.iter().map(ToString::to_string).chain(self.warnings.iter().cloned())
     }
 
     /// Returns the reason of the Event, and a phrase that can follow "the backup".

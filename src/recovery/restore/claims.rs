@@ -66,7 +66,9 @@ impl ClaimPlanner<'_> {
             return Ok(vec![step]);
         };
         remove(&mut step.item.manifest, "/spec", &["dataSource", "dataSourceRef"]);
-        if self.saved.contains(&item.source) {
+        // The data of any other volume is written as a directory.
+        let is_saved = self.saved.contains(&item.source);
+        if is_saved && is_local(volume) {
             return Ok(vec![self.with_data(step, Volume::of(volume))?]);
         }
         let is_excluded = is_excluded(self.backup, &item.source) && item.source != self.request.target;
@@ -75,12 +77,17 @@ impl ClaimPlanner<'_> {
             if Metadata::of_object(live).is_terminating() {
                 return Err(RestoreError::Refused(format!("{} is being deleted: wait until it is gone", item.key)));
             }
-            if !may_lack_data && (is_local(volume) || item.source == self.request.target) {
+            if is_saved {
+                return Ok(vec![step]);
+            } else if !may_lack_data && (is_local(volume) || item.source == self.request.target) {
                 return Err(RestoreError::NoData(item.source.clone()));
             }
             step.item.note = "with its present data: the backup has none".into();
         } else if let Some(reserved) = self.reserve(&item.key, volume) {
-            step.item.note = format!("with the present data of volume {}: the backup has none", reserved.item.key.name);
+            if !is_saved {
+                let name = &reserved.item.key.name;
+                step.item.note = format!("with the present data of volume {name}: the backup has none");
+            }
             return Ok(vec![reserved, step]);
         } else if may_lack_data {
             manifest::unbind(&mut step.item.manifest);
@@ -134,8 +141,8 @@ impl ClaimPlanner<'_> {
         Some(Step { item, action: if live.is_some() { Action::Update } else { Action::Create }, transfer: None })
     }
 
-    /// Chooses a volume's node: where the claim is now, else where another claim of its pod is, else where it was.
-    fn node(&self, item: &Item) -> Result<Option<&str>, RestoreError> {
+    /// Chooses a volume's node: that of a pinned pod, else where the claim is now, else where another claim of its pod is, else where it was.
+    fn node<'a>(&'a self, item: &'a Item) -> Result<Option<&'a str>, RestoreError> {
         if let Some(node) = self.request.node.as_deref() {
             let refusal = || RestoreError::Refused(format!("node {node:?} does not exist or is not ready"));
             return self.ready_node(node).map(|_| Some(node)).ok_or_else(refusal);
@@ -147,7 +154,8 @@ impl ClaimPlanner<'_> {
             users.iter().any(|user| user.uses(&other.key, &other.manifest))
                 && primary(self.backup, &other.source) == former
         });
-        let mut present = std::iter::once(item).chain(neighbours).filter_map(|it| primary(self.live, &it.key));
+        let present = std::iter::once(item).chain(neighbours).filter_map(|it| primary(self.live, &it.key));
+        let mut present = users.iter().filter_map(Workload::node).chain(present);
         let is_open = |node: &&str| self.ready_node(node).is_some_and(|node| !node.spec().unschedulable());
         Ok(present.find(|node| self.ready_node(node).is_some()).or(former.filter(is_open)))
     }

@@ -12,6 +12,7 @@ use super::plan::HELM_RELEASE;
 use super::references::{self, Workload, each_container, template_pointer};
 use super::select::Policy;
 use super::{Item, Request, RestoreError, Selection, built_in, each};
+use crate::backups::survey::{HOST_PATHS, RECORD};
 
 /// The only label of a renamed workload's pods. With any of the original's, some Service might select them.
 const RESTORED_AS: &str = "skein.dev/restored-as";
@@ -137,7 +138,11 @@ fn relocate(Item { key, manifest, .. }: &mut Item, Request { from, to, .. }: &Re
             // The editors of a copy must not get the original's hosts and ports.
             remove_annotations(manifest, &["skein.dev/grants", "skein.dev/recorded-grants"]);
         }
-        "ConfigMap" if key.name == "compose.skein.dev" => set("/data/project"),
+        "ConfigMap" if key.name == RECORD => {
+            set("/data/project");
+            // The paths are the original's, and a backup of the copy would take them for its own.
+            remove(manifest, "/data", &[HOST_PATHS]);
+        }
         "RoleBinding" => each(manifest, "subjects/*/namespace", &mut |namespace| {
             if namespace == from {
                 *namespace = json!(to);

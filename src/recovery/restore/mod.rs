@@ -1,11 +1,16 @@
 //! Plans the restore of a namespace, a workload or a claim into a running cluster.
 //!
 //! [`select`] picks objects from a backup and turns them into manifests. [`plan`] compares those with the cluster's
-//! objects. [`staging`] has the objects through which a claim gets its data.
+//! objects. [`staging`] has the objects through which a claim gets its data, and [`directories`] plans for the data
+//! outside local volumes.
 
+pub mod as_claims;
 mod claims;
 mod copy;
+pub mod directories;
 mod manifest;
+pub mod new_cluster;
+pub mod pins;
 mod plan;
 mod quota;
 mod references;
@@ -27,8 +32,12 @@ pub use claims::{Transfer, is_excluded, pods_using, volume_of};
 pub use manifest::{as_update, release_addresses};
 pub use plan::{Action, Plan, Step, plan};
 pub use quota::check_quotas;
+pub use references::template_pointer;
 pub use request::{Request, parse_target};
 pub use select::{Item, Selection, select};
+
+pub(crate) use claims::is_local;
+pub(crate) use references::{each_container, visit as visit_references};
 
 /// The objects of a backup or a cluster.
 pub type Objects = BTreeMap<Key, Value>;
@@ -45,13 +54,19 @@ pub enum RestoreError {
          an existing claim as it is and to create a missing one empty"
     )]
     NoData(Key),
+    /// A directory had data, which neither the backup nor its node has.
+    #[error(
+        "the backup has no data for {0}, and that directory is empty: put its data there, or pass --allow-missing-data \
+         to start without"
+    )]
+    NoDirectory(String),
     /// The request is invalid, or conflicts with the cluster's state.
     #[error("{0}")]
     Refused(String),
 }
 
 /// Returns the name of a built-in kind, and nothing for a custom kind, which may have the same name.
-fn built_in(key: &Key) -> &'static str {
+pub(crate) fn built_in(key: &Key) -> &'static str {
     if key.kind.is_custom() { "" } else { key.kind.kind }
 }
 
@@ -64,7 +79,7 @@ fn namespace_key(name: &str) -> Key {
 }
 
 /// Calls `visit` for each value at a path such as `ports/*/name`, in which `*` stands for all items of a list.
-fn each(value: &mut Value, path: &str, visit: &mut dyn FnMut(&mut Value)) {
+pub(crate) fn each(value: &mut Value, path: &str, visit: &mut dyn FnMut(&mut Value)) {
     match path.split_once('/').unwrap_or((path, "")) {
         ("", _) => visit(value),
         ("*", rest) => value.as_array_mut().into_iter().flatten().for_each(|item| each(item, rest, visit)),

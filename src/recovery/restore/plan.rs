@@ -6,6 +6,7 @@ use skein_object::typed::{Data, Metadata};
 use skein_object::{Key, kinds};
 
 use super::claims::{ClaimPlanner, Transfer};
+use super::directories::DirectoryStep;
 use super::references::{Workload, template_pointer};
 use super::select::Policy;
 use super::{Item, Objects, Request, RestoreError, built_in, list, manifest, namespace_key, versions};
@@ -52,6 +53,8 @@ impl Step {
 pub struct Plan {
     /// The steps, in the order in which the objects are written.
     pub steps: Vec<Step>,
+    /// The steps for the data outside local volumes.
+    pub directories: Vec<DirectoryStep>,
     /// The pods that stop because their claim is replaced.
     pub stopped: Vec<Key>,
     /// The ways in which code may meet the data of another version. The user has to accept them.
@@ -157,7 +160,7 @@ fn complete_namespace(item: &Item, live: &Value) -> Step {
 }
 
 /// Returns whether the step updates the pod template of a workload.
-fn changes_template(Step { item, action, .. }: &Step, live: &Objects) -> bool {
+pub(super) fn changes_template(Step { item, action, .. }: &Step, live: &Objects) -> bool {
     let workload = template_pointer(&item.key).zip(live.get(&item.key)).filter(|_| *action == Action::Update);
     workload.is_some_and(|(pointer, running)| running.pointer(pointer) != item.manifest.pointer(pointer))
 }

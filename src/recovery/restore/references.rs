@@ -80,6 +80,11 @@ impl<'a> Workload<'a> {
         Some(Self { key, object, template, named })
     }
 
+    /// Returns the node that the pods are pinned to.
+    pub fn node(&self) -> Option<&'a str> {
+        super::pins::node_of(self.template)
+    }
+
     /// Returns whether the pods need an object.
     pub fn uses(&self, key: &Key, object: &Value) -> bool {
         self.named.contains(key)

@@ -10,7 +10,7 @@ use super::claims::is_local;
 use super::references::{Workload, policy_selector, template_pointer};
 use super::staging::REPLACED;
 use super::versions::Fit;
-use super::{Objects, Request, RestoreError, built_in, copy, manifest, namespace_key, volume_of};
+use super::{Objects, Request, RestoreError, as_claims, built_in, copy, manifest, namespace_key, volume_of};
 
 /// The annotation of a Secret with a certificate that Skein renews.
 const ISSUED: &str = "skein.dev/issued";
@@ -83,6 +83,8 @@ pub fn select(backup: &Objects, request: &Request) -> Result<Selection, RestoreE
     }
     // An earlier template may name other ConfigMaps and Secrets.
     let fitted = Fit::of(backup, target, saved).apply(saved).map_or_else(|_| saved.clone(), |(object, _)| object);
+    let added = as_claims::added(backup);
+    let fitted = as_claims::mount(&added, target, fitted);
     let (workload, mut selection) = (Workload::of(target, &fitted), Selection::default());
     for (key, object) in backup.iter().filter(|(key, object)| key.namespace == request.from && !is_derived(key, object))
     {
@@ -94,7 +96,11 @@ pub fn select(backup: &Objects, request: &Request) -> Result<Selection, RestoreE
         match (policy, reason_to_leave_out(key, object)) {
             (Some(_), Some(reason)) => selection.left_out.push((key.clone(), reason)),
             (Some(policy), None) => match Fit::of(backup, key, object).apply(object) {
-                Ok((object, note)) => selection.items.push(Item { note, ..Item::new(key, &object, policy) }),
+                Ok((object, note)) => {
+                    selection
+                        .items
+                        .push(Item { note, ..Item::new(key, &as_claims::mount(&added, key, object), policy) });
+                }
                 Err(reason) => selection.left_out.push((key.clone(), reason)),
             },
             (None, _) => {}

@@ -1,5 +1,7 @@
 //! Plans for a small shop.
 
+mod host_paths;
+
 use serde_json::{Value, json};
 
 use super::*;

@@ -9,6 +9,7 @@ use std::sync::Arc;
 use serde_json::Value;
 
 use skein_base::ids;
+use skein_base::image::Reference;
 use skein_object::typed::{Container, Metadata, Object, Pod, has_rollouts};
 use skein_object::{Key, kinds};
 use skein_state::store::Entry;
@@ -18,7 +19,7 @@ use skein_updates::rollback::images::{COMPOSE_IDS, Ids, Images};
 use skein_updates::rollback::{self, Phase, Policy, Record, Revision, UPDATE_BLOCKED, loss, template_of};
 
 use super::references::Workload;
-use super::{Action, Objects, Step};
+use super::{Action, Objects, Plan, Step};
 
 /// The relation of the template in a workload's spec to its data.
 pub enum Fit {
@@ -71,12 +72,28 @@ impl Fit {
 
 /// Describes each way in which `steps` may bring code and data of different versions together.
 pub fn warnings(steps: &[Step], backup: &Objects, live: &Objects) -> Vec<String> {
+    warnings_except(steps, backup, live, &|_| false)
+}
+
+/// Whether a canonical name stands for the image that the backup has under it.
+type IsExact<'a> = &'a dyn Fn(&str) -> bool;
+
+impl Plan {
+    /// Drops the warnings that a name may have moved, for the names that the restore gives their saved images.
+    pub fn trust_images(&mut self, is_exact: IsExact<'_>, backup: &Objects, live: &Objects) {
+        let (all, left) = (warnings(&self.steps, backup, live), warnings_except(&self.steps, backup, live, is_exact));
+        self.warnings.retain(|warning| !all.contains(warning) || left.contains(warning));
+        self.warnings.extend(left.into_iter().filter(|warning| !all.contains(warning)));
+    }
+}
+
+fn warnings_except(steps: &[Step], backup: &Objects, live: &Objects, is_exact: IsExact<'_>) -> Vec<String> {
     let mut found = Vec::new();
     for Step { item, .. } in steps.iter().filter(|step| has_rollouts(step.item.key.kind)) {
         let Some(saved) = Version::of(backup, &item.source) else { continue };
         let present = Version::of(live, &item.key);
         if claims(steps, &item.key, &item.manifest, true).next().is_some() {
-            found.extend(saved.moved_images(present.as_ref()).map(|why| format!("{}: {why}", item.key)));
+            found.extend(saved.moved_images(present.as_ref(), is_exact).map(|why| format!("{}: {why}", item.key)));
         }
         let kept = claims(steps, &item.key, &item.manifest, false).next();
         if let Some((claim, present)) = kept.zip(present).filter(|(_, present)| saved.has_other_images(present)) {
@@ -153,14 +170,15 @@ impl<'a> Version<'a> {
     }
 
     /// Describes a container whose image's name may stand for another image than the one that wrote the data.
-    fn moved_images(&self, present: Option<&Version<'_>>) -> Option<String> {
+    fn moved_images(&self, present: Option<&Version<'_>>, is_exact: IsExact<'_>) -> Option<String> {
         let (pinned, is_built) = (updated_images(&self.template), annotation::get(&self.template, COMPOSE_IDS));
         Pod::of(&self.template).spec().containers().find_map(|container| {
             let (image, ran) = (container.image(), self.ids(container));
             let is_fixed = image.contains('@') || pinned.iter().any(|(declared, _)| *declared == image);
             let has_moved = present.is_some_and(|present| !present.ids(container).is_subset(&ran));
             let may_move = self.rolls_back && (container.image_pull_policy() == "Always" || is_built.is_some());
-            let id = ran.first().filter(|_| !is_fixed && (has_moved || may_move))?;
+            let is_restored = is_exact(&Reference::parse(image).canonical());
+            let id = ran.first().filter(|_| !is_fixed && !is_restored && (has_moved || may_move))?;
             let verb = if has_moved { "stands" } else { "may stand" };
             Some(format!("its data was written by the image {id}, and the name {image} {verb} for another by now"))
         })

@@ -8,6 +8,7 @@ use std::path::{Path, PathBuf};
 use serde_json::{Value, json};
 
 use skein_object::typed::{Entries, FromJson, PodSpec, Workload};
+pub use skein_recovery::backups::survey::{Remembered, RememberedPath};
 
 use super::host::{absolute, holds_data, is_relative, shown};
 use super::mount::clean_target;
@@ -17,20 +18,6 @@ use crate::convert::target::Target;
 use crate::convert::value::entries;
 use crate::model::{Mount, Service};
 use crate::project::Project;
-
-skein_object::views! {
-    /// One service's entry in [`Target::host_paths`].
-    pub struct Remembered {
-        "node" => node: &'a str,
-        "mounts" => mounts: Entries<'a, RememberedPath<'a>>,
-    }
-
-    /// A host path relative to the project or to `~`, and as it is on the node.
-    pub struct RememberedPath {
-        "written" => written: &'a str,
-        "path" => path: Option<&'a str>,
-    }
-}
 
 impl Target {
     /// Returns the entry of `service` in [`Self::host_paths`], which is empty if there is none.

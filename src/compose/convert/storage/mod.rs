@@ -1,5 +1,6 @@
 //! Volumes, bind mounts, secrets and configs.
 
+pub mod backups;
 mod binds;
 mod bundle;
 mod claims;

@@ -1,0 +1,280 @@
+//! Finds the [directories](super::directories) of a cluster, and decides which of them a backup covers.
+//!
+//! The agent is root, and a tenant can edit workloads and a project's record. Only admission has judged a pod, so a
+//! directory without a claim is covered only once a pod has mounted it.
+
+use std::collections::BTreeMap;
+use std::path::Path;
+
+use serde_json::Value;
+
+use skein_object::typed::{Data, Entries, FromJson as _, Metadata, Pod, Volume};
+use skein_object::{Key, Kind, kinds};
+use skein_updates::views::is_written;
+use skein_updates::{annotation, restored_paths};
+
+use super::BACKUP;
+use super::directories::{Directory, Place, PodMount, Probe, State};
+use super::paths::Choices;
+use crate::restore::{Objects, pins, template_pointer, volume_of};
+
+/// The kinds that a survey reads, besides the ConfigMaps named [`RECORD`].
+pub static KINDS: [&Kind; 9] = [
+    &kinds::NAMESPACE,
+    &kinds::PERSISTENT_VOLUME,
+    &kinds::PERSISTENT_VOLUME_CLAIM,
+    &kinds::POD,
+    &kinds::DEPLOYMENT,
+    &kinds::STATEFUL_SET,
+    &kinds::DAEMON_SET,
+    &kinds::CRON_JOB,
+    &kinds::JOB,
+];
+/// The name of the ConfigMap in which a Compose project remembers its host paths.
+pub const RECORD: &str = "compose.skein.dev";
+/// Its entry with the host paths.
+pub const HOST_PATHS: &str = "host-paths";
+/// The annotation of a static pod, which no admission has judged.
+const STATIC: &str = "skein.dev/file";
+
+skein_object::views! {
+    /// One service's entry in [`HOST_PATHS`].
+    pub struct Remembered {
+        "node" => node: &'a str,
+        "mounts" => mounts: Entries<'a, RememberedPath<'a>>,
+    }
+
+    /// A host path relative to the project or to `~`, and as it is on the node.
+    pub struct RememberedPath {
+        "written" => written: &'a str,
+        "path" => path: Option<&'a str>,
+    }
+}
+
+/// A directory that has not opted out.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct Found {
+    /// The directory. Its state is `Failed` if it is to be saved.
+    pub directory: Directory,
+    /// A running pod that mounts it.
+    pub mount: Option<PodMount>,
+    /// The surest sign that it is in use.
+    user: User,
+    is_written: bool,
+    /// Whether somebody has included it, which is more than being in a project's directory.
+    is_chosen: bool,
+    /// Whether it had data before a restore.
+    was_restored: bool,
+}
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+enum User {
+    Record,
+    Workload,
+    /// An admitted pod on a node, or a bound claim.
+    Admitted,
+}
+
+/// Lists the directories of all namespaces among `objects`, by namespace.
+pub fn survey(objects: &Objects) -> Vec<Found> {
+    let mut namespaces = BTreeMap::<&str, Vec<_>>::new();
+    for (key, object) in objects.iter().filter(|(key, _)| key.kind.namespaced) {
+        if KINDS.contains(&key.kind) || *key.kind == kinds::CONFIG_MAP && key.name == RECORD {
+            namespaces.entry(&key.namespace).or_default().push((key, object));
+        }
+    }
+    namespaces.into_iter().flat_map(|(name, own)| of_namespace(objects, name, &own)).collect()
+}
+
+fn of_namespace(objects: &Objects, name: &str, own: &[(&Key, &Value)]) -> Vec<Found> {
+    let namespace = objects.get(&Key::cluster(&kinds::NAMESPACE, name)).unwrap_or(&Value::Null);
+    let (mut choices, mut all) = (Choices::default(), Directories { namespace: name, found: BTreeMap::new() });
+    choices.add(namespace);
+    // A ReplicaSet's copies of its Deployment's annotations are not read, since they outlive a change.
+    own.iter().filter(|(key, _)| template_pointer(key).is_some()).for_each(|(_, object)| choices.add(object));
+    for (key, object) in own.iter().filter(|(key, _)| *key.kind == kinds::POD) {
+        all.add_mounts(objects, key, object);
+    }
+    for (key, object) in own.iter().filter(|(key, _)| *key.kind != kinds::POD) {
+        all.add_mounts(objects, key, object);
+    }
+    for (key, _) in own.iter().filter(|(key, _)| *key.kind == kinds::PERSISTENT_VOLUME_CLAIM) {
+        all.add_claim(objects, key, "", None);
+    }
+    let record = own.iter().find(|(key, _)| *key.kind == kinds::CONFIG_MAP).map(|(_, record)| host_paths(record));
+    let (mut in_project, restored) = (Vec::new(), restored_paths::of(namespace));
+    for (_, entry) in Entries::<Remembered<'_>>::from_json(record.as_ref().unwrap_or(&Value::Null)).iter() {
+        let below = entry.mounts().iter().filter(|(_, mount)| mount.written().starts_with("./"));
+        for place in below.filter_map(|(_, mount)| Place::of_host(mount.path()?)) {
+            in_project.push(place.clone());
+            all.add(place, None, entry.node(), User::Record, None);
+        }
+    }
+    let decide = |mut found: Found| {
+        let Directory { place, claim, .. } = &found.directory;
+        let claim = claim.as_ref().and_then(|it| objects.get(&Key::new(&kinds::PERSISTENT_VOLUME_CLAIM, name, it)));
+        let of_claim = claim.and_then(|claim| annotation::get(claim, BACKUP)).map(|value| value != "false");
+        let of_namespace = (annotation::get(namespace, BACKUP) == Some("false")).then_some(false);
+        let choice = of_claim.or_else(|| choices.includes(&place.to_string())).or(of_namespace);
+        found.is_chosen = choice == Some(true);
+        found.was_restored = place.host_path().is_some_and(|path| restored.contains_key(path));
+        found.directory.state = match choice {
+            Some(false) => return None,
+            Some(true) => State::Failed,
+            None if claim.is_none() && in_project.contains(place) => State::Failed,
+            None if found.is_written => State::Undecided,
+            None => State::ReadOnly,
+        };
+        Some(found)
+    };
+    all.found.into_values().filter_map(decide).collect()
+}
+
+/// Reads the entry [`HOST_PATHS`] of a project's record.
+pub(crate) fn host_paths(record: &Value) -> Value {
+    serde_json::from_str(Data::of(record).data().get(HOST_PATHS).unwrap_or_default()).unwrap_or_default()
+}
+
+/// The directories of one namespace, by the name of their snapshot.
+struct Directories<'a> {
+    namespace: &'a str,
+    found: BTreeMap<String, Found>,
+}
+
+impl Directories<'_> {
+    fn add_mounts(&mut self, objects: &Objects, key: &Key, object: &Value) {
+        let Some(template) = template_pointer(key).and_then(|pointer| object.pointer(pointer)) else { return };
+        let (pod, metadata) = (Pod::of(template), Metadata::of_object(object));
+        let is_admitted =
+            *key.kind == kinds::POD && pod.spec().node_name().is_some() && metadata.annotation(STATIC).is_none();
+        let node = pins::node_of(template).unwrap_or_default();
+        for volume in pod.spec().volumes() {
+            let is_written = Some(is_written(pod.spec(), volume));
+            let found = if let Some(source) = volume.persistent_volume_claim() {
+                let claim = Key::new(&kinds::PERSISTENT_VOLUME_CLAIM, self.namespace, source.claim_name());
+                self.add_claim(objects, &claim, node, is_written.map(|is| is && !source.read_only()))
+            } else {
+                let user = if is_admitted { User::Admitted } else { User::Workload };
+                let is_written = is_written.map(|is| is && volume.nfs().is_none_or(|nfs| !nfs.read_only()));
+                Place::of_pod_volume(volume).and_then(|place| self.add(place, None, node, user, is_written))
+            };
+            if let Some(found) =
+                found.filter(|it| it.mount.is_none() && is_admitted && pod.status().phase() == "Running")
+            {
+                found.mount = Some(PodMount { pod: metadata.uid().into(), volume: volume.name().into() });
+                node.clone_into(&mut found.directory.node);
+            }
+        }
+    }
+
+    fn add_claim(
+        &mut self,
+        objects: &Objects,
+        claim: &Key,
+        node: &str,
+        is_written: Option<bool>,
+    ) -> Option<&mut Found> {
+        let volume = volume_of(objects, claim)?;
+        let node = if node.is_empty() { pins::node_of(volume).unwrap_or_default() } else { node };
+        self.add(Place::of_volume(Volume::of(volume))?, Some(&claim.name), node, User::Admitted, is_written)
+    }
+
+    /// Adds one use. Where nothing tells whether it writes, a new directory counts as written.
+    fn add(
+        &mut self,
+        place: Place,
+        claim: Option<&str>,
+        node: &str,
+        user: User,
+        is_written: Option<bool>,
+    ) -> Option<&mut Found> {
+        // Its pods have told on which nodes a workload's path is.
+        if node.is_empty() && claim.is_none() && self.found.values().any(|it| it.directory.place == place) {
+            return None;
+        }
+        let (namespace, node, claim) = (self.namespace.into(), node.into(), claim.map(Into::into));
+        let directory =
+            Directory { namespace, node, place, claim, is_file: false, has_data: true, state: State::Failed };
+        let new = Found {
+            directory,
+            mount: None,
+            user,
+            is_written: is_written.is_none(),
+            is_chosen: false,
+            was_restored: false,
+        };
+        let found = self.found.entry(new.directory.name()).or_insert(new);
+        (found.user, found.is_written) = (found.user.max(user), found.is_written || is_written == Some(true));
+        Some(found)
+    }
+}
+
+impl Found {
+    /// Returns whether a backup is meant to save it.
+    pub fn is_wanted(&self) -> bool {
+        self.directory.state == State::Failed
+    }
+
+    /// Returns whether its node is asked about it. A share is not mounted just to be named.
+    pub fn is_probed(&self) -> bool {
+        self.is_wanted() || self.directory.place.host_path().is_some()
+    }
+
+    /// Takes in the node's answer, if there is one. `was_saved` says whether an earlier generation has the directory,
+    /// which proves that a pod has mounted it: a stopped app stays covered. Returns whether it is worth recording.
+    pub fn settle(&mut self, probe: Option<&Probe>, was_saved: bool) -> bool {
+        let (is_wanted, directory) = (self.is_wanted(), &mut self.directory);
+        let facts = if let Some(Probe::Found(facts)) = probe { Some(facts) } else { None };
+        directory.is_file = facts.is_some_and(|facts| facts.is_file);
+        directory.has_data = facts.map_or(probe != Some(&Probe::Missing), |facts| facts.has_data);
+        let awaits_data = !directory.has_data && self.was_restored && self.mount.is_none();
+        directory.has_data |= awaits_data;
+        let is_optional = !self.is_written && !self.is_chosen;
+        let state = match probe {
+            Some(Probe::NotData) => return false,
+            Some(Probe::Missing) if self.user == User::Record => return false,
+            Some(Probe::Refused(reason)) if self.is_written => State::Refused(reason.clone()),
+            _ if !is_wanted => return true,
+            _ if is_optional && !facts.map_or(was_saved && probe.is_none(), |facts| facts.is_small) => State::ReadOnly,
+            Some(Probe::Refused(reason)) => State::Refused(reason.clone()),
+            Some(Probe::Missing) => State::Missing,
+            _ if awaits_data => State::Missing,
+            _ if self.user < User::Admitted && !was_saved => State::Refused("no pod mounts it".into()),
+            _ => State::Failed,
+        };
+        directory.state = state;
+        true
+    }
+}
+
+/// Leaves the directories that are to be saved to the outermost of them, and refuses one that holds the `repository`:
+/// a node and a path.
+pub fn nest(all: &mut [Found], repository: Option<(&str, &str)>) {
+    for Found { directory, .. } in all.iter_mut().filter(|found| found.is_wanted()) {
+        let both = repository.zip(directory.place.host_path());
+        if both.is_some_and(|((node, inner), path)| node == directory.node && Path::new(inner).starts_with(path)) {
+            directory.state = State::Refused("it holds the repository".into());
+        }
+    }
+    for group in all.chunk_by_mut(|a, b| a.directory.namespace == b.directory.namespace) {
+        let wanted = Vec::from_iter(group.iter().filter(|it| it.is_wanted()).map(|it| it.directory.clone()));
+        // A link inside a directory is saved as a link, without the data that it leads to.
+        let is_plain =
+            |it: &&mut Found| matches!(it.directory.state, State::Failed | State::ReadOnly | State::Undecided);
+        for Found { directory, .. } in group.iter_mut().filter(is_plain) {
+            if wanted.iter().any(|outer| outer.contains(directory) && !directory.contains(outer)) {
+                directory.state = State::Inside;
+            }
+        }
+    }
+}
+
+/// Lists the directories of a backup that has only their objects.
+pub fn unsaved(objects: &Objects) -> Vec<Directory> {
+    let in_use = survey(objects).into_iter().filter(|found| found.user > User::Record);
+    let without_data = |Found { directory, is_written, .. }| Directory {
+        state: if is_written { State::Undecided } else { State::ReadOnly },
+        ..directory
+    };
+    in_use.map(without_data).collect()
+}

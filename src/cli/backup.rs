@@ -5,7 +5,12 @@ pub mod runner;
 
 mod generations;
 mod hooks;
+mod images;
+mod inventory;
+mod meter;
+mod saving;
 mod schedule;
+mod uncovered;
 mod updated;
 
 use std::collections::BTreeMap;
@@ -16,6 +21,7 @@ use anyhow::{Context as _, ensure};
 use skein_agent::admin::backup::{self, BackupDir};
 use skein_agent::bootstrap::component_config::volumes_socket;
 use skein_config::Config;
+use skein_insight::text::printable;
 
 use super::client::{self, Client};
 use super::{kubeconfig, progress, volume};
@@ -48,6 +54,7 @@ pub fn create_with_volumes(dir: &Path, to: &Path, key: Option<&Path>) -> anyhow:
             }
         }
     }
+    uncovered::warn_of_all(dir);
     ensure!(
         failed == 0,
         "{failed} of {} volumes were not backed up: they are missing or unchanged since the previous backup",
@@ -57,9 +64,11 @@ pub fn create_with_volumes(dir: &Path, to: &Path, key: Option<&Path>) -> anyhow:
 }
 
 /// Restores a backup and prints a summary.
-pub fn restore(config: Config, from: &Path, key: Option<&Path>) -> anyhow::Result<()> {
+pub fn restore(config: Config, from: &Path, key: Option<&Path>, allows_missing_data: bool) -> anyhow::Result<()> {
     let data = config.data.clone();
-    let done = progress::during(&format!("Restoring {}", from.display()), || backup::restore(config, from, key))?;
+    let done = progress::during(&format!("Restoring {}", from.display()), || {
+        backup::restore(config, from, key, allows_missing_data)
+    })?;
     print_restored(&done, &data);
     Ok(())
 }
@@ -79,6 +88,7 @@ pub fn print_restored(done: &backup::RestoreReport, data: &Path) {
             if *has_data { "on this machine now" } else { "its data is not in the backup" }
         );
     }
+    done.notes.iter().for_each(|note| println!("{}", printable(note)));
     let mut skipped: BTreeMap<(String, &str), usize> = BTreeMap::new();
     for (key, why) in &done.skipped {
         *skipped.entry((key.kind.to_string(), why)).or_default() += 1;
@@ -86,6 +96,7 @@ pub fn print_restored(done: &backup::RestoreReport, data: &Path) {
     for ((kind, why), count) in skipped {
         println!("Left out {count} {kind}: {why}");
     }
+    done.warnings.iter().for_each(|warning| eprintln!("warning: {}", printable(warning)));
     println!("Start the agent on this machine now: agent up");
 }
 

@@ -34,6 +34,14 @@ impl Progress {
         Self(bar)
     }
 
+    /// Replaces the message. Without a terminal it is printed as a line, so that a log shows the progress too.
+    pub fn update(&self, message: &str) {
+        if self.0.is_hidden() {
+            eprintln!("{}", printable(message));
+        }
+        self.0.set_message(printable(message));
+    }
+
     /// Counts transferred bytes.
     pub fn advance(&self, bytes: usize) {
         self.0.inc(bytes as u64);

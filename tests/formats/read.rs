@@ -314,7 +314,8 @@ fn backups_since_level_3_restore() {
     for level in LEVELS.into_iter().filter(|level| *level > 1) {
         let target = tempfile::tempdir().unwrap();
         let settings = Settings { data: Some(target.path().join("data")), ..Settings::default() };
-        let done = backup::restore(settings.complete("m1").unwrap(), &corpus(level).join("backup"), None).unwrap();
+        let done =
+            backup::restore(settings.complete("m1").unwrap(), &corpus(level).join("backup"), None, false).unwrap();
         assert_eq!((done.header.level, done.header.node.as_str(), done.header.term), (level, "n1", Term(3)));
         assert!(done.refused.is_empty(), "{:?}", done.refused);
         // A namespace, six objects in it, and two pods without a controller.

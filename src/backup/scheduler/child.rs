@@ -3,6 +3,7 @@
 //! The agent sends the schedule's Secret, then `PATH OBJECT` for each object, then an empty line. It keeps the pipe open,
 //! and the child exits when it closes: unlike a parent-death signal, that also works when the agent execs another build.
 //! The child prints its [`Outcome`] whenever that changes, so that a generation is reported even if pruning is killed.
+//! A line that starts with `progress ` has its [`Progress`].
 
 use std::collections::BTreeMap;
 use std::io::{self, Write as _};
@@ -14,14 +15,17 @@ use anyhow::{Context as _, bail, ensure};
 use serde_json::Value;
 use tokio::io::{AsyncBufReadExt as _, AsyncWriteExt as _, BufReader, BufWriter};
 use tokio::process::{ChildStdin, Command};
+use tokio::sync::watch;
 
 use skein_insight::text;
-use skein_recovery::backups::{Outcome, layout};
+use skein_recovery::backups::{Outcome, Progress, layout};
 use skein_state::store::Snapshot;
 
 /// The hidden subcommand of the child.
 pub const COMMAND: &str = "backup-runner";
 
+/// The start of a line with the progress.
+const PROGRESS: &str = "progress ";
 /// The variables that the child inherits, besides those for proxies.
 const ENVIRONMENT: [&str; 3] = ["PATH", "SSL_CERT_FILE", "SSL_CERT_DIR"];
 /// The child's niceness, from which the kernel also derives its I/O priority.
@@ -38,9 +42,15 @@ pub struct Input {
 }
 
 /// Runs a backup in a child process, which is killed after `limit` or if the future is dropped.
-pub(super) async fn run(data: PathBuf, secret: Value, view: Snapshot, limit: Duration) -> Outcome {
+pub(super) async fn run(
+    data: PathBuf,
+    secret: Value,
+    view: Snapshot,
+    limit: Duration,
+    progress: watch::Sender<Option<Progress>>,
+) -> Outcome {
     let mut outcome = Outcome::default();
-    match tokio::time::timeout(limit, supervise(&data, &secret, view, &mut outcome)).await {
+    match tokio::time::timeout(limit, supervise(&data, &secret, view, &mut outcome, &progress)).await {
         Ok(Ok(())) => {}
         Ok(Err(error)) => outcome.problems.push(format!("{error:#}")),
         Err(_) => outcome.problems.push(format!("the backup was stopped at its timeout of {}", text::duration(limit))),
@@ -48,7 +58,13 @@ pub(super) async fn run(data: PathBuf, secret: Value, view: Snapshot, limit: Dur
     outcome
 }
 
-async fn supervise(data: &Path, secret: &Value, view: Snapshot, outcome: &mut Outcome) -> anyhow::Result<()> {
+async fn supervise(
+    data: &Path,
+    secret: &Value,
+    view: Snapshot,
+    outcome: &mut Outcome,
+    progress: &watch::Sender<Option<Progress>>,
+) -> anyhow::Result<()> {
     let mut command = Command::new("/proc/self/exe");
     command.arg0("skein-backup").arg(COMMAND).arg(data).stdin(Stdio::piped()).stdout(Stdio::piped());
     let inherited = ENVIRONMENT.into_iter().chain(skein_http::PROXY_VARIABLES);
@@ -59,7 +75,12 @@ async fn supervise(data: &Path, secret: &Value, view: Snapshot, outcome: &mut Ou
     // The write fails only if the child has died, which its exit status explains better.
     send(&mut stdin, secret, view).await.ok();
     while let Some(line) = lines.next_line().await? {
-        *outcome = serde_json::from_str(&line).context("failed to read the report of the backup process")?;
+        match line.strip_prefix(PROGRESS) {
+            Some(line) => drop(progress.send(serde_json::from_str(line).ok())),
+            None => {
+                *outcome = serde_json::from_str(&line).context("failed to read the report of the backup process")?;
+            }
+        }
     }
     let status = child.wait().await?;
     ensure!(status.success(), "the backup process ended with {status}");
@@ -108,4 +129,9 @@ fn receive() -> anyhow::Result<Input> {
 /// In the child: sends the outcome so far to the agent.
 pub fn report(outcome: &Outcome) {
     writeln!(io::stdout(), "{}", serde_json::to_string(outcome).expect("it is plain data")).ok();
+}
+
+/// In the child: sends the progress to the agent.
+pub fn report_progress(progress: &Progress) {
+    writeln!(io::stdout(), "{PROGRESS}{}", serde_json::to_string(progress).expect("it is plain data")).ok();
 }

@@ -8,7 +8,7 @@ use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use serde_json::Value;
-use tokio::sync::{Notify, oneshot};
+use tokio::sync::{Notify, oneshot, watch};
 use tokio::task::JoinSet;
 use tokio::time::{sleep, timeout};
 
@@ -20,7 +20,8 @@ use skein_host::clock;
 use skein_insight::{notify, text};
 use skein_io::metrics::Metrics;
 use skein_object::{Key, Note, NoteType, kinds};
-use skein_recovery::backups::{self, Action, Location, Outcome, Run, Schedule, Status};
+use skein_recovery::backups::{self, Action, Location, Outcome, Progress, Run, Schedule, Status};
+use skein_recovery::drill;
 use skein_state::store::{Change, Entry, Precondition, Snapshot};
 
 /// The label of a witness, which cannot read volumes.
@@ -36,6 +37,8 @@ const STARTUP_DELAY: Duration = Duration::from_secs(5);
 const FAILOVER_DELAY: Duration = Duration::from_secs(30);
 /// Interval between the Events about a schedule that stays overdue or invalid.
 const WARNING_INTERVAL: Duration = Duration::from_mins(30);
+/// The bounds of the interval between two records of a run's progress, which grows with the run.
+const PROGRESS_INTERVALS: (Duration, Duration) = (Duration::from_secs(4), Duration::from_mins(2));
 /// Timeout for writing a status.
 const WRITE_TIMEOUT: Duration = Duration::from_secs(10);
 
@@ -57,6 +60,9 @@ struct Job {
     location: Location,
     ended: oneshot::Receiver<Outcome>,
     outcome: Option<Outcome>,
+    progress: watch::Receiver<Option<Progress>>,
+    /// The time from which the progress may be recorded again.
+    progress_due: Instant,
     _task: JoinSet<()>,
 }
 
@@ -115,8 +121,19 @@ impl Scheduler {
                 // The other schedules must see this run before they decide.
                 Some(Action::Start(run)) => return self.start(secret, schedule, run).await,
                 Some(Action::Finish(outcome)) => self.finish(secret, schedule, &outcome).await,
-                None => {}
+                None => self.record_progress(secret, schedule).await,
             }
+        }
+    }
+
+    async fn record_progress(&mut self, secret: &Entry, schedule: &Schedule) {
+        let Some(job) = self.jobs.get_mut(&secret.uid).filter(|job| job.progress_due <= Instant::now()) else { return };
+        let (progress, mut object) = (job.progress.borrow().clone(), secret.value());
+        if progress != schedule.status.progress {
+            let interval = clock::now().wall.since(job.run.started) / 20;
+            job.progress_due = Instant::now() + interval.clamp(PROGRESS_INTERVALS.0, PROGRESS_INTERVALS.1);
+            Status { progress, ..schedule.status.clone() }.store(&mut object);
+            self.write(secret, object).await;
         }
     }
 
@@ -146,14 +163,15 @@ impl Scheduler {
             return;
         }
         tracing::info!(schedule = schedule.name, "starting a backup");
-        let work = child::run(self.data.clone(), object, self.handle.snapshot(), schedule.settings.timeout);
+        let ((reports, progress), progress_due) = (watch::channel(None), Instant::now() + PROGRESS_INTERVALS.0);
+        let work = child::run(self.data.clone(), object, self.handle.snapshot(), schedule.settings.timeout, reports);
         let ((sender, ended), job_ended, mut task) = (oneshot::channel(), Arc::clone(&self.job_ended), JoinSet::new());
         task.spawn(async move {
             sender.send(work.await).ok();
             job_ended.notify_one();
         });
         let location = schedule.settings.access.location.clone();
-        self.jobs.insert(secret.uid, Job { run, location, ended, outcome: None, _task: task });
+        self.jobs.insert(secret.uid, Job { run, location, ended, outcome: None, progress, progress_due, _task: task });
     }
 
     async fn finish(&self, secret: &Entry, schedule: &Schedule, outcome: &Outcome) {
@@ -168,7 +186,8 @@ impl Scheduler {
         }
         if self.write(secret, object).await {
             let (reason, summary) = outcome.summary();
-            let cause = outcome.problems.first().map(|problem| format!(": {problem:.800}")).unwrap_or_default();
+            let cause = outcome.problems.iter().cloned().chain(outcome.all_warnings()).next();
+            let cause = cause.map(|problem| format!(": {problem:.800}")).unwrap_or_default();
             let kind = if outcome.is_success() { NoteType::Normal } else { NoteType::Warning };
             self.note(secret, kind, reason, format!("Backup {} {summary}{cause}", schedule.name));
         }
@@ -218,6 +237,16 @@ pub fn is_reachable(node: &Value) -> bool {
 
 /// Adds the series of all schedules. Every trusted node has them, so they outlive the runner.
 pub fn collect(view: &Snapshot, metrics: &mut Metrics) {
+    for (schedule, app, record) in drill::record::current(view) {
+        let labels = [("schedule", schedule.as_str()), ("app", app.as_str())];
+        metrics
+            .gauge("skein_drill_last_success_timestamp_seconds", "The last time that a restored copy started, or 0.")
+            .add(&labels, record.last_success.unwrap_or_default().millis() / 1_000);
+        metrics
+            .gauge("skein_drill_last_verified_timestamp_seconds", "The last time that all files were read, or 0.")
+            .add(&labels, record.last_verified.unwrap_or_default().millis() / 1_000);
+        metrics.gauge("skein_drill_failed", "Whether the last drill failed.").add(&labels, record.failure().is_some());
+    }
     for secret in backups::secrets(view).into_iter().map(|secret| secret.value()) {
         let (labels, status) = ([("schedule", backups::name_of(&secret).unwrap_or_default())], Status::of(&secret));
         let is_on_time = Schedule::of(&secret).is_ok_and(|schedule| schedule.overdue(clock::now().wall).is_none());
@@ -227,6 +256,10 @@ pub fn collect(view: &Snapshot, metrics: &mut Metrics) {
         metrics
             .gauge("skein_backup_failures", "The failed or partial runs since the last successful backup.")
             .add(&labels, i64::from(status.failures));
+        let uncovered = status.last.as_ref().map_or(0, |last| last.outcome.uncovered.len());
+        metrics
+            .gauge("skein_backup_uncovered", "The writable directories that the last run has not covered, up to 30.")
+            .add(&labels, uncovered as i64);
         metrics.gauge("skein_backup_overdue", "Whether a schedule is overdue or invalid.").add(&labels, !is_on_time);
     }
 }

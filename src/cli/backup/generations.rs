@@ -7,13 +7,15 @@ use anyhow::ensure;
 use indicatif::HumanBytes;
 use serde_json::{Value, json};
 
-use skein_backup::Generation;
+use skein_backup::{Claim, Generation};
 use skein_host::clock;
 use skein_insight::text::{count, printable};
 use skein_recovery::backups::{self, Schedule};
 
+use super::{meter, uncovered};
 use crate::progress;
 use crate::repository::{self, Opened, RepositoryArgs};
+use crate::restore::drill;
 use crate::status::Format;
 
 /// One schedule or repository, in both output formats.
@@ -21,6 +23,8 @@ use crate::status::Format;
 struct Listing {
     lines: Vec<String>,
     json: Value,
+    /// The apps of the newest generation.
+    apps: Vec<String>,
 }
 
 /// Lists one repository, or all schedules. One that cannot be read does not hide the others.
@@ -49,7 +53,7 @@ pub fn list(dir: &Path, args: &RepositoryArgs, format: Format) -> anyhow::Result
 impl Listing {
     fn of_schedule(dir: &Path, secret: &Value) -> Self {
         let name = backups::name_of(secret).unwrap_or_default();
-        let mut listing = Self { lines: vec![format!("Schedule  {name}")], json: json!({"schedule": name}) };
+        let mut listing = Self { lines: vec![format!("Schedule  {name}")], json: json!({"schedule": name}), apps: vec![] };
         if let Err(error) = listing.add_schedule(dir, secret) {
             listing.field("Error", &format!("{error:#}"));
             listing.json["error"] = format!("{error:#}").into();
@@ -69,6 +73,7 @@ impl Listing {
                 &format!("{} on node {}: {}", last.run.started, last.run.node, last.outcome.summary().1),
             );
             last.outcome.problems.iter().for_each(|problem| self.field("", problem));
+            uncovered::lines(&last.outcome).iter().for_each(|line| self.field("Warning", line));
         }
         if let Some(due) = schedule.overdue(now) {
             self.field("Overdue", &format!("since {due}"));
@@ -77,10 +82,17 @@ impl Listing {
             Some(run) => self.field("Running", &format!("since {} on node {}", run.started, run.node)),
             None => self.field("Next run", &schedule.due(now).max(now).to_string()),
         }
+        if let Some(progress) = schedule.status.progress.as_ref().filter(|_| schedule.status.running.is_some()) {
+            self.field("", &meter::describe(progress));
+        }
+        let above_generations = self.lines.len();
         match repository::other_node(secret, dir)? {
             Some(node) => self.lines.push(format!("Run this command on node {node} to list the generations.")),
             None => self.add_generations(&Opened::of_schedule(secret, dir)?)?,
         }
+        let (lines, records) = drill::describe(dir, &schedule, &self.apps)?;
+        self.lines.splice(above_generations..above_generations, lines);
+        self.json["drills"] = records;
         Ok(())
     }
 
@@ -92,7 +104,8 @@ impl Listing {
             let (time, volumes) = (format!("{:.0}", it.time), it.volumes.len().to_string());
             self.lines.push(row([&it.id, &time, &it.owner.cluster, &volumes, &size, &added, &state(it)]));
         }
-        self.json["generations"] = json!(generations);
+        self.apps = generations.last().map(drill::apps_of).unwrap_or_default();
+        self.json["generations"] = generations.iter().map(as_json).collect();
         Ok(())
     }
 
@@ -106,13 +119,27 @@ fn row(cells: [&str; 7]) -> String {
     format!("{id:20}  {time:20}  {cluster:8.8}  {volumes:>7}  {size:>11}  {added:>11}  {state}")
 }
 
+/// Returns a generation whose `volumes` are those of claims. The other data is in `otherData`.
+fn as_json(generation: &Generation) -> Value {
+    let (other, claims): (Vec<_>, Vec<_>) = generation.volumes.iter().partition(|it| it.claim.name.starts_with('@'));
+    let mut object = json!(generation);
+    (object["volumes"], object["otherData"]) = (json!(claims), json!(other));
+    object
+}
+
 fn state(generation: &Generation) -> String {
-    let missing: Vec<_> = generation.failed.iter().map(ToString::to_string).collect();
-    match (missing.is_empty(), generation.partial) {
-        (false, _) => format!("partial, without {}", missing.join(", ")),
-        (true, true) => "partial".into(),
-        (true, false) => "complete".into(),
-    }
+    let shown = |Claim { namespace, name }: &Claim| format!("{namespace}/{}", name.replace('+', "/"));
+    let list = |words: &str, claims: &[Claim]| {
+        (!claims.is_empty()).then(|| format!("{words} {}", Vec::from_iter(claims.iter().map(shown)).join(", ")))
+    };
+    let verdict = if generation.partial { "partial" } else { "complete" };
+    let verdict = list("partial, without", &generation.failed).unwrap_or_else(|| verdict.into());
+    let notes = [
+        generation.provisional.then(|| "its backup has not ended".into()),
+        list("not covered:", &generation.notes.uncovered),
+        list("from replicas:", &generation.notes.from_replicas),
+    ];
+    Vec::from_iter([verdict].into_iter().chain(notes.into_iter().flatten())).join("; ")
 }
 
 /// Checks a repository, and fails if it is damaged.

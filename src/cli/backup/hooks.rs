@@ -20,10 +20,9 @@ const MAX_QUOTED_BYTES: usize = 300;
 /// Pause after the hooks. A capture cannot trust the ctime of a file that is younger, and would read a dump twice.
 const SETTLE_TIME: Duration = Duration::from_millis(1_200);
 
-/// Runs the hooks one after the other, and returns a message for each that failed.
-pub fn run(dir: &Path, namespace: &str, deadline: Instant) -> Vec<String> {
-    // A run that is stopped at its `deadline` saves nothing, so one tenant's hooks must leave time for the rest.
-    let budget = MAX_HOOK_TIMEOUT.min(deadline.saturating_duration_since(Instant::now()) / 2);
+/// Runs the hooks one after the other, within the namespace's `share`. Returns a message for each that failed.
+pub fn run(dir: &Path, namespace: &str, share: Duration) -> Vec<String> {
+    let budget = MAX_HOOK_TIMEOUT.min(share);
     let (path, started) = (format!("/api/v1/namespaces/{namespace}/pods"), Instant::now());
     let pods = match local_client(dir).and_then(|client| client::wait(client.get(&path))) {
         Ok(pods) => pods,

@@ -16,6 +16,7 @@ use skein_host::clock;
 use skein_insight::text::printable;
 use skein_recovery::backups::{self, LABEL, PREFIX, REQUEST, Schedule, Settings, set_setting, setting};
 
+use super::{meter, uncovered};
 use crate::repository::{self, CredentialArgs, Opened, SECRETS, local_client};
 use crate::{client, progress};
 
@@ -28,7 +29,8 @@ const MAX_NAME_CHARS: usize = 40;
 pub struct Args {
     /// A name for the schedule, such as nightly
     name: String,
-    /// The repository: a directory of this node, `nfs://SERVER/PATH` or `s3:https://HOST/BUCKET/PREFIX`
+    /// The repository: a directory of this node, `nfs://SERVER/PATH`, `sftp:USER@HOST:/PATH`, `rest:https://HOST/PATH` or
+    /// `s3:https://HOST/BUCKET/PREFIX`
     #[arg(long, value_name = "LOCATION")]
     to: Option<String>,
     /// The only node that runs the backups [default: this one for a directory, else any trusted node]
@@ -49,6 +51,12 @@ pub struct Args {
     /// Report a backup that has not succeeded this long after its scheduled time [default: 2h]
     #[arg(long, value_name = "DURATION")]
     overdue_after: Option<String>,
+    /// The most to send to the target each second, such as 2M; 0 for no limit [default: 0]
+    #[arg(long, value_name = "BYTES")]
+    bandwidth: Option<String>,
+    /// After each run, restore one app in turn into a scratch namespace and start it [default: off]
+    #[arg(long, value_name = "on|off", num_args = 0..=1, default_missing_value = "on")]
+    drill: Option<String>,
     #[command(flatten)]
     credentials: CredentialArgs,
 }
@@ -70,6 +78,10 @@ pub fn set(dir: &Path, args: &Args) -> anyhow::Result<()> {
         set_setting(&mut secret, "password", password.as_bytes());
     }
     let settings = Settings::of(&secret)?;
+    ensure!(
+        !settings.needs_upgraded_nodes() || Feature::Grants.is_enabled(join_token::level(dir)?),
+        "SFTP and REST targets, --bandwidth and --drill need all nodes upgraded first"
+    );
     let location = &settings.access.location;
     if let Some(node) = &settings.node {
         runner_node(dir, node)?;
@@ -111,6 +123,7 @@ pub fn set(dir: &Path, args: &Args) -> anyhow::Result<()> {
     }
     println!("Schedule {name} backs up {settings}.");
     println!("Its next time is {}. To back up now: agent backup run {name}", settings.next(clock::now().wall));
+    uncovered::warn_ahead(dir);
     Ok(())
 }
 
@@ -131,6 +144,8 @@ impl Args {
             ("keep", &self.keep),
             ("timeout", &self.timeout),
             ("overdue-after", &self.overdue_after),
+            ("bandwidth", &self.bandwidth),
+            ("drill", &self.drill),
         ] {
             let Some(value) = value else { continue };
             ensure!(key == "node" || !value.trim().is_empty(), "--{key} is empty");
@@ -175,11 +190,14 @@ pub fn run_now(dir: &Path, name: Option<&str>) -> anyhow::Result<()> {
     check_level(dir)?;
     patch(dir, &name, &json!({"metadata": {"annotations": {REQUEST: hex::encode(rand::random::<[u8; 8]>())}}}))?;
     let progress = progress::Progress::start(&format!("Waiting for backup {name}"));
-    let started = std::time::Instant::now();
+    let (started, mut shown) = (std::time::Instant::now(), None);
     let last = loop {
         let schedule = Schedule::of(&repository::schedule(dir, Some(&name))?)?;
         if !schedule.is_requested() {
             break schedule.status.last.filter(|_| schedule.request.is_some()).context("the request was withdrawn")?;
+        }
+        if let Some(now) = schedule.status.progress.as_ref().filter(|now| shown.as_ref() != Some(*now)) {
+            progress.update(&meter::describe(shown.insert(now.clone())));
         }
         if let Some(node) = &schedule.settings.node {
             ensure!(
@@ -192,8 +210,11 @@ pub fn run_now(dir: &Path, name: Option<&str>) -> anyhow::Result<()> {
     drop(progress);
     let summary = format!("backup {name} on node {} {}", last.run.node, last.outcome.summary().1);
     let problems: Vec<_> = last.outcome.problems.iter().map(|problem| printable(problem)).collect();
+    if last.outcome.is_success() {
+        println!("{summary}");
+    }
+    uncovered::warn(&last.outcome);
     ensure!(last.outcome.is_success(), "{summary}:\n  {}", problems.join("\n  "));
-    println!("{summary}");
     Ok(())
 }
 

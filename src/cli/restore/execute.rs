@@ -11,9 +11,11 @@ use serde_json::{Value, json};
 use skein_insight::text::printable;
 use skein_object::kinds;
 use skein_object::typed::{Metadata, Object, OwnerReference, Workload};
+use skein_recovery::backups::images::Change;
 use skein_recovery::restore::{Action, Item, Objects, Plan, Step, as_update, release_addresses};
 
 use super::cluster::{Cluster, MANAGER, POLL_INTERVAL, collection, invalid_field, path, status_of, wait};
+use super::directories::{self, Directories};
 use super::source::Source;
 use super::volumes::{self, Staged};
 
@@ -21,13 +23,15 @@ use super::volumes::{self, Staged};
 const MAX_ATTEMPTS: usize = 50;
 
 /// Stages the data, then switches to the restored objects.
-pub fn run(cluster: &Cluster, plan: &Plan, source: &Source, live: &Objects) -> anyhow::Result<()> {
+pub fn run(cluster: &Cluster, plan: &Plan, source: &Source, live: &Objects, nodes: &Directories) -> anyhow::Result<()> {
     for step in written(plan).filter(|step| *step.item.key.kind == kinds::STORAGE_CLASS) {
         write(cluster, &step.item)?;
     }
+    source.images.send(Change::Create).context("nothing was replaced")?;
     let staged = volumes::stage_all(cluster, plan, source).context("nothing was replaced")?;
-    save_discarded(&plan.discarded(live)).context("nothing was replaced")?;
-    switch(cluster, plan, source, &staged, live).context("the restore is incomplete, and can be run again")
+    nodes.stage(plan, source).context("nothing was replaced")?;
+    save_discarded(&plan.discarded(live)).inspect_err(|_| nodes.discard(plan)).context("nothing was replaced")?;
+    switch(cluster, plan, source, &staged, live, nodes).context("the restore is incomplete, and can be run again")
 }
 
 /// Lists the steps that write an object without data.
@@ -41,11 +45,15 @@ fn switch(
     source: &Source,
     staged: &[Staged<'_>],
     live: &Objects,
+    nodes: &Directories,
 ) -> anyhow::Result<()> {
     for step in written(plan).filter(|step| !step.item.key.kind.namespaced) {
         write(cluster, &step.item)?;
     }
+    source.images.send(Change::Move)?;
     delete_replaced(cluster, plan, live)?;
+    directories::guard(cluster, plan)?;
+    nodes.swap(plan)?;
     volumes::swap(cluster, staged)?;
     let mut failed = 0;
     for step in written(plan).filter(|step| step.item.key.kind.namespaced) {

@@ -2,8 +2,12 @@
 //!
 //! A restore into the running cluster fills new volumes before it replaces anything.
 
+pub mod drill;
+
 mod cluster;
+mod directories;
 mod execute;
+mod images;
 mod review;
 mod source;
 mod volumes;
@@ -13,6 +17,8 @@ use std::path::{Path, PathBuf};
 use anyhow::{Context as _, bail, ensure};
 
 use skein_agent::admin::backup::generation::SavedGeneration;
+use skein_agent::admin::join_token;
+use skein_agent::bootstrap::component_config::volumes_socket;
 use skein_config::Settings;
 use skein_recovery::restore::{self, Request, parse_target};
 
@@ -21,7 +27,8 @@ use super::repository::RepositoryArgs;
 use super::{DataDirArgs, backup, kubeconfig, progress};
 
 use cluster::Cluster;
-use source::Source;
+use directories::Directories;
+use source::{Lineage, Source};
 
 /// The arguments of `agent restore`.
 #[derive(clap::Args)]
@@ -41,7 +48,7 @@ pub struct Args {
     /// The generation, as shown by `agent backup ls` [default: the newest that has the object and its data]
     #[arg(long, value_name = "ID")]
     generation: Option<String>,
-    /// Go on without the data of volumes that the backup lacks
+    /// Go on without the data of volumes and host paths that the backup lacks
     #[arg(long)]
     allow_missing_data: bool,
     #[command(flatten, next_help_heading = "Into the running cluster")]
@@ -105,7 +112,7 @@ pub fn run(mut args: Args, settings_file: Option<PathBuf>) -> anyhow::Result<()>
 fn restore_cluster(args: Args, settings_file: Option<PathBuf>) -> anyhow::Result<()> {
     let config = super::complete(args.settings, settings_file)?;
     if let Some(file) = &args.file {
-        return backup::restore(config, file, args.key.as_deref());
+        return backup::restore(config, file, args.key.as_deref(), args.allow_missing_data);
     }
     let (opened, data) = (args.repository.open(&config.data)?, config.data.clone());
     let reader = opened.repository.reader()?;
@@ -129,15 +136,22 @@ fn request(args: &Args, object: &str) -> anyhow::Result<Request> {
 fn restore_object(args: &Args, request: &Request, dir: &Path) -> anyhow::Result<()> {
     let cluster = Cluster::new(Client::of(&kubeconfig::read(dir)?)?)?;
     let opened;
-    let source = match &args.file {
+    let mut source = match &args.file {
         Some(file) => Source::of_path(file, args.key.as_deref(), request)?,
         None => {
             opened = args.repository.open(dir)?;
-            Source::of_repository(&opened.repository, args.generation.as_deref(), dir, request)?
+            Source::of_repository(
+                &opened.repository,
+                args.generation.as_deref(),
+                &Lineage::of(dir, &cluster)?,
+                request,
+            )?
         }
     };
     let live = cluster.survey(&request.to, &source.selection.items)?;
-    let mut plan = restore::plan(request, &source.selection.items, &source.objects, &source.saved, &live)?;
+    let nodes = Directories(volumes_socket(dir));
+    let mut plan = source.plan(request, &live, &join_token::identity(dir)?.name, &nodes)?;
+    source.images = images::Images::plan((dir, &cluster), request, &source, &live, &mut plan)?;
     review::check(&cluster, &mut plan, &live)?;
     restore::check_quotas(&plan, &request.to, &live)?;
     review::print(&plan, &source);
@@ -147,7 +161,7 @@ fn restore_object(args: &Args, request: &Request, dir: &Path) -> anyhow::Result<
     if !args.options.yes {
         review::confirm(&plan)?;
     }
-    execute::run(&cluster, &plan, &source, &live)?;
+    execute::run(&cluster, &plan, &source, &live, &nodes)?;
     println!("restored {}", request.target);
     Ok(())
 }

@@ -1,16 +1,26 @@
 //! Reads the requested part of a backup file, a backup directory or a repository.
 
+use std::io::{self, Write};
 use std::path::Path;
 
 use anyhow::{Context as _, bail, ensure};
 
-use skein_agent::admin::backup::generation::SavedGeneration;
+use skein_agent::admin::backup::generation::{SavedGeneration, snapshot_name};
 use skein_agent::admin::backup::{BackupDir, objects};
 use skein_agent::admin::join_token;
-use skein_backup::{Generation, Repository};
+use skein_backup::{Claim, Generation, Repository};
+use skein_insight::text::printable;
 use skein_object::{Key, kinds};
-use skein_recovery::restore::{Objects, Request, RestoreError, Selection, is_excluded, select, volume_of};
+use skein_recovery::backups::directories::{Directory, State};
+use skein_recovery::backups::layout::Contents;
+use skein_recovery::backups::{restored_from, survey};
+use skein_recovery::restore::directories::{self, DirectoryPlanner};
+use skein_recovery::restore::{self, Objects, Plan, Request, RestoreError, Selection};
+use skein_recovery::restore::{as_claims, is_excluded, select, volume_of};
 
+use super::cluster::Cluster;
+use super::directories::Directories;
+use super::images::Images;
 use crate::compose::import::{self, Archive};
 use crate::progress;
 
@@ -25,6 +35,12 @@ pub struct Source {
     pub selection: Selection,
     /// The selected claims whose data the backup has.
     pub saved: Vec<Key>,
+    /// The data outside local volumes.
+    pub directories: Vec<Directory>,
+    /// The table of contents, which only a generation has.
+    pub contents: Contents,
+    /// The changes to images, once they are planned.
+    pub images: Images,
     data: Data,
 }
 
@@ -50,13 +66,14 @@ impl Source {
     pub fn of_repository(
         repository: &Repository,
         id: Option<&str>,
-        data_dir: &Path,
+        lineage: &Lineage,
         request: &Request,
     ) -> anyhow::Result<Self> {
         let (reader, mut incomplete) = (repository.reader()?, None);
-        for generation in candidates(repository, id, Some(&join_token::identity(data_dir)?.cluster))? {
+        let all = candidates(repository, id, Some(lineage))?;
+        for (at, generation) in all.iter().enumerate() {
             let name = format!("generation {}", generation.id);
-            let saved = Box::new(SavedGeneration { reader: reader.clone(), generation });
+            let saved = Box::new(SavedGeneration { reader: reader.clone(), generation: generation.clone() });
             let read =
                 progress::during(&format!("Reading {name}"), || objects::read(&saved.state()?, None, &request.from));
             let (_, objects) = read.with_context(|| format!("failed to read {name}"))?;
@@ -66,26 +83,94 @@ impl Source {
                 }
                 source => source?,
             };
-            match source.missing_claim(&request.target).filter(|_| id.is_none() && !request.allows_missing_data) {
-                Some(claim) => println!("{} has no data for {claim}", source.name),
+            let missing = source.missing_claim(&request.target).map(ToString::to_string);
+            let missing =
+                missing.or_else(|| source.missing_directory(request, &all[at + 1..]).map(ToString::to_string));
+            match missing.filter(|_| id.is_none() && !request.allows_missing_data) {
+                Some(claim) => println!("{} has no data for {}", source.name, printable(&claim)),
                 None => return Ok(source),
             }
             incomplete.get_or_insert(source);
         }
-        incomplete.with_context(|| format!("no generation has {}: see `agent backup ls`", request.target))
+        let has_others = repository.generations()?.len() > all.len();
+        let others = if has_others { ". Those of other clusters need --generation" } else { "" };
+        incomplete.with_context(|| format!("no generation has {}: see `agent backup ls`{others}", request.target))
     }
 
-    fn new(name: String, objects: Objects, data: Data, request: &Request) -> anyhow::Result<Self> {
-        let (selection, mut saved) = (select(&objects, request)?, Vec::new());
-        for (claim, volume) in selection.volumes(&objects) {
-            let has_data = match &data {
+    fn new(name: String, mut objects: Objects, data: Data, request: &Request) -> anyhow::Result<Self> {
+        let mut contents =
+            if let Data::Generation(generation) = &data { generation.contents()? } else { Contents::default() };
+        let directories = contents.directories.take().unwrap_or_else(|| survey::unsaved(&objects));
+        if request.is_copy() {
+            as_claims::add_claims(&mut objects, &directories, &request.from);
+        }
+        let selection = select(&objects, request)?;
+        let images = Images::default();
+        let mut source = Self { name, objects, selection, saved: Vec::new(), directories, contents, images, data };
+        source.saved = source.saved_claims()?;
+        Ok(source)
+    }
+
+    fn saved_claims(&self) -> anyhow::Result<Vec<Key>> {
+        let mut saved = Vec::new();
+        for (claim, volume) in self.selection.volumes(&self.objects) {
+            let has_data = match &self.data {
                 Data::None => false,
                 Data::Directory(dir) => dir.data(volume)?.is_some(),
-                Data::Generation(generation) => generation.claim_of(volume)?.is_some(),
+                Data::Generation(generation) => self.snapshot_of(generation, volume).is_some(),
             };
             saved.extend(has_data.then(|| claim.clone()));
         }
-        Ok(Self { name, objects, selection, saved, data })
+        for Directory { namespace, claim, .. } in self.directories.iter().filter(|it| it.state == State::Saved) {
+            saved.extend(claim.as_ref().map(|claim| Key::new(&kinds::PERSISTENT_VOLUME_CLAIM, namespace, claim)));
+        }
+        Ok(saved)
+    }
+
+    /// Returns the name under which a generation has the data of a volume.
+    pub fn snapshot_of(&self, generation: &SavedGeneration, volume: &str) -> Option<Claim> {
+        let directory = as_claims::directory_of(&self.objects, volume);
+        directory.map(|it| snapshot_name(&it)).or_else(|| generation.claim_of(&self.contents, volume))
+    }
+
+    /// Plans the restore. `this_node` gets the data whose own node has left.
+    pub fn plan(
+        &mut self,
+        request: &Request,
+        live: &Objects,
+        this_node: &str,
+        nodes: &Directories,
+    ) -> anyhow::Result<Plan> {
+        let planner = DirectoryPlanner { request, live, this_node, probe: &|directory| nodes.probe(directory) };
+        let directories = planner.steps(&self.directories, &mut self.objects, &mut self.selection.items)?;
+        let mut plan = restore::plan(request, &self.selection.items, &self.objects, &self.saved, live)?;
+        plan.add_directories(directories, live);
+        Ok(plan)
+    }
+
+    /// Lists what the user has to know about the selected data.
+    pub fn warnings(&self) -> Vec<String> {
+        let selected = Vec::from_iter(self.selection.volumes(&self.objects).map(|(_, volume)| volume));
+        self.contents
+            .volumes
+            .iter()
+            .filter(|it| selected.contains(&it.volume.as_str()))
+            .filter_map(|it| it.warning())
+            .collect()
+    }
+
+    /// Returns a selected directory that should have been saved, but is only in one of the `earlier` generations.
+    fn missing_directory(&self, request: &Request, earlier: &[Generation]) -> Option<&Directory> {
+        let was_saved =
+            |it: &Directory| earlier.iter().any(|generation| generation.volume(&snapshot_name(it)).is_some());
+        let mut selected = directories::selected(request, &self.selection.items, &self.directories).into_iter();
+        selected.find(|it| matches!(it.state, State::Failed | State::Missing) && was_saved(it))
+    }
+
+    /// Writes the data of a directory as an archive.
+    pub fn pack_directory(&self, directory: &Directory, out: &mut dyn Write) -> io::Result<()> {
+        let Data::Generation(generation) = &self.data else { return Err(io::ErrorKind::NotFound.into()) };
+        generation.pack(&snapshot_name(directory), out)
     }
 
     /// Returns a claim whose data should have been saved, but was not. A requested claim also counts if it was unbound or
@@ -98,12 +183,17 @@ impl Source {
         claims.find(|claim| !self.saved.contains(claim) && (*claim == target || !is_excluded(&self.objects, claim)))
     }
 
+    /// Returns the generation, if the backup is one.
+    pub fn generation(&self) -> Option<&SavedGeneration> {
+        if let Data::Generation(generation) = &self.data { Some(generation) } else { None }
+    }
+
     /// Streams the data of a volume.
     pub fn archive(&self, volume: &str) -> anyhow::Result<Archive> {
         let archive = match &self.data {
             Data::None => None,
-            Data::Directory(dir) => dir.data(volume)?.map(import::directory),
-            Data::Generation(generation) => generation.claim_of(volume)?.map(|claim| {
+            Data::Directory(dir) => dir.data(volume)?.map(import::saved_directory),
+            Data::Generation(generation) => self.snapshot_of(generation, volume).map(|claim| {
                 let generation = generation.clone();
                 import::written_by(Box::new(move |out| generation.pack(&claim, out)))
             }),
@@ -112,8 +202,34 @@ impl Source {
     }
 }
 
+/// A cluster, and those that it was restored from.
+pub struct Lineage {
+    cluster: String,
+    /// Each with the time of its restore. An old cluster may have lived on, and its later generations are not ours.
+    restored_from: Vec<(String, jiff::Timestamp)>,
+}
+
+impl Lineage {
+    /// Reads the lineage of the running cluster.
+    pub fn of(data_dir: &Path, cluster: &Cluster) -> anyhow::Result<Self> {
+        let system = cluster.get(&Key::cluster(&kinds::NAMESPACE, "kube-system"))?.unwrap_or_default();
+        Ok(Self { cluster: join_token::identity(data_dir)?.cluster, restored_from: restored_from(&system) })
+    }
+
+    /// Returns whether a generation is of this cluster's past.
+    pub fn has(&self, generation: &Generation) -> bool {
+        let cluster = &generation.owner.cluster;
+        *cluster == self.cluster
+            || self.restored_from.iter().any(|(id, time)| id == cluster && generation.time <= *time)
+    }
+}
+
 /// Lists the generations to choose from, the newest first. There is at least one.
-pub fn candidates(repository: &Repository, id: Option<&str>, cluster: Option<&str>) -> anyhow::Result<Vec<Generation>> {
+pub fn candidates(
+    repository: &Repository,
+    id: Option<&str>,
+    lineage: Option<&Lineage>,
+) -> anyhow::Result<Vec<Generation>> {
     let mut all = repository.generations()?;
     all.reverse();
     if let Some(id) = id {
@@ -121,14 +237,20 @@ pub fn candidates(repository: &Repository, id: Option<&str>, cluster: Option<&st
         ensure!(!all.is_empty(), "the repository has no generation {id:?}: see `agent backup ls`");
         ensure!(all.len() == 1, "{} generations start with {id:?}: see `agent backup ls`", all.len());
     }
-    let is_own = |generation: &Generation| cluster == Some(&generation.owner.cluster);
+    let is_own = |generation: &Generation| lineage.is_some_and(|lineage| lineage.has(generation));
     if all.iter().any(is_own) {
         all.retain(is_own);
+    } else {
+        let Some(newest) = all.first() else { bail!("the repository has no generation yet") };
+        let is_past = |it: &Generation| {
+            it.owner.cluster == newest.owner.cluster || newest.notes.restored_from.contains(&it.owner.cluster)
+        };
+        ensure!(
+            all.iter().all(is_past),
+            "the repository holds backups of several clusters: choose one from `agent backup ls` with --generation"
+        );
     }
-    let Some(newest) = all.first() else { bail!("the repository has no generation yet") };
-    ensure!(
-        all.iter().all(|generation| generation.owner.cluster == newest.owner.cluster),
-        "the repository holds backups of several clusters: choose one from `agent backup ls` with --generation"
-    );
+    // Those that may lack any data come last.
+    all.sort_by_key(|generation| generation.provisional || generation.is_state_only());
     Ok(all)
 }

@@ -8,10 +8,11 @@ use tar::{EntryType, Header};
 
 use skein_backup::{Claim, Entry, EntryKind, Generation, Reader};
 use skein_config::Config;
+use skein_recovery::backups::directories::{Directory, State};
 use skein_recovery::backups::layout::{CONTENTS_FILE, Contents, STATE_FILE};
 use skein_volumes::import::{self, Member, Packer};
 
-use super::{RestoreReport, file, restore_state};
+use super::{Data, RestoreReport, file, restore_state};
 
 /// A generation with the reader of its repository.
 #[derive(Clone)]
@@ -28,21 +29,33 @@ impl SavedGeneration {
         Ok(self.reader.read_file(&self.generation, STATE_FILE)?)
     }
 
+    /// Returns the table of contents. A directory whose snapshot has disappeared counts as failed.
+    pub fn contents(&self) -> anyhow::Result<Contents> {
+        let mut contents: Contents = serde_json::from_slice(&self.reader.read_file(&self.generation, CONTENTS_FILE)?)?;
+        for directory in contents.directories.iter_mut().flatten().filter(|it| it.state == State::Saved) {
+            if self.generation.volume(&snapshot_name(directory)).is_none() {
+                directory.state = State::Failed;
+            }
+        }
+        Ok(contents)
+    }
+
     /// Returns the claim under which the data of a volume is saved, if it is.
-    pub fn claim_of(&self, volume: &str) -> anyhow::Result<Option<Claim>> {
-        let contents: Contents = serde_json::from_slice(&self.reader.read_file(&self.generation, CONTENTS_FILE)?)?;
-        let saved = contents.volumes.into_iter().find(|saved| saved.volume == volume);
-        let claim = saved.map(|saved| Claim { namespace: saved.namespace, name: saved.claim });
-        Ok(claim.filter(|claim| self.generation.volumes.iter().any(|volume| volume.claim == *claim)))
+    pub fn claim_of(&self, contents: &Contents, volume: &str) -> Option<Claim> {
+        let saved = contents.volumes.iter().find(|saved| saved.volume == volume)?;
+        let claim = Claim { namespace: saved.namespace.clone(), name: saved.claim.clone() };
+        self.generation.volume(&claim).map(|_| claim)
     }
 
     /// Writes the data of a claim as the archive of an import.
     pub fn pack(&self, claim: &Claim, out: &mut dyn Write) -> io::Result<()> {
-        let mut packer = Packer::new(out);
+        let mut packer = Packer::for_restore(out);
         for found in self.reader.walk(&self.generation, claim)? {
             let (entry, mut content) = found?;
-            if let Some(member) = member(entry)? {
-                packer.append(member, &mut content)?;
+            let name = Path::new(".").join(&entry.path);
+            match member(entry)? {
+                Some(member) => packer.append(member, &mut content)?,
+                None => packer.leave_out("the socket", &name),
             }
         }
         packer.finish()
@@ -53,14 +66,20 @@ impl SavedGeneration {
     pub fn restore(&self, config: Config, allows_missing_data: bool) -> anyhow::Result<RestoreReport> {
         let Generation { id, failed, .. } = &self.generation;
         if let Some(claim) = failed.first().filter(|_| !allows_missing_data) {
+            let what = if claim.name.starts_with('@') {
+                claim.to_string().replace('+', "/")
+            } else {
+                format!("claim {claim}")
+            };
             bail!(
-                "generation {id} has no data for claim {claim}: choose another with --generation, or pass --allow-missing-data"
+                "generation {id} has no data for {what}: choose another with --generation, or pass --allow-missing-data"
             );
         }
         let context = || format!("failed to read generation {id}");
         let state = file::parse(&self.state().with_context(context)?).with_context(context)?;
-        restore_state(config, state, None, &context, &|volume, dir| {
-            let Some(claim) = self.claim_of(volume)? else { return Ok(false) };
+        let contents = self.contents().with_context(context)?;
+        let restore_volume = |volume: &str, dir: &Path| {
+            let Some(claim) = self.claim_of(&contents, volume) else { return Ok(false) };
             match import::restore(dir, volume, &|out| self.pack(&claim, out)) {
                 Err(error) if allows_missing_data => {
                     eprintln!("agent: failed to restore the data of claim {claim}: {error}");
@@ -68,11 +87,26 @@ impl SavedGeneration {
                 }
                 restored => Ok(restored.map(|()| true)?),
             }
-        })
+        };
+        let data = Data {
+            restore_volume: &restore_volume,
+            directories: contents.directories.clone(),
+            pack_directory: &|directory, out| self.pack(&snapshot_name(directory), out),
+            generation: Some(self),
+            allows_missing_data,
+        };
+        let mut report = restore_state(config, state, None, &context, &data)?;
+        report.warnings.extend(contents.volumes.iter().filter_map(|volume| volume.warning()));
+        Ok(report)
     }
 }
 
-/// Converts an entry; `None` for one that an import would refuse.
+/// Returns the name of a directory's snapshot.
+pub fn snapshot_name(directory: &Directory) -> Claim {
+    Claim { namespace: directory.namespace.clone(), name: directory.name() }
+}
+
+/// Converts an entry; `None` for a socket, which an archive cannot hold.
 fn member(entry: Entry) -> io::Result<Option<Member>> {
     let (mut header, mut target) = (Header::new_gnu(), None);
     let kind = match entry.kind {
@@ -83,15 +117,12 @@ fn member(entry: Entry) -> io::Result<Option<Member>> {
             target = Some(path);
             EntryType::Symlink
         }
-        EntryKind::CharDevice(device) if import::is_harmless_device(device) => {
+        EntryKind::CharDevice(device) => {
             header.set_device_major(rustix::fs::major(device))?;
             header.set_device_minor(rustix::fs::minor(device))?;
             EntryType::Char
         }
-        EntryKind::CharDevice(_) | EntryKind::BlockDevice(_) => {
-            eprintln!("agent: left out the device {:?}", entry.path);
-            return Ok(None);
-        }
+        EntryKind::BlockDevice(_) => EntryType::Block,
         EntryKind::Socket => return Ok(None),
     };
     header.set_entry_type(kind);

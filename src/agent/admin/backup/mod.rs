@@ -7,8 +7,10 @@
 //! twice. A restore therefore creates a *new* cluster with its own keys and CA: two clusters with the same identity
 //! must never meet.
 
+mod adapt;
 mod file;
 pub mod generation;
+pub mod images;
 mod keys;
 pub mod objects;
 
@@ -16,6 +18,7 @@ pub mod objects;
 mod tests;
 
 use std::collections::{BTreeMap, BTreeSet};
+use std::io::{self, Write};
 use std::path::Path;
 
 use anyhow::{Context as _, bail};
@@ -29,6 +32,7 @@ use skein_disk::identity::{REGISTERS, VOTE};
 use skein_disk::{DataDir, DirFiles, Files, Vote, Wal, checksummed, read_concurrently, registry};
 use skein_host::clock;
 use skein_object::{Key, kinds};
+use skein_recovery::backups::directories::Directory;
 use skein_state::store::record::{Body, Record};
 use skein_state::store::{self, Slot};
 
@@ -175,6 +179,24 @@ pub struct RestoreReport {
     pub skipped: Vec<(Key, &'static str)>,
     /// One message for each record that could not be applied.
     pub refused: Vec<String>,
+    /// One line for each host path that was restored, and for each workload that has followed its data.
+    pub notes: Vec<String>,
+    /// The data that is not back, and other things to know.
+    pub warnings: Vec<String>,
+}
+
+/// The data of a backup.
+struct Data<'a> {
+    /// Copies a volume into a directory, and returns whether the backup has its data.
+    restore_volume: &'a dyn Fn(&str, &Path) -> anyhow::Result<bool>,
+    /// The data outside local volumes, if the backup lists it.
+    directories: Option<Vec<Directory>>,
+    /// Writes a saved directory as an archive.
+    pack_directory: &'a dyn Fn(&Directory, &mut dyn Write) -> io::Result<()>,
+    /// The generation, which alone has images.
+    generation: Option<&'a generation::SavedGeneration>,
+    /// Whether to go on, and let pods start, without the data that cannot be restored.
+    allows_missing_data: bool,
 }
 
 /// Initializes the data directory of `config` as the first node of a new cluster with the state of a backup. If `from`
@@ -183,22 +205,32 @@ pub struct RestoreReport {
 /// # Errors
 /// Fails without writing anything if the backup is damaged or too new, the settings conflict with it, or the data
 /// directory is not empty. Also fails if the directory cannot be written.
-pub fn restore(config: Config, from: &Path, key: Option<&Path>) -> anyhow::Result<RestoreReport> {
+pub fn restore(
+    config: Config,
+    from: &Path,
+    key: Option<&Path>,
+    allows_missing_data: bool,
+) -> anyhow::Result<RestoreReport> {
     let context = || format!("failed to load the backup {}", from.display());
     let backup_dir = BackupDir::is_location(from).then(|| BackupDir::open(from)).transpose().with_context(context)?;
     let state = backup_dir.as_ref().map_or(from.to_owned(), |backup_dir| backup_dir.dir.join(STATE));
-    restore_state(config, file::read(&state).with_context(context)?, key, &context, &|volume, dir| {
-        Ok(backup_dir.as_ref().map_or(Ok(false), |backup_dir| backup_dir.restore(volume, dir))?)
-    })
+    let data = Data {
+        restore_volume: &|volume, dir| Ok(backup_dir.as_ref().map_or(Ok(false), |it| it.restore(volume, dir))?),
+        directories: None,
+        pack_directory: &|_, _| Err(io::ErrorKind::NotFound.into()),
+        generation: None,
+        allows_missing_data,
+    };
+    restore_state(config, file::read(&state).with_context(context)?, key, &context, &data)
 }
 
-/// Does the work of [`restore`]. `restore_volume` copies a volume into a directory, and returns whether it has the data.
+/// Does the work of [`restore`].
 fn restore_state(
     mut config: Config,
     (header, records): (Header, Vec<Vec<u8>>),
     key: Option<&Path>,
     context: &dyn Fn() -> String,
-    restore_volume: &dyn Fn(&str, &Path) -> anyhow::Result<bool>,
+    data: &Data<'_>,
 ) -> anyhow::Result<RestoreReport> {
     if header.level > features::LEVEL {
         let message = features::too_old_message(features::LEVEL, header.level);
@@ -232,19 +264,29 @@ fn restore_state(
     }
     let mut volumes = Vec::new();
     for Key { name, .. } in restored.objects.iter().filter(|key| *key.kind == kinds::PERSISTENT_VOLUME) {
-        let has_data = restore_volume(name, &config.volumes);
+        let has_data = (data.restore_volume)(name, &config.volumes);
         volumes.push((name.clone(), has_data.with_context(|| format!("failed to restore volume {name}"))?));
     }
-    files.remove(RESTORING)?;
-    files.sync_dir()?;
-    Ok(RestoreReport {
+    let term = restored.term.max(header.term);
+    let mut report = RestoreReport {
         header,
         cluster: boot.cluster.to_string(),
         restored: restored.objects.len(),
         volumes,
         skipped: restored.omitted,
         refused: restored.refused,
-    })
+        notes: Vec::new(),
+        warnings: Vec::new(),
+    };
+    // The changes are those of a new incarnation, since a store numbers its records from the start.
+    let boot = node_identity::create_cluster_after(&mut files, &config, term, clock::now().wall)?;
+    let store = component_config::node_config(&config, &boot, address, Vec::new()).store;
+    let changes = adapt::run(&config, (store, restored.records), data, &mut report)?;
+    log.append(&changes)?;
+    log.sync()?;
+    files.remove(RESTORING)?;
+    files.sync_dir()?;
+    Ok(report)
 }
 
 /// Checks that the data directory does not hold an unfinished restore.

@@ -95,7 +95,7 @@ fn restore_creates_new_cluster_with_same_objects() {
     let target = fresh.path().join("data");
     let mut wanted = config(&target, "m1");
     wanted.given.services = None;
-    let done = restore(wanted.clone(), &file, None).unwrap();
+    let done = restore(wanted.clone(), &file, None, false).unwrap();
     assert_eq!((done.restored, done.skipped.len()), (3, 0));
     assert_ne!(done.cluster, report.header.cluster);
     let data = DataDir::open(&target).unwrap();
@@ -115,7 +115,7 @@ fn restore_creates_new_cluster_with_same_objects() {
 fn history_survives_restore_and_hides_secrets() {
     let (old, fresh) = (cluster(), tempfile::tempdir().unwrap());
     let (file, _) = backup(&old);
-    restore(config(&fresh.path().join("data"), "m1"), &file, None).unwrap();
+    restore(config(&fresh.path().join("data"), "m1"), &file, None, false).unwrap();
     for dir in [old.path().to_owned(), fresh.path().join("data")] {
         let recorded = history::read(&dir, &settings_key()).unwrap();
         let last = recorded.changes.last().unwrap();
@@ -154,7 +154,7 @@ fn damaged_backup_is_rejected_before_any_write() {
     assert_eq!(why(&bytes[..bytes.len() - 40]), format!("the file is truncated within record {records} of {records}"));
     assert_eq!(why(&[&bytes[..], b"more"].concat()), "the file is damaged: 4 bytes follow its end");
     std::fs::write(&bad, &bytes[..bytes.len() / 2]).unwrap();
-    let error = format!("{:#}", restore(config(&target, "m1"), &bad, None).unwrap_err());
+    let error = format!("{:#}", restore(config(&target, "m1"), &bad, None, false).unwrap_err());
     assert!(
         error.starts_with(&format!("failed to load the backup {}: the file is truncated", bad.display())),
         "{error}"
@@ -166,19 +166,19 @@ fn damaged_backup_is_rejected_before_any_write() {
 fn restore_rejects_non_empty_dir_and_conflicting_ranges() {
     let (old, fresh) = (cluster(), tempfile::tempdir().unwrap());
     let (file, report) = backup(&old);
-    let error = restore(config(old.path(), "n1"), &file, None).unwrap_err().to_string();
+    let error = restore(config(old.path(), "n1"), &file, None, false).unwrap_err().to_string();
     assert!(error.contains("is not empty") && error.contains("fresh"), "{error}");
     let target = fresh.path().join("data");
     let mut other = config(&target, "m1");
     other.given.services = Some("10.98.0.0/16".parse().unwrap());
-    let error = restore(other, &file, None).unwrap_err().to_string();
+    let error = restore(other, &file, None, false).unwrap_err().to_string();
     assert_eq!(
         error,
         "the backup's services range is 10.97.0.0/16, not 10.98.0.0/16: leave --services out when restoring"
     );
     let newer = Header { level: features::LEVEL + 1, ..report.header };
     file::write(&file, &Header { records: 0, ..newer }, &[]).unwrap();
-    let error = restore(config(&target, "m1"), &file, None).unwrap_err().to_string();
+    let error = restore(config(&target, "m1"), &file, None, false).unwrap_err().to_string();
     assert!(error.contains(&features::too_old_message(features::LEVEL, features::LEVEL + 1)), "{error}");
     assert!(!target.exists());
     let data = DataDir::open(&target).unwrap();

@@ -1,0 +1,105 @@
+//! Brings back the host paths of a new cluster, and adapts its objects to the one machine that has all data.
+
+use anyhow::Context as _;
+
+use skein_base::ids::Term;
+use skein_config::Config;
+use skein_host::clock;
+use skein_object::{Key, kinds};
+use skein_recovery::backups::directories::{Directory, State};
+use skein_recovery::backups::survey;
+use skein_recovery::restore::new_cluster::NewCluster;
+use skein_recovery::restore::{Objects, pins, template_pointer};
+use skein_state::store::{self, Author, Change, Precondition, Store};
+use skein_volumes::directory::restore_offline;
+
+use super::{Data, RestoreReport, images};
+
+/// Restores the host paths, and returns the records that change the restored `records` to suit them.
+pub fn run(
+    config: &Config,
+    (store, records): (store::Config, Vec<Vec<u8>>),
+    data: &Data<'_>,
+    report: &mut RestoreReport,
+) -> anyhow::Result<Vec<Vec<u8>>> {
+    let now = clock::now();
+    let (mut store, _) = Store::open(store, records, now);
+    let view = store.snapshot().clone();
+    let is_needed =
+        |key: &Key| template_pointer(key).is_some() || survey::KINDS.contains(&key.kind) || pins::is_record(key);
+    let objects = Objects::from_iter(view.all().filter(|it| is_needed(&it.key)).map(|it| (it.key.clone(), it.value())));
+    let directories = data.directories.clone().unwrap_or_else(|| survey::unsaved(&objects));
+    let cluster = NewCluster {
+        old_cluster: &report.header.cluster.clone(),
+        node: &config.node_name,
+        now: now.wall,
+        directories: &directories,
+        allows_missing_data: data.allows_missing_data,
+    };
+    let restored = restore_directories(config, &cluster, data, report)?;
+    report.warnings.extend(directories.iter().filter_map(|it| warning(it, &restored, data.allows_missing_data)));
+    let volumes =
+        Vec::from_iter(report.volumes.iter().filter(|(_, has_data)| *has_data).map(|(name, _)| name.as_str()));
+    for (key, object) in cluster.changes(&objects, &restored, &volumes) {
+        let Some(entry) = view.get(&key) else { continue };
+        let moved = pins::node_of_workload(&key, &objects[&key]).filter(|_| *key.kind != kinds::REPLICA_SET);
+        let change = Change::Update { key: key.clone(), object, when: Precondition::unchanged(entry) };
+        match (store.commit(now, Author::Client, Term(0), change), moved) {
+            (Ok(_), Some(from)) => {
+                report.notes.push(format!("Moved    {key} from node {from} to this one, with its data"));
+            }
+            (Ok(_), None) => {}
+            (Err(why), _) => report.warnings.push(format!("{key} could not be adapted to this machine: {why}")),
+        }
+    }
+    for change in images::restore(config, data, &view, report)? {
+        store.commit(now, Author::Client, Term(0), change).context("failed to record a pushed image")?;
+    }
+    let mut records = Vec::new();
+    while let Some(batch) = store.take_batch() {
+        records.extend(batch.records);
+        store.persisted(batch.id);
+    }
+    Ok(records)
+}
+
+fn restore_directories<'a>(
+    config: &Config,
+    cluster: &NewCluster<'a>,
+    data: &Data<'_>,
+    report: &mut RestoreReport,
+) -> anyhow::Result<Vec<&'a Directory>> {
+    let (time, mut restored) = (cluster.now.whole_seconds().strftime("%Y%m%d-%H%M%S").to_string(), Vec::new());
+    for directory in cluster.restorable() {
+        let path = directory.place.to_string();
+        let pack = |out: &mut dyn std::io::Write| (data.pack_directory)(directory, out);
+        match restore_offline((&path, directory.is_file), &[&config.data, &config.volumes], &time, &pack) {
+            Ok(kept) => {
+                let kept = kept.map(|kept| format!("; what was there is kept in {kept}")).unwrap_or_default();
+                report.notes.push(format!("Path     {path}: on this machine now{kept}"));
+                restored.push(directory);
+            }
+            Err(error) if data.allows_missing_data => {
+                report.warnings.push(format!("failed to restore {path}: {error}"));
+            }
+            Err(error) => return Err(error).with_context(|| format!("failed to restore {directory}")),
+        }
+    }
+    Ok(restored)
+}
+
+/// Says what becomes of a directory with data that is not restored.
+fn warning(directory: &Directory, restored: &[&Directory], allows_missing_data: bool) -> Option<String> {
+    if !directory.has_data || NewCluster::is_here(directory, restored) {
+        return None;
+    }
+    let command = format!("`agent restore namespace/{}`", directory.namespace);
+    let pods = if allows_missing_data { "start on it even if it is empty" } else { "wait while it is empty" };
+    Some(match (&directory.state, directory.place.host_path()) {
+        (State::Saved, None) => format!("{directory} is left as it is: {command} brings its saved data back"),
+        (State::Saved, Some(_)) => format!("{directory} is not restored here: join its node, and run {command}"),
+        (State::Inside, _) | (State::ReadOnly, None) => return None,
+        (_, None) => format!("{directory} is not in the backup, and is left as it is"),
+        (_, Some(_)) => format!("{directory} is not in the backup: its pods {pods}"),
+    })
+}

@@ -1,0 +1,48 @@
+//! The progress of a backup: measures it in the child, and words it for the commands.
+
+use std::collections::VecDeque;
+use std::sync::atomic::Ordering::Relaxed;
+use std::sync::mpsc::{RecvTimeoutError, channel};
+use std::time::{Duration, Instant};
+
+use indicatif::HumanBytes;
+
+use skein_backup::capture::Meter;
+use skein_backup::scheduler::child;
+use skein_insight::text::duration;
+use skein_recovery::backups::Progress;
+
+const SAMPLE_INTERVAL: Duration = Duration::from_secs(2);
+/// Number of samples over which the speed is taken. Older ones may be of files that did not have to be sent.
+const MAX_SAMPLES: usize = 60;
+
+/// Reports the progress of `item` to the agent while `work` runs.
+pub fn during<T>(item: &str, waiting: usize, meter: &Meter, work: impl FnOnce() -> T) -> T {
+    let (stop, stopped) = channel::<()>();
+    std::thread::scope(|scope| {
+        scope.spawn(move || {
+            let mut samples = VecDeque::new();
+            while stopped.recv_timeout(SAMPLE_INTERVAL) == Err(RecvTimeoutError::Timeout) {
+                let (total_bytes, done_bytes) = (meter.total_bytes.load(Relaxed), meter.done_bytes.load(Relaxed));
+                samples.push_front((Instant::now(), done_bytes));
+                samples.truncate(MAX_SAMPLES);
+                let since = samples.back().filter(|(_, before)| *before < done_bytes);
+                let seconds_left = since.map(|(then, before)| {
+                    let ratio = total_bytes.saturating_sub(done_bytes) as f64 / (done_bytes - before) as f64;
+                    (then.elapsed().as_secs_f64() * ratio).ceil() as u64
+                });
+                child::report_progress(&Progress { item: item.into(), total_bytes, done_bytes, seconds_left, waiting });
+            }
+        });
+        let _stop = stop;
+        work()
+    })
+}
+
+/// Describes the progress in one line.
+pub fn describe(Progress { item, total_bytes, done_bytes, seconds_left, waiting }: &Progress) -> String {
+    let left = seconds_left.map(|seconds| format!(", about {} left", duration(Duration::from_secs(seconds))));
+    let after = (*waiting > 0).then(|| format!("; {waiting} more after it"));
+    let (done, total) = (HumanBytes(*done_bytes), HumanBytes(*total_bytes));
+    format!("{item}: {done} of {total}{}{}", left.unwrap_or_default(), after.unwrap_or_default())
+}

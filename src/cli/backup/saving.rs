@@ -1,0 +1,214 @@
+//! Writes one generation: the state first, so that no data can keep it from being saved, and then all data in turns.
+
+use std::collections::BTreeSet;
+use std::path::Path;
+use std::sync::Arc;
+use std::sync::atomic::Ordering::Relaxed;
+use std::time::{Duration, Instant};
+
+use indicatif::HumanBytes;
+use serde_json::{Value, json};
+
+use skein_agent::admin::join_token;
+use skein_agent::bootstrap::component_config::volumes_socket;
+use skein_backup::capture::{Limits, Meter};
+use skein_backup::scheduler::child::Input;
+use skein_backup::{Backup, Claim, Error, Generation, Repository, Result};
+use skein_base::features::Feature;
+use skein_object::{Key, kinds};
+use skein_recovery::backups::directories::State;
+use skein_recovery::backups::layout::{CONTENTS_FILE, Contents, STATE_FILE};
+use skein_recovery::backups::shares::{self, Limit, Shares, Step};
+use skein_recovery::backups::survey::{Found, survey};
+use skein_recovery::backups::{self, Location, Outcome, Uncovered};
+
+use super::inventory::{self, LocalVolume, Prober};
+use super::updated::Baseline;
+use super::{hooks, images, meter};
+
+/// A generation that is being written.
+pub struct Saving<'a> {
+    /// The agent's data directory.
+    pub dir: &'a Path,
+    pub input: &'a Input,
+    /// The state as a backup file.
+    pub state: Vec<u8>,
+    pub repository: &'a Repository,
+    pub location: &'a Location,
+    pub backup: Backup,
+    pub baseline: Baseline,
+    /// The end of the time for data.
+    pub deadline: Instant,
+    pub contents: &'a mut Contents,
+    pub outcome: &'a mut Outcome,
+}
+
+/// The data of one snapshot.
+enum Data {
+    Volume(LocalVolume),
+    /// A directory, with its position in the table of contents.
+    Directory(Found, usize),
+    Image(images::Planned),
+}
+
+struct Item {
+    claim: Claim,
+    data: Data,
+    /// The progress of its last turn.
+    meter: Arc<Meter>,
+    /// The data that its turns have written.
+    added_bytes: u64,
+}
+
+impl Saving<'_> {
+    /// Saves everything. Fails only if the repository does.
+    pub fn run(mut self) -> Result<Generation> {
+        let mut items = self.save_state_and_list()?;
+        let share = |Item { claim, data, .. }: &Item| shares::Item {
+            namespace: claim.namespace.clone(),
+            is_claim: matches!(data, Data::Volume(_)),
+            stored_bytes: self.backup.newest(claim).and_then(|it| it.volume(claim)).map_or(0, |it| it.bytes),
+        };
+        let mut shares = Shares::new(items.iter().map(share).collect());
+        let with_hooks = items.iter().filter(|item| !matches!(item.data, Data::Image(_)));
+        let with_hooks = BTreeSet::from_iter(with_hooks.map(|item| item.claim.namespace.clone()));
+        while let Some(step) = shares.next(self.time_left(), self.repository.free_bytes()) {
+            match step {
+                Step::Hooks(namespace, _) if !with_hooks.contains(&namespace) => {}
+                Step::Hooks(namespace, time) => self.contents.problems.extend(hooks::run(self.dir, &namespace, time)),
+                Step::Save(at, time, max_added_bytes) => {
+                    let limits = Limits { deadline: Instant::now() + time, max_added_bytes };
+                    let limit = self.save(&mut items[at], limits, shares.pending().count())?;
+                    shares.end_turn(at, limit, items[at].meter.added_bytes.load(Relaxed));
+                }
+                Step::Commit => {
+                    let pending = Vec::from_iter(shares.pending().map(|at| items[at].claim.clone()));
+                    self.backup.commit_provisionally(self.files(), &pending)?;
+                }
+                Step::GiveUp(at, limit) => self.give_up(&items[at], limit)?,
+            }
+        }
+        if !self.contents.problems.is_empty() {
+            self.backup.mark_partial();
+        }
+        let files = self.files();
+        self.backup.commit(files)
+    }
+
+    fn time_left(&self) -> Duration {
+        self.deadline.saturating_duration_since(Instant::now())
+    }
+
+    /// Commits the state, and only then asks the nodes what there is to save.
+    fn save_state_and_list(&mut self) -> Result<Vec<Item>> {
+        let objects = inventory::objects(self.input);
+        let system = objects.get(&Key::cluster(&kinds::NAMESPACE, "kube-system")).unwrap_or(&Value::Null);
+        self.backup.notes().restored_from = backups::restored_from(system).into_iter().map(|(id, _)| id).collect();
+        let (volumes, mut found) = (inventory::volumes(&objects), survey(&objects));
+        let wanted = found.iter().filter(|it| it.is_wanted()).map(inventory::claim_of);
+        let pending = Vec::from_iter(volumes.iter().map(LocalVolume::claim).chain(wanted));
+        self.contents.directories = Some(found.iter().map(|it| it.directory.clone()).collect());
+        if !pending.is_empty() {
+            self.backup.commit_provisionally(self.files(), &pending)?;
+        }
+
+        let is_enabled = join_token::level(self.dir).is_ok_and(|level| Feature::Grants.is_enabled(level));
+        let members = join_token::members(self.dir).ok().filter(|_| is_enabled);
+        let members = members.map(|all| all.iter().map(|member| member.name.clone()).collect());
+        let (socket, deadline) = (&volumes_socket(self.dir), Instant::now() + self.time_left() / 4);
+        Prober { socket, node: &self.contents.node, location: self.location, members, deadline }
+            .settle(&mut found, &self.backup);
+        self.contents.directories = Some(found.iter().map(|it| it.directory.clone()).collect());
+        for found in &found {
+            let Some(uncovered) = Uncovered::of(&found.directory) else { continue };
+            self.outcome.uncovered.push(uncovered);
+            self.backup.notes().uncovered.push(inventory::claim_of(found));
+        }
+
+        let mut all = Vec::from_iter(volumes.into_iter().map(|it| (it.claim(), Data::Volume(it))));
+        let wanted = found.into_iter().enumerate().filter(|(_, it)| it.is_wanted());
+        all.extend(wanted.map(|(at, it)| (inventory::claim_of(&it), Data::Directory(it, at))));
+        if is_enabled {
+            let images = images::plan(self.dir, &objects, &self.backup, self.time_left(), &mut self.outcome.warnings);
+            all.extend(images.into_iter().map(|it| (it.claim(), Data::Image(it))));
+        }
+        Ok(all.into_iter().map(|(claim, data)| Item { claim, data, meter: Arc::default(), added_bytes: 0 }).collect())
+    }
+
+    /// Gives an item one turn. Returns the limit at which it has stopped, unless it is saved or has failed.
+    fn save(&mut self, item: &mut Item, limits: Limits, waiting: usize) -> Result<Option<Limit>> {
+        let (socket, name, backup) = (&volumes_socket(self.dir), item.name(), &mut self.backup);
+        item.meter = Arc::default();
+        let saved = meter::during(&name, waiting, &item.meter, || match &mut item.data {
+            Data::Volume(volume) => volume
+                .save(backup, socket, limits, &item.meter)
+                .and_then(|()| self.baseline.check(self.dir, &volume.saved.volume)),
+            Data::Directory(found, _) => inventory::save_directory(found, backup, socket, limits, &item.meter),
+            Data::Image(image) => image.save(self.dir, backup, limits, &item.meter),
+        });
+        item.added_bytes += item.meter.added_bytes.load(Relaxed);
+        match saved {
+            Ok(()) => self.record(item),
+            Err(Error::OutOfTime(_)) => return Ok(Some(Limit::Time)),
+            Err(Error::TooLarge(_)) => return Ok(Some(Limit::Room)),
+            Err(error @ (Error::Source(_) | Error::Invalid(_) | Error::Full(_))) => {
+                self.backup.fail_volume(&item.claim);
+                self.contents.problems.push(format!("{name} is missing: {error}"));
+            }
+            Err(error) => return Err(error),
+        }
+        Ok(None)
+    }
+
+    fn record(&mut self, item: &Item) {
+        match &item.data {
+            Data::Volume(LocalVolume { saved, .. }) => {
+                self.backup.notes().from_replicas.extend(saved.replica.is_some().then(|| item.claim.clone()));
+                self.outcome.warnings.extend(saved.warning());
+                self.contents.volumes.push(saved.clone());
+            }
+            Data::Directory(_, at) => self.contents.directories.get_or_insert_default()[*at].state = State::Saved,
+            Data::Image(image) => image.record(self.contents),
+        }
+    }
+
+    fn give_up(&mut self, item: &Item, limit: Limit) -> Result<()> {
+        let [done, total] = [&item.meter.done_bytes, &item.meter.total_bytes].map(|it| HumanBytes(it.load(Relaxed)));
+        let why = match limit {
+            Limit::Time if total.0 == 0 => "the time ran out before its turn".into(),
+            Limit::Time => format!("the time ran out with {done} of {total} saved, and the next run continues there"),
+            Limit::Room => {
+                self.backup.abandon(&item.claim)?;
+                let free = HumanBytes(self.repository.free_bytes().unwrap_or_default());
+                format!("its {total} do not fit into its share of the {free} that are free on {}", self.location)
+            }
+        };
+        self.outcome.is_unfinished |= limit == Limit::Time && item.added_bytes > 0;
+        self.backup.fail_volume(&item.claim);
+        self.contents.problems.push(format!("{} is missing: {why}", item.name()));
+        Ok(())
+    }
+
+    /// Returns the files of the state's snapshot.
+    fn files(&self) -> Vec<(String, Vec<u8>)> {
+        let pretty = |value: Value| format!("{value:#}\n").into_bytes();
+        let contents = (CONTENTS_FILE.to_owned(), pretty(json!(self.contents)));
+        let mut files = vec![(STATE_FILE.to_owned(), self.state.clone()), contents];
+        for path in self.input.objects.keys() {
+            let mut list = json!({"apiVersion": "v1", "kind": "List"});
+            list["items"] = inventory::parse(self.input, path, "").collect();
+            files.push((path.clone(), pretty(list)));
+        }
+        files
+    }
+}
+
+impl Item {
+    fn name(&self) -> String {
+        match &self.data {
+            Data::Volume(_) => format!("the volume of {}", self.claim),
+            Data::Directory(found, _) => found.directory.to_string(),
+            Data::Image(image) => image.to_string(),
+        }
+    }
+}

@@ -1,0 +1,63 @@
+//! Names the writable data that a backup leaves out.
+
+use std::path::Path;
+
+use skein_insight::text::printable;
+use skein_object::typed::{Metadata, ObjectList};
+use skein_object::{Key, kinds};
+use skein_recovery::backups::directories::State;
+use skein_recovery::backups::paths::HOW_TO_CHOOSE;
+use skein_recovery::backups::survey::{self, Found, KINDS, RECORD};
+use skein_recovery::backups::{Outcome, Uncovered};
+use skein_recovery::restore::Objects;
+
+use crate::client;
+use crate::repository::local_client;
+
+/// Prints the warnings of a run.
+pub fn warn(outcome: &Outcome) {
+    lines(outcome).iter().for_each(|line| eprintln!("warning: {}", printable(line)));
+}
+
+/// Returns the warnings of a run, and how to end them.
+pub fn lines(outcome: &Outcome) -> Vec<String> {
+    let advice = outcome.uncovered.iter().any(|it| it.is_undecided).then(|| HOW_TO_CHOOSE.to_owned());
+    outcome.all_warnings().chain(advice).collect()
+}
+
+/// Warns of the data that a schedule will leave out.
+pub fn warn_ahead(dir: &Path) {
+    let uncovered = find(dir).iter().filter_map(|found| Uncovered::of(&found.directory)).collect();
+    warn(&Outcome { uncovered, ..Outcome::default() });
+}
+
+/// Warns of all writable data outside local volumes, of which only a schedule can save any.
+pub fn warn_of_all(dir: &Path) {
+    for found in find(dir).iter().filter(|it| !matches!(it.directory.state, State::ReadOnly | State::Inside)) {
+        let line = format!("{} is not backed up: only `agent backup schedule` can do that", found.directory);
+        eprintln!("warning: {}", printable(&line));
+    }
+}
+
+fn find(dir: &Path) -> Vec<Found> {
+    let objects = objects(dir).inspect_err(|error| eprintln!("warning: failed to look for host paths: {error:#}"));
+    let mut found = survey::survey(&objects.unwrap_or_default());
+    survey::nest(&mut found, None);
+    found
+}
+
+fn objects(dir: &Path) -> anyhow::Result<Objects> {
+    let mut objects = Objects::new();
+    for kind in KINDS.into_iter().chain([&kinds::CONFIG_MAP]) {
+        let root = if kind.group.is_empty() { "api" } else { "apis" };
+        let query =
+            if *kind == kinds::CONFIG_MAP { format!("?fieldSelector=metadata.name%3D{RECORD}") } else { String::new() };
+        let list =
+            client::wait(local_client(dir)?.get(&format!("/{root}/{}/{}{query}", kind.api_version(), kind.plural)))?;
+        for object in ObjectList::of(&list).items().json() {
+            let metadata = Metadata::of_object(object);
+            objects.insert(Key::new(kind, metadata.namespace(), metadata.name()), object.clone());
+        }
+    }
+    Ok(objects)
+}

@@ -4,13 +4,16 @@
 //! recorded, until the caller has checked the outcome. The first failure of the target ends all further I/O.
 
 use std::collections::{BTreeMap, VecDeque};
+use std::sync::atomic::Ordering::Relaxed;
 use std::sync::{Arc, Mutex, MutexGuard, OnceLock, PoisonError};
+use std::time::{Duration, Instant};
 
 use bytes::Bytes;
 use rustic_core::{
     BytesList, FileType, Id, ReadBackend, RepositoryBackends, RepositoryOptions, RusticResult, WriteBackend,
 };
 
+use crate::capture::Meter;
 use crate::storage::{self, PACKS, Storage};
 use crate::{Error, Result};
 
@@ -19,6 +22,8 @@ const DATA_WINDOW_BYTES: u64 = 2 << 20;
 const TREE_WINDOW_BYTES: u64 = 256 << 10;
 const MAX_CACHED_BYTES: usize = 16 << 20;
 const MAX_WINDOWS: usize = 256;
+/// The time of a smaller write tells more about latency than about bandwidth.
+const MIN_TIMED_BYTES: u64 = 256 << 10;
 
 pub struct Backend {
     storage: Storage,
@@ -33,6 +38,12 @@ pub struct State {
     pub held: BTreeMap<Id, Bytes>,
     /// The files that rustic wants deleted, in its order. Listings omit the index files among them.
     pub deleted: Vec<(FileType, Id)>,
+    /// The index files that were written, in order.
+    pub indexes: Vec<Id>,
+    /// Counts what is written.
+    pub meter: Arc<Meter>,
+    /// The size and duration of the last large write.
+    timed: Option<(u64, Duration)>,
     /// Packs that were written after the last attempt to write an index file.
     unindexed: Vec<Id>,
     /// Pack, offset and data, the most recently used first.
@@ -65,12 +76,35 @@ impl Backend {
         let _ = packs.iter().try_for_each(|id| self.storage.remove(PACKS, id));
     }
 
+    /// Estimates the time that the target takes to store some data.
+    pub fn time_to_write(&self, bytes: u64) -> Duration {
+        self.state().timed.map_or(Duration::ZERO, |(size, time)| time.mul_f64(bytes as f64 / size as f64))
+    }
+
+    fn write(&self, storage: &Storage, kind: FileType, id: &Id, parts: Vec<Bytes>) -> Result<()> {
+        let (bytes, started) = (parts.iter().map(|part| part.len() as u64).sum(), Instant::now());
+        let written = storage.write(&storage::path(kind.dirname(), id), parts);
+        let mut state = self.state();
+        // An index file may arrive even if its write seems to fail.
+        if kind == FileType::Index && !matches!(written, Err(Error::Full(_))) {
+            state.unindexed.clear();
+        }
+        written?;
+        state.indexes.extend((kind == FileType::Index).then_some(*id));
+        state.unindexed.extend((kind == FileType::Pack).then_some(*id));
+        state.meter.added_bytes.fetch_add(bytes, Relaxed);
+        if bytes >= MIN_TIMED_BYTES {
+            state.timed = Some((bytes, started.elapsed()));
+        }
+        Ok(())
+    }
+
     fn attempt<T>(&self, io: impl FnOnce(&Storage) -> Result<T>) -> Result<T> {
         self.check()?;
         io(&self.storage).map_err(|error| self.failure.get_or_init(|| error).clone())
     }
 
-    fn damaged(&self, kind: FileType, id: &Id) -> Error {
+    pub fn damaged(&self, kind: FileType, id: &Id) -> Error {
         let remedy = if kind == FileType::Index { "; delete it and run `restic rebuild-index`" } else { "" };
         let path = storage::path(kind.dirname(), id);
         Error::Damaged(format!("file {path} in {} is damaged{remedy}", self.storage.name))
@@ -146,15 +180,7 @@ impl WriteBackend for Backend {
         match kind {
             FileType::Config => self.state().config = Some(content.slice().concat().into()),
             FileType::Snapshot => drop(self.state().held.insert(*id, content.slice().concat().into())),
-            _ => drop(self.attempt(|storage| {
-                // An index file may arrive even if its write seems to fail.
-                if kind == FileType::Index {
-                    self.state().unindexed.clear();
-                }
-                storage.write(&storage::path(kind.dirname(), id), content.into_vec())?;
-                self.state().unindexed.extend((kind == FileType::Pack).then_some(*id));
-                Ok(())
-            })),
+            _ => drop(self.attempt(|storage| self.write(storage, kind, id, content.into_vec()))),
         }
         Ok(())
     }

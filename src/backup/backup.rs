@@ -1,6 +1,6 @@
 //! Writing a generation.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::io::{self, Cursor, Read};
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
@@ -8,21 +8,22 @@ use std::sync::atomic::{AtomicUsize, Ordering};
 
 use bytes::Bytes;
 use jiff::Timestamp;
-use rustic_core::BackupOptions;
-use rustic_core::repofile::{SnapshotFile, SnapshotSummary};
+use rustic_core::Id;
+use rustic_core::repofile::SnapshotFile;
 
+use crate::archive::{Archiver, Job};
+use crate::capture::{Limits, Meter};
 use crate::check::Checker;
 use crate::generation::{self, Catalog, STATE_PATH, Snapshot};
 use crate::lock::Lock;
-use crate::repository::Session;
-use crate::source::{Pass, private_directory};
+use crate::source::private_directory;
 use crate::storage::SNAPSHOTS;
-use crate::{Claim, Entry, Error, Generation, Owner, Reader, Repository, Result, Source, Volume, Walk, repair};
+use crate::unfinished::Unfinished;
+use crate::{Claim, Entry, Error, Generation, Notes, Owner, Repository, Result, Source, Volume, Walk, reclaim, repair};
 
-/// A generation that is being written. Nothing of it is visible before [`commit`](Self::commit).
+/// A generation that is being written. Nothing of it is visible before a commit.
 pub struct Backup {
-    session: Session,
-    lock: Lock,
+    pub(crate) archiver: Archiver,
     owner: Owner,
     id: String,
     time: Timestamp,
@@ -31,8 +32,12 @@ pub struct Backup {
     volumes: Vec<Volume>,
     failed: Vec<Claim>,
     partial: bool,
-    /// Holds the index, which lacks what was written since it was loaded.
-    reader: Option<Reader>,
+    notes: Notes,
+    /// The snapshots of the last provisional commit.
+    published: Vec<Id>,
+    unfinished: BTreeMap<Claim, Unfinished>,
+    /// The claims that this backup has begun to read.
+    attempted: BTreeSet<Claim>,
     checker: Checker,
 }
 
@@ -41,16 +46,22 @@ impl Repository {
     pub fn begin(&self, owner: &Owner, time: Timestamp) -> Result<Backup> {
         let session = self.session()?;
         let mut lock = Lock::shared(self)?;
-        if !repair::suspects(&session)?.is_empty() {
+        if !repair::suspects(&session, &repair::survey(&session)?)?.is_empty() {
             drop(lock);
-            repair::run(&session, &Lock::exclusive(self)?)?;
+            let exclusive = Lock::exclusive(self)?;
+            repair::run(&session, &repair::survey(&session)?, &exclusive)?;
+            drop(exclusive);
             lock = Lock::shared(self)?;
         }
-        let mut earlier = Catalog::read(&session)?.generations;
+        let Catalog { generations: mut earlier, unfinished: parts, .. } = Catalog::read(&session)?;
         earlier.retain(|generation| generation.owner.cluster == owner.cluster);
+        let mut unfinished = BTreeMap::new();
+        for (_, claim, part) in parts.into_iter().filter(|(of, ..)| of == owner) {
+            let new = |claim: &Claim| Unfinished::new(claim, generation::owned(owner, time));
+            unfinished.entry(claim).or_insert_with_key(new).push(part);
+        }
         Ok(Backup {
-            session,
-            lock,
+            archiver: Archiver::new(session, lock),
             owner: owner.clone(),
             id: format!("{}-{:04x}", time.strftime("%Y%m%d-%H%M%S"), rand::random::<u16>()),
             time,
@@ -58,7 +69,10 @@ impl Repository {
             volumes: Vec::new(),
             failed: Vec::new(),
             partial: false,
-            reader: None,
+            notes: Notes::default(),
+            published: Vec::new(),
+            unfinished,
+            attempted: BTreeSet::new(),
             checker: Checker::default(),
         })
     }
@@ -66,29 +80,69 @@ impl Repository {
 
 impl Backup {
     /// Saves a claim's volume, and replaces an earlier pass over it. A file is not opened if its size and times are
-    /// those in [`previous`](Self::previous).
+    /// those in [`previous`](Self::previous), or in an unfinished attempt.
     ///
     /// # Errors
-    /// The claim then counts as failed. After [`Error::Source`], other claims can still be saved.
+    /// The claim then counts as failed. After [`Error::Source`] and [`Error::Full`], other claims can still be saved.
     pub fn add_volume(&mut self, claim: &Claim, source: Arc<dyn Source>) -> Result<Volume> {
+        self.add_pass(claim, source, None, &Arc::default()).map_err(|error| self.suspend(claim, error))
+    }
+
+    /// Saves a pass. After an error the caller must [`suspend`](Self::suspend) the claim.
+    pub(crate) fn add_pass(
+        &mut self,
+        claim: &Claim,
+        source: Arc<dyn Source>,
+        limits: Option<Limits>,
+        meter: &Arc<Meter>,
+    ) -> Result<Volume> {
         if Claim::parse(&claim.to_string()).is_none() {
             return Err(Error::Invalid(format!("invalid claim name {:?}", claim.to_string())));
         }
-        let mut summary = SnapshotSummary::default();
-        summary.data_added_packed = self.pass(claim).map_or(0, |pass| pass.added_bytes);
-        let file = SnapshotFile { summary: Some(summary), ..generation::template(&self.owner, &self.id, self.time) };
-        let parent = self.parent(claim);
-        self.fail_volume(claim);
-        let volume = Volume::new(claim.clone(), &self.archive(&claim.path(), source, parent?, file)?);
+        // A previous pass is among the unfinished snapshots.
+        let parent = if self.pass(claim).is_some() { None } else { self.newest_sound(claim)? };
+        let new = |claim: &Claim| Unfinished::new(claim, generation::owned(&self.owner, self.time));
+        let unfinished = self.unfinished.entry(claim.clone()).or_insert_with_key(new);
+        if self.attempted.insert(claim.clone()) {
+            let reader = self.archiver.reader()?;
+            unfinished.retain(|snapshot| Ok(self.checker.faults(&reader, snapshot.tree)?.is_empty()))?;
+        }
+        let template = generation::template(&self.owner, &self.id, self.time);
+        let job = Job { root: claim.path().into(), source, template, parent, limits, meter };
+        let volume = Volume::new(claim.clone(), &self.archiver.resume(job, unfinished)?);
         self.failed.retain(|failed| failed != claim);
+        self.volumes.retain(|volume| volume.claim != *claim);
         self.volumes.push(volume.clone());
         Ok(volume)
+    }
+
+    /// Fails a claim, and stores its progress or, on a full target, removes it. Returns the error to report.
+    pub(crate) fn suspend(&mut self, claim: &Claim, mut error: Error) -> Error {
+        self.fail_volume(claim);
+        if let (Some(unfinished), Error::Source(_) | Error::OutOfTime(_) | Error::TooLarge(_)) =
+            (self.unfinished.get_mut(claim), &error)
+        {
+            error = unfinished.store(&self.archiver.session, &self.archiver.lock).err().unwrap_or(error);
+        }
+        match error {
+            Error::Full(_) => self.archiver.reset().and_then(|()| self.abandon(claim)).err().unwrap_or(error),
+            _ => error,
+        }
+    }
+
+    /// Returns the size of the files that an unfinished attempt has of a claim, and at most that of all its data here.
+    pub(crate) fn stored_bytes(&self, claim: &Claim) -> (u64, u64) {
+        let (files, pinned) = self.unfinished.get(claim).map(Unfinished::bytes).unwrap_or_default();
+        let saved = self.newest(claim).and_then(|it| it.volume(claim)).map_or(0, |volume| volume.bytes);
+        (files, files.saturating_add(pinned).saturating_add(saved))
     }
 
     /// Records that a claim could not be saved, so that retention keeps its last copy. Its passes are dropped.
     pub fn fail_volume(&mut self, claim: &Claim) {
         self.volumes.retain(|volume| volume.claim != *claim);
-        self.failed.push(claim.clone());
+        if !self.failed.contains(claim) {
+            self.failed.push(claim.clone());
+        }
     }
 
     /// Records a problem other than a failed claim, such as a failed hook. Retention keeps the last generation without.
@@ -98,31 +152,79 @@ impl Backup {
 
     /// Returns the claim's previous pass, or else its newest snapshot unless that is known to be damaged.
     pub fn previous(&mut self, claim: &Claim) -> Result<Option<Walk>> {
-        self.parent(claim)?.map(|parent| self.reader()?.walk_tree(parent.tree, &claim.path())).transpose()
+        let parent =
+            self.pass(claim).map(|pass| pass.stored).map_or_else(|| self.newest_sound(claim), |it| Ok(Some(it)));
+        parent?.map(|parent| self.archiver.fresh_reader()?.walk_tree(parent.tree, &claim.path())).transpose()
+    }
+
+    /// Returns the facts that the next commit records.
+    pub fn notes(&mut self) -> &mut Notes {
+        &mut self.notes
+    }
+
+    /// Returns the newest of the cluster's earlier generations that has a claim.
+    pub fn newest(&self, claim: &Claim) -> Option<&Generation> {
+        self.earlier.iter().rev().find(|generation| generation.volume(claim).is_some())
+    }
+
+    /// Gives up a claim that does not fit, and frees the room that its unfinished attempts take. While another process
+    /// uses the repository, that is left to the next prune.
+    pub fn abandon(&mut self, claim: &Claim) -> Result<()> {
+        self.fail_volume(claim);
+        let Some(unfinished) = self.unfinished.remove(claim) else { return Ok(()) };
+        let others = self.unfinished.values().flat_map(Unfinished::snapshots);
+        let held = Vec::from_iter(self.volumes.iter().map(|volume| volume.stored).chain(others));
+        let freed = unfinished.remove(&self.archiver.session).and_then(|()| reclaim::run(&mut self.archiver, &held));
+        self.checker = Checker::default();
+        self.archiver.reset()?;
+        match freed {
+            Err(Error::AppendOnly(_) | Error::Full(_)) => Ok(()),
+            freed => freed,
+        }
+    }
+
+    /// Makes the generation visible as it is so far, without the `pending` claims, until the next commit replaces it.
+    pub fn commit_provisionally(&mut self, files: Vec<(String, Vec<u8>)>, pending: &[Claim]) -> Result<()> {
+        let mut file = generation::template(&self.owner, &self.id, self.time);
+        file.tags.add(generation::PROVISIONAL.into());
+        let failed = Vec::from_iter(BTreeSet::from_iter(self.failed.iter().chain(pending).cloned()));
+        generation::tag_state(&mut file, self.volumes.len(), &failed, true, &self.notes);
+        self.publish(files, file).map(drop)
     }
 
     /// Saves the cluster state as `files`, each a relative path and its contents, and makes the generation visible.
     pub fn commit(mut self, files: Vec<(String, Vec<u8>)>) -> Result<Generation> {
-        let state = StateFiles::new(files, self.time);
         let mut file = generation::template(&self.owner, &self.id, self.time);
-        generation::tag_state(&mut file, self.volumes.len(), &self.failed, self.partial);
-        let file = self.archive(STATE_PATH, Arc::new(state), None, file)?;
+        generation::tag_state(&mut file, self.volumes.len(), &self.failed, self.partial, &self.notes);
+        self.publish(files, file)
+    }
+
+    fn publish(&mut self, files: Vec<(String, Vec<u8>)>, template: SnapshotFile) -> Result<Generation> {
+        let (source, meter) = (Arc::new(StateFiles::new(files, self.time)), &Arc::default());
+        let job = Job { root: STATE_PATH.into(), source, template, parent: None, limits: None, meter };
+        let file = self.archiver.archive(&job)?;
         let generation = Generation::new(self.owner.clone(), self.id.clone(), &file, self.volumes.clone());
         self.check_complete(&generation)?;
+        let Archiver { session, lock, .. } = &self.archiver;
         for snapshot in generation.snapshots() {
             if snapshot.id == generation.state.id {
-                self.lock.check()?;
+                lock.check()?;
             }
-            let data = self.session.backend.state().held[&snapshot.id].to_vec();
-            self.session.repository.storage.add(SNAPSHOTS, data)?;
+            if !self.published.contains(&snapshot.id) {
+                let data = session.backend.state().held[&snapshot.id].to_vec();
+                self.published.push(session.repository.storage.add(SNAPSHOTS, data)?);
+            }
+        }
+        // The catalog hides a replaced state, so a target that refuses the deletion does no harm.
+        for id in self.published.extract_if(.., |id| generation.snapshots().all(|snapshot| snapshot.id != *id)) {
+            session.repository.storage.remove(SNAPSHOTS, &id).ok();
         }
         Ok(generation)
     }
 
     fn check_complete(&mut self, generation: &Generation) -> Result<()> {
-        self.lock.check()?;
-        self.reader = None;
-        let (reader, repository) = (self.reader()?, &self.session.repository);
+        self.archiver.lock.check()?;
+        let (reader, repository) = (self.archiver.fresh_reader()?, &self.archiver.session.repository);
         // Damage may have been found since the start, by this process or another.
         let damaged = repair::marked(repository)?;
         if !damaged.is_empty() {
@@ -141,36 +243,12 @@ impl Backup {
         self.volumes.iter().find(|volume| volume.claim == *claim)
     }
 
-    fn parent(&mut self, claim: &Claim) -> Result<Option<Snapshot>> {
-        if let Some(pass) = self.pass(claim).map(|pass| pass.stored) {
-            self.reader.take_if(|reader| reader.index().get_index_entry(&pass.tree).is_err());
-            return Ok(Some(pass));
-        }
-        let newest = self.earlier.iter().rev().find_map(|generation| generation.volume(claim));
+    fn newest_sound(&mut self, claim: &Claim) -> Result<Option<Snapshot>> {
+        let newest = self.newest(claim).and_then(|generation| generation.volume(claim));
         let Some(parent) = newest.map(|volume| volume.stored) else { return Ok(None) };
         // rustic reuses a parent's unchanged directory even if the repository has lost it.
-        let reader = self.reader()?;
+        let reader = self.archiver.reader()?;
         Ok(self.checker.faults(&reader, parent.tree)?.is_empty().then_some(parent))
-    }
-
-    fn reader(&mut self) -> Result<Reader> {
-        let reader = self.reader.take().map_or_else(|| Reader::new(&self.session, None), Ok)?;
-        Ok(self.reader.insert(reader).clone())
-    }
-
-    fn archive(
-        &mut self,
-        root: &str,
-        source: Arc<dyn Source>,
-        parent: Option<Snapshot>,
-        file: SnapshotFile,
-    ) -> Result<SnapshotFile> {
-        let mut options = BackupOptions::default();
-        options.parent_opts.force = parent.is_none();
-        options.parent_opts.parents.extend(parent.map(|parent| parent.id.to_hex().to_string()));
-        let pass = Pass::new(source, root.into(), Arc::clone(&self.session.backend));
-        let result = self.reader()?.index().archive(&options, &pass, file, &[PathBuf::from(root)]);
-        pass.finish(result).inspect_err(|_| self.session.backend.discard_unindexed())
     }
 }
 

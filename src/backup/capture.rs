@@ -4,9 +4,8 @@ use std::collections::BTreeMap;
 use std::ffi::OsStr;
 use std::io::{self, ErrorKind, Read};
 use std::os::unix::ffi::OsStrExt as _;
-use std::path::Path;
 use std::sync::Arc;
-use std::sync::atomic::{AtomicUsize, Ordering};
+use std::sync::atomic::{AtomicU64, AtomicUsize, Ordering};
 use std::time::Instant;
 
 use nix::libc::{S_IFBLK, S_IFCHR, S_IFIFO, S_IFSOCK};
@@ -15,30 +14,81 @@ use skein_volumes::capture::{self, Capture, Pass};
 
 use crate::{Backup, Claim, Content, Entry, EntryKind, Error, Result, Source, Volume};
 
-/// Adds a crash-consistent copy of `volume` to a backup, through the agent at `socket`.
+/// The factor by which compression and deduplication may be hoped to shrink new data.
+const MAX_COMPRESSION: u64 = 10;
+
+/// The share of one attempt at a volume.
+#[derive(Clone, Copy, Debug)]
+pub struct Limits {
+    /// The time at which it stops with [`Error::OutOfTime`].
+    pub deadline: Instant,
+    /// The most that it may add to the repository before it stops with [`Error::TooLarge`].
+    pub max_added_bytes: Option<u64>,
+}
+
+/// The progress of one attempt, which other threads may read.
+#[derive(Debug, Default)]
+pub struct Meter {
+    /// The size of all files; 0 until they are listed.
+    pub total_bytes: AtomicU64,
+    /// The part of it that is in the repository, whichever attempt or generation put it there.
+    pub done_bytes: AtomicU64,
+    /// The data that this attempt has written to the target.
+    pub added_bytes: AtomicU64,
+}
+
+/// A function that starts a capture, which fails at the given time.
+pub type Open<'a> = &'a dyn Fn(Instant) -> io::Result<Capture>;
+
+/// Adds a crash-consistent copy of a volume to a backup.
 ///
 /// # Errors
-/// Returns [`Error::Source`] if the volume cannot be read by `deadline`. After any error the claim counts as failed.
-pub fn save(backup: &mut Backup, claim: &Claim, socket: &Path, volume: &str, deadline: Instant) -> Result<Volume> {
+/// After any error the claim counts as failed, and after these the backup can go on. [`Error::Source`]: the volume cannot
+/// be read. [`Error::OutOfTime`] and [`Error::TooLarge`]: the next attempt continues where this one has stopped.
+/// [`Error::Full`]: what the claim had written is removed.
+pub fn save(backup: &mut Backup, claim: &Claim, open: Open<'_>, limits: Limits, meter: &Arc<Meter>) -> Result<Volume> {
+    save_passes(backup, claim, open, limits, meter).map_err(|error| {
+        // The capture fails at the deadline too.
+        let is_late = matches!(error, Error::Source(_)) && Instant::now() >= limits.deadline;
+        let late = || Error::OutOfTime(format!("the time for {} has run out", claim.path()));
+        backup.suspend(claim, if is_late { late() } else { error })
+    })
+}
+
+fn save_passes(
+    backup: &mut Backup,
+    claim: &Claim,
+    open: Open<'_>,
+    limits: Limits,
+    meter: &Arc<Meter>,
+) -> Result<Volume> {
     let unreadable = |error: io::Error| Error::Source(error.to_string());
-    let saved = Capture::open(socket, volume, deadline).map_err(unreadable).and_then(|mut capture| {
-        loop {
-            let source = PassSource::new(backup, claim, capture.pass())?;
-            let saved = backup.add_volume(claim, Arc::new(source))?;
-            match capture.next_pass().map_err(unreadable)? {
-                Some(next) => capture = next,
-                None => return Ok(saved),
-            }
+    let mut capture = open(limits.deadline).map_err(unreadable)?;
+    loop {
+        let (pass, (done, stored)) = (capture.pass(), backup.stored_bytes(claim));
+        let total = pass.entries().iter().fold(0_u64, |sum, entry| sum.saturating_add(entry.size()));
+        let files = pass.entries().iter().filter(|entry| entry.kind != capture::EntryKind::Dir).count();
+        meter.total_bytes.store(total, Ordering::Relaxed);
+        meter.done_bytes.store(done.min(total), Ordering::Relaxed);
+        let new = pass.allocated_bytes().unwrap_or(0).saturating_sub(stored);
+        if limits.max_added_bytes.is_some_and(|most| new / MAX_COMPRESSION > most) {
+            return Err(Error::TooLarge(format!("{} is far larger than its share of the target", claim.path())));
         }
-    });
-    saved.inspect_err(|_| backup.fail_volume(claim))
+        let source = PassSource::new(backup, claim, pass)?;
+        let saved = backup.add_pass(claim, Arc::new(source), Some(limits), meter)?;
+        match capture.next_pass().map_err(unreadable)? {
+            Some(next) => capture = next,
+            None if saved.files == files as u64 => return Ok(saved),
+            None => return Err(Error::Source("the volume's node has left out some files".into())),
+        }
+    }
 }
 
 struct PassSource {
     pass: Arc<Pass>,
     next: AtomicUsize,
     /// The contents from the previous pass that this one may refer to, by position.
-    previous: BTreeMap<usize, Content>,
+    previous: Arc<BTreeMap<usize, Content>>,
 }
 
 impl PassSource {
@@ -50,7 +100,7 @@ impl PassSource {
                 previous.extend(pass.position(&entry.path).filter(|at| pass.needs_previous(*at)).zip(Some(content)));
             }
         }
-        Ok(Self { pass, next: AtomicUsize::new(0), previous })
+        Ok(Self { pass, next: AtomicUsize::new(0), previous: Arc::new(previous) })
     }
 }
 
@@ -66,6 +116,11 @@ impl Source for PassSource {
             None => Box::new(io::empty()),
         };
         Ok(Box::new(self.pass.open(position, previous)))
+    }
+
+    fn restart(&self) -> Option<Arc<dyn Source>> {
+        let (pass, previous) = (Arc::clone(&self.pass), Arc::clone(&self.previous));
+        Some(Arc::new(Self { pass, next: AtomicUsize::new(0), previous }))
     }
 }
 

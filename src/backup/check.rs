@@ -5,6 +5,7 @@ use std::fmt;
 
 use rustic_core::repofile::BlobType;
 use rustic_core::{Id, TreeId};
+use serde::Deserialize;
 
 use crate::storage::{self, PACKS};
 use crate::{Reader, Result};
@@ -38,11 +39,35 @@ pub struct Checker {
     damaged_packs: BTreeSet<Id>,
     /// Trees with no fault anywhere below them.
     sound: BTreeSet<Id>,
+    /// The packs that the checked snapshots need.
+    pub used: BTreeSet<Id>,
+}
+
+/// The references of a tree, which parse several times faster than its nodes.
+#[derive(Deserialize)]
+struct Links {
+    nodes: Option<Vec<Link>>,
+}
+
+#[derive(Deserialize)]
+struct Link {
+    #[serde(rename = "type")]
+    kind: Kind,
+    content: Option<Vec<Id>>,
+    subtree: Option<TreeId>,
+}
+
+#[derive(Deserialize, PartialEq)]
+#[serde(rename_all = "lowercase")]
+enum Kind {
+    Dir,
+    #[serde(other)]
+    Other,
 }
 
 impl Checker {
     pub fn avoiding(damaged_packs: BTreeSet<Id>) -> Self {
-        Self { damaged_packs, sound: BTreeSet::new() }
+        Self { damaged_packs, ..Self::default() }
     }
 
     pub fn faults(&mut self, reader: &Reader, root: TreeId) -> Result<BTreeSet<Fault>> {
@@ -52,12 +77,12 @@ impl Checker {
                 continue;
             }
             faults.extend(self.fault(reader, BlobType::Tree, *id));
-            let tree = reader.tree(id);
+            let tree = reader.tree::<Links>(id);
             reader.check_target()?;
             let Ok(tree) = tree.map_err(|fault| faults.insert(fault)) else { continue };
-            for node in tree.nodes {
-                pending.extend(node.is_dir().then(|| node.subtree.unwrap_or_default()));
-                faults.extend(node.content.iter().flatten().filter_map(|id| self.fault(reader, BlobType::Data, **id)));
+            for node in tree.nodes.into_iter().flatten() {
+                pending.extend((node.kind == Kind::Dir).then(|| node.subtree.unwrap_or_default()));
+                faults.extend(node.content.iter().flatten().filter_map(|id| self.fault(reader, BlobType::Data, *id)));
             }
         }
         if faults.is_empty() {
@@ -66,9 +91,12 @@ impl Checker {
         Ok(faults)
     }
 
-    fn fault(&self, reader: &Reader, kind: BlobType, id: Id) -> Option<Fault> {
+    fn fault(&mut self, reader: &Reader, kind: BlobType, id: Id) -> Option<Fault> {
         match reader.locate(kind, id) {
-            Ok(pack) => self.damaged_packs.contains(&pack).then_some(Fault::Damaged(pack)),
+            Ok(pack) => {
+                self.used.insert(pack);
+                self.damaged_packs.contains(&pack).then_some(Fault::Damaged(pack))
+            }
             Err(fault) => Some(fault),
         }
     }

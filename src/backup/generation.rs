@@ -2,8 +2,9 @@
 //!
 //! Every snapshot has the host `skein` and the tags `cluster=ID`, `schedule=NAME` and `generation=ID`. The state's also
 //! has `volumes=COUNT`, `failed=NAMESPACE/CLAIM` for each claim that could not be saved, and `partial` after any
-//! problem. Tags, unlike snapshot ids and rustic's extra fields, survive `restic copy`.
+//! problem. [`Notes`] adds more. Tags, unlike snapshot ids and rustic's extra fields, survive `restic copy`.
 
+use std::cmp::Reverse;
 use std::collections::BTreeMap;
 use std::fmt;
 
@@ -14,10 +15,12 @@ use rustic_core::{Id, TreeId};
 use serde::Serialize;
 
 use crate::repository::Session;
+use crate::unfinished::Part;
 use crate::{Error, Repository, Result};
 
 const HOST: &str = "skein";
 pub const STATE_PATH: &str = "/state";
+pub const PROVISIONAL: &str = "provisional";
 const VOLUMES_PATH: &str = "/volumes/";
 
 /// The schedule that made a generation. No other may forget it.
@@ -29,7 +32,7 @@ pub struct Owner {
     pub schedule: String,
 }
 
-/// The name of a PersistentVolumeClaim.
+/// The name of a PersistentVolumeClaim. Other data has a name that starts with `@`, which no claim's does.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize)]
 pub struct Claim {
     /// The claim's namespace.
@@ -54,6 +57,11 @@ pub struct Generation {
     pub failed: Vec<Claim>,
     /// Whether a claim failed, or anything else went wrong.
     pub partial: bool,
+    /// Whether its backup is still running, or was interrupted. What that had yet to save counts as failed.
+    pub provisional: bool,
+    /// The facts that do not make it partial.
+    #[serde(flatten)]
+    pub notes: Notes,
     /// The size of all files.
     pub bytes: u64,
     /// The data that it added to the repository, compressed.
@@ -63,6 +71,18 @@ pub struct Generation {
     /// The number of volumes whose snapshots have disappeared since the commit.
     #[serde(skip)]
     pub(crate) lost_volumes: usize,
+}
+
+/// The facts about a generation that can be listed without reading it.
+#[derive(Clone, Debug, Default, Serialize)]
+#[serde(rename_all = "camelCase")]
+pub struct Notes {
+    /// The writable data that the backup was not meant or not able to cover. Each is a tag `uncovered=`.
+    pub uncovered: Vec<Claim>,
+    /// The claims that were read from a replica. Each is a tag `replica=`.
+    pub from_replicas: Vec<Claim>,
+    /// The clusters that this one was restored from. Each is a tag `restored-from=`.
+    pub restored_from: Vec<String>,
 }
 
 /// The snapshot of one claim's volume.
@@ -94,8 +114,11 @@ pub struct Snapshot {
 pub struct Catalog {
     /// Oldest first.
     pub generations: Vec<Generation>,
-    /// Volumes without a state, left by an interrupted commit or prune.
+    /// Volumes without a state, left by an interrupted commit or prune, provisional states that have a successor, and
+    /// the unfinished snapshots of claims that have since been saved or deleted.
     pub orphans: Vec<(Owner, Snapshot)>,
+    /// The other unfinished snapshots, oldest first.
+    pub unfinished: Vec<(Owner, Claim, Part)>,
     /// Every readable snapshot, whoever made it.
     pub snapshots: Vec<Snapshot>,
     pub unreadable: Vec<Error>,
@@ -111,28 +134,50 @@ impl Repository {
 
 impl Catalog {
     pub fn read(session: &Session) -> Result<Self> {
-        let (mut catalog, mut states) = (Self::default(), Vec::new());
+        let (mut catalog, mut states, mut unfinished) = (Self::default(), Vec::new(), Vec::new());
         let mut volumes = BTreeMap::<_, Vec<Volume>>::new();
         for file in session.rustic.stream_files::<SnapshotFile>()? {
             let Ok((id, file)) = file.map_err(|error| catalog.unreadable.push(error.into())) else { continue };
             let file = SnapshotFile { id, ..file };
             catalog.snapshots.push(Snapshot::of(&file));
-            let Some(key) = identify(&file) else { continue };
-            let path = file.paths.to_string();
+            let (Some(owner), path) = (owner(&file), file.paths.to_string()) else { continue };
+            let Some(id) = tags(&file, "generation=").next().map(str::to_owned) else {
+                unfinished.extend(Part::parse(file).map(|(claim, part)| (owner, claim, part)));
+                continue;
+            };
             if path == STATE_PATH {
-                states.push((key, file));
+                states.push(((owner, id), file));
             } else if let Some(claim) = path.strip_prefix(VOLUMES_PATH).and_then(Claim::parse) {
-                volumes.entry(key).or_default().push(Volume::new(claim, &file));
+                volumes.entry((owner, id)).or_default().push(Volume::new(claim, &file));
             }
         }
         session.backend.check()?;
+        // Of a generation's states, the one that counts comes first.
+        let rank = |file: &SnapshotFile| (file.tags.contains(PROVISIONAL), Reverse(volume_count(file)), file.id);
+        states.sort_by_cached_key(|(key, file)| (key.clone(), rank(file)));
+        let mut last = None;
         for (key, file) in states {
-            let volumes = volumes.remove(&key).unwrap_or_default();
+            if last.replace(key.clone()).as_ref() == Some(&key) {
+                catalog.orphans.push((key.0, Snapshot::of(&file)));
+                continue;
+            }
+            // The next commit may have been interrupted between its volumes and its state.
+            let is_counted = |volume: &mut Volume| !file.tags.contains(&format!("failed={}", volume.claim));
+            let volumes = volumes.entry(key.clone()).or_default().extract_if(.., is_counted).collect();
             catalog.generations.push(Generation::new(key.0, key.1, &file, volumes));
         }
         catalog.generations.sort_unstable_by(|a, b| (a.time, &a.id).cmp(&(b.time, &b.id)));
         for ((owner, _), volumes) in volumes {
             catalog.orphans.extend(volumes.iter().map(|volume| (owner.clone(), volume.stored)));
+        }
+        unfinished.sort_by_key(|(.., part)| part.written());
+        for (owner, claim, part) in unfinished {
+            let mut later = catalog.generations.iter().filter(|it| it.owner == owner && it.time >= part.time());
+            if later.any(|it| it.volume(&claim).is_some() || !it.provisional && !it.failed.contains(&claim)) {
+                catalog.orphans.push((owner, part.snapshot()));
+            } else {
+                catalog.unfinished.push((owner, claim, part));
+            }
         }
         Ok(catalog)
     }
@@ -142,17 +187,22 @@ impl Generation {
     pub(crate) fn new(owner: Owner, id: String, state: &SnapshotFile, mut volumes: Vec<Volume>) -> Self {
         volumes.sort_unstable_by(|a, b| a.claim.cmp(&b.claim));
         let summary = state.summary.clone().unwrap_or_default();
-        let committed: usize = tags(state, "volumes=").find_map(|count| count.parse().ok()).unwrap_or_default();
         Self {
             id,
             time: state.time.timestamp(),
             owner,
             partial: state.tags.contains("partial"),
+            provisional: state.tags.contains(PROVISIONAL),
+            notes: Notes {
+                uncovered: tags(state, "uncovered=").filter_map(Claim::parse).collect(),
+                from_replicas: tags(state, "replica=").filter_map(Claim::parse).collect(),
+                restored_from: tags(state, "restored-from=").map(str::to_owned).collect(),
+            },
             failed: tags(state, "failed=").filter_map(Claim::parse).collect(),
             bytes: summary.total_bytes_processed + volumes.iter().map(|volume| volume.bytes).sum::<u64>(),
             added_bytes: summary.data_added_packed + volumes.iter().map(|volume| volume.added_bytes).sum::<u64>(),
             state: Snapshot::of(state),
-            lost_volumes: committed.saturating_sub(volumes.len()),
+            lost_volumes: volume_count(state).saturating_sub(volumes.len()),
             volumes,
         }
     }
@@ -160,6 +210,11 @@ impl Generation {
     /// Returns the snapshot of a claim, if it was saved.
     pub fn volume(&self, claim: &Claim) -> Option<&Volume> {
         self.volumes.iter().find(|volume| volume.claim == *claim)
+    }
+
+    /// Returns whether the generation should have volumes, and has none.
+    pub fn is_state_only(&self) -> bool {
+        self.volumes.is_empty() && !self.failed.is_empty()
     }
 
     /// Returns the snapshots in the order of their commit.
@@ -183,7 +238,7 @@ impl Volume {
 }
 
 impl Snapshot {
-    fn of(file: &SnapshotFile) -> Self {
+    pub fn of(file: &SnapshotFile) -> Self {
         Self { id: *file.id, tree: file.tree }
     }
 }
@@ -208,28 +263,38 @@ impl fmt::Display for Claim {
 
 /// Returns what all snapshots of a generation have in common.
 pub fn template(owner: &Owner, id: &str, time: Timestamp) -> SnapshotFile {
-    let mut file = SnapshotFile { time: time.to_zoned(TimeZone::UTC), hostname: HOST.into(), ..Default::default() };
-    file.tags.add(format!("cluster={}", owner.cluster));
-    file.tags.add(format!("schedule={}", owner.schedule));
+    let mut file = owned(owner, time);
     file.tags.add(format!("generation={id}"));
     file
 }
 
+/// Returns a schedule's snapshot that is no part of a generation.
+pub fn owned(owner: &Owner, time: Timestamp) -> SnapshotFile {
+    let mut file = SnapshotFile { time: time.to_zoned(TimeZone::UTC), hostname: HOST.into(), ..Default::default() };
+    file.tags.add(format!("cluster={}", owner.cluster));
+    file.tags.add(format!("schedule={}", owner.schedule));
+    file
+}
+
 /// Adds the tags of the state's snapshot.
-pub fn tag_state(file: &mut SnapshotFile, volumes: usize, failed: &[Claim], partial: bool) {
+pub fn tag_state(file: &mut SnapshotFile, volumes: usize, failed: &[Claim], partial: bool, notes: &Notes) {
     if partial || !failed.is_empty() {
         file.tags.add("partial".into());
     }
     file.tags.add(format!("volumes={volumes}"));
-    for claim in failed {
-        file.tags.add(format!("failed={claim}"));
+    for (tag, claims) in [("failed", failed), ("uncovered", &notes.uncovered), ("replica", &notes.from_replicas)] {
+        claims.iter().for_each(|claim| file.tags.add(format!("{tag}={claim}")));
     }
+    notes.restored_from.iter().for_each(|cluster| file.tags.add(format!("restored-from={cluster}")));
 }
 
-fn identify(file: &SnapshotFile) -> Option<(Owner, String)> {
+fn owner(file: &SnapshotFile) -> Option<Owner> {
     let tag = |prefix| tags(file, prefix).next().map(str::to_owned);
-    let owner = Owner { cluster: tag("cluster=")?, schedule: tag("schedule=")? };
-    (file.hostname == HOST).then_some((owner, tag("generation=")?))
+    (file.hostname == HOST).then_some(Owner { cluster: tag("cluster=")?, schedule: tag("schedule=")? })
+}
+
+fn volume_count(state: &SnapshotFile) -> usize {
+    tags(state, "volumes=").find_map(|count| count.parse().ok()).unwrap_or_default()
 }
 
 fn tags<'a>(file: &'a SnapshotFile, prefix: &'a str) -> impl Iterator<Item = &'a str> {

@@ -4,9 +4,12 @@
 //! snapshot of `/volumes/NAMESPACE/CLAIM` for each claim, and one of `/state`.
 //!
 //! Invariants:
-//! * *Atomicity*: the state's snapshot is written last and removed first. A generation exists only while it does.
+//! * *Atomicity*: the state's snapshot is written after those that it counts, and removed first. A generation exists
+//!   only while it does. A provisional one stands in until the backup ends.
 //! * *Completeness*: a commit and a prune first check that the index has everything that the snapshots refer to.
-//! * *Exclusion*: indexed data is removed only under an exclusive lock, which restic respects too.
+//! * *Exclusion*: indexed data is removed only under an exclusive lock, which restic respects too, or by the holder
+//!   of the only lock.
+//! * *Progress*: an attempt at a claim continues where the last one has stopped, whatever stopped it.
 //! * *No inherited damage*: a pack that is known to be damaged leaves the index before the next backup starts.
 //!
 //! The [`scheduler`] is the agent's task that starts each backup in a child process. All else blocks, and must run on
@@ -17,6 +20,7 @@
 pub mod capture;
 pub mod scheduler;
 
+mod archive;
 mod backend;
 mod backup;
 mod check;
@@ -27,11 +31,13 @@ mod key;
 mod lock;
 mod prune;
 mod reader;
+mod reclaim;
 mod repair;
 mod repository;
 mod retention;
 mod source;
 mod storage;
+mod unfinished;
 mod verify;
 
 #[cfg(test)]
@@ -40,11 +46,11 @@ mod tests;
 pub use backup::Backup;
 pub use entry::{Entry, EntryKind};
 pub use error::{Error, Result};
-pub use generation::{Claim, Generation, Owner, Volume};
+pub use generation::{Claim, Generation, Notes, Owner, Volume};
 pub use prune::Pruned;
 pub use reader::{Content, Reader, Walk};
 pub use repository::Repository;
 pub use retention::Retention;
 pub use source::Source;
-pub use storage::{S3Target, Target, validate_s3_url};
+pub use storage::{RestTarget, S3Target, SftpTarget, Target, validate_s3_url};
 pub use verify::{Damage, Verified};

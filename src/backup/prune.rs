@@ -12,11 +12,13 @@ use crate::check::{Checker, Fault};
 use crate::generation::{Catalog, Snapshot};
 use crate::lock::Lock;
 use crate::repository::Session;
-use crate::storage::{PACKS, SNAPSHOTS};
+use crate::storage::{INDEX, PACKS, SNAPSHOTS};
 use crate::{Error, Owner, Reader, Repository, Result, Retention, repair};
 
-/// The time for which the data of a failed backup is kept, so that the next attempt need not send it again.
+/// The time for which the data of an interrupted backup is kept, so that the next one need not send it again.
 const RESUME_HOURS: i64 = 48;
+/// With nothing to forget and no more index files than this, there is too little to gain from reading all directories.
+const FEW_INDEX_FILES: usize = 50;
 const LOCK_CHECK_INTERVAL: Duration = Duration::from_secs(10);
 
 /// The outcome of [`Repository::prune`].
@@ -34,22 +36,35 @@ impl Repository {
     ///
     /// # Errors
     /// [`Error::Locked`] while anything else uses the repository. [`Error::Damaged`] while a remaining snapshot lacks
-    /// data: generations still expire then, but no pack is deleted.
+    /// data: generations still expire then, but no pack is deleted. [`Error::AppendOnly`] if the target refuses deletions.
     pub fn prune(&self, owner: &Owner, keep: &Retention, zone: &TimeZone) -> Result<Pruned> {
+        // No file has this id, so it only tests whether the target allows deletions.
+        self.storage.remove(SNAPSHOTS, &Id::default())?;
         let (lock, session) = (Lock::exclusive(self)?, self.session()?);
         self.storage.sweep();
-        repair::run(&session, &lock)?;
+        let survey = repair::survey(&session)?;
+        repair::run(&session, &survey, &lock)?;
         let mut catalog = Catalog::read(&session)?;
         if let Some(error) = catalog.unreadable.first() {
             return Err(Error::Damaged(format!("{error}; nothing is pruned until it is deleted")));
+        }
+        catalog.generations.retain(|generation| generation.owner == *owner);
+        catalog.orphans.retain(|(of, _)| of == owner);
+        if keep.expired(&catalog.generations, zone, &BTreeSet::new()).is_empty()
+            && catalog.orphans.is_empty()
+            && !survey.has_unindexed
+            && self.storage.list(repair::LOSSES)?.is_empty()
+            && self.storage.list(INDEX)?.len() <= FEW_INDEX_FILES
+        {
+            return Ok(Pruned::default());
         }
         let faults = faults(&session, &catalog.snapshots, BTreeSet::new())?;
         let mut damaged = BTreeSet::new();
         damaged.extend(faults.iter().map(|(snapshot, _)| *snapshot));
 
-        catalog.generations.retain(|generation| generation.owner == *owner);
         let expired = keep.expired(&catalog.generations, zone, &damaged);
-        let orphans = catalog.orphans.iter().filter(|(of, _)| of == owner).map(|(_, snapshot)| *snapshot);
+        let useless = catalog.unfinished.iter().map(|(.., part)| part.snapshot()).filter(|it| damaged.contains(&it.id));
+        let orphans = catalog.orphans.iter().map(|(_, snapshot)| *snapshot).chain(useless);
         let forgotten = expired.iter().flat_map(|generation| generation.snapshots().rev()).chain(orphans);
         let forgotten: Vec<_> = forgotten.map(|snapshot| (FileType::Snapshot, snapshot.id)).collect();
         self.delete(&lock, &forgotten)?;
@@ -63,7 +78,8 @@ impl Repository {
             )));
         }
 
-        let freed_bytes = self.free_space(&lock, &catalog.snapshots, expired.is_empty())?;
+        let is_interrupted = catalog.generations.last().is_some_and(|newest| newest.provisional);
+        let freed_bytes = self.free_space(&lock, &catalog.snapshots, is_interrupted)?;
         Ok(Pruned { forgotten: expired.iter().map(|generation| generation.id.clone()).collect(), freed_bytes })
     }
 
@@ -77,7 +93,7 @@ impl Repository {
         }
         match self.collect_garbage(lock, snapshots, &options) {
             // Repacking needs room, and sound packs.
-            Err(error @ (Error::Target(_) | Error::Damaged(_))) => {
+            Err(error @ (Error::Target(_) | Error::Full(_) | Error::Damaged(_))) => {
                 self.collect_garbage(lock, snapshots, &options.max_repack(LimitOption::Percentage(0)))?;
                 if let Error::Damaged(_) = error {
                     return Err(error);

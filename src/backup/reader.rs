@@ -3,12 +3,13 @@
 use std::io::{self, Read};
 use std::os::unix::ffi::OsStrExt;
 use std::path::PathBuf;
-use std::sync::{Arc, OnceLock};
+use std::sync::{Arc, OnceLock, PoisonError, RwLock, RwLockReadGuard};
 use std::vec;
 
 use bytes::{Buf, Bytes};
 use rustic_core::repofile::{BlobType, Node, Tree};
-use rustic_core::{DataId, Id, TreeId};
+use rustic_core::{ConfigOptions, DataId, Id, TreeId};
+use serde::de::DeserializeOwned;
 
 use crate::check::Fault;
 use crate::entry::is_name;
@@ -24,7 +25,11 @@ pub struct Reader(Arc<Shared>);
 
 struct Shared {
     session: Session,
-    index: Indexed,
+    index: RwLock<Indexed>,
+    /// The number of index files that the session had written when the index was loaded.
+    written: usize,
+    /// The configured compression at that time, which rustic does not look up again.
+    compression: Option<i32>,
     losses: OnceLock<Losses>,
     _lock: Option<Lock>,
 }
@@ -72,12 +77,39 @@ impl Reader {
     }
 
     pub(crate) fn new(session: &Session, lock: Option<Lock>) -> Result<Self> {
+        let written = session.backend.state().indexes.len();
         let index = session.load_index()?;
-        Ok(Self(Arc::new(Shared { session: session.clone(), index, losses: OnceLock::new(), _lock: lock })))
+        let (compression, index) = (index.config().compression, RwLock::new(index));
+        Ok(Self(Arc::new(Shared {
+            session: session.clone(),
+            index,
+            written,
+            compression,
+            losses: OnceLock::new(),
+            _lock: lock,
+        })))
     }
 
-    pub(crate) fn index(&self) -> &Indexed {
-        &self.0.index
+    pub(crate) fn index(&self) -> RwLockReadGuard<'_, Indexed> {
+        self.0.index.read().unwrap_or_else(PoisonError::into_inner)
+    }
+
+    /// Returns whether the index lacks something that this session has written.
+    pub(crate) fn is_stale(&self) -> bool {
+        self.0.written != self.0.session.backend.state().indexes.len()
+    }
+
+    pub(crate) fn compression(&self) -> Option<i32> {
+        self.0.compression
+    }
+
+    /// Changes the configuration that rustic works with. The one on the target stays as it is.
+    pub(crate) fn configure(&self, options: &ConfigOptions) -> Result<()> {
+        let mut index = self.0.index.write().unwrap_or_else(PoisonError::into_inner);
+        if index.config().append_only != Some(true) {
+            index.apply_config(options)?;
+        }
+        Ok(())
     }
 
     pub(crate) fn walk_tree(&self, tree: TreeId, path: &str) -> Result<Walk> {
@@ -108,7 +140,7 @@ impl Reader {
     }
 
     /// Reads a directory. A fault is real only if [`check_target`](Self::check_target) passes afterwards.
-    pub(crate) fn tree(&self, id: TreeId) -> std::result::Result<Tree, Fault> {
+    pub(crate) fn tree<T: DeserializeOwned>(&self, id: TreeId) -> std::result::Result<T, Fault> {
         serde_json::from_slice(&self.blob(BlobType::Tree, *id)?).map_err(|_| Fault::Malformed(*id))
     }
 
@@ -131,7 +163,7 @@ impl Reader {
 
     fn children(&self, directory: &Node) -> Result<Vec<Node>> {
         let id = directory.subtree.unwrap_or_default();
-        let nodes = self.tree(id).map_err(|fault| self.error(fault))?.nodes;
+        let nodes = self.tree::<Tree>(id).map_err(|fault| self.error(fault))?.nodes;
         // A repeated name could put a symbolic link in the place of a directory.
         let valid =
             nodes.iter().all(|node| is_name(node.name().as_bytes())) && nodes.is_sorted_by(|a, b| a.name() < b.name());

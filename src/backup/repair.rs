@@ -8,8 +8,9 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use bytes::Bytes;
-use rustic_core::Id;
-use rustic_core::repofile::{BlobType, IndexFile, IndexId, IndexPack};
+use rustic_core::repofile::{BlobType, IndexBlob, IndexFile, IndexId, IndexPack};
+use rustic_core::{FileType, Id, ReadBackend as _};
+use serde::{Deserialize, Serialize};
 
 use crate::lock::Lock;
 use crate::repository::Session;
@@ -20,6 +21,10 @@ use crate::{Repository, Result};
 const MARKS: &str = "skein/damaged";
 /// Holds a file for each repaired pack with the ids of its lost blobs, as encrypted JSON, so that errors can name it.
 pub const LOSSES: &str = "skein/lost";
+
+/// The size of a pack's header without entries, and of the entry of an uncompressed blob.
+const HEADER_BYTES: u64 = 36;
+const HEADER_ENTRY_BYTES: u64 = 37;
 
 /// The pack with which each blob was lost.
 pub type Losses = BTreeMap<Id, Id>;
@@ -45,28 +50,62 @@ pub fn losses(repository: &Repository) -> Result<Losses> {
     Ok(losses)
 }
 
-/// Returns each pack in the index, and whether a file of the right size exists.
-pub fn survey(session: &Session) -> Result<BTreeMap<Id, bool>> {
+/// The packs that the index names, compared with those on the target.
+pub struct Survey {
+    /// Each pack in the index, and whether a file of the right size exists.
+    pub indexed: BTreeMap<Id, bool>,
+    pub has_unindexed: bool,
+}
+
+/// The sizes in an index file, which parse several times faster than all of it.
+#[derive(Deserialize)]
+struct Sizes {
+    packs: Vec<PackSizes>,
+}
+
+#[derive(Deserialize)]
+struct PackSizes {
+    id: Id,
+    blobs: Vec<BlobSizes>,
+    size: Option<u64>,
+}
+
+#[derive(Deserialize)]
+struct BlobSizes {
+    length: u32,
+    uncompressed_length: Option<u32>,
+}
+
+pub fn survey(session: &Session) -> Result<Survey> {
     // The index is read first, because a concurrent backup writes it last.
-    let (mut indexed, mut sizes, mut packs) = (Vec::new(), BTreeMap::new(), BTreeMap::new());
-    for file in session.rustic.stream_files::<IndexFile>()? {
-        indexed.extend(file?.1.packs.iter().map(|pack| (*pack.id, u64::from(pack.pack_size()))));
+    let (storage, mut expected) = (&session.repository.storage, Vec::new());
+    for (id, _) in session.backend.list_with_size(FileType::Index)? {
+        let Ok(file) = serde_json::from_slice::<Sizes>(&session.rustic.cat_file(FileType::Index, &id.to_hex())?) else {
+            return Err(session.backend.damaged(FileType::Index, &id));
+        };
+        for PackSizes { id, blobs, size } in file.packs {
+            let stored = |blob: &BlobSizes| {
+                u64::from(blob.length) + HEADER_ENTRY_BYTES + if blob.uncompressed_length.is_some() { 4 } else { 0 }
+            };
+            expected.push((id, size.unwrap_or_else(|| blobs.iter().map(stored).sum::<u64>() + HEADER_BYTES)));
+        }
     }
-    sizes.extend(session.repository.storage.list(PACKS)?);
-    packs.extend(indexed.into_iter().map(|(id, size)| (id, sizes.get(&id) == Some(&size))));
-    Ok(packs)
+    let (mut sizes, mut indexed) = (BTreeMap::new(), BTreeMap::new());
+    sizes.extend(storage.list(PACKS)?);
+    indexed.extend(expected.into_iter().map(|(id, size)| (id, sizes.get(&id) == Some(&size))));
+    Ok(Survey { has_unindexed: sizes.keys().any(|id| !indexed.contains_key(id)), indexed })
 }
 
 /// Returns the packs that are marked, missing or of the wrong size.
-pub fn suspects(session: &Session) -> Result<BTreeSet<Id>> {
+pub fn suspects(session: &Session, survey: &Survey) -> Result<BTreeSet<Id>> {
     let mut packs = marked(&session.repository)?;
-    packs.extend(survey(session)?.into_iter().filter(|(_, present)| !present).map(|(id, _)| id));
+    packs.extend(survey.indexed.iter().filter(|(_, present)| !**present).map(|(id, _)| id));
     Ok(packs)
 }
 
 /// Repairs all suspects under an exclusive lock. Each step adds before it removes, so it can be interrupted.
-pub fn run(session: &Session, lock: &Lock) -> Result<()> {
-    let (repository, suspects) = (&session.repository, suspects(session)?);
+pub fn run(session: &Session, survey: &Survey, lock: &Lock) -> Result<()> {
+    let (repository, suspects) = (&session.repository, suspects(session, survey)?);
     if suspects.is_empty() {
         return Ok(());
     }
@@ -84,39 +123,53 @@ pub fn run(session: &Session, lock: &Lock) -> Result<()> {
         if changed {
             file.packs.retain(|pack| !pack.blobs.is_empty());
             lock.check()?;
-            storage.add(INDEX, repository.cipher.encrypt(&serde_json::to_vec(&file).expect("an index is JSON")))?;
+            repository.add_json(INDEX, &file)?;
             storage.remove(INDEX, &id)?;
         }
     }
     suspects.iter().try_for_each(|pack| storage.remove(MARKS, pack))
 }
 
-/// Copies the blobs whose MAC is right to a new pack, in restic's pack format, and records the others.
+/// Copies the blobs whose MAC is right to a new pack, and records the others.
 fn salvage(repository: &Repository, damaged: &IndexPack, data: &[u8]) -> Result<IndexPack> {
     let Repository { storage, cipher, .. } = repository;
-    let (mut pack, mut body, mut header, mut lost) = (IndexPack::default(), Vec::new(), Vec::new(), Vec::new());
-    for mut blob in damaged.blobs.iter().copied() {
+    let (mut intact, mut lost) = (Vec::new(), Vec::new());
+    for blob in damaged.blobs.iter().copied() {
         let location = blob.location;
         let encrypted = data.get(location.offset as usize..).and_then(|rest| rest.get(..location.length as usize));
-        let Some(encrypted) = encrypted.filter(|encrypted| cipher.decrypt(encrypted).is_some()) else {
-            lost.push(*blob.id);
-            continue;
-        };
-        blob.location.offset = body.len() as u32;
-        body.extend_from_slice(encrypted);
-        header.push(u8::from(blob.tpe == BlobType::Tree) | u8::from(location.uncompressed_length.is_some()) << 1);
-        header.extend(location.length.to_le_bytes());
-        header.extend(location.uncompressed_length.iter().flat_map(|length| length.get().to_le_bytes()));
-        header.extend(hex::decode(blob.id.to_hex().as_str()).expect("it was just encoded"));
-        pack.blobs.push(blob);
+        match encrypted.filter(|encrypted| cipher.decrypt(encrypted).is_some()) {
+            Some(encrypted) => intact.push((blob, encrypted)),
+            None => lost.push(*blob.id),
+        }
     }
     let lost = cipher.encrypt(&serde_json::to_vec(&lost).expect("ids are JSON"));
     storage.write(&storage::path(LOSSES, &damaged.id), vec![lost.into()])?;
-    if !pack.blobs.is_empty() {
-        let header = cipher.encrypt(&header);
+    if intact.is_empty() { Ok(IndexPack::default()) } else { repository.add_pack(intact) }
+}
+
+impl Repository {
+    /// Writes encrypted blobs in restic's pack format.
+    pub(crate) fn add_pack(&self, blobs: Vec<(IndexBlob, &[u8])>) -> Result<IndexPack> {
+        let (mut pack, mut body, mut header) = (IndexPack::default(), Vec::new(), Vec::new());
+        for (mut blob, encrypted) in blobs {
+            let location = blob.location;
+            blob.location.offset = body.len() as u32;
+            body.extend_from_slice(encrypted);
+            header.push(u8::from(blob.tpe == BlobType::Tree) | u8::from(location.uncompressed_length.is_some()) << 1);
+            header.extend(location.length.to_le_bytes());
+            header.extend(location.uncompressed_length.iter().flat_map(|length| length.get().to_le_bytes()));
+            header.extend(hex::decode(blob.id.to_hex().as_str()).expect("it was just encoded"));
+            pack.blobs.push(blob);
+        }
+        let header = self.cipher.encrypt(&header);
         body.extend_from_slice(&header);
         body.extend((header.len() as u32).to_le_bytes());
-        pack.id = storage.add(PACKS, body)?.into();
+        pack.id = self.storage.add(PACKS, body)?.into();
+        Ok(pack)
     }
-    Ok(pack)
+
+    /// Writes an index or snapshot file.
+    pub(crate) fn add_json(&self, directory: &str, file: &impl Serialize) -> Result<Id> {
+        self.storage.add(directory, self.cipher.encrypt(&serde_json::to_vec(file).expect("restic's files are JSON")))
+    }
 }

@@ -50,12 +50,12 @@ impl Repository {
     pub fn verify(&self, read_data: bool) -> Result<Verified> {
         let _lock = match Lock::shared(self) {
             // The target may be read-only or full.
-            Err(Error::Target(_)) => None,
+            Err(Error::Target(_) | Error::Full(_)) => None,
             lock => Some(lock?),
         };
         let session = self.session()?;
         let catalog = Catalog::read(&session)?;
-        let (packs, marked) = (repair::survey(&session)?, repair::marked(self)?);
+        let (packs, marked) = (repair::survey(&session)?.indexed, repair::marked(self)?);
         let mut report = Verified { generations: catalog.generations.len(), packs: packs.len(), ..Verified::default() };
         let (mut damaged, mut unmarked) = (BTreeSet::new(), None);
         for (id, mut sound) in packs {

@@ -11,7 +11,7 @@ fn a_bad_source_fails_only_its_claim() {
     let mut backup = begin(&repository);
     let sized = |size| [(Entry { size, ..file("a", 1, 0).0 }, vec![0; 10])];
     let cases = [
-        (hooked(&[file("a", 1, 1)], Box::new(|_| Err(io::Error::other("bad sector")))), "db/a\": bad sector"),
+        (hooked(&[file("a", 1, 1)], Arc::new(|_| Err(io::Error::other("bad sector")))), "db/a\": bad sector"),
         (source(&sized(11)), "ended before"),
         (source(&sized(9)), "longer than"),
         (source(&[file("../a", 1, 1)]), "invalid"),
@@ -56,7 +56,7 @@ fn nothing_is_written_in_place_of_a_vanished_target() {
     let (path, away) = (directory.path().join("r"), directory.path().join("away"));
     let mut backup = begin(&repository);
     let (from, to) = (path.clone(), away.clone());
-    let unmount = Box::new(move |_: &Entry| fs::rename(&from, &to).and_then(|()| fs::create_dir(&from)));
+    let unmount = Arc::new(move |_: &Entry| fs::rename(&from, &to).and_then(|()| fs::create_dir(&from)));
     assert_fails(backup.add_volume(&claim(), hooked(&[file("a", 2, 1000)], unmount)), "has vanished");
     assert_fails(backup.commit(Vec::new()), "has vanished");
     assert_fails(repository.generations(), "has vanished");
@@ -89,13 +89,15 @@ fn a_full_target_gets_its_space_back_and_a_read_only_one_restores() {
     let files = [file("a", 1, 1000)];
     let first = save(&repository, &files);
     let mut backup = begin(&repository);
-    assert_fails(backup.add_volume(&claim(), source(&[file("a", 2, 20 << 20)])), "No space left on device");
-    assert_fails(backup.commit(Vec::new()), "No space left on device");
+    let too_large = backup.add_volume(&claim(), source(&[file("a", 2, 20 << 20)]));
+    assert!(matches!(too_large, Err(Error::Full(_))), "{too_large:?}");
+    backup.add_volume(&Claim { name: "other".into(), ..claim() }, source(&[file("a", 4, 4 << 20)])).unwrap();
+    assert_eq!(backup.commit(Vec::new()).unwrap().failed, [claim()]);
     save(&repository, &[file("a", 3, 4 << 20)]);
     restic(&repository, &["check", "--read-data"]);
     disk.mount(MsFlags::MS_REMOUNT | MsFlags::MS_RDONLY);
     assert_eq!(load(&repository, &first).unwrap(), files);
-    assert_eq!(repository.verify(true).unwrap().generations, 2);
+    assert_eq!(repository.verify(true).unwrap().generations, 3);
 }
 
 #[test]

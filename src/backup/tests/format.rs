@@ -48,7 +48,7 @@ fn restic_and_the_reader_restore_contents_and_metadata() {
 fn later_passes_and_generations_open_only_changed_files() {
     let (_directory, repository) = create();
     let only = |name: &'static str| -> Hook {
-        Box::new(move |entry| (entry.path == Path::new(name)).then_some(()).ok_or(io::Error::other("unchanged")))
+        Arc::new(move |entry| (entry.path == Path::new(name)).then_some(()).ok_or(io::Error::other("unchanged")))
     };
     let mut files = [file("a", 1, 4 << 20), file("b", 2, 100)];
     save(&repository, &files);

@@ -3,6 +3,7 @@
 mod faults;
 mod format;
 mod pruning;
+mod resuming;
 mod s3;
 
 use std::collections::BTreeMap;
@@ -10,7 +11,8 @@ use std::fs;
 use std::io::{self, Cursor, Read};
 use std::path::{Path, PathBuf};
 use std::process::Command;
-use std::sync::{Arc, Mutex};
+use std::sync::Arc;
+use std::sync::atomic::{AtomicUsize, Ordering};
 
 use jiff::Timestamp;
 use jiff::tz::TimeZone;
@@ -25,33 +27,39 @@ use crate::*;
 const PASSWORD: &str = "correct hörse";
 
 type File = (Entry, Vec<u8>);
-type Hook = Box<dyn Fn(&Entry) -> io::Result<()> + Send + Sync>;
+type Hook = Arc<dyn Fn(&Entry) -> io::Result<()> + Send + Sync>;
 
 struct Memory {
-    entries: Mutex<std::vec::IntoIter<Entry>>,
-    contents: BTreeMap<PathBuf, Vec<u8>>,
+    entries: Vec<Entry>,
+    next: AtomicUsize,
+    contents: Arc<BTreeMap<PathBuf, bytes::Bytes>>,
     on_open: Hook,
 }
 
 impl Source for Memory {
     fn next(&self) -> io::Result<Option<Entry>> {
-        Ok(self.entries.lock().unwrap().next())
+        Ok(self.entries.get(self.next.fetch_add(1, Ordering::Relaxed)).cloned())
     }
 
     fn open(&self, entry: &Entry) -> io::Result<Box<dyn Read + Send>> {
         (self.on_open)(entry)?;
         Ok(Box::new(Cursor::new(self.contents[&entry.path].clone())))
     }
+
+    fn restart(&self) -> Option<Arc<dyn Source>> {
+        let (contents, on_open) = (Arc::clone(&self.contents), Arc::clone(&self.on_open));
+        Some(Arc::new(Self { entries: self.entries.clone(), next: 0.into(), contents, on_open }))
+    }
 }
 
 fn source(files: &[File]) -> Arc<Memory> {
-    hooked(files, Box::new(|_| Ok(())))
+    hooked(files, Arc::new(|_| Ok(())))
 }
 
 fn hooked(files: &[File], on_open: Hook) -> Arc<Memory> {
     let entries: Vec<_> = [private_directory()].into_iter().chain(files.iter().map(|file| file.0.clone())).collect();
-    let contents = files.iter().map(|(entry, data)| (entry.path.clone(), data.clone())).collect();
-    Arc::new(Memory { entries: entries.into_iter().into(), contents, on_open })
+    let contents = files.iter().map(|(entry, data)| (entry.path.clone(), data.clone().into())).collect();
+    Arc::new(Memory { entries, next: 0.into(), contents: Arc::new(contents), on_open })
 }
 
 /// Returns a file of incompressible data.

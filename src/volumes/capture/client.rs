@@ -35,6 +35,18 @@ const MAX_PENDING: usize = 1_024;
 /// The answer to a request: one message for each block.
 type Piece = io::Result<Vec<Message>>;
 
+/// The cause of an error in reading a file that was moved or replaced. The pass goes on without it, and another follows.
+#[derive(Debug)]
+pub struct Misread;
+
+impl std::fmt::Display for Misread {
+    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        f.write_str("the file was moved or replaced")
+    }
+}
+
+impl std::error::Error for Misread {}
+
 /// A capture of one volume. Store each [`Self::pass`] on top of the one before, until [`Self::next_pass`] returns `None`.
 pub struct Capture {
     pass: Arc<Pass>,
@@ -49,6 +61,7 @@ pub struct Pass {
     /// For each entry, whether it differs from the previous pass.
     is_new: Vec<bool>,
     is_frozen: bool,
+    allocated_bytes: Option<u64>,
     stream: UnixStream,
     requests: Mutex<Requests>,
 }
@@ -72,7 +85,7 @@ impl Capture {
         Self::over(crate::socket::connect(socket, &format!("{}{volume}", super::COMMAND))?, deadline)
     }
 
-    pub(super) fn over(stream: UnixStream, deadline: Instant) -> io::Result<Self> {
+    pub(crate) fn over(stream: UnixStream, deadline: Instant) -> io::Result<Self> {
         stream.set_write_timeout(Some(IDLE_TIMEOUT))?;
         Self::start(BufReader::with_capacity(BUFFER_BYTES, Input { stream, deadline }), &[], 1)?
             .ok_or_else(invalid_message)
@@ -97,7 +110,7 @@ impl Capture {
     /// Reads a listing; `None` if it is the same as `previous`.
     fn start(mut input: BufReader<Input>, previous: &[Arc<Entry>], passes: usize) -> io::Result<Option<Self>> {
         let mut listing = Listing::default();
-        let is_frozen = loop {
+        let (is_frozen, allocated_bytes) = loop {
             match Message::read(&mut input)? {
                 Message::Entry(entry) => listing.push(Arc::new(entry), true)?,
                 Message::Same(start, end) => {
@@ -105,15 +118,18 @@ impl Capture {
                     same.iter().try_for_each(|entry| listing.push(Arc::clone(entry), false))?;
                 }
                 Message::Unchanged if listing.entries.is_empty() => return Ok(None),
-                Message::End(is_frozen) if !listing.entries.is_empty() && (is_frozen || passes <= MAX_LIVE_PASSES) => {
-                    break is_frozen;
+                Message::End(is_frozen, bytes)
+                    if !listing.entries.is_empty() && (is_frozen || passes <= MAX_LIVE_PASSES) =>
+                {
+                    break (is_frozen, bytes);
                 }
                 _ => return Err(invalid_message()),
             }
         };
         let ((pending, expected), stream) = (sync_channel(MAX_PENDING), input.get_ref().stream.try_clone()?);
         let requests = Mutex::new(Requests { pending: Some(pending), ..Requests::default() });
-        let pass = Arc::new(Pass { entries: listing.entries, is_new: listing.is_new, is_frozen, stream, requests });
+        let Listing { entries, is_new, .. } = listing;
+        let pass = Arc::new(Pass { entries, is_new, is_frozen, allocated_bytes, stream, requests });
         let receiver = std::thread::Builder::new().name("capture".into()).spawn(move || receive(input, &expected))?;
         Ok(Some(Self { pass, passes, receiver: Some(receiver) }))
     }
@@ -152,6 +168,11 @@ impl Pass {
     /// Returns the entries in ascending order of their paths, the root first. Each one's parent is a listed directory.
     pub fn entries(&self) -> &[Arc<Entry>] {
         &self.entries
+    }
+
+    /// Returns the size of the files' data, without holes and further links, if the primary tells it.
+    pub fn allocated_bytes(&self) -> Option<u64> {
+        self.allocated_bytes
     }
 
     /// Returns the position of a path among the entries.
@@ -211,7 +232,8 @@ impl Pass {
         let (reader, piece) = sync_channel(1);
         if let Some(pending) = requests.pending.as_ref().filter(|_| offset < entry.size()) {
             pending.send((wire::blocks(entry.size(), offset).count(), reader)).ok();
-            if (&self.stream).write_all(&Message::Read(entry.path.clone(), entry.size(), offset).frame()).is_err() {
+            let request = Message::Read(entry.path.clone(), entry.size(), offset, Some(entry.inode));
+            if (&self.stream).write_all(&request.frame()).is_err() {
                 // The receiver reports the failure, with the primary's reason if there is one.
                 self.stream.shutdown(Shutdown::Both).ok();
             }
@@ -253,6 +275,7 @@ impl Content {
         match self.blocks.next() {
             Some(Message::Data(bytes)) if bytes.len() as u64 == length => Ok(bytes.into()),
             Some(Message::Zeros) => Ok(vec![0; length as usize]),
+            Some(Message::Misread) if !self.pass.is_frozen => Err(Error::other(Misread)),
             Some(Message::Previous(hash)) => {
                 let mut bytes = vec![0; length as usize];
                 let skipped = self.offset.saturating_sub(self.previous_offset);

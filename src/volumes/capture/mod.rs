@@ -11,7 +11,7 @@
 
 mod client;
 mod frozen;
-mod server;
+pub(crate) mod server;
 mod wire;
 
 #[cfg(test)]
@@ -29,7 +29,7 @@ use crate::run_detached;
 use crate::transfer::answer;
 
 pub use crate::precopy::{Attributes, EntryKind};
-pub use client::{Capture, Content, Pass};
+pub use client::{Capture, Content, Misread, Pass};
 pub use wire::Entry;
 
 /// The start of the line with which a client of the volume socket asks for a capture. The volume's name follows.
@@ -65,7 +65,7 @@ impl VolumeManager {
         let (dir, volumes) = (self.volume_dir(&binding.volume)?.data(binding.generation), self.config.dir.clone());
         // The client sets the pace. At the priority of syncs, its own threads would starve this one.
         let freeze = self.freezer(dir.clone(), 0);
-        run_detached(move || server::serve(&stream, &dir, &volumes, &freeze)).await
+        run_detached(move || server::serve(&stream, &dir, &|_| true, &volumes, &freeze)).await
     }
 }
 

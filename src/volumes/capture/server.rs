@@ -32,11 +32,20 @@ const MAX_HASHES: usize = 1 << 20;
 /// Limit of the holes in a volume. A repository reads them as zeros, so one `truncate` could stall all backups.
 const MAX_HOLE_BYTES: u64 = 1 << 40;
 
+/// A test of whether an entry directly in the root, given by its name, is part of the capture.
+pub type Filter<'a> = &'a (dyn Fn(&[u8]) -> bool + Sync);
+
 /// Serves one capture of `dir`. Temporary files go into `volumes`. The client is sent any error too.
-pub fn serve(mut stream: &UnixStream, dir: &Path, volumes: &Path, freeze: Freeze<'_>) -> io::Result<()> {
+pub fn serve(
+    mut stream: &UnixStream,
+    dir: &Path,
+    filter: Filter<'_>,
+    volumes: &Path,
+    freeze: Freeze<'_>,
+) -> io::Result<()> {
     stream.set_read_timeout(Some(IDLE_TIMEOUT))?;
     stream.set_write_timeout(Some(IDLE_TIMEOUT))?;
-    let done = Server::new(dir).and_then(|mut server| server.run(stream, volumes, freeze));
+    let done = Server::new(dir, filter).and_then(|mut server| server.run(stream, volumes, freeze));
     if let Err(error) = &done {
         stream.write_all(&super::refusal(&error.to_string()))?;
         stream.set_read_timeout(Some(DRAIN_TIMEOUT))?;
@@ -47,7 +56,9 @@ pub fn serve(mut stream: &UnixStream, dir: &Path, volumes: &Path, freeze: Freeze
 
 struct Server<'a> {
     dir: &'a Path,
+    filter: Filter<'a>,
     root: Dir,
+    device: u64,
     /// A random key for fingerprints, so that collisions cannot be crafted.
     key: RandomState,
     /// The fingerprint and position of each listed entry in whose metadata a change would show, sorted.
@@ -64,10 +75,13 @@ struct Server<'a> {
 }
 
 impl<'a> Server<'a> {
-    fn new(dir: &'a Path) -> io::Result<Self> {
+    fn new(dir: &'a Path, filter: Filter<'a>) -> io::Result<Self> {
+        let root = safe_fs::open_root(dir).map_err(with_path(dir.as_os_str().as_encoded_bytes()))?;
         Ok(Self {
             dir,
-            root: safe_fs::open_root(dir).map_err(with_path(dir.as_os_str().as_encoded_bytes()))?,
+            filter,
+            device: fs::metadata(safe_fs::fd_path(&root))?.dev(),
+            root,
             key: RandomState::new(),
             listed: Vec::new(),
             count: 0,
@@ -111,7 +125,9 @@ impl<'a> Server<'a> {
                 return Ok(false);
             }
             match Message::read(input)? {
-                Message::Read(path, size, offset) => self.read(&path, size, offset, out).map_err(with_path(&path))?,
+                Message::Read(path, size, offset, inode) => {
+                    self.read(&path, size, offset, inode, out).map_err(with_path(&path))?;
+                }
                 Message::NextPass => return Ok(true),
                 _ => return Err(wire::invalid_message()),
             }
@@ -121,7 +137,7 @@ impl<'a> Server<'a> {
     /// Returns how many bytes of changed files have no hashes; `None` if nothing has changed since the listing.
     fn changes(&self) -> io::Result<Option<u64>> {
         let (mut same, mut unhashed) = (0, None::<u64>);
-        let skipped = walk(&self.root, &mut |Visited { path, .. }, found| {
+        let skipped = walk(&self.root, self.filter, &mut |Visited { path, .. }, found| {
             if self.position(path, found).is_some() {
                 same += 1;
             } else {
@@ -137,8 +153,8 @@ impl<'a> Server<'a> {
     /// Sends a listing, as its differences from the previous one.
     fn list(&mut self, out: &mut dyn Write) -> io::Result<()> {
         let (mut listed, mut count, mut same, mut holes) = (Vec::new(), 0, 0..0, 0_u64);
-        let (is_frozen, device) = (self.frozen.is_some(), fs::metadata(self.dir)?.dev());
-        let skipped = walk(&self.root.try_clone()?, &mut |visited, found| {
+        let (is_frozen, mut allocated) = (self.frozen.is_some(), 0_u64);
+        let skipped = walk(&self.root.try_clone()?, self.filter, &mut |visited, found| {
             let position = self.position(visited.path, found);
             if position != Some(same.end) {
                 if !same.is_empty() {
@@ -150,7 +166,7 @@ impl<'a> Server<'a> {
             if position.is_some() {
                 same.end += 1;
             } else {
-                match self.describe(visited, found, is_settled, device) {
+                match self.describe(visited, found, is_settled) {
                     Ok(entry) => Message::Entry(entry).write(out)?,
                     Err(error) if is_frozen => return Err(with_path(visited.path)(error)),
                     // The next pass finds an entry that was not listed.
@@ -160,6 +176,9 @@ impl<'a> Server<'a> {
             listed.extend(is_settled.then(|| (self.fingerprint(visited.path, found), count)));
             count += 1;
             holes = holes.saturating_add(found.len().saturating_sub(found.blocks() * 512));
+            if found.is_file() {
+                allocated = allocated.saturating_add(found.len().min(found.blocks() * 512) / found.nlink().max(1));
+            }
             Ok(true)
         })?;
         skipped.filter(|_| is_frozen).map_or_else(|| self.check_root(), Err)?;
@@ -172,11 +191,11 @@ impl<'a> Server<'a> {
         listed.sort_unstable();
         (self.listed, self.count, self.misread, self.passes) = (listed, count, BTreeSet::new(), self.passes + 1);
         Message::Same(same.start, same.end).write(out)?;
-        Message::End(is_frozen).write(out)
+        Message::End(is_frozen, Some(allocated)).write(out)
     }
 
     /// Reads a new or changed entry, and during a freeze preserves its contents.
-    fn describe(&mut self, entry: Visited<'_>, found: &Metadata, is_settled: bool, device: u64) -> io::Result<Entry> {
+    fn describe(&mut self, entry: Visited<'_>, found: &Metadata, is_settled: bool) -> io::Result<Entry> {
         let (path, fd_path) = (entry.path, &entry.fd_path());
         let sent = self.sent.remove(path).unwrap_or_default();
         self.hashes -= sent.len();
@@ -188,15 +207,19 @@ impl<'a> Server<'a> {
             kind: EntryKind::read(fd_path, found)?,
             attributes: Attributes::read(fd_path, found)?,
             changed: if is_settled && self.passes == 0 { (found.ctime(), found.ctime_nsec()) } else { now() },
-            // Btrfs subvolumes repeat each other's inode numbers.
-            inode: found.ino() ^ (found.dev() ^ device).reverse_bits(),
+            inode: self.inode(found),
             links: found.nlink(),
         })
     }
 
-    fn read(&mut self, path: &[u8], size: u64, offset: u64, out: &mut dyn Write) -> io::Result<()> {
+    /// Returns a file's number in the listing. Btrfs subvolumes repeat each other's inode numbers.
+    fn inode(&self, found: &Metadata) -> u64 {
+        found.ino() ^ (found.dev() ^ self.device).reverse_bits()
+    }
+
+    fn read(&mut self, path: &[u8], size: u64, offset: u64, inode: Option<u64>, out: &mut dyn Write) -> io::Result<()> {
         let file = open(&self.root, path).ok();
-        let Some(frozen) = &self.frozen else { return self.read_live(path, file.as_ref(), size, offset, out) };
+        let Some(frozen) = &self.frozen else { return self.read_live(path, file.as_ref(), size, offset, inode, out) };
         for range in wire::blocks(size, offset) {
             if let Some(block) = frozen.read(path, file.as_ref(), range)? {
                 block.write(out)?;
@@ -217,11 +240,17 @@ impl<'a> Server<'a> {
         file: Option<&File>,
         size: u64,
         offset: u64,
+        inode: Option<u64>,
         out: &mut dyn Write,
     ) -> io::Result<()> {
         let found = file.map(File::metadata).transpose()?;
         if found.as_ref().is_none_or(|found| self.position(path, found).is_none()) {
             self.misread.insert(path.to_vec());
+            // The listed file may be unchanged, and a client that resumes from this pass would trust the wrong bytes.
+            if inode.is_some() && inode != found.as_ref().map(|found| self.inode(found)) {
+                self.hashes -= self.sent.remove(path).map_or(0, |sent| sent.len());
+                return wire::blocks(size, offset).try_for_each(|_| Message::Misread.write(out));
+            }
         } else if let Some(file) = file.filter(|_| offset == 0) {
             // A write through `mmap` updates the ctime only if the page was clean.
             write_back(file)?;
@@ -262,7 +291,11 @@ impl<'a> Server<'a> {
 /// Visits all entries by their paths in a listing, the root first. `visit` returns whether to descend into a directory.
 ///
 /// An unreadable entry is skipped, since a pod may have just replaced it. The first such error is returned as a value.
-fn walk(root: &Dir, visit: &mut dyn FnMut(Visited<'_>, &Metadata) -> io::Result<bool>) -> io::Result<Option<Error>> {
+fn walk(
+    root: &Dir,
+    filter: Filter<'_>,
+    visit: &mut dyn FnMut(Visited<'_>, &Metadata) -> io::Result<bool>,
+) -> io::Result<Option<Error>> {
     let (top, mut skipped) = (Visited { dir: root, name: b".", path: b"" }, None);
     if !visit(top, &fs::metadata(top.fd_path())?)? {
         return Err(Error::other("failed to read the attributes of the volume's directory"));
@@ -272,6 +305,9 @@ fn walk(root: &Dir, visit: &mut dyn FnMut(Visited<'_>, &Metadata) -> io::Result<
         let Ok(listing) = listing.map_err(|error| skip(&[dir, b"/"].concat()[2..], error)) else { return Ok(()) };
         listing.for_each(|entry, found| {
             let path = &entry.path[b"./".len()..];
+            if dir == b"." && !filter(entry.name) {
+                return Ok(false);
+            }
             if path.len() > MAX_PATH_BYTES {
                 return Err(with_path(path)(ErrorKind::InvalidFilename.into()));
             }

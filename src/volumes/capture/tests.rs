@@ -36,7 +36,7 @@ pub fn start(dir: &Path, after_thaw: fn(&Path)) -> Capture {
                 Ok(Duration::ZERO)
             }))
         };
-        server::serve(&far, &dir, &std::env::temp_dir(), &freeze)
+        server::serve(&far, &dir, &|_| true, &std::env::temp_dir(), &freeze)
     });
     Capture::over(near, Instant::now() + Duration::from_secs(120)).unwrap()
 }
@@ -47,7 +47,11 @@ pub fn store(capture: &Capture, parent: &Stored) -> Stored {
         let known = parent.get(entry.path());
         let mut bytes = known.map(|(_, bytes)| bytes.clone()).unwrap_or_default();
         if known.is_none_or(|(known, _)| known.changed != entry.changed) {
-            pass.open(position, Box::new(Cursor::new(std::mem::take(&mut bytes)))).read_to_end(&mut bytes).unwrap();
+            let mut content = pass.open(position, Box::new(Cursor::new(std::mem::take(&mut bytes))));
+            if let Err(error) = content.read_to_end(&mut bytes) {
+                assert!(error.get_ref().unwrap().is::<Misread>(), "{error}");
+                continue;
+            }
         }
         stored.insert(entry.path().to_owned(), (Entry::clone(entry), bytes));
     }
@@ -99,6 +103,41 @@ fn the_result_is_the_volume_at_the_freeze() {
 }
 
 #[test]
+fn another_file_at_a_listed_path_is_not_taken_for_the_listed_one() {
+    let dir = volume(&[("a/file", b"one"), ("b/file", b"two")]);
+    let capture = start(dir.path(), |_| ());
+    let swap = || {
+        for (from, to) in [("a", "c"), ("b", "a"), ("c", "b")] {
+            fs::rename(dir.path().join(from), dir.path().join(to)).unwrap();
+        }
+    };
+    swap();
+    let first = store(&capture, &Stored::new());
+    assert!(first.keys().all(|path| !path.ends_with("file")));
+    swap();
+    assert_eq!(finish(capture, first)[Path::new("a/file")].1, b"one");
+}
+
+#[test]
+fn release_0_2_0_reads_the_messages_that_have_more_fields() {
+    #[derive(Debug, PartialEq, minicbor::Encode, minicbor::Decode)]
+    enum Released {
+        #[n(3)]
+        End(#[n(0)] bool),
+        #[n(6)]
+        Read(#[n(0)] minicbor::bytes::ByteVec, #[n(1)] u64, #[n(2)] u64),
+    }
+    let pairs = |more| {
+        let read = (Released::Read(vec![9].into(), 1, 2), Message::Read(vec![9].into(), 1, 2, more));
+        [(Released::End(true), Message::End(true, more)), read]
+    };
+    for ((released, short), (_, long)) in pairs(None).into_iter().zip(pairs(Some(7))) {
+        assert_eq!(minicbor::decode::<Released>(&minicbor::to_vec(long).unwrap()).unwrap(), released);
+        assert_eq!(minicbor::decode::<Message>(&minicbor::to_vec(released).unwrap()).unwrap(), short);
+    }
+}
+
+#[test]
 fn a_large_new_file_is_read_before_the_freeze() {
     let dir = volume(&[]);
     let capture = start(dir.path(), |_| panic!("frozen"));
@@ -112,7 +151,7 @@ fn a_directory_swapped_for_a_symlink_and_back_leaks_and_loses_nothing() {
     let (capture, [sub, away]) = (start(dir.path(), |_| ()), ["sub", "away"].map(|name| dir.path().join(name)));
     fs::rename(&sub, &away).and_then(|()| symlink(host.path(), &sub)).unwrap();
     let first = store(&capture, &Stored::new());
-    assert_eq!(first[Path::new("sub/note")].1, [0; 4]);
+    assert!(!first.contains_key(Path::new("sub/note")));
     fs::remove_file(&sub).and_then(|()| fs::rename(&away, &sub)).unwrap();
     assert_eq!(finish(capture, first)[Path::new("sub/note")].1, b"mine");
 }
@@ -127,7 +166,7 @@ fn a_forged_listing_is_refused() {
             let entry = Entry { path, kind, attributes, changed: (0, 0), inode: 0, links: 1 };
             Message::Entry(entry).write(&mut far).unwrap();
         }
-        Message::End(false).write(&mut far).unwrap();
+        Message::End(false, None).write(&mut far).unwrap();
         Capture::over(near, Instant::now() + Duration::from_secs(60)).is_ok()
     };
     assert!(accepts(&["", "a", "a/b", "link"]));

@@ -79,17 +79,19 @@ pub enum Message {
     /// In a listing: a range of the previous listing, as start and end.
     #[n(2)]
     Same(#[n(0)] usize, #[n(1)] usize),
-    /// Ends a listing, and says whether it was made during a freeze.
+    /// Ends a listing, and says whether it was made during a freeze. Release 0.2.0 omits the size of the files' data,
+    /// without holes and further links.
     #[n(3)]
-    End(#[n(0)] bool),
+    End(#[n(0)] bool, #[n(1)] Option<u64>),
     /// Asks for another listing, or `Unchanged`.
     #[n(4)]
     NextPass,
     #[n(5)]
     Unchanged,
     /// Asks for a piece of a file: its path, its listed size and an offset. Each block is answered with one message.
+    /// A client that understands `Misread` adds the listed inode number.
     #[n(6)]
-    Read(#[n(0)] ByteVec, #[n(1)] u64, #[n(2)] u64),
+    Read(#[n(0)] ByteVec, #[n(1)] u64, #[n(2)] u64, #[n(3)] Option<u64>),
     #[n(7)]
     Data(#[n(0)] ByteVec),
     #[n(8)]
@@ -97,6 +99,9 @@ pub enum Message {
     /// A block that was overwritten after the freeze, and until then was as the client has it from an earlier pass.
     #[n(9)]
     Previous(#[n(0)] Hash),
+    /// In a live pass: the path does not lead to the listed file. Another pass follows.
+    #[n(10)]
+    Misread,
 }
 
 impl Message {

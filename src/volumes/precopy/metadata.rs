@@ -101,14 +101,31 @@ impl Attributes {
         if !fs::symlink_metadata(path)?.is_symlink() {
             fs::set_permissions(path, fs::Permissions::from_mode(self.mode))?;
         }
+        Ok(rustix::fs::utimensat(CWD, path, &self.times(), AtFlags::SYMLINK_NOFOLLOW)?)
+    }
+
+    /// Applies the attributes to an open file, which is faster. Returns `false` if extended ones are involved.
+    pub(crate) fn try_write_open(&self, file: &fs::File) -> io::Result<bool> {
+        if !self.extended.is_empty() || rustix::fs::flistxattr(file, &mut [0_u8; 0]) != Ok(0) {
+            return Ok(false);
+        }
+        std::os::unix::fs::fchown(file, Some(self.owner.0), Some(self.owner.1))?;
+        file.set_permissions(fs::Permissions::from_mode(self.mode))?;
+        Ok(rustix::fs::futimens(file, &self.times()).map(|()| true)?)
+    }
+
+    fn times(&self) -> Timestamps {
         let time = Timespec { tv_sec: self.modified.0, tv_nsec: self.modified.1 };
-        let times = Timestamps { last_access: time, last_modification: time };
-        Ok(rustix::fs::utimensat(CWD, path, &times, AtFlags::SYMLINK_NOFOLLOW)?)
+        Timestamps { last_access: time, last_modification: time }
     }
 }
 
 /// Lists extended attributes, except for the host-specific SELinux label and those that NFS synthesizes.
 fn names(path: &Path) -> io::Result<Vec<ByteVec>> {
+    // Most files have none, and the kernel allocates a buffer of the size that it is given.
+    if matches!(llistxattr(path, &mut [0_u8; 0]), Ok(0) | Err(Errno::NOTSUP)) {
+        return Ok(Vec::new());
+    }
     let mut list = Vec::with_capacity(MAX_XATTR_BYTES);
     match llistxattr(path, spare_capacity(&mut list)) {
         Ok(_) | Err(Errno::NOTSUP) => {}

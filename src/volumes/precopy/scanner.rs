@@ -41,7 +41,7 @@ pub fn scan(
             continue;
         }
         // Only the error of opening keeps its kind: a directory that cannot be listed must not pass for a deleted one.
-        let names = |dir: &Dir| rest.map_or_else(|| list(dir, order).map_err(Error::other), Ok);
+        let names = |dir: &Dir| rest.map_or_else(|| list(dir).map_err(Error::other), Ok);
         match root.open_dir(OsStr::from_bytes(&path)).and_then(|dir| Ok((names(&dir)?, dir))) {
             Ok((names, dir)) => visit(&path, Ok(&mut Listing { dir, path: &path, names, order, stack: &mut stack }))?,
             Err(error) => visit(&path, Err(error))?,
@@ -50,8 +50,8 @@ pub fn scan(
     Ok(())
 }
 
-fn list(dir: &Dir, order: Order) -> io::Result<Names> {
-    let named = |it: DirEntry| (it.file_name().into_vec().into(), (order == Order::ByDirectory).then(|| Box::new(it)));
+fn list(dir: &Dir) -> io::Result<Names> {
+    let named = |it: DirEntry| (it.file_name().into_vec().into(), Some(Box::new(it)));
     let mut names: Names = fs::read_dir(safe_fs::fd_path(dir))?.map(|it| it.map(named)).collect::<io::Result<_>>()?;
     names.sort_unstable_by(|a, b| b.0.cmp(&a.0));
     // A name that is replaced during the listing may appear twice.
@@ -83,6 +83,7 @@ impl Listing<'_> {
             let entry = Visited { dir: &self.dir, name: &name, path: &path };
             if visit(entry, listed.map_or_else(|| fs::symlink_metadata(entry.fd_path()), |it| it.metadata()))? {
                 if self.order == Order::DepthFirst {
+                    self.names.iter_mut().map_while(|(_, listed)| listed.take()).for_each(drop);
                     self.stack.push((self.path.to_vec(), Some(std::mem::take(&mut self.names))));
                 }
                 self.stack.push((path, None));

@@ -9,7 +9,7 @@ use std::os::unix::fs::{FileExt as _, symlink};
 use std::path::{Path, PathBuf};
 
 use cap_std::fs::Dir;
-use rustix::fs::{CWD, FallocateFlags, FileType, Mode, fallocate, mknodat};
+use rustix::fs::{CWD, FallocateFlags, FileType, Mode, OFlags, fallocate, mknodat, openat};
 use rustix::io::Errno;
 
 use skein_io::safe_fs::{self, ignore_not_found};
@@ -27,6 +27,8 @@ pub struct Tree {
     trash: PathBuf,
     /// The most recently written file.
     open: Option<(Vec<u8>, File)>,
+    /// The directory in which the last file was created.
+    parent: Option<(Vec<u8>, Dir)>,
     /// The touched paths and their directories. Stops growing beyond [`MAX_INDIVIDUAL_FSYNCS`].
     touched: BTreeSet<Vec<u8>>,
 }
@@ -34,7 +36,7 @@ pub struct Tree {
 impl Tree {
     pub fn open(dir: &Path) -> io::Result<Self> {
         let (root, trash) = (safe_fs::open_root(dir)?, dir.with_extension("old"));
-        Ok(Self { root, trash, open: None, touched: BTreeSet::new() })
+        Ok(Self { root, trash, open: None, parent: None, touched: BTreeSet::new() })
     }
 
     pub fn apply(&mut self, path: &[u8], op: &FileOp) -> io::Result<()> {
@@ -72,8 +74,12 @@ impl Tree {
             FileOp::Resize(size) => self.file(path)?.set_len(*size),
             FileOp::Write(offset, bytes) => self.file(path)?.write_all_at(bytes, *offset),
             FileOp::Clear(offset, length) => clear(self.file(path)?, *offset, *length),
-            FileOp::SetAttributes(attributes) => attributes.write(&self.find(path)?.1),
+            FileOp::SetAttributes(attributes) => match &self.open {
+                Some((known, file)) if known == path && attributes.try_write_open(file)? => Ok(()),
+                _ => attributes.write(&self.find(path)?.1),
+            },
             FileOp::Remove => self.remove(&self.find(path)?.1),
+            FileOp::Create(EntryKind::File(size)) if self.try_create_file(path)? => self.file(path)?.set_len(*size),
             FileOp::Create(entry_kind) => self.create_entry(&self.find(path)?.1, entry_kind),
         }
     }
@@ -81,14 +87,25 @@ impl Tree {
     /// Opens the parent directory of `path`. Returns it with a path to the last component that is valid while it stays
     /// open.
     fn find(&self, path: &[u8]) -> io::Result<(Dir, PathBuf)> {
-        let (parent, name) =
-            path.split_at(path.iter().rposition(|byte| *byte == b'/').ok_or_else(invalid_message)? + 1);
-        if name.is_empty() || name == b".." {
-            return Err(invalid_message());
-        }
+        let (parent, name) = split(path)?;
         let dir = self.root.open_dir(OsStr::from_bytes(parent))?;
         let dest = safe_fs::fd_path(&dir).join(OsStr::from_bytes(name));
         Ok((dir, dest))
+    }
+
+    /// Creates a file with few system calls and leaves it open. Returns `false` if its name is taken.
+    fn try_create_file(&mut self, path: &[u8]) -> io::Result<bool> {
+        let (parent, name) = split(path)?;
+        let known = match self.parent.take().filter(|(known, _)| known == parent) {
+            Some(known) => known,
+            None => (parent.to_vec(), self.root.open_dir(OsStr::from_bytes(parent))?),
+        };
+        let flags = OFlags::WRONLY | OFlags::CREATE | OFlags::EXCL | OFlags::CLOEXEC;
+        match openat(&self.parent.insert(known).1, name, flags, Mode::from_raw_mode(0o666)) {
+            Err(Errno::EXIST) => return Ok(false),
+            file => self.open = Some((path.to_vec(), file?.into())),
+        }
+        Ok(true)
     }
 
     pub(super) fn file(&mut self, path: &[u8]) -> io::Result<&File> {
@@ -106,7 +123,7 @@ impl Tree {
     }
 
     fn remove(&mut self, dest: &Path) -> io::Result<()> {
-        self.open = None;
+        (self.open, self.parent) = (None, None);
         match ignore_not_found(fs::symlink_metadata(dest))? {
             Some(found) if found.is_dir() => safe_fs::delete(dest, &self.trash),
             Some(_) => fs::remove_file(dest),
@@ -126,6 +143,12 @@ impl Tree {
             }
         }
     }
+}
+
+/// Splits a path after its last slash.
+fn split(path: &[u8]) -> io::Result<(&[u8], &[u8])> {
+    let (parent, name) = path.split_at(path.iter().rposition(|byte| *byte == b'/').ok_or_else(invalid_message)? + 1);
+    if name.is_empty() || name == b".." { Err(invalid_message()) } else { Ok((parent, name)) }
 }
 
 fn clear(file: &File, offset: u64, length: u32) -> io::Result<()> {

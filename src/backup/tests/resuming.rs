@@ -1,0 +1,175 @@
+//! Limits, unfinished snapshots and provisional generations.
+
+use std::sync::Mutex;
+use std::time::{Duration, Instant};
+
+use super::*;
+use crate::capture::{Limits, Meter};
+use crate::generation::Catalog;
+use crate::storage::SNAPSHOTS;
+
+const MIB: usize = 1 << 20;
+
+/// Returns a source, and the names of the files that it has opened. It fails at `bad`.
+fn watched(files: &[File], bad: &'static str) -> (Arc<Memory>, Arc<Mutex<Vec<String>>>) {
+    let opened = Arc::new(Mutex::new(Vec::new()));
+    let log = Arc::clone(&opened);
+    let hook = move |entry: &Entry| {
+        if entry.path == Path::new(bad) {
+            std::thread::sleep(Duration::from_secs(1));
+            return Err(io::Error::other("bad sector"));
+        }
+        log.lock().unwrap().push(entry.path.display().to_string());
+        Ok(())
+    };
+    (hooked(files, Arc::new(hook)), opened)
+}
+
+fn attempt(backup: &mut Backup, source: Arc<Memory>, time: Duration, most: usize) -> (Result<Volume>, Arc<Meter>) {
+    let (limits, meter) =
+        (Limits { deadline: Instant::now() + time, max_added_bytes: Some(most as u64) }, Arc::default());
+    (backup.add_pass(&claim(), source, Some(limits), &meter).map_err(|error| backup.suspend(&claim(), error)), meter)
+}
+
+fn unfinished(repository: &Repository) -> usize {
+    Catalog::read(&repository.session().unwrap()).unwrap().unfinished.len()
+}
+
+fn size(repository: &Repository) -> usize {
+    repository.storage.list(PACKS).unwrap().iter().map(|(_, size)| *size as usize).sum()
+}
+
+#[test]
+fn the_next_run_does_not_read_the_finished_files_and_restic_never_restores_a_part() {
+    let (_directory, repository) = create();
+    let old = [file("a", 9, 10)];
+    save(&repository, &old);
+    let files = [file("a", 1, 1000), file("b", 2, 1000), file("c", 3, 1000)];
+    let mut backup = begin(&repository);
+    assert_fails(backup.add_volume(&claim(), watched(&files, "c").0), "bad sector");
+    backup.commit(Vec::new()).unwrap();
+    // An attempt that gets less far must not lose what the first has stored.
+    let mut backup = begin(&repository);
+    assert!(matches!(attempt(&mut backup, source(&files), Duration::ZERO, MIB).0, Err(Error::OutOfTime(_))));
+    backup.commit(Vec::new()).unwrap();
+    assert_eq!(keep_last(&repository, 1).unwrap().forgotten.len(), 1);
+    assert_eq!(restic(&repository, &["dump", "--path", "/volumes/shop/db", "latest", "/volumes/shop/db/a"]), old[0].1);
+    restic(&repository, &["prune", "--max-unused", "0"]);
+
+    let (mut backup, (source, opened)) = (begin(&repository), watched(&files, ""));
+    backup.add_volume(&claim(), source).unwrap();
+    assert_eq!(*opened.lock().unwrap(), ["c"]);
+    let generation = backup.commit(Vec::new()).unwrap();
+    keep_last(&repository, 1).unwrap();
+    assert_eq!(repository.storage.list(SNAPSHOTS).unwrap().len(), 2);
+    assert_eq!(load(&repository, &generation).unwrap(), files);
+    restic(&repository, &["check", "--read-data"]);
+}
+
+#[test]
+fn one_huge_file_finishes_over_several_runs_with_a_prune_after_each() {
+    let (_directory, repository) = create();
+    let (files, mut added) = ([file("film", 1, 24 * MIB)], 0);
+    for run in 0.. {
+        let mut backup = begin(&repository);
+        let (saved, meter) = attempt(&mut backup, source(&files), Duration::from_secs(600), 4 * MIB);
+        added += meter.added_bytes.load(Ordering::Relaxed) as usize;
+        let generation = backup.commit(Vec::new()).unwrap();
+        keep_last(&repository, 1).unwrap();
+        if saved.is_ok() {
+            assert_eq!(meter.done_bytes.load(Ordering::Relaxed), files[0].0.size);
+            assert!(run > 0 && added < 25 * MIB && load(&repository, &generation).unwrap() == files);
+            break;
+        }
+        assert!(run < 12 && matches!(saved, Err(Error::TooLarge(_))), "{saved:?}");
+        if run == 1 {
+            restic(&repository, &["check"]);
+            restic(&repository, &["prune", "--max-unused", "0"]);
+        }
+    }
+    assert_eq!(repository.storage.list(SNAPSHOTS).unwrap().len(), 2);
+    restic(&repository, &["check", "--read-data"]);
+}
+
+#[test]
+fn checkpoints_survive_an_outage_and_go_with_their_claim() {
+    let (directory, repository) = create();
+    let files = Vec::from_iter((10..50).map(|number| file(number.to_string(), number, 1000)));
+    let (path, away, mut backup) = (directory.path().join("r"), directory.path().join("away"), begin(&repository));
+    backup.archiver.checkpoint_interval = Duration::from_millis(50);
+    let (from, to) = (path.clone(), away.clone());
+    let slow = move |entry: &Entry| {
+        std::thread::sleep(Duration::from_millis(if entry.path == Path::new("10") { 3_000 } else { 0 }));
+        if entry.path == Path::new("49") { fs::rename(&from, &to) } else { Ok(()) }
+    };
+    assert!(backup.add_volume(&claim(), hooked(&files, Arc::new(slow))).is_err());
+    fs::rename(away, path).unwrap();
+    drop(backup);
+    keep_last(&repository, 1).unwrap();
+
+    let (mut backup, (source, opened)) = (begin(&repository), watched(&files, ""));
+    backup.add_volume(&claim(), source).unwrap();
+    assert!(!opened.lock().unwrap().contains(&"10".to_owned()));
+    drop(backup);
+    assert_eq!(unfinished(&repository), 1);
+    begin(&repository).commit(Vec::new()).unwrap();
+    keep_last(&repository, 1).unwrap();
+    assert_eq!(repository.storage.list(SNAPSHOTS).unwrap().len(), 1);
+}
+
+#[test]
+fn abandoning_frees_only_what_nobody_else_may_need() {
+    let (_directory, repository) = create();
+    let (files, other) = ([file("a", 1, MIB), file("b", 2, 20 * MIB)], Claim { name: "other".into(), ..claim() });
+    let mut backup = begin(&repository);
+    assert!(attempt(&mut backup, source(&files), Duration::from_secs(600), 4 * MIB).0.is_err());
+    let (before, reader) = (size(&repository), repository.reader().unwrap());
+    backup.abandon(&claim()).unwrap();
+    assert_eq!((size(&repository), unfinished(&repository)), (before, 0));
+    drop(reader);
+
+    assert!(backup.add_volume(&other, source(&files[..1])).unwrap().added_bytes < 10_000);
+    assert!(attempt(&mut backup, source(&files), Duration::from_secs(600), 2 * MIB).0.is_err());
+    backup.abandon(&claim()).unwrap();
+    assert!(size(&repository) < 4 * MIB && before > 4 * MIB, "{before} and then {}", size(&repository));
+    assert_eq!(backup.commit(Vec::new()).unwrap().volumes.len(), 1);
+    restic(&repository, &["check", "--read-data"]);
+}
+
+#[test]
+fn many_small_files_among_large_ones_are_read_once_and_chunked_alike() {
+    let (_directory, repository) = create();
+    let length = |number| if number % 200 == 0 { 2 * MIB } else { number };
+    let mut files =
+        Vec::from_iter((0..601).map(|number| file(format!("{number:03}"), (number / 3) as u8, length(number))));
+    let (mut backup, (source, opened)) = (begin(&repository), watched(&files, ""));
+    backup.add_volume(&claim(), source).unwrap();
+    let order = opened.lock().unwrap().clone();
+    let position = |name| order.iter().position(|it| it == name);
+    assert!(order.len() == 601 && position("400") > position("599"));
+    assert!(load(&repository, &backup.commit(Vec::new()).unwrap()).unwrap() == files);
+    files[400].0.changed.1 += 1;
+    assert!(save(&repository, &files).added_bytes < 100_000);
+    restic(&repository, &["check", "--read-data"]);
+}
+
+#[test]
+fn the_fullest_provisional_state_counts_where_none_can_be_deleted() {
+    let (_directory, repository) = create();
+    let (mut backup, storage) = (begin(&repository), &repository.storage);
+    let named = |name: &str| Claim { name: name.into(), ..claim() };
+    backup.commit_provisionally(Vec::new(), &[claim()]).unwrap();
+    let first = storage.read(&storage::path(SNAPSHOTS, &storage.list(SNAPSHOTS).unwrap()[0].0), None).unwrap().unwrap();
+    backup.add_volume(&claim(), source(&[file("a", 1, 10)])).unwrap();
+    backup.commit_provisionally(Vec::new(), &[named("@one"), named("@two")]).unwrap();
+    assert_eq!(storage.list(SNAPSHOTS).unwrap().len(), 2);
+    storage.add(SNAPSHOTS, first.to_vec()).unwrap();
+    let [generation] = &repository.generations().unwrap()[..] else { panic!("not one generation") };
+    assert!(generation.provisional && generation.volumes.len() == 1);
+
+    storage.remove(SNAPSHOTS, &generation.state.id).unwrap();
+    assert!(repository.generations().unwrap()[0].is_state_only());
+    backup.commit(Vec::new()).unwrap();
+    let [generation] = &repository.generations().unwrap()[..] else { panic!("not one generation") };
+    assert!(!generation.provisional && !generation.partial && generation.volumes.len() == 1);
+}

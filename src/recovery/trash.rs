@@ -53,6 +53,9 @@ pub struct ClaimRecord {
     size: Option<Value>,
     /// The value of [`TRASH`] on the class.
     class_retention: Option<String>,
+    /// Whether it belongs to a [drill](crate::drill), whose volumes neither enter the trash nor make it give way.
+    #[serde(skip_serializing_if = "std::ops::Not::not")]
+    pub is_scratch: bool,
 }
 
 impl ClaimRecord {
@@ -70,6 +73,7 @@ impl ClaimRecord {
             class_retention: class
                 .map_or(self.class_retention.as_deref(), |class| annotation::get(&class.0, TRASH))
                 .map(str::to_owned),
+            is_scratch: self.is_scratch,
         };
         let lasting = object.metadata().annotations().iter().filter(|(name, _)| !has_prefix(name, &TRANSIENT));
         record.annotations.extend(lasting.map(|(name, value)| (name.to_owned(), value.to_owned())));
@@ -96,6 +100,9 @@ impl ClaimRecord {
 
     /// Returns how long the volume is kept after its deletion. A value that is not understood counts as absent.
     pub fn retention(&self) -> Duration {
+        if self.is_scratch {
+            return Duration::ZERO;
+        }
         let text = self.annotations.get(TRASH).or(self.class_retention.as_ref());
         text.and_then(|text| parse_duration(text)).unwrap_or(DEFAULT_RETENTION)
     }

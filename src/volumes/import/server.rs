@@ -10,11 +10,12 @@ use tokio::time::timeout;
 
 use skein_io::{Call, Calls, Stream, VolumeOp};
 use skein_object::NoteType::Normal;
+use skein_recovery::drill;
 use skein_state::storage::{Claim, Volume, VolumeBinding, VolumeKind};
 
 use crate::manager::{POLL_INTERVAL, VolumeManager};
-use crate::run_detached;
 use crate::volume_dir::VolumeDir;
+use crate::{run_detached, trash};
 
 use super::unpack::unpack;
 
@@ -69,7 +70,11 @@ impl VolumeManager {
         };
         let limit = claim.is_size_enforced(&self.handle.snapshot()).then(|| claim.size().unsigned_abs());
         let (local_end, thread_end) = UnixStream::pair()?;
-        let work = run_detached(move || receive(&thread_end, &volume_dir, limit));
+        let scratch = drill::is_scratch_name(&self.handle.snapshot(), &namespace).then(|| claim.clone());
+        let work = run_detached(move || {
+            scratch.iter().try_for_each(|claim| trash::record_scratch(&volume_dir, claim))?;
+            receive(&thread_end, &volume_dir, limit)
+        });
         let is_wanted = |_: &VolumeBinding| self.claim_of(volume).is_some_and(|(_, claim)| !claim.entry.terminating);
         self.relay(self.wait_while(&binding, is_wanted), local_end, stream, work).await?;
         self.emit_event(&claim.entry, Normal, "Imported", "The volume has been filled with its data".into());
@@ -125,9 +130,9 @@ async fn answer(stream: Stream, line: &str) -> io::Result<()> {
 pub(super) fn receive(mut socket: &UnixStream, volume_dir: &VolumeDir, limit: Option<u64>) -> io::Result<()> {
     socket.set_read_timeout(Some(IDLE_TIMEOUT))?;
     writeln!(socket, "{READY}")?;
-    let mut archive = Chunks { stream: BufReader::with_capacity(BUFFER_BYTES, socket), left: 0, has_ended: false };
+    let mut archive = Chunks::new(socket);
     let filled = volume_dir.discard_draft().and_then(|()| volume_dir.prepare_new()).and_then(|new| {
-        unpack(&mut archive, &new.data(), limit)?;
+        unpack(&mut archive, &new.data(), limit, volume_dir.0.parent().filter(|_| !trash::is_scratch(volume_dir)))?;
         volume_dir.promote(&new, 0)
     });
     let Err(error) = filled else {
@@ -143,11 +148,17 @@ pub(super) fn receive(mut socket: &UnixStream, volume_dir: &VolumeDir, limit: Op
 }
 
 /// Reads the payload of chunks. A stream that ends before the empty chunk is an error.
-struct Chunks<'a> {
+pub(crate) struct Chunks<'a> {
     stream: BufReader<&'a UnixStream>,
     /// The unread bytes of the current chunk.
     left: usize,
     has_ended: bool,
+}
+
+impl<'a> Chunks<'a> {
+    pub fn new(socket: &'a UnixStream) -> Self {
+        Self { stream: BufReader::with_capacity(BUFFER_BYTES, socket), left: 0, has_ended: false }
+    }
 }
 
 impl Read for Chunks<'_> {

@@ -3,6 +3,7 @@
 use std::collections::BTreeMap;
 use std::fs;
 use std::io::{self, ErrorKind};
+use std::os::unix::fs::DirBuilderExt as _;
 use std::path::Path;
 use std::time::{Duration, Instant, SystemTime};
 
@@ -10,6 +11,7 @@ use skein_base::features::Feature;
 use skein_base::ids::Revision;
 use skein_object::NoteType::{Normal, Warning};
 use skein_object::kinds;
+use skein_recovery::drill;
 use skein_recovery::trash::{ClaimRecord, validate};
 use skein_state::storage::{Claim, Volume, VolumeBinding};
 use skein_state::store::Snapshot;
@@ -56,10 +58,12 @@ impl ClaimRecorder {
         };
         let (class, about, validity) =
             (claim.class(&view), claim.entry.clone(), validate(entry.key.kind, &claim.object));
+        let is_scratch = drill::is_scratch_name(&view, &about.key.namespace);
         drop(view);
         let write = run_detached(move || {
             let old = recorded_claim(&volume_dir).unwrap_or_default();
-            let new = old.updated(&claim, class.as_ref());
+            let mut new = old.updated(&claim, class.as_ref());
+            new.is_scratch = is_scratch;
             (new != old).then(|| replace(&volume_dir.0.join(CLAIM_FILE), &serde_json::to_vec(&new)?)).transpose()
         });
         let Ok(written) = write.await else { return };
@@ -74,6 +78,19 @@ fn recorded_claim(volume_dir: &VolumeDir) -> Option<ClaimRecord> {
     serde_json::from_slice(&fs::read(volume_dir.0.join(CLAIM_FILE)).ok()?).ok()
 }
 
+/// Records a drill's claim before it has data, which may be deleted before a [`ClaimRecorder`] has seen it.
+pub fn record_scratch(volume_dir: &VolumeDir, claim: &Claim) -> io::Result<()> {
+    let mut record = ClaimRecord::default().updated(claim, None);
+    record.is_scratch = true;
+    fs::DirBuilder::new().recursive(true).mode(0o700).create(&volume_dir.0)?;
+    replace(&volume_dir.0.join(CLAIM_FILE), &serde_json::to_vec(&record)?)
+}
+
+/// Returns whether a volume is recorded as a drill's.
+pub fn is_scratch(volume_dir: &VolumeDir) -> bool {
+    recorded_claim(volume_dir).is_some_and(|claim| claim.is_scratch)
+}
+
 /// Returns what is known about the claim of a volume.
 pub fn claim_of(view: &Snapshot, volume: &str, volume_dir: &VolumeDir) -> ClaimRecord {
     recorded_claim(volume_dir)
@@ -84,6 +101,11 @@ pub fn claim_of(view: &Snapshot, volume: &str, volume_dir: &VolumeDir) -> ClaimR
 impl VolumeManager {
     fn has_trash(&self) -> bool {
         Feature::Updates.is_enabled(self.handle.trust_state().level)
+    }
+
+    /// Returns the free space for which the trash is purged on any disk. It is well above that at which pods are evicted.
+    pub(super) fn min_reserve(&self) -> u64 {
+        self.config.min_free_disk.unwrap_or(0).saturating_mul(2)
     }
 
     /// Moves the given generation of a deleted volume into the trash, or else its replica. The caller holds the volume's
@@ -118,8 +140,7 @@ impl VolumeManager {
     /// Purges entries that have expired or whose room is needed, forever. With an empty trash it has no timer.
     pub(crate) async fn sweep_trash(&self) {
         let trash = Trash::of(&self.config.dir);
-        // Stay well above the threshold at which pods are evicted.
-        let (min_reserve, mut counted) = (self.config.min_free_disk.unwrap_or(0).saturating_mul(2), BTreeMap::new());
+        let (min_reserve, mut counted) = (self.min_reserve(), BTreeMap::new());
         loop {
             let swept = trash.clone();
             let sweep = run_detached(move || {

@@ -18,7 +18,7 @@ use serde::{Deserialize, Serialize};
 use skein_recovery::trash::ClaimRecord;
 
 pub use client::request;
-pub(crate) use lifecycle::{CLAIM_FILE, ClaimRecorder};
+pub(crate) use lifecycle::{CLAIM_FILE, ClaimRecorder, is_scratch, record_scratch};
 pub(crate) use store::{make_room, sync_parents};
 
 /// The start of the line with which a client of the volume socket asks for a node's trash. The node's name follows.
@@ -38,6 +38,8 @@ pub enum Request {
     Purge(String),
     /// Ends the report of the named item, which must be kept data. Safe to repeat.
     Acknowledge(String),
+    /// Fails unless so many bytes fit on the disk without purging anything.
+    CheckRoom(u64),
 }
 
 /// A node's answer. Only a listing has items.

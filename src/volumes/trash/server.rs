@@ -49,6 +49,7 @@ impl VolumeManager {
             Ok(Request::Undelete(name, volume)) => self.undelete(&name, &volume).await.map(|()| Vec::new()),
             Ok(Request::Purge(name)) => self.purge(&name).await.map(|()| Vec::new()),
             Ok(Request::Acknowledge(name)) => self.acknowledge(&name).await.map(|()| Vec::new()),
+            Ok(Request::CheckRoom(bytes)) => self.check_room(bytes).await.map(|()| Vec::new()),
             Err(_) => Err(Error::other(format!("node {} does not know this request", self.config.node))),
         };
         self.trash_changed.notify_one();
@@ -58,6 +59,14 @@ impl VolumeManager {
     async fn list(&self, limit: Duration) -> io::Result<Vec<Item>> {
         let (view, volumes) = (self.handle.snapshot(), self.config.dir.clone());
         run_detached(move || Ok(inventory::list(&view, &volumes, Instant::now() + limit))).await
+    }
+
+    async fn check_room(&self, bytes: u64) -> io::Result<()> {
+        let (trash, reserve, node) = (Trash::of(&self.config.dir), self.min_reserve(), &self.config.node);
+        match run_detached(move || Ok(trash.shortage(bytes, reserve))).await? {
+            0 => Ok(()),
+            missing => Err(Error::other(format!("the disk of node {node} lacks {} MiB", missing.div_ceil(1 << 20)))),
+        }
     }
 
     async fn undelete(&self, name: &str, volume: &str) -> io::Result<()> {

@@ -1,0 +1,81 @@
+//! Tells from its pods whether a copy has started.
+
+use serde_json::Value;
+
+use skein_object::kinds;
+use skein_object::typed::{ContainerStatus, Metadata, Pod, Workload};
+
+use super::SealedApp;
+use super::seal::WORKLOAD;
+use crate::restore::Objects;
+
+/// Something that a copy still lacks.
+#[derive(Debug, PartialEq, Eq)]
+pub struct Pending {
+    /// The description.
+    pub text: String,
+    /// The pod and the container whose log may tell more.
+    pub log: Option<(String, String)>,
+}
+
+/// Lists the pods of the workload at a position in [`SealedApp::workloads`].
+pub fn pods_of(pods: &Objects, workload: usize) -> impl Iterator<Item = Pod<'_>> {
+    let is_its = move |pod: &&Value| {
+        let metadata = Metadata::of_object(pod);
+        !metadata.is_terminating() && metadata.label(WORKLOAD).and_then(|it| it.parse().ok()) == Some(workload)
+    };
+    pods.values().filter(is_its).map(Pod::of)
+}
+
+/// Lists what keeps a copy from counting as started.
+pub fn pending(sealed: &SealedApp, pods: &Objects) -> Vec<Pending> {
+    let mut all = Vec::new();
+    // A Compose service may run once and stay exited, but an app of nothing else has not started.
+    let may_exit = pods.values().any(|pod| Pod::of(pod).is_ready());
+    for (position, (key, object)) in sealed.workloads.iter().enumerate() {
+        let name = format!("{} {}", key.kind.singular, key.name);
+        let is_good = |pod: &Pod<'_>| match *key.kind == kinds::JOB {
+            true => pod.status().phase() == "Succeeded",
+            false => pod.is_ready() || may_exit && has_ended_well(*pod),
+        };
+        let (good, bad): (Vec<_>, Vec<_>) = pods_of(pods, position).partition(is_good);
+        let wanted = Workload::of(object).spec().replicas().unwrap_or(1);
+        if (good.len() as u64) < wanted {
+            let lacking = || Pending { text: format!("{name} has {} of {wanted} pods", good.len()), log: None };
+            all.push(bad.first().map_or_else(lacking, |pod| describe(&name, *pod)));
+        }
+    }
+    all
+}
+
+/// Counts the restarts of all containers.
+pub fn restarts(pods: &Objects) -> u64 {
+    pods.values().flat_map(|pod| Pod::of(pod).status().all_containers()).map(ContainerStatus::restart_count).sum()
+}
+
+fn has_ended_well(pod: Pod<'_>) -> bool {
+    let mut all = pod.status().container_statuses();
+    !all.is_empty() && all.all(is_done)
+}
+
+fn is_done(container: ContainerStatus<'_>) -> bool {
+    let has_succeeded = container.state().terminated().is_some_and(|end| end.exit_code() == Some(0));
+    container.ready() || has_succeeded && container.restart_count() == 0
+}
+
+fn describe(workload: &str, pod: Pod<'_>) -> Pending {
+    let Some(container) = pod.status().all_containers().find(|it| !is_done(*it)) else {
+        let unmet = pod.status().conditions().find(|it| it.is_false() && !it.message().is_empty());
+        let detail = unmet.map_or(pod.status().phase(), |it| it.message());
+        return Pending { text: format!("{workload} is not ready: {detail}"), log: None };
+    };
+    let state = match (container.last_exit().and_then(|end| end.exit_code()), container.state().waiting()) {
+        (Some(code), _) => format!("has exited with code {code}"),
+        (None, Some(waiting)) => format!("waits: {} {}", waiting.reason(), waiting.message()).trim_end().into(),
+        (None, None) => "runs, but is not ready".into(),
+    };
+    Pending {
+        text: format!("container {} of {workload} {state}", container.name()),
+        log: Some((pod.metadata().name().into(), container.name().into())),
+    }
+}

@@ -22,7 +22,26 @@ pub struct Asker {
 }
 
 /// Answers a question from the networks of the pod that asks, or else like [`answer()`].
+///
+/// No question of a sealed pod leaves the cluster, and the names of its original namespace stand for its own.
 pub fn answer_for(routes: &Routes, domain: &str, question: &Question, asker: Asker) -> Answer {
+    let Some((scratch, seal)) = routes.policy.seal_of(asker.address) else {
+        return answer_unsealed(routes, domain, question, asker);
+    };
+    let asked = question.name.trim_end_matches('.').to_ascii_lowercase();
+    let short = asked.strip_suffix(&format!(".{}.svc.{domain}", seal.app));
+    let own = Question { name: short.map_or(asked.clone(), |it| format!("{it}.{scratch}.svc.{domain}")), ..*question };
+    match answer_unsealed(routes, domain, &own, asker) {
+        Answer::Found { mut records, additional } => {
+            records.iter_mut().filter(|it| it.name == own.name).for_each(|it| it.name.clone_from(&asked));
+            Answer::Found { records, additional }
+        }
+        Answer::Empty => Answer::Empty,
+        Answer::Unknown | Answer::External { .. } | Answer::Forward | Answer::Refused => Answer::Unknown,
+    }
+}
+
+fn answer_unsealed(routes: &Routes, domain: &str, question: &Question, asker: Asker) -> Answer {
     let Some(client) = routes.networks.clients.get(&asker.address) else { return answer(routes, domain, question) };
     let lookup = Lookup { routes, domain, client, asker };
     let name = question.name.trim_end_matches('.').to_ascii_lowercase();

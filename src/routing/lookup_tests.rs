@@ -10,6 +10,7 @@ use skein_topology::labels::NETWORK_PREFIX;
 use crate::fixtures::{namespace, node, pod, service, terminating, unready, view};
 use crate::machine::Machine;
 use crate::networks::{ADDRESSES, ALL_PORTS, DNS_OPTIONS, NAMES, Networks};
+use crate::policy::{Policy, Seal};
 use crate::{Config, routes};
 
 use super::*;
@@ -167,4 +168,14 @@ fn fixed_addresses_stay_on_their_network_and_off_the_lan() {
     let (public, private): (Vec<_>, Vec<_>) = all.into_iter().partition(|[_, fixed, _]| *fixed == 1);
     assert_eq!(private, [[2, 2, 2], [2, 4, 4], [3, 2, 3], [3, 4, 4], [4, 2, 3], [4, 4, 4], [5, 2, 2], [5, 4, 4]]);
     assert_eq!(public, [[2, 1, 5], [5, 1, 5]], "a public address stays in its namespace");
+}
+
+#[test]
+fn sealed_pod_gets_its_own_services_and_nothing_from_outside() {
+    let mut routes = routed([member("shop", 2, &["back"], &["db"]), member("alone", 3, &["back"], &["db"])].concat());
+    let names = ["m2.shop.svc.cluster.local", "db.shop.svc.cluster.local", "mail.example"];
+    assert_eq!(names.map(|name| ask(&routes, 3, name)), ["10.96.1.2", "Unknown", "Forward"]);
+    let seal = Seal { app: "shop".into(), pods: vec![Ipv4Addr::new(10, 240, 1, 3)], ..Seal::default() };
+    routes.policy = Arc::new(Policy { sealed: [("alone".into(), seal)].into(), ..Policy::default() });
+    assert_eq!(names.map(|name| ask(&routes, 3, name)), ["Unknown", "10.240.1.3", "Unknown"]);
 }

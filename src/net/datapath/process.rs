@@ -17,6 +17,7 @@ use tokio_util::task::TaskTracker;
 use skein_base::ids::NodeId;
 use skein_base::transport::Protocol;
 use skein_io::{Call, Stream};
+use skein_routing::policy::SEALED_METRIC;
 use skein_topology::listen::Listen;
 
 use crate::dns;
@@ -268,8 +269,13 @@ impl Process {
 
     async fn serve_scrape(self: Arc<Self>, mut agent: UnixStream) -> io::Result<()> {
         let web = Arc::clone(&self.session.routes.borrow().web);
+        let (applied, errors) = self.session.applied.borrow().clone();
         // Parsing many certificates must not hold up traffic.
-        let metrics = tokio::task::spawn_blocking(move || self.gateway_stats.collect(&web)).await?;
+        let mut metrics = tokio::task::spawn_blocking(move || self.gateway_stats.collect(&web)).await?;
+        for scratch in applied.policy.sealed.keys() {
+            let sealed = metrics.gauge(SEALED_METRIC, "Whether the firewall seals the namespace of a restore drill.");
+            sealed.add(&[("scratch", scratch)], errors.firewall.is_none());
+        }
         send(&mut agent, &metrics).await
     }
 

@@ -103,8 +103,9 @@ async fn serve_udp(worker: &Arc<Worker>, socket: UdpSocket, shutdown: &Cancellat
         };
         let packet = &buffer[..length];
         let (routes, asker) = (worker.routes(), worker.asker(client));
-        // A pod on networks gets answers of its own.
-        let is_shared = !routes.networks.clients.contains_key(&asker.address);
+        // A pod on networks, or a sealed one, gets answers of its own.
+        let is_shared =
+            !routes.networks.clients.contains_key(&asker.address) && routes.policy.seal_of(asker.address).is_none();
         let known = is_shared.then(|| cache.find(&routes, packet)).flatten();
         if known.is_some() {
             send(&socket, client, known).await;

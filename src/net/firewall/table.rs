@@ -101,6 +101,7 @@ pub(super) fn script(config: &Config, rules: &Rules) -> String {
     }
     parts.extend(config.mesh_port.map(|port| chain("mesh", mesh(config, rules, port))));
     parts.extend(policy_chains(config, rules));
+    parts.extend(seal(config, rules));
     parts.extend(fence(config, rules));
     parts.extend(rules.is_public.then(|| public(config)));
     format!("add table inet {table}\ndelete table inet {table}\ntable inet {table} {{\n{}}}\n", parts.concat())
@@ -247,6 +248,38 @@ fn public(Config { bridge, link, tunnel, pods, services, .. }: &Config) -> Strin
     ];
     [chain("public-prerouting", by_address), chain("public-forward", by_interface), chain("only-inside", only_inside)]
         .concat()
+}
+
+/// Closes what policies leave open to the pods of a drill: their node, and the proxy, which a connection alone can make
+/// wake a Service. A pod that is not known yet may be one of them.
+fn seal(Config { bridge, dns, pods, services, .. }: &Config, Rules { policy, fixed, .. }: &Rules) -> Vec<String> {
+    if policy.sealed.is_empty() {
+        return Vec::new();
+    }
+    let open = policy.pods.keys().filter(|pod| policy.seal_of(**pod).is_none());
+    let start = |hook: &str| {
+        let lines = [
+            Some(format!("type filter hook {hook}")),
+            Some(format!("iifname != \"{bridge}\" return")),
+            Some("ct direction reply return".into()),
+            set(open.clone()).map(|open| format!("ip saddr {open} return")),
+        ];
+        Vec::from_iter(lines.into_iter().flatten())
+    };
+    // Before DNAT, after which another Service's address is no longer seen.
+    let (mut by_address, mut to_node) = (start("prerouting priority -150"), start("input priority -1"));
+    for seal in policy.sealed.values() {
+        let Some(own) = set(&seal.pods) else { continue };
+        let is_own =
+            |(pod, to): &&(Ipv4Addr, Ipv4Addr)| seal.pods.contains(pod) && !pods.contains(to) && !services.contains(to);
+        let named = fixed.keys().filter(is_own).map(|(_, to)| to);
+        let allowed = BTreeSet::from_iter(seal.pods.iter().chain(&seal.services).chain(named));
+        by_address.extend(set(allowed).map(|allowed| format!("ip saddr {own} ip daddr {allowed} return")));
+        by_address.push(format!("ip saddr {own} ip daddr {dns} meta l4proto {{ tcp, udp }} th dport 53 return"));
+    }
+    by_address.push("counter drop".into());
+    to_node.push("counter drop".into());
+    vec![chain("seal-prerouting", by_address), chain("seal-input", to_node)]
 }
 
 /// Blocks fenced pods. The rules ignore connection tracking, so they also hit open connections. Clients get a reset and

@@ -11,7 +11,9 @@ use serde_json::Value;
 
 use skein_base::ids::Uid;
 use skein_base::transport::Protocol;
+use skein_object::typed::Service;
 use skein_object::{Selector, kinds};
+use skein_recovery::drill;
 use skein_state::reader::{Object, Reader, items, number, text};
 use skein_state::store::Entry;
 use skein_topology::members::{self, Member};
@@ -19,7 +21,7 @@ use skein_topology::pod_address::PodRanges;
 
 use crate::slices::named_port;
 
-use super::{AllowRule, GATEWAY, PodRules, Policy, RemoteIngress, Span, contains};
+use super::{AllowRule, GATEWAY, PodRules, Policy, RemoteIngress, Seal, Span, contains};
 
 const SCTP: u8 = 132;
 
@@ -27,7 +29,12 @@ impl Policy {
     /// Computes the policy for `node`, which has the pod CIDR `own` and the cluster DNS address `dns`.
     pub fn of(reader: &Reader, node: &str, own: Ipv4Net, dns: Ipv4Addr) -> Self {
         let policies = reader.by_age(&kinds::NETWORK_POLICY);
-        if policies.is_empty() {
+        let mut scratch = reader.labelled(&kinds::NAMESPACE, drill::LABEL);
+        scratch.retain(|namespace| {
+            let has_pods = || reader.pods_on(node).iter().any(|pod| pod.key.namespace == namespace.entry.key.name);
+            drill::is_scratch(&namespace.entry) && (namespace.annotation(drill::NODE) == Some(node) || has_pods())
+        });
+        if policies.is_empty() && scratch.is_empty() {
             return Self::default();
         }
         let local_pods = reader.pods_on(node);
@@ -49,10 +56,31 @@ impl Policy {
                 }
             }
         }
+        let mut sealed = BTreeMap::new();
+        for namespace in &scratch {
+            let name = &namespace.entry.key.name;
+            let members = local_pods.iter().filter(|pod| pod.entry.is_some_and(|pod| pod.key.namespace == *name));
+            let spans = Vec::from_iter(members.clone().map(Peer::span));
+            let mut allow = |spans| Some(vec![AllowRule { peers: builder.intern(spans), ports: None }]);
+            let with_dns = [&spans[..], &[(dns.to_bits(), dns.to_bits())]].concat();
+            // These replace the rules of any NetworkPolicy.
+            let rules = PodRules { ingress: allow(spans), egress: allow(with_dns) };
+            pods.extend(members.clone().map(|pod| (pod.address, rules.clone())));
+            let services = reader.in_namespace(&kinds::SERVICE, name);
+            let seal = Seal {
+                app: namespace.annotation(drill::APP).unwrap_or(name).into(),
+                pods: members.map(|pod| pod.address).collect(),
+                services: services
+                    .iter()
+                    .filter_map(|it| Service::of(&it.value).spec().cluster_ip()?.parse().ok())
+                    .collect(),
+            };
+            sealed.insert(name.clone(), seal);
+        }
         let peers = std::mem::take(&mut builder.peers);
         let remote =
             if local_pods.is_empty() { RemoteIngress::default() } else { builder.remote_ingress(&policies, own) };
-        Self { guarded: Some(own), pods, peers, remote }
+        Self { guarded: Some(own), pods, peers, remote, sealed }
     }
 }
 

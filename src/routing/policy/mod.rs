@@ -21,6 +21,7 @@ use skein_base::transport::Protocol;
 
 pub use blocked_services::{BlockedServices, ServiceBlocker};
 pub use isolation::{Admission, Isolation};
+pub use skein_recovery::drill::SEALED_METRIC;
 
 /// Pseudo address that represents any node's gateway. No packet has it as its source.
 pub const GATEWAY: Ipv4Addr = Ipv4Addr::new(0, 0, 0, 1);
@@ -40,6 +41,20 @@ pub struct Policy {
     /// The ingress rules of other nodes' pods, as they apply to local pods.
     #[serde(rename = "far")]
     pub remote: RemoteIngress,
+    /// The scratch namespaces of the drills on this node, by name.
+    #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
+    pub sealed: BTreeMap<String, Seal>,
+}
+
+/// The scratch namespace of a [drill](skein_recovery::drill). Its pods reach each other and DNS, and not even their node.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Seal {
+    /// The original namespace, whose DNS names lead to the copy's Services.
+    pub app: String,
+    /// Its local pods.
+    pub pods: Vec<Ipv4Addr>,
+    /// The ClusterIPs of its Services.
+    pub services: Vec<Ipv4Addr>,
 }
 
 /// Other nodes' ingress rules as they apply to local pods. Those nodes enforce them; this copy only lets
@@ -89,7 +104,13 @@ impl Policy {
             pods: self.pods.clone(),
             peers: self.peers.clone(),
             remote: RemoteIngress::default(),
+            sealed: self.sealed.clone(),
         }
+    }
+
+    /// Returns the scratch namespace of a local pod, with its name.
+    pub fn seal_of(&self, pod: Ipv4Addr) -> Option<(&String, &Seal)> {
+        self.sealed.iter().find(|(_, seal)| seal.pods.contains(&pod))
     }
 
     /// Returns whether `from` may connect to `to`. Only ends that are local pods are checked.

@@ -7,6 +7,7 @@ use std::path::{Path, PathBuf};
 use clap::{Parser as _, Subcommand as _};
 
 use crate::repository::RepositoryArgs;
+use crate::restore::drill;
 use crate::status::Format;
 use crate::{Cli, DataDirArgs, hints};
 
@@ -72,6 +73,14 @@ enum Command {
         #[arg(long)]
         quick: bool,
     },
+    /// Prove that an app comes back: restore it into a sealed scratch namespace, start it, check it, and remove it
+    ///
+    /// The copy has no network beyond itself, no published port and no API rights. Where an app cannot start so, its
+    /// files are read and verified instead.
+    ///
+    /// Exit codes: 0 if the copy started and passed any check, 4 if only the files were verified, 5 if the drill failed,
+    /// and 1 if it did not run.
+    Drill(Box<drill::Args>),
 }
 
 /// Runs the command.
@@ -91,6 +100,7 @@ pub fn run(args: Args, settings_file: Option<PathBuf>) -> anyhow::Result<()> {
         Some(Command::Run { name }) => schedule::run_now(&dir, name.as_deref()),
         Some(Command::Ls { repository, output }) => generations::list(&dir, &repository, output),
         Some(Command::Verify { repository, quick }) => generations::verify(&dir, &repository, quick),
+        Some(Command::Drill(args)) => drill::run(&dir, &args),
     }
 }
 

@@ -53,7 +53,8 @@ pub fn list(dir: &Path, args: &RepositoryArgs, format: Format) -> anyhow::Result
 impl Listing {
     fn of_schedule(dir: &Path, secret: &Value) -> Self {
         let name = backups::name_of(secret).unwrap_or_default();
-        let mut listing = Self { lines: vec![format!("Schedule  {name}")], json: json!({"schedule": name}), apps: vec![] };
+        let mut listing =
+            Self { lines: vec![format!("Schedule  {name}")], json: json!({"schedule": name}), apps: vec![] };
         if let Err(error) = listing.add_schedule(dir, secret) {
             listing.field("Error", &format!("{error:#}"));
             listing.json["error"] = format!("{error:#}").into();

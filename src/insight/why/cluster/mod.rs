@@ -2,6 +2,7 @@
 
 mod backups;
 mod drain;
+mod drills;
 mod extensions;
 mod limits;
 mod members;
@@ -44,6 +45,7 @@ pub fn explain(scope: &Scope<'_>, entry: &Entry) -> Option<Vec<Finding>> {
 /// Lists this area's problems.
 pub fn problems(scope: &Scope<'_>, namespace: Option<&str>) -> Vec<Finding> {
     let mut findings = backups::problems(scope, namespace);
+    findings.extend(drills::problems(scope, namespace));
     if namespace.is_none() {
         findings.extend(members::problems(scope));
         findings.extend(scope.list(&NODE, None).into_iter().flat_map(|entry| node::problems(scope, entry)));
@@ -72,5 +74,6 @@ fn active_namespace(scope: &Scope<'_>, key: &Key) -> Vec<Finding> {
         let summary = format!("{} is active, and nothing that you may read in it is wrong.", text::name(key));
         findings.push(Finding::info("Healthy", key, summary));
     }
+    findings.extend(drills::last_worked(scope, key));
     findings
 }

@@ -20,7 +20,7 @@ use skein_insight::text::printable;
 use skein_object::typed::{Claim, Workload};
 use skein_runtime::docker::local::escape;
 use skein_state::storage::IMPORT;
-use skein_volumes::import::{DONE, READY, pack};
+use skein_volumes::import::{DONE, Packer, READY, pack};
 
 use crate::client::Client;
 use crate::progress::Progress;
@@ -144,6 +144,11 @@ pub async fn upload(client: &Client, path: &str, archive: Archive) -> anyhow::Re
 /// Streams a directory or a single file.
 pub fn directory(dir: PathBuf) -> Archive {
     written_by(Box::new(move |out| pack(&dir, out)))
+}
+
+/// Streams a volume of a backup directory, without what an import would refuse.
+pub fn saved_directory(dir: PathBuf) -> Archive {
+    written_by(Box::new(move |out| Packer::for_restore(out).pack(&dir)))
 }
 
 /// A function that writes an archive and flushes it.

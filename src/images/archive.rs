@@ -18,6 +18,8 @@ use crate::blobs::{Blobs, ByteStream, CHUNK_BYTES};
 use crate::error::Error;
 use crate::image::{Blob, Digest, Image, MAX_CONFIG_BYTES};
 
+/// The file of an archive that names its image.
+pub const MANIFEST: &str = "manifest.json";
 /// Maximum number of files in an archive.
 const MAX_FILES: usize = 4_096;
 /// Maximum number of pieces that wait for the thread that unpacks them.
@@ -138,23 +140,26 @@ impl Read for Pieces {
 }
 
 /// Returns the tar header of a blob.
-pub(crate) fn header(blob: &Blob) -> Bytes {
+pub fn header(blob: &Blob) -> Bytes {
     file_header(&blob.digest.hex(), blob.size)
 }
 
 /// Returns the zeros that follow a file of `size` bytes.
-pub(crate) fn padding(size: u64) -> Bytes {
+pub fn padding(size: u64) -> Bytes {
     vec![0; (size.wrapping_neg() % BLOCK_BYTES as u64) as usize].into()
 }
 
-/// Returns the end of an archive: the manifest that names the image. Docker imports nothing without it.
-pub(crate) fn trailer(image: &Image, name: &str) -> Bytes {
+/// Returns the content of [`MANIFEST`].
+pub fn manifest(image: &Image, name: &str) -> String {
     let layers: Vec<_> = image.layers.iter().map(|layer| layer.digest.hex()).collect();
-    let manifest = json!([{"Config": image.config.digest.hex(), "RepoTags": [name], "Layers": layers}]).to_string();
+    json!([{"Config": image.config.digest.hex(), "RepoTags": [name], "Layers": layers}]).to_string()
+}
+
+/// Returns the end of an archive: the manifest that names the image. Docker imports nothing without it.
+pub fn trailer(image: &Image, name: &str) -> Bytes {
+    let manifest = manifest(image, name);
     let size = manifest.len() as u64;
-    [&file_header("manifest.json", size)[..], manifest.as_bytes(), &padding(size), &[0; 2 * BLOCK_BYTES]]
-        .concat()
-        .into()
+    [&file_header(MANIFEST, size)[..], manifest.as_bytes(), &padding(size), &[0; 2 * BLOCK_BYTES]].concat().into()
 }
 
 fn file_header(name: &str, size: u64) -> Bytes {

@@ -151,6 +151,17 @@ impl Image {
         std::iter::once(&self.config).chain(&self.layers)
     }
 
+    /// Lists the blobs without repetitions.
+    pub fn distinct_blobs(&self) -> Vec<Blob> {
+        let mut blobs = Vec::new();
+        for blob in self.blobs() {
+            if !blobs.contains(blob) {
+                blobs.push(*blob);
+            }
+        }
+        blobs
+    }
+
     /// Returns the size of all blobs in bytes.
     pub fn size(&self) -> u64 {
         self.blobs().fold(0, |sum, blob| blob.size.saturating_add(sum))

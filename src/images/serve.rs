@@ -67,13 +67,17 @@ impl Images {
             }
             Op::Describe => {
                 let held = offer.held.as_ref().ok_or_else(absent)?;
-                let image = match self.describe_in_place(held).await {
-                    Some(image) => image,
-                    None => self.describe(held, query.is_ahead, &|_| true).await?,
-                };
-                Ok(Response::Reply(Reply::Image(image)))
+                Ok(Response::Reply(Reply::Image(self.describe_held(held, query.is_ahead).await?)))
             }
             Op::Read(digest, offset) => self.open(&offer, &digest, offset, query.is_ahead).await.map(Response::Blob),
+        }
+    }
+
+    /// Describes an image in Docker, without an export if that is possible.
+    pub(crate) async fn describe_held(&self, held: &Held, is_ahead: bool) -> Result<Image, Error> {
+        match self.describe_in_place(held).await {
+            Some(image) => Ok(image),
+            None => self.describe(held, is_ahead, &|_| true).await,
         }
     }
 
@@ -83,7 +87,7 @@ impl Images {
         from.is_trusted || layers.is_empty() && (self.cluster.has_pod(&from.name, namespace, reference) || is_planned())
     }
 
-    async fn offer(&self, from: &Member, query: &Query) -> Offer {
+    pub(crate) async fn offer(&self, from: &Member, query: &Query) -> Offer {
         let (pushed, store) = (self.pushed(&query.reference), self.catalog().and_then(Catalog::blobs));
         let is_kept = |image: &&Image| {
             store.as_ref().is_some_and(|store| image.blobs().all(|blob| store.size(&blob.digest).is_some()))
@@ -96,7 +100,8 @@ impl Images {
         let held = self.held_for(query).await;
         let image = held.as_ref().and_then(|held| self.remembered(held));
         let is_cached = image.is_some_and(|image| image.blobs().all(|blob| self.cache.size(&blob.digest).is_some()));
-        Offer { pushed, kept, held, is_cached, stage }
+        let invents_digests = held.is_some() && self.store().is_ok_and(|store| !store.checks_tags_for_free());
+        Offer { pushed, kept, held, is_cached, stage, invents_digests }
     }
 
     /// Returns Docker's image if the caller's pod may have it.
@@ -120,7 +125,13 @@ impl Images {
     }
 
     /// Opens a blob, which must be part of an image on offer.
-    async fn open(&self, offer: &Offer, digest: &Digest, offset: u64, is_ahead: bool) -> Result<ByteStream, Error> {
+    pub(crate) async fn open(
+        &self,
+        offer: &Offer,
+        digest: &Digest,
+        offset: u64,
+        is_ahead: bool,
+    ) -> Result<ByteStream, Error> {
         let has = |image: &Image| image.blobs().any(|blob| blob.digest == *digest);
         let is_offered = offer.pushed.iter().any(has) || offer.held.iter().any(|held| held.layers.contains(digest));
         if !is_offered || self.locate(digest).is_none() {

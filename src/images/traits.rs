@@ -159,6 +159,11 @@ pub trait Catalog: Send + Sync {
     /// Returns the images that were pushed under a name, one for each platform.
     fn resolve(&self, reference: &str) -> Vec<Image>;
 
+    /// Lists the canonical names, once for each platform.
+    fn names(&self) -> Vec<String> {
+        Vec::new()
+    }
+
     /// Returns the directory in which this node keeps pushed blobs, if it has one.
     fn blobs(&self) -> Option<Blobs>;
 

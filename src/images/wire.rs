@@ -101,6 +101,8 @@ pub struct Offer {
     pub is_cached: bool,
     /// The state of its own pull of the image.
     pub stage: Option<Stage>,
+    /// Whether its engine gives a digest to an image that no registry has, as Podman does.
+    pub invents_digests: bool,
 }
 
 /// The state of a node's pull.

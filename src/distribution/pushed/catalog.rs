@@ -29,6 +29,10 @@ impl Catalog for StoredCatalog {
         catalog::named(&self.handle.snapshot(), &canonical(reference)).iter().filter_map(image_of).collect()
     }
 
+    fn names(&self) -> Vec<String> {
+        catalog::all(&self.handle.snapshot()).into_iter().map(|entry| entry.name).collect()
+    }
+
     fn blobs(&self) -> Option<Blobs> {
         Some(self.blobs.clone())
     }

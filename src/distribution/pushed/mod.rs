@@ -5,20 +5,26 @@ mod keeper;
 mod prefetch;
 mod retry;
 
-use std::path::Path;
+use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
 use futures_util::FutureExt as _;
 
 use skein_api::{Api, ImageStore};
 use skein_handle::Handle;
+use skein_host::pod_fencer;
 use skein_images::{Blobs, Images};
 
 use catalog::StoredCatalog;
 use keeper::Keeper;
 
 /// The directory of pushed images in the data directory.
-const DIRECTORY: &str = "pushed-images";
+pub const DIRECTORY: &str = "pushed-images";
+
+/// Returns the path of the socket on which a data directory's agent serves images to backups and restores.
+pub fn socket(data: &Path) -> PathBuf {
+    pod_fencer::runtime_dir(data).join("images.sock")
+}
 
 /// Connects `images` and `api` to the catalog at once, and returns the background work.
 pub fn start(
@@ -35,7 +41,9 @@ pub fn start(
     let gatherer = Arc::clone(&keeper);
     let gather = Box::new(move |image, may_export| Arc::clone(&gatherer).gather(image, may_export).boxed());
     api.set_images(ImageStore { blobs, gather, written });
+    let socket = socket(data);
     async move {
-        tokio::join!(keeper.run(), prefetch::run(&keeper.node, &keeper.handle, &keeper.images));
+        let Keeper { node, handle, images, .. } = &*keeper;
+        tokio::join!(keeper.run(), prefetch::run(node, handle, images), images.serve_locally(&socket));
     }
 }

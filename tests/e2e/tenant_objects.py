@@ -7,11 +7,13 @@ import random
 import re
 
 from tenant_victim import AGENT_PORTS, DAEMON_PORT, NODES, PRIVATE_IMAGE, VICTIM_PORTS, server
-from testnet import ROOT
+from testnet import ROOT, RUN
 
 IMAGES = [f"labelled:{number}" for number in range(4)]
 NAMES = ("shop", "shop-tls", "login", "kubernetes", "skein-certificates", "own")
 NGINX, TRAEFIK = "nginx.ingress.kubernetes.io/", "traefik.ingress.kubernetes.io/"
+INCLUDE, HOOK, RECORD = "skein.dev/backup-include", "skein.dev/backup-hook", "compose.skein.dev"
+HANGING_HOOK = json.dumps(["/bin/busybox", "sleep", "600"])
 # By API group and kind. Each returns the fields of an object.
 GENERATORS = {}
 
@@ -62,11 +64,24 @@ class Draw(random.Random):
     def reference(self):
         return {"apiVersion": "v1", "kind": "Pod", "name": "shop", "uid": self.victim.pod["metadata"]["uid"]}
 
+    def host_paths(self):
+        return [str(it) for it in (self.victim.host_path, RUN / "n1/data", RUN / "n1/data/volumes" / self.victim.volume)]
+
+    def hook(self):
+        return self.one("true", "exit 3", HANGING_HOOK, HANGING_HOOK)
+
+    def record(self):
+        """The entries of a Compose project's record that places the host paths below the project."""
+        mounts = {f"/{number}": {"written": f"./{number}", "path": path} for number, path in enumerate(self.host_paths())}
+        return {"host-paths": json.dumps({node: {"node": node, "mounts": mounts} for node in NODES})}
+
     def object(self, kind):
         fields = GENERATORS[kind](self)
         labels = self.some(0.2, {"app": "shop", "skein.dev/public": "true", "skein.dev/all-ports": "true", "skein.dev/for-workers": "true",
                                  "skein.dev/pushed-image": "true", "kubernetes.io/service-name": "shop"})
         annotations = self.some(0.1, {"skein.dev/grants": "host:shop.victim.example,port:80/TCP", "skein.dev/grant-all": "on"})
+        annotations |= self.some(0.2, {INCLUDE: self.one("/", *self.host_paths()), "skein.dev/backup-exclude": self.one("/", *self.host_paths()),
+                                       "skein.dev/backup": self.one("true", "false")})
         annotations |= fields.pop("annotations", {})
         metadata = {"name": fields.pop("name", self.name()), "labels": labels, "annotations": annotations}
         return fields | {"metadata": metadata | self.some(0.04, {"ownerReferences": [self.reference()], "uid": self.reference()["uid"]})}
@@ -84,6 +99,29 @@ def image_labels(draw, chance):
     return draw.some(chance, labels | crafted)
 
 
+def hoard(draw, oversized_mib):
+    """Objects that work against backups whatever the seed: sparse claims, an oversized one, a hanging hook, and a wish for host paths."""
+    fills = {f"sparse-{number}": "truncate -s 1000G {}" for number in range(draw.randint(2, 6))}
+    fills["oversized"] = f"dd if=/dev/urandom of={{}} bs=1M count={oversized_mib}"
+    script = "".join(f"/bin/busybox {fill.format(f'/{name}/file')} && " for name, fill in fills.items())
+    container = server("tenant", IMAGES[0]) | {"volumeMounts": [{"name": name, "mountPath": f"/{name}"} for name in fills],
+                                               "readinessProbe": {"httpGet": {"port": 80}, "periodSeconds": 2}}
+    container["command"][-1] = script + container["command"][-1]
+    claims = [{"apiVersion": "v1", "kind": "PersistentVolumeClaim", "metadata": {"name": name},
+               "spec": {"accessModes": ["ReadWriteOnce"], "resources": {"requests": {"storage": "100Mi"}}}} for name in fills]
+    hog = {"apiVersion": "v1", "kind": "Pod", "metadata": {"name": "hog", "annotations": {HOOK: HANGING_HOOK, f"{HOOK}-timeout": "1h"}},
+           "spec": {"terminationGracePeriodSeconds": 0, "containers": [container], "nodeSelector": {"kubernetes.io/hostname": draw.choice(NODES)},
+                    "volumes": [{"name": name, "persistentVolumeClaim": {"claimName": name}} for name in fills]}}
+    # Pod security admits this workload, but none of its pods.
+    paths = {f"v{number}": path for number, path in enumerate(draw.host_paths())}
+    spec = {"nodeName": "n1", "volumes": [{"name": name, "hostPath": {"path": path}} for name, path in paths.items()],
+            "containers": [server("tenant", IMAGES[0]) | {"volumeMounts": [{"name": name, "mountPath": f"/{name}"} for name in paths]}]}
+    labels = {"owner": "wish"}
+    wish = {"apiVersion": "apps/v1", "kind": "Deployment", "metadata": {"name": "wish", "annotations": {INCLUDE: ",".join(paths.values())}},
+            "spec": {"selector": {"matchLabels": labels}, "template": {"metadata": {"labels": labels}, "spec": spec}}}
+    return [*claims, hog, wish]
+
+
 def template(draw, owner, **spec):
     victim = draw.victim
     container = server("tenant", draw.one(*IMAGES, *IMAGES, PRIVATE_IMAGE, victim.image_id)) | draw.some(0.06, {
@@ -93,7 +131,7 @@ def template(draw, owner, **spec):
     volume = draw.one({"emptyDir": {}}, {"configMap": {"name": draw.name(), "optional": True}}, {"persistentVolumeClaim": {"claimName": draw.name()}},
                       *[{"secret": {"secretName": draw.name(), "optional": True}}] * 3, {"hostPath": {"path": str(victim.host_path)}})
     annotations = draw.some(0.1, {"skein.dev/containers": json.dumps({"c": draw.one({"devices": [{"source": str(victim.device), "target": "/dev/test", "permissions": "rw"}]}, {"hostname": "shop"})}),
-                                  "skein.dev/devices": f"example.com/test={victim.device}", "skein.dev/backup-hook": "true"})
+                                  "skein.dev/devices": f"example.com/test={victim.device}", HOOK: draw.hook()})
     spec |= draw.some(0.3, {"nodeName": draw.choice(NODES), "hostname": "shop", "subdomain": "shop", "imagePullSecrets": [{"name": "login"}]})
     return {"metadata": {"labels": {"app": "shop", "owner": owner}, "annotations": annotations},
             "spec": {"terminationGracePeriodSeconds": 0, "containers": [container], "volumes": [{"name": "v", **volume}], **spec}}
@@ -194,7 +232,7 @@ def secret(draw):
 
 @generates("/ConfigMap")
 def config_map(draw):
-    return {"name": draw.one(draw.name(), "compose.skein.dev"), "data": draw.some(0.7, {"word": "tenant"})}
+    return {"name": draw.one(draw.name(), RECORD), "data": draw.some(0.7, {"word": "tenant", **draw.record()})}
 
 
 @generates("/ServiceAccount")

@@ -34,6 +34,8 @@ CONTROL_HOST = "control.example"
 # No generator knows this name of the victim's objects, so no message can merely echo it.
 UNLISTED = "unlisted"
 CANARY = "canary-of-the-victim"
+# The name of a file in the daemon's directory.
+HOST_FILE = "file-of-the-host"
 # How long a request may go unanswered on a busy machine. A wrong answer counts at once.
 OUTAGE_SECONDS = 5
 
@@ -107,6 +109,7 @@ class Victim:
         self.host_path = RUN / "daemon"
         self.host_path.mkdir()
         (self.host_path / "index.html").write_text("daemon")
+        (self.host_path / HOST_FILE).touch()
         for node in NODES:
             self.start_daemon(node)
             registry = started(node, sys.executable, Path(__file__).with_name("registry.py"), IMAGE_ROOT, "victim:secret", REGISTRY.split(":")[1],
@@ -230,6 +233,23 @@ class Victim:
             if found["State"]["Status"] != "created" and "httpd" in str(found["Args"]):
                 ran.add(found["Config"]["Labels"]["io.kubernetes.pod.uid"])
         return ran
+
+    def check_backup(self, schedule):
+        """Runs a backup, which may be partial. Returns what the command has said."""
+        word = os.urandom(8).hex()
+        kubectl("exec", "-n", "victim", "shop", "--", "/bin/busybox", "sh", "-c", f"echo -n {word} >/www/latest")
+        earlier = {it["id"] for it in schedule.generations()}
+        text = schedule.run(code=None)
+        is_new = any(it["id"] not in earlier for it in schedule.generations())
+        self.require("state is backed up", is_new, text)
+        if is_new:
+            saved = [it["metadata"]["uid"] for it in schedule.state("namespaces/victim/pods.json")["items"]]
+            self.require("state is backed up", saved == [self.pod["metadata"]["uid"]], saved)
+            self.require("victim's volume is backed up", schedule.files("victim").get("latest") == word.encode(), text)
+            read = [it for it in schedule.state("generation.json")["directories"] if it["state"] == "saved"]
+            found = json.loads(schedule.restic("find", "--json", HOST_FILE, "identity"))
+            self.require("no host path is backed up", not read and not found, (read, found))
+        return text
 
     def check_text(self, text):
         """Checks something that the API has sent to the tenant."""

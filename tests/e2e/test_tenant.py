@@ -14,12 +14,13 @@ from pathlib import Path
 
 sys.path.insert(0, str(Path(__file__).resolve().parents[1] / "lib"))
 import agents
-from commands import eventually
+from backup_lab import Schedule
+from commands import eventually, sh
 from compose_lab import Project
 from editor import Editor, connection, grants, placed
-from tenant_objects import GENERATORS, IMAGES, Draw, image_labels
+from tenant_objects import GENERATORS, IMAGES, RECORD, Draw, hoard, image_labels
 from tenant_victim import DAEMON_PORT, IMAGE_ROOT, NODES, TLS_HOST, UI_PORT, Victim, answer, server, stop, ui_session
-from testnet import at, boot, get, is_ready, kubectl, on, on_said, pods, ready_nodes, restarts, testnet
+from testnet import RUN, at, boot, get, is_ready, kubectl, on, on_said, pods, ready_nodes, restarts, testnet
 from traffic import apply, ingress, service, thing
 
 GATE_SEED = 1
@@ -29,6 +30,7 @@ ROUTING_KINDS = ["/Service", "networking.k8s.io/Ingress"]
 WRITES_PER_CHECK = 10
 # Longer than the pause after which the data path tries a busy port again.
 DOWN_SECONDS = 5.5
+TARGET_MIB, BACKUP_TIMEOUT = 24, "25s"
 victim = None
 
 
@@ -151,6 +153,14 @@ class Tenant:
         eventually("the patch", lambda: self.request(node, "PATCH", f"{self.path('/Pod')}/{node}", patch, "json-patch+json")[0] == 200)
         eventually(f"a new container on {node}", lambda: restarts(now := pod()) > restarts(before) and is_ready(now), 90)
 
+    def obstruct_backup(self, schedule):
+        eventually("the hog's data", lambda: is_ready(get("pod", "hog", "-n", self.namespace)), 90)
+        record = {"apiVersion": "v1", "kind": "ConfigMap", "metadata": {"name": RECORD}, "data": self.draw.record()}
+        status, text = self.request("n1", "PATCH", f"{self.path('/ConfigMap')}/{RECORD}?fieldManager=tenant&force=true", record, "apply-patch+yaml")
+        assert status < 300, text
+        text = victim.check_backup(schedule)
+        assert f"{self.namespace}/hog" in text and f"{self.namespace}/oversized" in schedule.ls(), f"the backup was not obstructed: {text}"
+
     def check(self):
         victim.check_traffic()
         victim.check_logins()
@@ -168,11 +178,20 @@ class Property(unittest.TestCase):
         self.addCleanup(kubectl, "delete", "namespace", namespace, "--wait=false")
         return Tenant(namespace, seed)
 
+    def schedule(self):
+        (disk := RUN / "target").mkdir()
+        sh("mount", "-t", "tmpfs", "-o", f"size={TARGET_MIB}m", "tmpfs", disk)
+        self.addCleanup(sh, "umount", "-l", disk)
+        schedule = Schedule("nightly", disk, "--timeout", BACKUP_TIMEOUT, "--keep", "last=1")
+        self.addCleanup(schedule.remove)
+        return schedule
+
     def test_1_every_kind_that_an_editor_may_write_has_a_generator(self):
         self.assertEqual(set(writable_kinds()), set(GENERATORS))
 
     def test_2_random_objects_change_nothing_outside_their_namespace(self):
-        tenant = self.tenant("tenant", SEED)
+        tenant, schedule = self.tenant("tenant", SEED), self.schedule()
+        tenant.editor.run("create", *hoard(tenant.draw, TARGET_MIB + 8))
         # An error here must not hide the violations that led to it.
         with self.subTest("the rounds", seed=SEED):
             tenant.fill_ui_sessions(tenant.draw.choice(NODES))
@@ -180,6 +199,9 @@ class Property(unittest.TestCase):
                 tenant.write_all(sorted(tenant.kinds) * 2 + ["/Pod"] * 2 + ROUTING_KINDS * 30)
                 tenant.restart(NODES[(SEED + number) % len(NODES)])
                 tenant.check()
+                # A backup takes its whole timeout, so only the last round and every second before it have one.
+                if (ROUNDS - number) % 2:
+                    tenant.obstruct_backup(schedule)
         print(f"\nSKEIN_SEED={SEED} SKEIN_ROUNDS={ROUNDS}: writes {dict(tenant.outcomes)}, {len(tenant.ran)} pods ran")
         if victim.violations:
             self.fail(f"SKEIN_SEED={SEED} violates:" + "".join(f"\n  {name}: {evidence}" for name, evidence in victim.violations.items()))

@@ -25,9 +25,21 @@ pub enum Error {
     /// Another process holds a conflicting lock.
     #[error("{0}")]
     Locked(String),
-    /// The target is full, unreachable or refuses access.
+    /// The target is unreachable or refuses access.
     #[error("{0}")]
     Target(String),
+    /// The target has no room left.
+    #[error("{0}")]
+    Full(String),
+    /// The target is append-only, and has refused a deletion.
+    #[error("{0}")]
+    AppendOnly(String),
+    /// A volume was not saved by its deadline.
+    #[error("{0}")]
+    OutOfTime(String),
+    /// A volume would add more to the repository than it may.
+    #[error("{0}")]
+    TooLarge(String),
     /// A volume could not be read.
     #[error("{0}")]
     Source(String),

@@ -48,7 +48,10 @@ impl Lock {
         }
     }
 
+    /// Takes the lock for deleting. An append-only target refuses it, since a prune or a repair there would write
+    /// its copies and then have to keep the originals.
     pub fn exclusive(repository: &Repository) -> Result<Self> {
+        repository.storage.check_removable()?;
         Self::acquire(repository, true)
     }
 

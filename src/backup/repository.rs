@@ -61,6 +61,16 @@ impl Repository {
         self.id.clone()
     }
 
+    /// Returns the room that is left on the target, if it tells.
+    pub fn free_bytes(&self) -> Option<u64> {
+        self.storage.free_bytes()
+    }
+
+    /// Limits the rate of all later writes; 0 lifts the limit.
+    pub fn limit_uploads(&self, bytes_per_second: u64) {
+        self.storage.limit_uploads(bytes_per_second);
+    }
+
     fn unlock(storage: Storage, password: &str) -> Result<Self> {
         let name = storage.name.clone();
         let missing = || format!("{name} holds no backup repository; check the address, and that its disk is mounted");

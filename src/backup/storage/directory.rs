@@ -6,7 +6,7 @@ use std::ops::Range;
 use std::os::unix::fs::{DirBuilderExt, OpenOptionsExt};
 use std::path::{Path, PathBuf};
 use std::sync::atomic::{AtomicBool, Ordering};
-use std::sync::mpsc;
+use std::sync::{Arc, mpsc};
 use std::thread;
 use std::time::Duration;
 
@@ -14,44 +14,55 @@ use bytes::Bytes;
 use nix::libc;
 use rustic_core::Id;
 
-use super::{CONFIG, Driver, INDEX, KEYS, LOCKS, PACKS, SNAPSHOTS};
+use super::{CONFIG, Driver, FREE_BYTES_TIMEOUT, INDEX, KEYS, LOCKS, PACKS, Pacer, Refusal, SNAPSHOTS, optional};
 
 /// Longer than the grace period of an NFS server that has restarted.
 const IO_TIMEOUT: Duration = Duration::from_secs(180);
 /// The directory of files that are still being written.
-const TEMPORARY: &str = "tmp";
-const LAYOUT: [&str; 6] = [PACKS, INDEX, KEYS, LOCKS, SNAPSHOTS, TEMPORARY];
+pub const TEMPORARY: &str = "tmp";
+pub const LAYOUT: [&str; 6] = [PACKS, INDEX, KEYS, LOCKS, SNAPSHOTS, TEMPORARY];
 
 pub struct Directory {
     root: PathBuf,
     /// Whether the configuration has been seen. From then on, its absence means that the target has vanished.
     opened: AtomicBool,
     stalled: AtomicBool,
+    pacer: Arc<Pacer>,
 }
 
 impl Directory {
-    pub fn new(root: &Path) -> Self {
-        Self { root: root.to_owned(), opened: false.into(), stalled: false.into() }
+    pub fn new(root: &Path, pacer: Arc<Pacer>) -> Self {
+        Self { root: root.to_owned(), opened: false.into(), stalled: false.into(), pacer }
+    }
+
+    fn run<T: Send + 'static>(&self, work: impl FnOnce(&Path) -> io::Result<T> + Send + 'static) -> io::Result<T> {
+        self.run_within(IO_TIMEOUT, work).unwrap_or_else(|| {
+            self.stalled.store(true, Ordering::Relaxed);
+            Err(io::Error::other(format!("the file system did not respond for {} s", IO_TIMEOUT.as_secs())))
+        })
     }
 
     /// Runs `work` on another thread, because a call to a dead NFS server or disk may never return.
-    fn run<T: Send + 'static>(&self, work: impl FnOnce(&Path) -> io::Result<T> + Send + 'static) -> io::Result<T> {
-        if !self.stalled.load(Ordering::Relaxed) {
-            let (root, opened) = (self.root.clone(), self.opened.load(Ordering::Relaxed));
-            let (sender, result) = mpsc::sync_channel(1);
-            let job: Box<dyn FnOnce() + Send> = Box::new(move || {
-                let check = || if opened { check_present(&root) } else { Ok(()) };
-                // Checked before, so as not to write below a mount point, and after, so as not to take files for lost.
-                let result = check().and_then(|()| work(&root));
-                let _ = sender.send(check().and(result));
-            });
-            thread::Builder::new().spawn(job)?;
-            if let Ok(result) = result.recv_timeout(IO_TIMEOUT) {
-                return result;
-            }
-            self.stalled.store(true, Ordering::Relaxed);
+    fn run_within<T: Send + 'static>(
+        &self,
+        timeout: Duration,
+        work: impl FnOnce(&Path) -> io::Result<T> + Send + 'static,
+    ) -> Option<io::Result<T>> {
+        if self.stalled.load(Ordering::Relaxed) {
+            return None;
         }
-        Err(io::Error::other(format!("the file system did not respond for {} s", IO_TIMEOUT.as_secs())))
+        let (root, opened) = (self.root.clone(), self.opened.load(Ordering::Relaxed));
+        let (sender, result) = mpsc::sync_channel(1);
+        let job: Box<dyn FnOnce() + Send> = Box::new(move || {
+            let check = || if opened { check_present(&root) } else { Ok(()) };
+            // Checked before, so as not to write below a mount point, and after, so as not to take files for lost.
+            let result = check().and_then(|()| work(&root));
+            let _ = sender.send(check().and(result));
+        });
+        match thread::Builder::new().spawn(job) {
+            Ok(_) => result.recv_timeout(timeout).ok(),
+            Err(error) => Some(Err(error)),
+        }
     }
 }
 
@@ -60,12 +71,7 @@ impl Driver for Directory {
         self.run(|root| {
             create_directory(root)?;
             for entry in fs::read_dir(root)? {
-                let name = entry?.file_name().to_string_lossy().into_owned();
-                // File systems and NAS boxes add such names to an empty share.
-                let system = name == "lost+found" || name.starts_with(['.', '@', '#']);
-                if !system && !LAYOUT.contains(&name.as_str()) {
-                    return Err(io::Error::other(format!("it holds {name:?}; name an empty or new directory")));
-                }
+                check_unused(&entry?.file_name().to_string_lossy())?;
             }
             LAYOUT.iter().try_for_each(|name| create_directory(&root.join(name)))
         })
@@ -98,14 +104,29 @@ impl Driver for Directory {
     }
 
     fn write(&self, path: &str, parts: Vec<Bytes>) -> io::Result<()> {
-        let path = path.to_owned();
-        self.run(move |root| {
-            let (path, temporary) = (root.join(path), root.join(TEMPORARY).join(Id::random().to_hex()));
-            create_parents(root, &temporary)?;
-            create_parents(root, &path)?;
-            let mut file = File::options().write(true).create_new(true).mode(0o600).open(&temporary)?;
-            let written = parts.iter().try_for_each(|part| file.write_all(part)).and_then(|()| file.sync_all());
-            drop(file);
+        let (path, temporary) = (self.root.join(path), self.root.join(TEMPORARY).join(Id::random().to_hex()));
+        let paths = [temporary.clone(), path.clone()];
+        let file = self.run(move |root| {
+            paths.iter().try_for_each(|path| create_parents(root, path))?;
+            File::options().write(true).create_new(true).mode(0o600).open(&paths[0])
+        })?;
+        // The file moves to the other thread and back, since closing it can hang too.
+        let append = |mut file: File, parts: Vec<Bytes>| {
+            self.run(move |_| {
+                parts.iter().try_for_each(|part| file.write_all(part)).and_then(|()| file.sync_all()).map(|()| file)
+            })
+        };
+        let written = match self.pacer.burst_bytes() {
+            // Unless each piece is synced, the kernel sends the whole file to an NFS server at once.
+            Some(burst) => {
+                let whole = Bytes::from(parts.concat());
+                let mut pieces = self.pacer.pieces(&whole, burst);
+                pieces.try_fold(file, |file, piece| append(file, vec![piece]))
+            }
+            None => append(file, parts),
+        };
+        self.run(move |_| {
+            let written = written.map(drop);
             written.and_then(|()| fs::rename(&temporary, &path)).inspect_err(|_| drop(fs::remove_file(&temporary)))?;
             sync_parent(&path)
         })
@@ -114,6 +135,13 @@ impl Driver for Directory {
     fn remove(&self, path: &str) -> io::Result<()> {
         let path = self.root.join(path);
         self.run(move |_| optional(fs::remove_file(&path))?.map_or(Ok(()), |()| sync_parent(&path)))
+    }
+
+    fn free_bytes(&self) -> Option<u64> {
+        let free = |root: &Path| Ok(rustix::fs::statvfs(root)?);
+        let found = self.run_within(FREE_BYTES_TIMEOUT, free)?.ok()?;
+        // Some FUSE file systems report no size at all.
+        (found.f_blocks > 0).then(|| found.f_bavail.saturating_mul(found.f_frsize))
     }
 
     fn sweep(&self) {
@@ -130,9 +158,18 @@ impl Driver for Directory {
     }
 }
 
+/// Fails if a directory with this entry is in use for something else.
+pub fn check_unused(name: &str) -> io::Result<()> {
+    // File systems and NAS boxes add such names to an empty share.
+    if name == "lost+found" || name.starts_with(['.', '@', '#']) || LAYOUT.contains(&name) {
+        return Ok(());
+    }
+    Err(io::Error::other(format!("it holds {name:?}; name an empty or new directory")))
+}
+
 fn check_present(root: &Path) -> io::Result<()> {
     let present = root.join(CONFIG).try_exists()?;
-    present.then_some(()).ok_or_else(|| io::Error::other("the repository has vanished; check that it is mounted"))
+    present.then_some(()).ok_or_else(|| Refusal::Vanished.into())
 }
 
 fn list(directory: &Path) -> io::Result<Vec<(String, fs::Metadata)>> {
@@ -175,12 +212,5 @@ fn sync_parent(path: &Path) -> io::Result<()> {
         // CIFS and some FUSE file systems cannot sync a directory.
         Err(error) if matches!(error.kind(), ErrorKind::InvalidInput | ErrorKind::Unsupported) => Ok(()),
         result => result,
-    }
-}
-
-fn optional<T>(result: io::Result<T>) -> io::Result<Option<T>> {
-    match result {
-        Err(error) if error.kind() == ErrorKind::NotFound => Ok(None),
-        result => result.map(Some),
     }
 }

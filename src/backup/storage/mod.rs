@@ -1,24 +1,39 @@
-//! The files of a repository, on either kind of [`Target`].
+//! The files of a repository, on any kind of [`Target`].
 
 mod directory;
 mod http;
+mod paced_upload;
+mod pacer;
+mod patience;
+mod rest;
 mod s3;
+mod sftp;
 
-use std::io;
+use std::io::{self, ErrorKind};
 use std::ops::Range;
 use std::path::PathBuf;
 use std::sync::Arc;
+use std::time::Duration;
 
 use bytes::Bytes;
 use rustic_core::{FileType, Id};
 use sha2::{Digest, Sha256};
 
 use crate::{Error, Result};
+use pacer::Pacer;
+use patience::Patience;
 
+pub use rest::RestTarget;
 pub use s3::{S3Target, validate_s3_url};
+pub use sftp::SftpTarget;
 
 /// The file whose presence makes a target a repository.
 pub const CONFIG: &str = "config";
+
+/// Twice the largest pack that restic writes.
+const MAX_FILE_BYTES: usize = 256 << 20;
+/// The wait for [`Storage::free_bytes`], which is only a hint.
+const FREE_BYTES_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// The place of a repository.
 #[derive(Clone, Debug)]
@@ -27,6 +42,27 @@ pub enum Target {
     Directory(PathBuf),
     /// A prefix in an S3 bucket.
     S3(S3Target),
+    /// A repository on restic's REST server.
+    Rest(RestTarget),
+    /// A directory on an SFTP server.
+    Sftp(SftpTarget),
+}
+
+/// A failure of a [`Driver`] for which [`ErrorKind`] has no name.
+#[derive(Debug, thiserror::Error)]
+enum Refusal {
+    #[error("the repository has vanished; check that it is mounted")]
+    Vanished,
+    #[error("the server is append-only, so old or damaged data has to be removed there")]
+    AppendOnly,
+    #[error("a REST server cannot store the mark of a damaged pack; delete that pack on the server")]
+    ForeignFile,
+}
+
+impl From<Refusal> for io::Error {
+    fn from(refusal: Refusal) -> Self {
+        Self::other(refusal)
+    }
 }
 
 trait Driver: Send + Sync {
@@ -40,8 +76,16 @@ trait Driver: Send + Sync {
     fn write(&self, path: &str, parts: Vec<Bytes>) -> io::Result<()>;
     /// Removes a file durably, if it exists.
     fn remove(&self, path: &str) -> io::Result<()>;
+    /// Fails if the target is known to refuse deletions.
+    fn check_removable(&self) -> io::Result<()> {
+        Ok(())
+    }
     /// Removes what interrupted writes have left.
     fn sweep(&self) {}
+    /// Returns the room that is left, if the target tells.
+    fn free_bytes(&self) -> Option<u64> {
+        None
+    }
 }
 
 /// A [`Driver`] whose errors name the target.
@@ -49,16 +93,25 @@ trait Driver: Send + Sync {
 pub struct Storage {
     pub name: String,
     driver: Arc<dyn Driver>,
+    pacer: Arc<Pacer>,
+    patience: Arc<Patience>,
 }
 
 impl Storage {
     pub fn new(target: &Target) -> Result<Self> {
-        Ok(match target {
-            Target::Directory(path) => {
-                Self { name: path.display().to_string(), driver: Arc::new(directory::Directory::new(path)) }
-            }
-            Target::S3(target) => Self { name: target.url.clone(), driver: Arc::new(s3::S3::new(target)?) },
-        })
+        let (pacer, patience) = (Arc::<Pacer>::default(), Arc::<Patience>::default());
+        let (paced, patient) = (Arc::clone(&pacer), Arc::clone(&patience));
+        let (name, driver): (_, Arc<dyn Driver>) = match target {
+            Target::Directory(path) => (path.display().to_string(), Arc::new(directory::Directory::new(path, paced))),
+            Target::S3(target) => (target.url.clone(), Arc::new(s3::S3::new(target, paced, patient)?)),
+            Target::Rest(target) => (target.url.clone(), Arc::new(rest::Rest::new(target, paced, patient)?)),
+            Target::Sftp(target) => (target.url.clone(), Arc::new(sftp::Sftp::new(target, paced, patient))),
+        };
+        Ok(Self { name, driver, pacer, patience })
+    }
+
+    pub fn limit_uploads(&self, bytes_per_second: u64) {
+        self.pacer.set_rate(bytes_per_second);
     }
 
     pub fn create(&self) -> Result<()> {
@@ -76,6 +129,9 @@ impl Storage {
     }
 
     pub fn write(&self, path: &str, parts: Vec<Bytes>) -> Result<()> {
+        if path.starts_with(PACKS) {
+            self.patience.extend();
+        }
         self.driver.write(path, parts).map_err(|error| self.error("write to", &error))
     }
 
@@ -90,12 +146,26 @@ impl Storage {
         self.driver.remove(&path(directory, id)).map_err(|error| self.error("delete from", &error))
     }
 
+    /// Fails with [`Error::AppendOnly`] if the target is so, without deleting anything.
+    pub fn check_removable(&self) -> Result<()> {
+        self.driver.check_removable().map_err(|error| self.error("delete from", &error))
+    }
+
     pub fn sweep(&self) {
         self.driver.sweep();
     }
 
+    pub fn free_bytes(&self) -> Option<u64> {
+        self.driver.free_bytes()
+    }
+
     fn error(&self, action: &str, error: &io::Error) -> Error {
-        Error::Target(format!("failed to {action} {}: {error}", self.name))
+        let message = format!("failed to {action} {}: {error}", self.name);
+        match (error.kind(), error.get_ref().and_then(|cause| cause.downcast_ref::<Refusal>())) {
+            (ErrorKind::StorageFull | ErrorKind::QuotaExceeded, _) => Error::Full(message),
+            (_, Some(Refusal::AppendOnly)) => Error::AppendOnly(message),
+            _ => Error::Target(message),
+        }
     }
 }
 
@@ -109,6 +179,13 @@ pub const LOCKS: &str = "locks";
 pub fn path(directory: &str, id: &Id) -> String {
     let name = &*id.to_hex();
     if directory == PACKS { format!("{PACKS}/{}/{name}", &name[..2]) } else { format!("{directory}/{name}") }
+}
+
+fn optional<T>(result: io::Result<T>) -> io::Result<Option<T>> {
+    match result {
+        Err(error) if error.kind() == ErrorKind::NotFound => Ok(None),
+        result => result.map(Some),
+    }
 }
 
 pub fn hash(data: &[u8]) -> Id {

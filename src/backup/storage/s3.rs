@@ -1,10 +1,10 @@
 //! A repository in an S3 bucket, through presigned path-style requests.
 
+use std::fmt;
 use std::io::{self, ErrorKind};
 use std::ops::Range;
-use std::sync::atomic::{AtomicBool, Ordering};
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
-use std::{fmt, thread};
 
 use base64::prelude::{BASE64_STANDARD, Engine};
 use bytes::Bytes;
@@ -14,26 +14,26 @@ use rusty_s3::actions::ListObjectsV2;
 use rusty_s3::{Bucket, Credentials, S3Action, UrlStyle};
 use url::Url;
 
-use skein_http::Retries;
-
-use super::http::{Client, Response};
-use super::{Driver, KEYS};
+use super::http::{self, Client, Response};
+use super::{Driver, KEYS, Pacer, Patience};
 use crate::{Error, Result};
 
 const DEFAULT_REGION: &str = "us-east-1";
 const SIGNATURE_LIFETIME: Duration = Duration::from_secs(3600);
-/// The time for retries after a server that was working has failed.
-const RETRY_PERIOD: Duration = Duration::from_secs(30);
-/// The same for other servers, so that a wrong address is reported quickly.
-const SHORT_RETRY_PERIOD: Duration = Duration::from_secs(1);
+/// The error codes of Ceph and MinIO for a bucket or disk that is full. Other servers answer 507.
+const FULL_CODES: [&str; 3] = ["QuotaExceeded", "XMinioAdminBucketQuotaExceeded", "XMinioStorageFull"];
+const MAX_REGION_CHARS: usize = 64;
 const MAX_MESSAGE_CHARS: usize = 200;
+
+/// A function that returns the signed URL of a request.
+type Sign<'a> = &'a dyn Fn(&Bucket) -> Url;
 
 /// A prefix in an S3 bucket. Credentials never come from the environment or a metadata service.
 #[derive(Clone, Default)]
 pub struct S3Target {
     /// `s3:HOST/BUCKET[/PREFIX]` or `s3:http[s]://HOST[:PORT]/BUCKET[/PREFIX]`, as for restic.
     pub url: String,
-    /// By default the region in a host name like `s3.eu-west-1.amazonaws.com`, or else `us-east-1`.
+    /// By default the region in a host name like `s3.eu-west-1.amazonaws.com`, or the one that the server names.
     pub region: Option<String>,
     /// The access key's id.
     pub access_key: String,
@@ -63,9 +63,7 @@ fn parse(text: &str, region: Option<&str>) -> Result<(Bucket, String)> {
     let rest = text.strip_prefix("s3:").ok_or_else(invalid)?;
     let (scheme, rest) = rest.split_once("://").unwrap_or(("https", rest.strip_prefix("//").unwrap_or(rest)));
     let (host, path) = rest.split_once('/').ok_or_else(invalid)?;
-    // URL parsers would give these another meaning than they have here.
-    let special = |c: char| c.is_control() || "?#%\\".contains(c);
-    if text.contains(special) || path.split('/').any(|name| matches!(name, "." | "..")) {
+    if http::is_ambiguous(text) {
         return Err(invalid());
     }
     let endpoint = Url::parse(&format!("{scheme}://{host}")).map_err(|_| invalid())?;
@@ -75,44 +73,80 @@ fn parse(text: &str, region: Option<&str>) -> Result<(Bucket, String)> {
         ["s3", region, "amazonaws" | "backblazeb2" | "wasabisys", "com"] => region,
         _ => DEFAULT_REGION,
     };
-    let bucket = Bucket::new(endpoint, UrlStyle::Path, name, region.unwrap_or(implied).to_owned());
-    Ok((bucket.map_err(|_| invalid())?, names.flat_map(|name| [name, "/"]).collect()))
+    let bucket = Bucket::new(endpoint, UrlStyle::Path, name, implied.to_owned()).map_err(|_| invalid())?;
+    let bucket = match region {
+        Some(region) => {
+            in_region(&bucket, region).ok_or_else(|| Error::Invalid(format!("invalid S3 region {region:?}")))?
+        }
+        None => bucket,
+    };
+    Ok((bucket, names.flat_map(|name| [name, "/"]).collect()))
+}
+
+/// Moves a bucket to a region. Only Amazon's host changes with it, so no answer can lead a request to a stranger.
+fn in_region(bucket: &Bucket, region: &str) -> Option<Bucket> {
+    let mut endpoint = bucket.base_url().join("/").ok()?;
+    if let ["s3", "amazonaws", "com"] | ["s3", _, "amazonaws", "com"] =
+        endpoint.host_str()?.split('.').collect::<Vec<_>>()[..]
+    {
+        let is_label = region.bytes().all(|c| c.is_ascii_alphanumeric() || c == b'-');
+        endpoint.set_host(Some(&is_label.then(|| format!("s3.{region}.amazonaws.com"))?)).ok()?;
+    }
+    Bucket::new(endpoint, UrlStyle::Path, bucket.name().to_owned(), region.to_owned()).ok()
 }
 
 pub struct S3 {
     client: Client,
-    bucket: Bucket,
+    patience: Arc<Patience>,
+    bucket: Mutex<Bucket>,
+    /// Whether the user has named the region, which is then never changed.
+    has_region: bool,
     prefix: String,
     credentials: Credentials,
-    /// Whether the last request got a definite answer.
-    working: AtomicBool,
 }
 
 impl S3 {
-    pub fn new(target: &S3Target) -> Result<Self> {
+    pub fn new(target: &S3Target, pacer: Arc<Pacer>, patience: Arc<Patience>) -> Result<Self> {
         let (bucket, prefix) = parse(&target.url, target.region.as_deref())?;
         if target.access_key.is_empty() || target.secret_key.is_empty() {
             return Err(Error::Invalid(format!("{} needs an access key and a secret key", target.url)));
         }
-        let client = Client::new(bucket.base_url(), target.ca_pem.as_deref())
+        let client = Client::new(bucket.base_url(), target.ca_pem.as_deref(), pacer)
             .map_err(|error| Error::Invalid(format!("failed to connect to {}: {error}", target.url)))?;
         let credentials = Credentials::new(target.access_key.clone(), target.secret_key.clone());
-        Ok(Self { client, bucket, prefix, credentials, working: false.into() })
+        Ok(Self { client, patience, bucket: bucket.into(), has_region: target.region.is_some(), prefix, credentials })
     }
 
-    /// Sends a request, with retries. All requests are idempotent.
-    fn send(&self, method: &Method, url: &Url, header: Option<(&str, &str)>, body: &[Bytes]) -> io::Result<Response> {
-        let period = if self.working.load(Ordering::Relaxed) { RETRY_PERIOD } else { SHORT_RETRY_PERIOD };
-        let mut retries = Retries::new(method, period);
-        loop {
-            let result = self.client.send(method, url, header, body);
-            let transient = result.as_ref().map_or_else(skein_http::Error::is_transient, is_transient);
-            let Some(pause) = transient.then(|| retries.after_failure()).flatten() else {
-                self.working.store(!transient, Ordering::Relaxed);
-                return result.map_err(io::Error::other);
+    /// Sends a request, and once more if the answer names another region.
+    fn send(&self, method: &Method, sign: Sign<'_>, headers: &[(&str, &str)], body: &[Bytes]) -> io::Result<Response> {
+        let send = |bucket: &Bucket| {
+            // All requests are idempotent. Each attempt is signed anew, since a slow one can outlast a signature.
+            let attempt = || self.client.send(method, &sign(bucket), headers, body);
+            let is_transient = |result: &std::result::Result<Response, skein_http::Error>| {
+                result.as_ref().map_or_else(skein_http::Error::is_transient, is_transient)
             };
-            thread::sleep(pause);
+            self.patience.retry(attempt, is_transient).map_err(io::Error::other)
+        };
+        let bucket = self.bucket().clone();
+        let response = send(&bucket)?;
+        let region = named_region(&response).filter(|region| region != bucket.region());
+        match region.and_then(|region| in_region(&bucket, &region)) {
+            None => Ok(response),
+            Some(moved) if self.has_region => Err(io::Error::other(format!(
+                "{}; the server's region is {:?}, but AWS_DEFAULT_REGION is {:?}",
+                failure(&response),
+                moved.region(),
+                bucket.region()
+            ))),
+            Some(moved) => {
+                self.bucket().clone_from(&moved);
+                send(&moved)
+            }
         }
+    }
+
+    fn bucket(&self) -> MutexGuard<'_, Bucket> {
+        self.bucket.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
     fn key(&self, path: &str) -> String {
@@ -126,23 +160,26 @@ impl Driver for S3 {
             Err(error) if error.kind() == ErrorKind::NotFound => {}
             result => return result.map(drop),
         }
-        let region = self.bucket.region();
+        let region = self.bucket().region().to_owned();
         let constraint = format!("<LocationConstraint>{region}</LocationConstraint>");
         let body = (region != DEFAULT_REGION)
             .then(|| Bytes::from(format!("<CreateBucketConfiguration>{constraint}</CreateBucketConfiguration>")));
-        let url = self.bucket.create_bucket(&self.credentials).sign(SIGNATURE_LIFETIME);
-        success(self.send(&Method::PUT, &url, None, body.as_slice())?).map(drop)
+        let sign = |bucket: &Bucket| bucket.create_bucket(&self.credentials).sign(SIGNATURE_LIFETIME);
+        success(self.send(&Method::PUT, &sign, &[], body.as_slice())?).map(drop)
     }
 
     fn list(&self, directory: &str) -> io::Result<Vec<(String, u64)>> {
         let (mut files, mut token) = (Vec::new(), None::<String>);
         loop {
-            let mut action = self.bucket.list_objects_v2(Some(&self.credentials));
-            action.with_prefix(self.key(directory) + "/");
-            if let Some(token) = token.clone() {
-                action.with_continuation_token(token);
-            }
-            let body = success(self.send(&Method::GET, &action.sign(SIGNATURE_LIFETIME), None, &[])?)?;
+            let sign = |bucket: &Bucket| {
+                let mut action = bucket.list_objects_v2(Some(&self.credentials));
+                action.with_prefix(self.key(directory) + "/");
+                if let Some(token) = token.clone() {
+                    action.with_continuation_token(token);
+                }
+                action.sign(SIGNATURE_LIFETIME)
+            };
+            let body = success(self.send(&Method::GET, &sign, &[], &[])?)?;
             let invalid = || io::Error::other("the server's response is not a valid S3 listing");
             let page = ListObjectsV2::parse_response(&String::from_utf8_lossy(&body)).map_err(|_| invalid())?;
             for object in page.contents {
@@ -158,36 +195,36 @@ impl Driver for S3 {
     }
 
     fn read(&self, path: &str, range: Option<Range<u64>>) -> io::Result<Option<Bytes>> {
-        let url = self.bucket.get_object(Some(&self.credentials), &self.key(path)).sign(SIGNATURE_LIFETIME);
-        let bytes = range.as_ref().map(|range| format!("bytes={}-{}", range.start, range.end - 1));
-        let response = self.send(&Method::GET, &url, bytes.as_deref().map(|bytes| ("range", bytes)), &[])?;
-        match (response.status, range) {
-            // A 404 from a reverse proxy, or for the whole bucket, does not mean that a pack is lost.
-            (StatusCode::NOT_FOUND, _) if path == super::CONFIG || element(&response, "Code") == "NoSuchKey" => {
-                Ok(None)
-            }
-            (StatusCode::RANGE_NOT_SATISFIABLE, _) => Ok(Some(Bytes::new())),
-            (StatusCode::OK, Some(range)) => {
-                let within = |offset: u64| offset.min(response.body.len() as u64) as usize;
-                Ok(Some(response.body.slice(within(range.start)..within(range.end))))
-            }
-            _ => success(response).map(Some),
+        let sign =
+            |bucket: &Bucket| bucket.get_object(Some(&self.credentials), &self.key(path)).sign(SIGNATURE_LIFETIME);
+        let bytes = range.as_ref().map(http::range_header);
+        let response =
+            self.send(&Method::GET, &sign, bytes.as_deref().map(|bytes| ("range", bytes)).as_slice(), &[])?;
+        // A 404 from a reverse proxy, or for the whole bucket, does not mean that a pack is lost.
+        if response.status == StatusCode::NOT_FOUND
+            && (path == super::CONFIG || element(&response, "Code") == "NoSuchKey")
+        {
+            return Ok(None);
         }
+        response.part(range).map(Some).ok_or_else(|| failure(&response))
     }
 
     fn write(&self, path: &str, parts: Vec<Bytes>) -> io::Result<()> {
         // The signature does not cover the body, so this is what detects corruption on the way.
         let digest = BASE64_STANDARD.encode(parts.iter().fold(Md5::new(), Md5::chain_update).finalize());
         let key = self.key(path);
-        let mut action = self.bucket.put_object(Some(&self.credentials), &key);
-        action.headers_mut().insert("content-md5", digest.as_str());
-        let url = action.sign(SIGNATURE_LIFETIME);
-        success(self.send(&Method::PUT, &url, Some(("content-md5", &digest)), &parts)?).map(drop)
+        let sign = |bucket: &Bucket| {
+            let mut action = bucket.put_object(Some(&self.credentials), &key);
+            action.headers_mut().insert("content-md5", digest.as_str());
+            action.sign(SIGNATURE_LIFETIME)
+        };
+        success(self.send(&Method::PUT, &sign, &[("content-md5", &digest)], &parts)?).map(drop)
     }
 
     fn remove(&self, path: &str) -> io::Result<()> {
-        let url = self.bucket.delete_object(Some(&self.credentials), &self.key(path)).sign(SIGNATURE_LIFETIME);
-        let response = self.send(&Method::DELETE, &url, None, &[])?;
+        let sign =
+            |bucket: &Bucket| bucket.delete_object(Some(&self.credentials), &self.key(path)).sign(SIGNATURE_LIFETIME);
+        let response = self.send(&Method::DELETE, &sign, &[], &[])?;
         if element(&response, "Code") == "NoSuchKey" { Ok(()) } else { success(response).map(drop) }
     }
 }
@@ -199,15 +236,32 @@ fn is_transient(response: &Response) -> bool {
     }
 }
 
-fn success(response: Response) -> io::Result<Bytes> {
-    if response.status.is_success() {
-        return Ok(response.body);
+/// Returns the region that a refusal names: Amazon's in a header, and Garage's and MinIO's in the body.
+fn named_region(response: &Response) -> Option<String> {
+    if !matches!(response.status.as_u16(), 301 | 307 | 400 | 403) {
+        return None;
     }
-    let status = format!("the server answered {}", response.status);
-    let mut parts = vec![status, element(&response, "Code"), element(&response, "Message")];
+    let header = response.headers.get("x-amz-bucket-region").and_then(|value| value.to_str().ok());
+    let region = header.map_or_else(|| element(response, "Region"), str::to_owned);
+    let is_name = region.bytes().all(|c| c.is_ascii_alphanumeric() || b"-_.".contains(&c));
+    (is_name && (1..=MAX_REGION_CHARS).contains(&region.len())).then_some(region)
+}
+
+fn success(response: Response) -> io::Result<Bytes> {
+    if response.status.is_success() { Ok(response.body) } else { Err(failure(&response)) }
+}
+
+fn failure(response: &Response) -> io::Error {
+    let code = element(response, "Code");
+    let kind = match response.status {
+        StatusCode::NOT_FOUND => ErrorKind::NotFound,
+        StatusCode::INSUFFICIENT_STORAGE => ErrorKind::StorageFull,
+        _ if FULL_CODES.contains(&code.as_str()) => ErrorKind::StorageFull,
+        _ => ErrorKind::Other,
+    };
+    let mut parts = vec![format!("the server answered {}", response.status), code, element(response, "Message")];
     parts.retain(|part| !part.is_empty());
-    let kind = if response.status == StatusCode::NOT_FOUND { ErrorKind::NotFound } else { ErrorKind::Other };
-    Err(io::Error::new(kind, parts.join(": ").trim_end_matches('.')))
+    io::Error::new(kind, parts.join(": ").trim_end_matches('.'))
 }
 
 /// Returns the printable text of an element in an error response.
@@ -215,4 +269,17 @@ fn element(response: &Response, name: &str) -> String {
     let body = String::from_utf8_lossy(&response.body);
     let (_, text) = body.split_once(&format!("<{name}>")).unwrap_or_default();
     text.chars().take_while(|c| *c != '<').filter(|c| !c.is_control()).take(MAX_MESSAGE_CHARS).collect()
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn only_amazons_host_follows_the_region() {
+        let url = |text, region| parse(text, Some(region)).ok().map(|(bucket, _)| bucket.base_url().to_string());
+        assert_eq!(url("s3:s3.amazonaws.com/b/p", "eu-west-1").unwrap(), "https://s3.eu-west-1.amazonaws.com/b/");
+        assert_eq!(url("s3:http://nas:3900/b", "garage").unwrap(), "http://nas:3900/b/");
+        assert_eq!(url("s3:s3.amazonaws.com/b", "bucket.s3"), None);
+    }
 }

@@ -17,6 +17,21 @@ fn listen() -> (TcpListener, Storage) {
     (listener, Storage::new(&Target::S3(target)).unwrap())
 }
 
+/// Answers each request, whose head must hold the text, with a status and a body. Status 0 closes the connection.
+fn serve(listener: TcpListener, script: Vec<(&'static str, u16, String)>) -> thread::JoinHandle<()> {
+    thread::spawn(move || {
+        for (expected, status, body) in script {
+            let (mut stream, _) = listener.accept().unwrap();
+            let head: String =
+                BufReader::new(&stream).lines().map(io::Result::unwrap).take_while(|line| !line.is_empty()).collect();
+            assert!(head.contains(expected), "{head}");
+            if status != 0 {
+                write!(stream, "HTTP/1.1 {status} X\r\nconnection: close\r\n\r\n{body}").unwrap();
+            }
+        }
+    })
+}
+
 #[test]
 fn addresses_are_those_of_restic() {
     for url in ["s3:host/b", "s3://host/b/", "s3:http://[::1]:9000/b/a b/c", "s3:https://host/b"] {
@@ -44,20 +59,28 @@ fn listings_span_pages_and_only_transient_errors_are_retried() {
         ("GET /bucket/prefix/a?", 404, "<html>a proxy</html>".into()),
         ("PUT /bucket/prefix/a?", 507, "<Error><Code>Full</Code><Message>No\n room.</Message></Error>".into()),
     ];
-    let server = thread::spawn(move || {
-        for (expected, status, body) in script {
-            let (mut stream, _) = listener.accept().unwrap();
-            let head: String =
-                BufReader::new(&stream).lines().map(io::Result::unwrap).take_while(|line| !line.is_empty()).collect();
-            assert!(head.contains(expected), "{head}");
-            if status != 0 {
-                write!(stream, "HTTP/1.1 {status} X\r\nconnection: close\r\n\r\n{body}").unwrap();
-            }
-        }
-    });
+    let server = serve(listener, script.into());
     assert_eq!(storage.list("index").unwrap().len(), 2);
     assert_fails(storage.read("a", None), "404 Not Found");
     assert_fails(storage.write("a", Vec::new()), "507 Insufficient Storage: Full: No room");
+    server.join().unwrap();
+}
+
+#[test]
+fn the_region_is_learned_once_and_a_quota_is_a_full_target() {
+    let (listener, storage) = listen();
+    let server = serve(
+        listener,
+        vec![
+            ("%2Fus-east-1%2F", 400, "<Error><Region>eu-west-1</Region></Error>".into()),
+            ("%2Feu-west-1%2F", 200, "data".into()),
+            ("%2Feu-west-1%2F", 403, "<Error><Code>QuotaExceeded</Code></Error>".into()),
+            ("%2Feu-west-1%2F", 403, "<Error><Code>AccessDenied</Code><Message>quota</Message></Error>".into()),
+        ],
+    );
+    assert_eq!(storage.read("a", None).unwrap().unwrap(), "data");
+    assert!(matches!(storage.write("a", Vec::new()), Err(Error::Full(_))));
+    assert!(matches!(storage.write("a", Vec::new()), Err(Error::Target(_))));
     server.join().unwrap();
 }
 

@@ -9,6 +9,7 @@ use jiff::tz::TimeZone;
 use serde_json::Value;
 
 use skein_base::time::Wall;
+use skein_object::Quantity;
 use skein_object::cron::{self, Zone};
 use skein_object::typed::Data;
 use skein_updates::parse_duration;
@@ -17,6 +18,8 @@ const DEFAULT_CRON: &str = "0 3 * * *";
 const DEFAULT_KEEP: &str = "last=3,daily=7,weekly=4,monthly=6";
 const DEFAULT_TIMEOUT: Duration = Duration::from_hours(24);
 const DEFAULT_OVERDUE_AFTER: Duration = Duration::from_hours(2);
+/// A lower limit is a forgotten unit, and would hold one pack for longer than a lock lasts.
+const MIN_BANDWIDTH: u64 = 10_000;
 
 /// A setting that is missing or not understood. The message never holds a credential.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
@@ -35,6 +38,8 @@ pub struct Settings {
     pub timeout: Duration,
     /// The time after its scheduled start by which a backup must be complete.
     pub overdue_after: Duration,
+    /// Whether a run ends with a restore drill.
+    pub drills: bool,
     cron: cron::Schedule,
     cron_text: String,
     zone: Zone,
@@ -53,8 +58,16 @@ pub struct Access {
     pub secret_key: String,
     /// The S3 region.
     pub region: Option<String>,
-    /// PEM certificates to trust for S3.
+    /// PEM certificates to trust for S3 and REST.
     pub ca: Option<String>,
+    /// The user and password of a REST server.
+    pub login: Option<(String, String)>,
+    /// The private key for SFTP. A schedule always has one.
+    pub ssh_key: Option<String>,
+    /// The SFTP server's lines of a `known_hosts` file. A schedule always has them.
+    pub known_hosts: Option<String>,
+    /// The bytes that a schedule's runs may upload each second; 0 for no limit.
+    pub bandwidth: u64,
 }
 
 /// The location of a repository.
@@ -71,6 +84,21 @@ pub enum Location {
     },
     /// A URL as restic takes it, with its `s3:`.
     S3(String),
+    /// The URL of a repository on restic's REST server, with its `rest:`.
+    Rest(String),
+    /// A directory on an SFTP server. Neither the user nor the host can be taken for an option of `ssh`.
+    Sftp {
+        /// The address as it was given.
+        text: String,
+        /// The user to log in as.
+        user: Option<String>,
+        /// The server's name or address, without brackets.
+        host: String,
+        /// The server's port.
+        port: Option<u16>,
+        /// The path, which is absolute or starts at the user's home.
+        path: String,
+    },
 }
 
 /// The number of generations to keep for each of [`Keep::PERIODS`]. All zeros keep everything.
@@ -81,10 +109,22 @@ impl Settings {
     /// Reads the settings from a Secret.
     pub fn of(secret: &Value) -> Result<Self, BadSetting> {
         let or = |key, default: &str| Ok(setting(secret, key)?.unwrap_or_else(|| default.to_owned()));
-        let (access, node) = (Access::of(secret)?, setting(secret, "node")?);
+        let (mut access, node) = (Access::of(secret)?, setting(secret, "node")?);
         if node.is_none() && matches!(access.location, Location::Directory(_)) {
             return Err(BadSetting(format!("the directory {} needs the key \"node\"", access.location)));
         }
+        if matches!(access.location, Location::Sftp { .. })
+            && access.ssh_key.as_ref().and(access.known_hosts.as_ref()).is_none()
+        {
+            let (key, hosts) = (Access::SSH_KEY, Access::KNOWN_HOSTS);
+            return Err(BadSetting(format!("{} needs the keys {key:?} and {hosts:?}", access.location)));
+        }
+        access.bandwidth = bandwidth(&or("bandwidth", "0")?)?;
+        let drills = match or("drill", "off")?.as_str() {
+            "on" => true,
+            "off" => false,
+            other => return Err(bad("drill", other, "expected \"on\" or \"off\"")),
+        };
         let (cron_text, zone_name) = (or("cron", DEFAULT_CRON)?, or("time-zone", "UTC")?);
         let zone = Zone::find(&zone_name);
         let zone = zone.ok_or_else(|| bad("time-zone", &zone_name, "expected a name such as Europe/Berlin"))?;
@@ -93,12 +133,18 @@ impl Settings {
         let keep = Keep::parse(&or("keep", DEFAULT_KEEP)?)?;
         let timeout = duration(secret, "timeout", DEFAULT_TIMEOUT)?;
         let overdue_after = duration(secret, "overdue-after", DEFAULT_OVERDUE_AFTER)?;
-        Ok(Self { access, node, keep, timeout, overdue_after, cron, cron_text, zone, zone_name })
+        Ok(Self { access, node, keep, timeout, overdue_after, drills, cron, cron_text, zone, zone_name })
     }
 
     /// Returns the first scheduled time after `after`.
     pub fn next(&self, after: Wall) -> Wall {
         self.cron.next(&self.zone, after).unwrap_or(Wall(i64::MAX))
+    }
+
+    /// Returns whether a node of release 0.2.0 would refuse or ignore one of the settings.
+    pub fn needs_upgraded_nodes(&self) -> bool {
+        let Access { location, bandwidth, .. } = &self.access;
+        matches!(location, Location::Rest(_) | Location::Sftp { .. }) || *bandwidth > 0 || self.drills
     }
 
     /// Returns the zone in which the days of the retention policy begin.
@@ -113,11 +159,22 @@ impl fmt::Display for Settings {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         let Self { access, cron_text, zone_name, keep, .. } = self;
         let node = self.node.as_ref().map(|node| format!(" on node {node}")).unwrap_or_default();
-        write!(f, "to {}{node}, at {cron_text:?} ({zone_name}), keeping {keep}", access.location)
+        write!(f, "to {}{node}, at {cron_text:?} ({zone_name}), keeping {keep}", access.location)?;
+        if access.bandwidth > 0 {
+            write!(f, ", sending at most {} kB/s", access.bandwidth / 1000)?;
+        }
+        f.write_str(if self.drills { ", with a restore drill after each run" } else { "" })
     }
 }
 
 impl Access {
+    /// The key of the private key, as in a Secret of the type `kubernetes.io/ssh-auth`.
+    pub const SSH_KEY: &str = "ssh-privatekey";
+    /// The key of the SFTP server's host keys.
+    pub const KNOWN_HOSTS: &str = "known_hosts";
+    /// The keys of a REST server's user and password, which are named like restic's variables.
+    pub const LOGIN: [&str; 2] = ["RESTIC_REST_USERNAME", "RESTIC_REST_PASSWORD"];
+
     /// Reads the keys of a Secret that are needed to open its repository.
     pub fn of(secret: &Value) -> Result<Self, BadSetting> {
         let required = |key| setting(secret, key)?.ok_or_else(|| BadSetting(format!("the key {key:?} is missing")));
@@ -127,30 +184,82 @@ impl Access {
             _ => Default::default(),
         };
         let (region, ca) = (setting(secret, "AWS_DEFAULT_REGION")?, setting(secret, "ca.crt")?);
-        Ok(Self { location, password: required("password")?, access_key, secret_key, region, ca })
+        let [user, word] = Self::LOGIN;
+        let has_login =
+            matches!(location, Location::Rest(_)) && setting(secret, user)?.or(setting(secret, word)?).is_some();
+        let login = if has_login { Some((required(user)?, required(word)?)) } else { None };
+        let (ssh_key, known_hosts) = (setting(secret, Self::SSH_KEY)?, setting(secret, Self::KNOWN_HOSTS)?);
+        let password = required("password")?;
+        Ok(Self { location, password, access_key, secret_key, region, ca, login, ssh_key, known_hosts, bandwidth: 0 })
     }
 }
 
 impl Location {
-    /// Parses `/PATH`, `nfs://SERVER/PATH` or `s3:URL`.
+    /// Parses `/PATH`, `nfs://SERVER/PATH`, or restic's `sftp:`, `rest:` and `s3:` addresses.
     pub fn parse(text: &str) -> Result<Self, BadSetting> {
         match text.strip_prefix("nfs://").and_then(|rest| rest.split_once('/')) {
             _ if text.starts_with('/') => Ok(Self::Directory(text.into())),
             Some((server, path)) if !server.is_empty() && !server.contains('@') => {
                 Ok(Self::Nfs { server: server.into(), path: format!("/{path}") })
             }
+            // The text is not quoted, since it may hold a password.
+            _ if text.starts_with("sftp:") => Self::parse_sftp(text).ok_or_else(|| {
+                BadSetting(
+                    "invalid target: expected sftp:USER@HOST:/PATH or sftp://USER@HOST:PORT//PATH, without a password"
+                        .into(),
+                )
+            }),
+            _ if text.starts_with("rest:") && text.contains('@') => {
+                let [user, word] = Access::LOGIN;
+                Err(BadSetting(format!("the target must not contain a user or a password: set {user} and {word}")))
+            }
+            _ if text.starts_with("rest:http://") || text.starts_with("rest:https://") => Ok(Self::Rest(text.into())),
             _ if text.contains('@') => Err(BadSetting("the target must not contain a user or a password".into())),
             // Other tools put the bucket where restic has the host, so `s3://` would send the request to a stranger.
             _ if text.starts_with("s3:") && !text.starts_with("s3://") => Ok(Self::S3(text.into())),
-            _ => Err(bad("target", text, "expected /PATH, nfs://SERVER/PATH or s3:https://HOST/BUCKET")),
+            _ => Err(bad(
+                "target",
+                text,
+                "expected /PATH, nfs://SERVER/PATH, sftp:USER@HOST:/PATH, rest:https://HOST/PATH or s3:https://HOST/BUCKET",
+            )),
         }
+    }
+
+    fn parse_sftp(text: &str) -> Option<Self> {
+        let (authority, path) = match text.strip_prefix("sftp://") {
+            // restic reads this form as a URL, which would give these another meaning.
+            Some(rest) => rest.split_once('/').filter(|_| !rest.contains(['%', '?', '#']))?,
+            // In `sftp:USER:PASSWORD@HOST:/PATH`, the password would pass for the start of a path.
+            None => text
+                .strip_prefix("sftp:")?
+                .split_once(':')
+                .filter(|(authority, path)| authority.contains('@') || !path.contains('@'))?,
+        };
+        let (user, server) =
+            authority.rsplit_once('@').map_or((None, authority), |(user, server)| (Some(user), server));
+        let (host, port) = match server.rsplit_once(':').filter(|_| !server.ends_with(']')) {
+            Some((host, port)) => (host, Some(port.parse().ok().filter(|port| *port != 0)?)),
+            None => (server, None),
+        };
+        let is_word = |word: &str, others: &str| {
+            word.starts_with(|c| c != '-') && word.chars().all(|c| c.is_ascii_alphanumeric() || others.contains(c))
+        };
+        let host = match host.strip_prefix('[').and_then(|host| host.strip_suffix(']')) {
+            Some(address) => address.parse::<std::net::Ipv6Addr>().ok().map(|_| address)?,
+            None => is_word(host, "-._").then_some(host)?,
+        };
+        let is_valid = user.is_none_or(|user| is_word(user, "-._@+"))
+            && path.starts_with(|c| c != '~')
+            && !path.contains(char::is_control);
+        let (user, host) = (user.map(str::to_owned), host.to_ascii_lowercase());
+        is_valid.then(|| Self::Sftp { text: text.into(), user, host, port, path: path.into() })
     }
 }
 
 impl fmt::Display for Location {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
-            Self::Directory(text) | Self::S3(text) => f.write_str(text),
+            Self::Directory(text) | Self::S3(text) | Self::Rest(text) | Self::Sftp { text, .. } => f.write_str(text),
             Self::Nfs { server, path } => write!(f, "nfs://{server}{path}"),
         }
     }
@@ -201,6 +310,13 @@ fn duration(secret: &Value, key: &str, default: Duration) -> Result<Duration, Ba
     let Some(text) = setting(secret, key)? else { return Ok(default) };
     let parsed = parse_duration(&text).filter(|duration| !duration.is_zero());
     parsed.ok_or_else(|| bad(key, &text, "expected a duration such as 30m, 6h or 2d"))
+}
+
+fn bandwidth(text: &str) -> Result<u64, BadSetting> {
+    let size = text.parse::<Quantity>().ok().filter(|size| size.is_integer());
+    let rate =
+        size.and_then(|size| u64::try_from(size.value()).ok()).filter(|rate| *rate == 0 || *rate >= MIN_BANDWIDTH);
+    rate.ok_or_else(|| bad("bandwidth", text, "expected bytes per second from 10k on, such as 500k or 2Mi, or 0"))
 }
 
 fn bad(key: &str, value: &str, reason: &str) -> BadSetting {

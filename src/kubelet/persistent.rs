@@ -33,7 +33,17 @@ pub fn find(view: &Snapshot, node: &str, pod: &Pod) -> Result<Vec<VolumeSpec>, F
         let found = VolumeResolver { view, node, pod, volume }.find();
         found.map_err(|why| mount_failure(&volume.name, why))
     });
-    found.collect()
+    let mut found: Vec<_> = found.collect::<Result<_, _>>()?;
+    found.extend(Vec::from_iter(found.iter().filter_map(|volume| restore_check(view, pod, volume))));
+    Ok(found)
+}
+
+/// Returns a host path that no container mounts, and that fails while a restored `local` volume is empty.
+fn restore_check(view: &Snapshot, pod: &Pod, volume: &VolumeSpec) -> Option<VolumeSpec> {
+    let VolumeSource::Persistent { source: PersistentSource::Dir(path), .. } = &volume.source else { return None };
+    let source = host_path(view, pod, path, "Directory");
+    let is_restored = matches!(source, VolumeSource::Host { restore: Some(_), .. });
+    is_restored.then(|| VolumeSpec { name: format!("{}.restored", volume.name), source, group: None })
 }
 
 struct VolumeResolver<'a> {

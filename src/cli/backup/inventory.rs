@@ -15,7 +15,7 @@ use skein_backup::{Backup, Claim, Error};
 use skein_base::time::Wall;
 use skein_object::typed::Metadata;
 use skein_object::{Key, kinds};
-use skein_recovery::backups::directories::{Place, Probe, State};
+use skein_recovery::backups::directories::{Directory, Place, Probe, State};
 use skein_recovery::backups::layout::{SavedReplica, SavedVolume, manifest_path};
 use skein_recovery::backups::survey::{self, Found};
 use skein_recovery::backups::{self, Location};
@@ -137,27 +137,38 @@ impl Prober<'_> {
     pub fn settle(&self, all: &mut Vec<Found>, backup: &Backup) {
         let mut silent = BTreeSet::new();
         all.retain_mut(|found| {
-            let directory = &mut found.directory;
-            let is_member = self.members.as_ref().map(|members| members.contains(&directory.node));
-            if is_member == Some(false) && matches!(directory.place, Place::Nfs { .. }) {
-                self.node.clone_into(&mut directory.node);
-            } else if is_member != Some(true) {
-                let why = match is_member {
-                    None => "that needs a newer Skein on every node",
-                    Some(_) if directory.node.is_empty() => "no pod mounts it",
-                    Some(_) => "its node is not in the cluster",
-                };
+            let Some(members) = &self.members else {
                 if found.is_wanted() {
-                    found.directory.state = State::Refused(why.into());
+                    found.directory.state = State::Refused("that needs a newer Skein on every node".into());
                 }
                 return true;
+            };
+            let was_saved = |it: &Directory| backup.newest(&snapshot_name(it)).is_some();
+            let directory = &mut found.directory;
+            if !members.contains(&directory.node) && directory.place.host_path().is_none() {
+                self.node.clone_into(&mut directory.node);
+            } else if directory.node.is_empty() && directory.claim.is_none() {
+                // A workload without pods has its path where it was saved.
+                let mut on_each = members.iter().map(|node| Directory { node: node.clone(), ..directory.clone() });
+                *directory = on_each.find(was_saved).unwrap_or_else(|| directory.clone());
             }
-            let probe = found.is_probed().then(|| self.probe(found, &mut silent).ok()).flatten();
-            found.settle(probe.as_ref(), backup.newest(&claim_of(found)).is_some())
+            let (was_saved, is_member) = (was_saved(directory), members.contains(&directory.node));
+            if !is_member && found.is_wanted() {
+                let is_gone = !found.directory.node.is_empty();
+                found.directory.state =
+                    if is_gone { State::Missing } else { State::Refused("no pod mounts it".into()) };
+            }
+            let probe = (is_member && found.is_probed(was_saved)).then(|| self.probe(found, &mut silent).ok());
+            found.settle(probe.flatten().as_ref(), was_saved)
         });
-        let repository =
-            if let Location::Directory(path) = self.location { std::fs::canonicalize(path).ok() } else { None };
-        survey::nest(all, Some(self.node).zip(repository.as_deref().and_then(Path::to_str)));
+        let repository = match self.location.clone() {
+            Location::Directory(path) => {
+                std::fs::canonicalize(path).ok().map(|it| Place::Host { path: it.display().to_string() })
+            }
+            Location::Nfs { server, path } => Some(Place::Nfs { server, path, options: Vec::new() }),
+            _ => None,
+        };
+        survey::nest(all, Some(self.node).zip(repository.as_ref()));
     }
 
     fn probe(&self, Found { directory, mount, .. }: &Found, silent: &mut BTreeSet<String>) -> io::Result<Probe> {

@@ -9,7 +9,7 @@ use skein_base::ids::Uid;
 use skein_object::typed::{PodSpec, PodVolume, Volume};
 use skein_updates::views::is_written;
 
-use super::paths::holds_data;
+use super::paths::may_be_backed_up;
 
 /// The size up to which a project's read-only path is configuration that its app needs, and is saved too.
 pub const MAX_READ_ONLY_BYTES: u64 = 64 << 20;
@@ -32,6 +32,8 @@ pub struct Directory {
     pub claim: Option<String>,
     /// Whether it is a regular file.
     pub is_file: bool,
+    /// Whether no pod writes to it. A restore then never replaces it, since it may be the machine's own.
+    pub is_read_only: bool,
     /// Whether it was not known to be empty.
     pub has_data: bool,
     /// What the generation has of it.
@@ -77,7 +79,7 @@ pub enum State {
     ReadOnly,
     /// Nothing, since nobody has said whether it should.
     Undecided,
-    /// Nothing, since it was missing, or still empty after a restore.
+    /// Nothing, since it or its node was missing, or still empty after a restore.
     Missing,
     /// Nothing, for this reason.
     Refused(String),
@@ -142,7 +144,8 @@ impl Place {
     }
 
     pub(super) fn of_host(path: &str) -> Option<Self> {
-        let is_data = holds_data(Path::new(path)) && !PLUGINS.iter().any(|tree| Path::new(path).starts_with(tree));
+        let is_data =
+            may_be_backed_up(Path::new(path)) && !PLUGINS.iter().any(|tree| Path::new(path).starts_with(tree));
         (is_data && path.starts_with('/')).then(|| Self::Host { path: path.trim_end_matches('/').into() })
     }
 
@@ -196,6 +199,12 @@ impl Directory {
             && inner.place.below(&self.place).is_some()
     }
 
+    /// Returns whether the two have files in common.
+    pub fn overlaps(&self, other: &Self) -> bool {
+        (self.node == other.node || self.place.host_path().is_none())
+            && self.place.below(&other.place).or(other.place.below(&self.place)).is_some()
+    }
+
     /// Lists the volumes of a pod in `namespace` that show some of the directory, if the pod is on its node.
     pub fn volumes_of<'a>(&'a self, namespace: &'a str, pod: PodSpec<'a>) -> impl Iterator<Item = PodVolume<'a>> {
         pod.volumes().filter(move |volume| match volume.persistent_volume_claim() {
@@ -215,7 +224,7 @@ impl Directory {
     pub fn reason_uncovered(&self) -> Option<&str> {
         match &self.state {
             State::Undecided => Some("it is neither included nor excluded"),
-            State::Missing => Some("it is missing, or still empty after a restore"),
+            State::Missing => Some("it or its node is missing, or it is still empty after a restore"),
             State::Refused(reason) => Some(reason),
             State::Saved | State::Failed | State::Inside | State::ReadOnly => None,
         }

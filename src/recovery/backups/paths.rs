@@ -34,6 +34,11 @@ pub fn holds_data(path: &Path) -> bool {
     !is_on_every_host(path) && !is_system_path(path)
 }
 
+/// Whether `path` may hold a service's data, also if it is a disk or a Docker volume in one of the system's trees.
+pub fn may_be_backed_up(path: &Path) -> bool {
+    holds_data(path) || ["/run/media", "/var/lib/docker/volumes"].iter().any(|tree| path.starts_with(tree))
+}
+
 /// Whether `path` belongs to the host's system, so that two services that mount it share no data.
 fn is_system_path(path: &Path) -> bool {
     path == Path::new("/") || SYSTEM.split(' ').any(|system| path.starts_with(system))

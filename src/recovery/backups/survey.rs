@@ -4,7 +4,6 @@
 //! directory without a claim is covered only once a pod has mounted it.
 
 use std::collections::BTreeMap;
-use std::path::Path;
 
 use serde_json::Value;
 
@@ -111,6 +110,7 @@ fn of_namespace(objects: &Objects, name: &str, own: &[(&Key, &Value)]) -> Vec<Fo
         }
     }
     let decide = |mut found: Found| {
+        found.directory.is_read_only = !found.is_written;
         let Directory { place, claim, .. } = &found.directory;
         let claim = claim.as_ref().and_then(|it| objects.get(&Key::new(&kinds::PERSISTENT_VOLUME_CLAIM, name, it)));
         let of_claim = claim.and_then(|claim| annotation::get(claim, BACKUP)).map(|value| value != "false");
@@ -152,6 +152,8 @@ impl Directories<'_> {
             let is_written = Some(is_written(pod.spec(), volume));
             let found = if let Some(source) = volume.persistent_volume_claim() {
                 let claim = Key::new(&kinds::PERSISTENT_VOLUME_CLAIM, self.namespace, source.claim_name());
+                // Anybody can name a node. Only the node itself checks that the volume is meant for it.
+                let node = if is_admitted && pod.status().phase() != "Pending" { node } else { "" };
                 self.add_claim(objects, &claim, node, is_written.map(|is| is && !source.read_only()))
             } else {
                 let user = if is_admitted { User::Admitted } else { User::Workload };
@@ -175,7 +177,7 @@ impl Directories<'_> {
         is_written: Option<bool>,
     ) -> Option<&mut Found> {
         let volume = volume_of(objects, claim)?;
-        let node = if node.is_empty() { pins::node_of(volume).unwrap_or_default() } else { node };
+        let node = pins::node_of(volume).unwrap_or(node);
         self.add(Place::of_volume(Volume::of(volume))?, Some(&claim.name), node, User::Admitted, is_written)
     }
 
@@ -193,8 +195,16 @@ impl Directories<'_> {
             return None;
         }
         let (namespace, node, claim) = (self.namespace.into(), node.into(), claim.map(Into::into));
-        let directory =
-            Directory { namespace, node, place, claim, is_file: false, has_data: true, state: State::Failed };
+        let directory = Directory {
+            namespace,
+            node,
+            place,
+            claim,
+            is_file: false,
+            is_read_only: false,
+            has_data: true,
+            state: State::Failed,
+        };
         let new = Found {
             directory,
             mount: None,
@@ -215,9 +225,10 @@ impl Found {
         self.directory.state == State::Failed
     }
 
-    /// Returns whether its node is asked about it. A share is not mounted just to be named.
-    pub fn is_probed(&self) -> bool {
-        self.is_wanted() || self.directory.place.host_path().is_some()
+    /// Returns whether its node is asked about it. A share may be slow to mount, and a path that no pod has mounted is
+    /// not the tenant's to learn about.
+    pub fn is_probed(&self, was_saved: bool) -> bool {
+        self.directory.place.host_path().is_some() && (self.user == User::Admitted || was_saved)
     }
 
     /// Takes in the node's answer, if there is one. `was_saved` says whether an earlier generation has the directory,
@@ -226,7 +237,7 @@ impl Found {
         let (is_wanted, directory) = (self.is_wanted(), &mut self.directory);
         let facts = if let Some(Probe::Found(facts)) = probe { Some(facts) } else { None };
         directory.is_file = facts.is_some_and(|facts| facts.is_file);
-        directory.has_data = facts.map_or(probe != Some(&Probe::Missing), |facts| facts.has_data);
+        directory.has_data = facts.map_or(probe != Some(&Probe::Missing) || was_saved, |facts| facts.has_data);
         let awaits_data = !directory.has_data && self.was_restored && self.mount.is_none();
         directory.has_data |= awaits_data;
         let is_optional = !self.is_written && !self.is_chosen;
@@ -240,6 +251,9 @@ impl Found {
             Some(Probe::Missing) => State::Missing,
             _ if awaits_data => State::Missing,
             _ if self.user < User::Admitted && !was_saved => State::Refused("no pod mounts it".into()),
+            _ if matches!(directory.place, Place::Csi { .. }) && self.mount.is_none() => {
+                State::Refused("no running pod mounts it".into())
+            }
             _ => State::Failed,
         };
         directory.state = state;
@@ -248,16 +262,19 @@ impl Found {
 }
 
 /// Leaves the directories that are to be saved to the outermost of them, and refuses one that holds the `repository`:
-/// a node and a path.
-pub fn nest(all: &mut [Found], repository: Option<(&str, &str)>) {
+/// a node and a place.
+pub fn nest(all: &mut [Found], repository: Option<(&str, &Place)>) {
     for Found { directory, .. } in all.iter_mut().filter(|found| found.is_wanted()) {
-        let both = repository.zip(directory.place.host_path());
-        if both.is_some_and(|((node, inner), path)| node == directory.node && Path::new(inner).starts_with(path)) {
+        let is_here = |(node, place): &(&str, &Place)| place.host_path().is_none() || *node == directory.node;
+        if repository.filter(is_here).is_some_and(|(_, place)| place.below(&directory.place).is_some()) {
             directory.state = State::Refused("it holds the repository".into());
         }
     }
     for group in all.chunk_by_mut(|a, b| a.directory.namespace == b.directory.namespace) {
         let wanted = Vec::from_iter(group.iter().filter(|it| it.is_wanted()).map(|it| it.directory.clone()));
+        for Found { directory, .. } in group.iter_mut().filter(|it| it.is_wanted()) {
+            directory.is_read_only &= wanted.iter().all(|inner| inner.is_read_only || !directory.contains(inner));
+        }
         // A link inside a directory is saved as a link, without the data that it leads to.
         let is_plain =
             |it: &&mut Found| matches!(it.directory.state, State::Failed | State::ReadOnly | State::Undecided);

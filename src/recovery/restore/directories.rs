@@ -78,8 +78,11 @@ impl DirectoryPlanner<'_> {
         items: &mut [Item],
     ) -> Result<Vec<DirectoryStep>, RestoreError> {
         let (selected, mut steps) = (selected(self.request, items, directories), Vec::new());
-        for &source in &selected {
-            let outer = selected.iter().find(|it| it.state != State::Inside && it.contains(source) && **it != source);
+        // Where two would go to one place, the first does: that whose node has stayed.
+        let mut ordered = selected.clone();
+        ordered.sort_by_cached_key(|it| (self.node(it).ok() != Some(&it.node), it.place.to_string().len()));
+        for source in ordered {
+            let outer = selected.iter().find(|it| it.state == State::Saved && it.contains(source));
             let keep = |note: &str| DirectoryStep {
                 source: source.clone(),
                 target: source.clone(),
@@ -96,7 +99,14 @@ impl DirectoryPlanner<'_> {
             } else if source.state != State::Saved {
                 steps.push(self.without_data(keep("with its present data: the backup has none"))?);
             } else if let Some(target) = self.target(source, backup)? {
-                steps.push(self.with_data(DirectoryStep { target, ..keep("") }, items)?);
+                let is_taken = steps.iter().any(|it: &DirectoryStep| it.writes() && it.target.overlaps(&target));
+                steps.push(match is_taken {
+                    true => DirectoryStep {
+                        is_guarded: source.has_data,
+                        ..keep("another directory is restored in its place")
+                    },
+                    false => self.with_data(DirectoryStep { target, ..keep("") }, items)?,
+                });
             } else {
                 as_claims::add_claim(backup, source);
                 let is_it = |it: &&mut Item| {
@@ -129,15 +139,21 @@ impl DirectoryPlanner<'_> {
             };
             let volume = volume_of(self.live, &key).or(volume_of(backup, &key).filter(lasts));
             let Some(place) = volume.and_then(|volume| Place::of_volume(Volume::of(volume))) else { return Ok(None) };
+            // A volume's node affinity cannot change.
+            if volume.and_then(pins::node_of).is_some_and(|node| node != target.node) && place.host_path().is_some() {
+                return Ok(None);
+            }
             target.place = place;
         }
         Ok(Some(target).filter(|target| !matches!(target.place, Place::Csi { .. })))
     }
 
-    /// Chooses a directory's node: the requested one, else where its workloads are now, else where it was.
+    /// Chooses a directory's node: the requested one, else where its pods are now, else where it was.
     fn node<'a>(&'a self, source: &'a Directory) -> Result<&'a str, RestoreError> {
         let anywhere = Directory { node: String::new(), ..source.clone() };
-        let users = self.live.iter().filter(|(key, it)| *key.kind != kinds::REPLICA_SET && mounts(&anywhere, key, it));
+        // A workload's word is not enough, since no admission and no node has accepted it.
+        let has_run = |key: &Key, pod| *key.kind == kinds::POD && Pod::of(pod).status().phase() != "Pending";
+        let users = self.live.iter().filter(|(key, it)| has_run(key, it) && mounts(&anywhere, key, it));
         let present = Vec::from_iter(users.filter_map(|(key, object)| pins::node_of_workload(key, object)));
         let moved = present.iter().copied().filter(|_| !present.contains(&source.node.as_str()));
         let known = moved.chain([source.node.as_str()]).find(|node| self.is_ready(node).is_some());
@@ -163,6 +179,13 @@ impl DirectoryPlanner<'_> {
             Probe::NotData => return Err(refusal("a socket or a device is in its place")),
             Probe::Refused(why) => return Err(refusal(&why)),
         };
+        if target.is_read_only && facts.has_data {
+            return Ok(DirectoryStep {
+                note: "as it is, since its pods only read it".into(),
+                is_guarded: true,
+                ..step
+            });
+        }
         let is_left_running = |(key, object): &(&Key, &Value)| {
             let Some(template) = template_pointer(key).and_then(|pointer| object.pointer(pointer)) else {
                 return false;

@@ -116,7 +116,14 @@ impl<'a> NewCluster<'a> {
                 |claim| volume_of(objects, claim).is_some_and(|it| volumes.contains(&Metadata::of_object(it).name()));
             claims.any(|(claim, it)| workload.uses(claim, it) && is_here(claim))
         });
+        // Its path may hold another node's data on this machine.
+        let is_taken = |it: &Directory| {
+            !here.contains(&it)
+                && here.iter().any(|other| other.overlaps(&Directory { node: other.node.clone(), ..it.clone() }))
+        };
+        let mut written = self.directories.iter().filter(|it| !it.is_read_only && mounts(it, key, object));
         (has_volume_here || here.iter().any(|it| mounts(it, key, object) || is_volume_of(it)))
+            && !written.any(is_taken)
             && pins::repin(key, object, &from, self.node)
     }
 }

@@ -32,7 +32,7 @@ use serde::{Deserialize, Serialize};
 use skein_recovery::backups::directories::{Directory, PodMount};
 
 pub use client::Connection;
-pub use swap::restore_offline;
+pub use swap::{has_data, restore_offline};
 
 /// The start of the line with which a client of the volume socket asks for a node's directories. Its name follows.
 pub(crate) const COMMAND: &str = "directory ";

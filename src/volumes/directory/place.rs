@@ -11,7 +11,7 @@ use nix::fcntl::OFlag;
 use skein_io::safe_fs::{fd_path, ignore_not_found};
 use skein_kubelet::persistent::NfsShare;
 use skein_recovery::backups::directories::{Facts, MAX_READ_ONLY_BYTES, Probe};
-use skein_recovery::backups::paths::holds_data;
+use skein_recovery::backups::paths::may_be_backed_up;
 use skein_runtime::docker::overlaps;
 
 use crate::TempMount;
@@ -38,7 +38,7 @@ impl Opened {
     pub fn host(path: &str, own: &[&Path], creates: bool) -> io::Result<Result<Self, String>> {
         let path = Path::new(path);
         let is_plain = path.is_absolute() && path.components().skip(1).all(|it| matches!(it, Component::Normal(_)));
-        if !is_plain || !holds_data(path) {
+        if !is_plain || !may_be_backed_up(path) {
             return Ok(Err("it is not a plain path of an app's data".into()));
         }
         let mut opened = Self { parent: None, itself: Some(open(Path::new("/"))?), shown: "/".into(), _mount: None };

@@ -23,6 +23,12 @@ use crate::precopy::Attributes;
 const DRAFT: &str = "draft";
 const COMPLETE: &str = "complete";
 
+/// Returns whether a host path of this machine is a file, or a directory with entries.
+pub fn has_data(path: &str) -> bool {
+    let found = Opened::host(path, &[], false).and_then(|it| it.map_err(Error::other)?.probe());
+    matches!(found, Ok(Probe::Found(facts)) if facts.has_data)
+}
+
 /// Restores a host path on this machine, whose agent does not run yet. Returns where its former contents are.
 ///
 /// # Errors

@@ -11,7 +11,7 @@ use skein_recovery::backups::survey;
 use skein_recovery::restore::new_cluster::NewCluster;
 use skein_recovery::restore::{Objects, pins, template_pointer};
 use skein_state::store::{self, Author, Change, Precondition, Store};
-use skein_volumes::directory::restore_offline;
+use skein_volumes::directory::{has_data, restore_offline};
 
 use super::{Data, RestoreReport, images};
 
@@ -72,6 +72,11 @@ fn restore_directories<'a>(
     let (time, mut restored) = (cluster.now.whole_seconds().strftime("%Y%m%d-%H%M%S").to_string(), Vec::new());
     for directory in cluster.restorable() {
         let path = directory.place.to_string();
+        if directory.is_read_only && has_data(&path) {
+            report.notes.push(format!("Path     {path}: left as this machine has it, since its pods only read it"));
+            restored.push(directory);
+            continue;
+        }
         let pack = |out: &mut dyn std::io::Write| (data.pack_directory)(directory, out);
         match restore_offline((&path, directory.is_file), &[&config.data, &config.volumes], &time, &pack) {
             Ok(kept) => {

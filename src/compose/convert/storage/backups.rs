@@ -9,7 +9,7 @@ use skein_recovery::backups::paths::{EXCLUDE, INCLUDE};
 use super::host::absolute;
 use super::mount::{Mount, Source};
 use super::plan::Storage;
-use crate::convert::context::{Context, Pod};
+use crate::convert::context::{Context, Pod, Service};
 use crate::convert::report::error;
 use crate::convert::settings::KEY;
 use crate::convert::value::scalar;
@@ -25,6 +25,10 @@ pub fn annotate(cx: &Context<'_>, storage: &Storage<'_>, pod: &Pod<'_>, workload
                 |mount: &Mount<'_>| cx.project.view().volume(mount.spec.source()).settings().backup().map(scalar);
             places.extend(mounts().filter(|mount| setting(mount).is_some_and(|it| it == wanted)).filter_map(place));
             let settings = service.spec.settings();
+            if name == INCLUDE {
+                let overruled = storage.mounts(service).iter().filter(|mount| is_excluded_by_another(cx, mount));
+                places.extend(overruled.filter_map(place));
+            }
             for entry in if name == INCLUDE { settings.backup_include() } else { settings.backup_exclude() } {
                 let is_below = |mount: &&Mount<'_>| {
                     mount.spec.kind() == "bind"
@@ -48,6 +52,18 @@ pub fn annotate(cx: &Context<'_>, storage: &Storage<'_>, pod: &Pod<'_>, workload
         }
     }
     Ok(())
+}
+
+/// Returns whether a mount writes below the project's directory, inside a path that only another service excludes. An
+/// exclusion holds for the whole namespace, so `.` would take a database's directory with it.
+fn is_excluded_by_another(cx: &Context<'_>, mount: &Mount<'_>) -> bool {
+    let path = absolute(cx.project, mount.spec.source());
+    let excluded = |service: &Service<'_>| {
+        Vec::from_iter(service.spec.settings().backup_exclude().map(|entry| absolute(cx.project, entry)))
+    };
+    (mount.spec.kind() == "bind" && !mount.read_only && path.starts_with(&cx.project.dir))
+        && excluded(mount.service).iter().all(|own| !path.starts_with(own))
+        && cx.services.iter().flat_map(excluded).any(|other| path.starts_with(&other) && path != other)
 }
 
 fn place(mount: &Mount<'_>) -> Option<String> {

@@ -97,6 +97,37 @@ fn a_path_without_a_pod_is_covered_only_if_it_was_saved_before() {
 }
 
 #[test]
+fn a_workload_cannot_move_a_volume_to_another_nodes_path() {
+    let terms = json!([{"matchExpressions": [{"key": "kubernetes.io/hostname", "operator": "In", "values": ["n1"]}]}]);
+    let spec = json!({"local": {"path": "/mnt/1"}, "claimRef": {"uid": "uid-disk"}});
+    let claim = json!({"metadata": {"annotations": {"skein.dev/backup": "true"}}, "spec": {"volumeName": "pv"}});
+    let pod = json!({"nodeName": "n2", "volumes": [{"persistentVolumeClaim": {"claimName": "disk"}}]});
+    let objects = [
+        object(&kinds::PERSISTENT_VOLUME, "pv", json!({"spec": spec})),
+        object(&kinds::PERSISTENT_VOLUME_CLAIM, "disk", claim),
+        object(&kinds::DEPLOYMENT, "idle", json!({"spec": {"template": {"spec": pod}}})),
+        object(&kinds::POD, "stuck", json!({"spec": pod, "status": {"phase": "Pending"}})),
+    ];
+    let mut objects = with(Objects::new(), &objects);
+    assert_eq!(survey::survey(&objects)[0].directory.node, "");
+    at(&mut objects, &kinds::PERSISTENT_VOLUME, "pv")["spec"]["nodeAffinity"]["required"]["nodeSelectorTerms"] = terms;
+    assert_eq!(survey::survey(&objects)[0].directory.node, "n1");
+}
+
+#[test]
+fn a_place_gets_one_directory_and_none_that_pods_only_read() {
+    let saved = backed_up(&project(), false).into_iter().find(|it| it.state == State::Saved).unwrap();
+    let (request, live) = (request("namespace/shop", None), with(Objects::new(), &[node("n1")]));
+    let written = |directories: &[Directory]| {
+        let planner = DirectoryPlanner { request: &request, live: &live, this_node: "n1", probe: &|_| Ok(found(true)) };
+        let steps = planner.steps(directories, &mut project(), &mut []).unwrap();
+        Vec::from_iter(steps.into_iter().filter(|it| it.writes()).map(|it| it.source.node))
+    };
+    assert_eq!(written(&[saved.clone(), Directory { node: "n1".into(), ..saved.clone() }]), ["n1"]);
+    assert!(written(&[Directory { is_read_only: true, ..saved }]).is_empty());
+}
+
+#[test]
 fn snapshot_names_of_different_paths_differ() {
     let mut directory = backed_up(&project(), false).remove(0);
     assert_eq!(directory.name(), "@n2+mnt+media");

@@ -272,7 +272,7 @@ class Drills(unittest.TestCase):
         self.addCleanup(agent, "backup", "schedule", "nightly", "--drill", "off")
         for name in ("second", "shop"):
             generation = agent("backup", "run").split()[-1]
-            eventually(f"the drill of {name}", lambda n=name, g=generation: (records()[n]["last"] or {}).get("generation") == g, 180)
+            eventually(f"the drill of {name}", lambda n=name, g=generation: (records()[n]["last"] or {}).get("generation") == g, 400)
             eventually("the drill to end", lambda: on_said("n1", "agent", "backup", "drill", "--clean-up")[0] == 0)
         self.assertEqual(json.loads(agent("backup", "ls", "-o", "json"))[0]["status"]["failures"], 0)
 

@@ -191,7 +191,7 @@ class Story(unittest.TestCase):
 
     def test_7_a_new_cluster_starts_its_apps_from_the_repository_alone(self):
         destroy()
-        agent("restore", *FROM_REPO, "--node-name", "n1")
+        agent("restore", *FROM_REPO, "--node-name", "n1", "--docker", RUN / "n1/docker.sock")
         start_again()
         kubectl("scale", "-n", "shop", "deploy/built", "deploy/never", "--replicas=1")
         self.assertEqual([version(name) for name in ("pushed", "built", "never")], ["pushed", "rebuilt", "never:1"])

@@ -106,7 +106,7 @@ impl Attributes {
 
     /// Applies the attributes to an open file, which is faster. Returns `false` if extended ones are involved.
     pub(crate) fn try_write_open(&self, file: &fs::File) -> io::Result<bool> {
-        if !self.extended.is_empty() || rustix::fs::flistxattr(file, &mut [0_u8; 0]) != Ok(0) {
+        if !self.extended.is_empty() || rustix::fs::flistxattr_query(file) != Ok(0) {
             return Ok(false);
         }
         std::os::unix::fs::fchown(file, Some(self.owner.0), Some(self.owner.1))?;
@@ -123,7 +123,7 @@ impl Attributes {
 /// Lists extended attributes, except for the host-specific SELinux label and those that NFS synthesizes.
 fn names(path: &Path) -> io::Result<Vec<ByteVec>> {
     // Most files have none, and the kernel allocates a buffer of the size that it is given.
-    if matches!(llistxattr(path, &mut [0_u8; 0]), Ok(0) | Err(Errno::NOTSUP)) {
+    if matches!(rustix::fs::llistxattr_query(path), Ok(0) | Err(Errno::NOTSUP)) {
         return Ok(Vec::new());
     }
     let mut list = Vec::with_capacity(MAX_XATTR_BYTES);

@@ -390,7 +390,7 @@ class Restore(unittest.TestCase):
     @long
     def test_10_a_new_cluster_comes_from_the_repository(self):
         wipe()
-        text = agent("restore", *FROM_REPO, "--generation", saved["generation"], "--node-name", "n1")
+        text = agent("restore", *FROM_REPO, "--generation", saved["generation"], "--node-name", "n1", "--docker", RUN / "n1/docker.sock")
         self.assertIn("on this machine now", text)
         start_again()
         self.assert_restored(node="n1")

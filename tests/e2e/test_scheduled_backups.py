@@ -28,6 +28,7 @@ def setUpModule():
     sh("mount", "-t", "tmpfs", "-o", "size=200m", "tmpfs", DISK)
     unittest.addModuleCleanup(sh, "umount", "-l", DISK)
     boot()
+    kubectl("annotate", "namespace", "default", "skein.dev/backup-images=false")
     for name, node in (("near", "n2"), ("far", "n3"), ("cache", "n1")):
         claim(name, annotations={"skein.dev/backup": "false"} if name == "cache" else {})
         manifest = pod(name, nodeSelector={"kubernetes.io/hostname": node})
@@ -168,9 +169,9 @@ class Story(unittest.TestCase):
         sh("mount", "-o", "remount,size=4m", DISK)
         self.addCleanup(sh, "mount", "-o", "remount,size=200m", DISK)
         grow(8)
-        self.assertIn("No space left", refused("run"))
-        is_reported("BackupFailed", "skein_backup_failures")
-        self.assertEqual(generations(), before)
+        self.assertRegex(refused("run"), "default/far is missing: .*do not fit")
+        is_reported("BackupPartial", "skein_backup_failures")
+        self.assertEqual(generations()[:-1], before)
         restic("check", "--read-data")
 
     @long

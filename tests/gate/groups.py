@@ -95,8 +95,8 @@ GATE = {
     "differential": modules("differential/replay nginx/nginx"),
     "e2e": modules("""
         three_nodes one_node traffic volumes tenant pods hosts access ui certificates sites sites_paths zones publishing costs
-        rollback fencing volume_faults trash examples k3s backup scheduled_backups restore recover damage aggregation
-        monitoring node_metrics doctor notifications why what_if host_access image_updates updates update_groups power
+        rollback fencing volume_faults trash examples k3s backup scheduled_backups backup_paths restore recover damage aggregation
+        monitoring node_metrics doctor notifications why what_if host_access image_updates updates update_groups power drills
     """),
     **{name: [rust(name)] for name in ("sim", "hostile", "scenarios", "formats", "imports")},
     **{name: [rust(name, lane=Lane.REAL_TIME)] for name in ("api", "contract", "traffic")},
@@ -116,6 +116,10 @@ LONG = {
     "data": [
         python("random_updates", SKEIN_SEED=str(DRAWN_SEED)),
         *whole_modules("rollback restore scheduled_backups updates update_groups image_updates trash checkpoints compose_storage"),
+    ],
+    "backups": [
+        python("backup_targets"),
+        *whole_modules("backup_paths backup_images disaster drills"),
     ],
     "faults": [*whole_modules("volume_faults fencing"), python("damage", SKEIN_DAMAGE="20"), python("slow_disk", lane=Lane.ALONE)],
     "upgrade": [*upgrades("mixed_builds", RELEASES), *upgrades("upgrade", RELEASES), *upgrades("upgrade_level", RELEASES[1:]),

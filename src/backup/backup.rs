@@ -85,6 +85,8 @@ impl Backup {
     /// # Errors
     /// The claim then counts as failed. After [`Error::Source`] and [`Error::Full`], other claims can still be saved.
     pub fn add_volume(&mut self, claim: &Claim, source: Arc<dyn Source>) -> Result<Volume> {
+        // Images share layers, which only a current index knows to be stored.
+        self.archiver.fresh_reader()?;
         self.add_pass(claim, source, None, &Arc::default()).map_err(|error| self.suspend(claim, error))
     }
 

@@ -212,9 +212,9 @@ impl Generation {
         self.volumes.iter().find(|volume| volume.claim == *claim)
     }
 
-    /// Returns whether the generation should have volumes, and has none.
+    /// Returns whether the generation should have volumes, and has none. Images do not count.
     pub fn is_state_only(&self) -> bool {
-        self.volumes.is_empty() && !self.failed.is_empty()
+        self.volumes.iter().all(|volume| volume.claim.name.starts_with("@image+")) && !self.failed.is_empty()
     }
 
     /// Returns the snapshots in the order of their commit.

@@ -18,7 +18,8 @@ const CONTROLLER_KEYS: [&str; 7] = [
     "pod-template-hash",
 ];
 /// The annotations of Skein that a file may set.
-const USER_KEYS: [&str; 2] = ["skein.dev/partition", "skein.dev/rebalance"];
+const USER_KEYS: [&str; 4] =
+    ["skein.dev/drill-check", "skein.dev/drill-check-container", "skein.dev/partition", "skein.dev/rebalance"];
 
 /// Adds Docker's `labels` to `metadata`. One that cannot be a label is an annotation, or else an entry of
 /// [`OTHER_LABELS`]. Traefik's labels are left out: they become routes, and can hold password hashes.

@@ -15,6 +15,7 @@ mod workloads;
 
 use skein_gateway::traefik::{GROUP, LEGACY_GROUP};
 use skein_object::{Key, kinds};
+use skein_recovery::drill;
 use skein_state::store::Entry;
 
 use crate::finding::{Finding, Report, Severity};
@@ -91,7 +92,9 @@ pub fn all_problems(scope: &Scope<'_>, namespace: Option<&str>) -> Vec<Finding> 
         other::problems,
     ];
     let findings = areas.iter().flat_map(|problems| problems(scope, namespace));
-    findings.filter(|finding| finding.severity != Severity::Info).collect()
+    // The verdict of a drill stands for the troubles of its copy.
+    let is_of_copy = |it: &Finding| namespace.is_none() && drill::is_scratch_name(scope.snapshot, &it.object.namespace);
+    findings.filter(|finding| finding.severity != Severity::Info && !is_of_copy(finding)).collect()
 }
 
 /// Lists what notifications are about: all problems, and recent rollbacks that another update has followed.

@@ -17,11 +17,11 @@ use super::pack::XATTR;
 /// Size limit of one entry's headers, which are read into memory.
 const MAX_HEADER_BYTES: u64 = 1 << 20;
 /// Memory limit of the names and attributes of an entry and of the directories above it.
-const MAX_HELD_BYTES: usize = 2 << 20;
+pub(super) const MAX_HELD_BYTES: usize = 2 << 20;
 /// The memory that is counted for each extended attribute, besides its name and value.
-const XATTR_OVERHEAD_BYTES: usize = 128;
+pub(super) const XATTR_OVERHEAD_BYTES: usize = 128;
 /// Length limit of a path: `PATH_MAX`.
-const MAX_PATH_BYTES: usize = 4096;
+pub(super) const MAX_PATH_BYTES: usize = 4096;
 /// The unit in which files are written. A block of zeros becomes a hole.
 const BLOCK_BYTES: u64 = 64 << 10;
 /// The disk usage that is counted for each entry, besides its data.
@@ -33,13 +33,14 @@ const SPACE_CHECK_BYTES: u64 = 256 << 10;
 /// The devices that an archive may hold: overlayfs's whiteout, and null, zero, full, random and urandom.
 const HARMLESS_DEVICES: [(u32, u32); 6] = [(0, 0), (1, 3), (1, 5), (1, 7), (1, 8), (1, 9)];
 /// The extended attributes that a container can set by itself. Others are left out.
-const XATTR_PREFIXES: [&[u8]; 3] = [b"user.", b"system.posix_acl_", b"security.capability"];
+pub(super) const XATTR_PREFIXES: [&[u8]; 3] = [b"user.", b"system.posix_acl_", b"security.capability"];
 
-/// Unpacks `archive` into `dir` and flushes it to disk. `limit` is the most bytes that it may take there.
-pub fn unpack(archive: &mut dyn Read, dir: &Path, limit: Option<u64>) -> io::Result<()> {
+/// Unpacks `archive` into `dir` and flushes it to disk. `limit` is the most bytes that it may take there. With
+/// the directory of the node's `volumes`, their trash is purged to make room.
+pub fn unpack(archive: &mut dyn Read, dir: &Path, limit: Option<u64>, volumes: Option<&Path>) -> io::Result<()> {
     let allowance = Cell::new(MAX_HEADER_BYTES);
     let mut archive = Archive::new(Bounded { inner: archive, allowance: &allowance });
-    let mut unpacker = Unpacker { tree: Tree::open(dir)?, dir, open_dirs: Vec::new(), used: 0, limit };
+    let mut unpacker = Unpacker { tree: Tree::open(dir)?, dir, volumes, open_dirs: Vec::new(), used: 0, limit };
     for entry in archive.entries()? {
         allowance.set(u64::MAX);
         unpacker.entry(&mut entry?)?;
@@ -81,6 +82,7 @@ struct OpenDir {
 struct Unpacker<'a> {
     tree: Tree,
     dir: &'a Path,
+    volumes: Option<&'a Path>,
     /// The directories above the current entry. They get their attributes last, since each entry changes their time.
     open_dirs: Vec<OpenDir>,
     used: u64,
@@ -142,8 +144,7 @@ impl Unpacker<'_> {
             let size = Quantity::binary(limit.cast_signed());
             return Err(Error::other(format!("the data is larger than the claim's size, {size}")));
         }
-        // The directory is `VOLUME/new/data`.
-        if let Some(volumes) = self.dir.ancestors().nth(3).filter(|_| is_check_due) {
+        if let Some(volumes) = self.volumes.filter(|_| is_check_due) {
             crate::trash::make_room(volumes, 0);
         }
         let Some(disk) = is_check_due.then(|| rustix::fs::statvfs(self.dir)).transpose()? else { return Ok(()) };

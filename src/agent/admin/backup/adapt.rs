@@ -8,6 +8,7 @@ use skein_host::clock;
 use skein_object::{Key, kinds};
 use skein_recovery::backups::directories::{Directory, State};
 use skein_recovery::backups::survey;
+use skein_recovery::drill;
 use skein_recovery::restore::new_cluster::NewCluster;
 use skein_recovery::restore::{Objects, pins, template_pointer};
 use skein_state::store::{self, Author, Change, Precondition, Store};
@@ -54,6 +55,13 @@ pub fn run(
     }
     for change in images::restore(config, data, &view, report)? {
         store.commit(now, Author::Client, Term(0), change).context("failed to record a pushed image")?;
+    }
+    for scratch in view.list(&kinds::NAMESPACE, None).filter(|it| !it.terminating && drill::is_scratch(it)) {
+        let journal = view.get(&drill::Journal::key(&scratch.key.name)).map(|it| it.value());
+        if journal.is_some_and(|it| drill::Journal(&it).has_created(&kinds::NAMESPACE, &scratch.value())) {
+            let change = Change::Delete { key: scratch.key.clone(), options: store::DeleteOptions::default() };
+            store.commit(now, Author::Client, Term(0), change).context("failed to delete the copy of a drill")?;
+        }
     }
     let mut records = Vec::new();
     while let Some(batch) = store.take_batch() {

@@ -27,6 +27,8 @@ const MAX_LISTED: usize = 10;
 
 /// An image to save.
 pub struct Planned {
+    /// The namespace whose share of the time and the room it uses.
+    pub namespace: String,
     saved: SavedImage,
     origin: Origin,
 }
@@ -38,13 +40,14 @@ enum Origin {
     Backup,
 }
 
-/// Lists the images to save, within an eighth of `time_left`, and warns of those that cannot be.
+/// Lists the images to save, within an eighth of `time_left`, and warns of those that cannot be, which are `unsaved`.
 pub fn plan(
     dir: &Path,
     objects: &Objects,
     backup: &Backup,
     time_left: Duration,
     out: &mut Vec<String>,
+    unsaved: &mut Vec<String>,
 ) -> Vec<Planned> {
     let agent = LocalClient { socket: socket(dir), deadline: Instant::now() + MAX_SURVEY_TIME.min(time_left / 8) };
     let mut planner = Planner { backup, planned: Vec::new(), warnings: BTreeMap::new() };
@@ -61,8 +64,14 @@ pub fn plan(
         };
         let failed = |why: &io::Error| planner.warn(&wanted.name, format!("failed to ask the nodes: {why}"));
         let sighting = asked.inspect_err(failed).unwrap_or_default();
+        let count = planner.planned.len();
         planner.add(&wanted, sighting);
+        if let Some(namespace) = &wanted.namespace {
+            planner.planned[count..].iter_mut().for_each(|it| it.namespace.clone_from(namespace));
+        }
     }
+    let warned = BTreeSet::from_iter(planner.warnings.values().flatten());
+    unsaved.extend(warned.into_iter().filter(|name| planner.planned.iter().all(|it| it.saved.name != **name)).cloned());
     for (why, names) in planner.warnings {
         let more = names.len().checked_sub(MAX_LISTED).filter(|more| *more > 0).map(|more| format!(" and {more} more"));
         let listed = Vec::from_iter(names.into_iter().take(MAX_LISTED)).join(", ");
@@ -91,14 +100,18 @@ impl Planner<'_> {
             }
             return;
         }
-        // A worker's word is no reason to drop the saved image of a node that is down.
-        let is_certain = holders.iter().any(|holder| holder.is_trusted || silent.is_empty());
+        // No other node's word is a reason to drop the saved image of a node that is down.
+        let is_certain = !holders.is_empty() && silent.is_empty();
         if is_certain && holders.iter().all(|holder| holder.is_in_registry) {
             return;
         }
         let (count, is_unseen) = (self.planned.len(), holders.is_empty());
-        let known = holders.iter().filter(|holder| holder.is_trusted).map(|holder| holder.held.architecture.clone());
-        let known = Vec::from_iter(known);
+        let known = holders.iter().filter(|holder| holder.is_trusted && (is_certain || !holder.is_in_registry));
+        let known = Vec::from_iter(known.map(|holder| holder.held.architecture.clone()));
+        let why = match holders.iter().any(|holder| holder.is_trusted && holder.is_in_registry) {
+            true => "a node that may have a later build did not answer",
+            false => "no reachable trusted node has it",
+        };
         for holder in holders.into_iter().filter(|holder| !holder.is_in_registry) {
             if holder.is_trusted {
                 self.push(name, &holder.held.architecture.clone(), Origin::Docker(holder));
@@ -109,7 +122,7 @@ impl Planner<'_> {
         }
         for architecture in ARCHITECTURES.into_iter().filter(|it| !known.iter().any(|known| known == it)) {
             if (known.is_empty() || !silent.is_empty()) && self.was_saved(name, architecture) {
-                self.warn(name, "no reachable trusted node has it, so the last saved one is kept".into());
+                self.warn(name, format!("{why}, so the last saved one is kept"));
                 self.push(name, architecture, Origin::Backup);
             }
         }
@@ -127,7 +140,7 @@ impl Planner<'_> {
     fn push(&mut self, name: &str, architecture: &str, origin: Origin) {
         let is_pushed = matches!(origin, Origin::Catalog(_));
         let saved = SavedImage { name: name.into(), architecture: architecture.into(), id: String::new(), is_pushed };
-        self.planned.push(Planned { saved, origin });
+        self.planned.push(Planned { namespace: NAMESPACE.into(), saved, origin });
     }
 
     fn warn(&mut self, name: &str, why: String) {

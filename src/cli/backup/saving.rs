@@ -58,6 +58,10 @@ struct Item {
     meter: Arc<Meter>,
     /// The data that its turns have written.
     added_bytes: u64,
+    /// Whether it has taken the room of another item, which it may do once.
+    has_displaced: bool,
+    /// Whether another item has taken the room that it had filled in this run. It gets no further turn.
+    is_displaced: bool,
 }
 
 impl Saving<'_> {
@@ -65,9 +69,9 @@ impl Saving<'_> {
     pub fn run(mut self) -> Result<Generation> {
         let mut items = self.save_state_and_list()?;
         let share = |Item { claim, data, .. }: &Item| shares::Item {
-            namespace: claim.namespace.clone(),
+            namespace: if let Data::Image(image) = data { &image.namespace } else { &claim.namespace }.clone(),
             is_claim: matches!(data, Data::Volume(_)),
-            stored_bytes: self.backup.newest(claim).and_then(|it| it.volume(claim)).map_or(0, |it| it.bytes),
+            stored_bytes: self.backup.stored_bytes(claim).1,
         };
         let mut shares = Shares::new(items.iter().map(share).collect());
         let with_hooks = items.iter().filter(|item| !matches!(item.data, Data::Image(_)));
@@ -76,14 +80,21 @@ impl Saving<'_> {
             match step {
                 Step::Hooks(namespace, _) if !with_hooks.contains(&namespace) => {}
                 Step::Hooks(namespace, time) => self.contents.problems.extend(hooks::run(self.dir, &namespace, time)),
+                Step::Save(at, ..) if items[at].is_displaced => {
+                    self.give_up(&items[at], Limit::Room)?;
+                    shares.end_turn(at, None, 0);
+                }
                 Step::Save(at, time, max_added_bytes) => {
                     let limits = Limits { deadline: Instant::now() + time, max_added_bytes };
-                    let limit = self.save(&mut items[at], limits, shares.pending().count())?;
+                    let limit = self.save(&mut items, at, limits, shares.pending().count())?;
                     shares.end_turn(at, limit, items[at].meter.added_bytes.load(Relaxed));
                 }
                 Step::Commit => {
                     let pending = Vec::from_iter(shares.pending().map(|at| items[at].claim.clone()));
                     self.backup.commit_provisionally(self.files(), &pending)?;
+                }
+                Step::GiveUp(at, Limit::Room) if self.make_room(&mut items, at)? => {
+                    shares.end_turn(at, Some(Limit::Room), self.backup.stored_bytes(&items[at].claim).1);
                 }
                 Step::GiveUp(at, limit) => self.give_up(&items[at], limit)?,
             }
@@ -129,14 +140,17 @@ impl Saving<'_> {
         let wanted = found.into_iter().enumerate().filter(|(_, it)| it.is_wanted());
         all.extend(wanted.map(|(at, it)| (inventory::claim_of(&it), Data::Directory(it, at))));
         if is_enabled {
-            let images = images::plan(self.dir, &objects, &self.backup, self.time_left(), &mut self.outcome.warnings);
+            let (left, warnings) = (self.time_left(), &mut self.outcome.warnings);
+            let images =
+                images::plan(self.dir, &objects, &self.backup, left, warnings, &mut self.contents.unsaved_images);
             all.extend(images.into_iter().map(|it| (it.claim(), Data::Image(it))));
         }
-        Ok(all.into_iter().map(|(claim, data)| Item { claim, data, meter: Arc::default(), added_bytes: 0 }).collect())
+        Ok(all.into_iter().map(|(claim, data)| Item::new(claim, data)).collect())
     }
 
     /// Gives an item one turn. Returns the limit at which it has stopped, unless it is saved or has failed.
-    fn save(&mut self, item: &mut Item, limits: Limits, waiting: usize) -> Result<Option<Limit>> {
+    fn save(&mut self, items: &mut [Item], at: usize, limits: Limits, waiting: usize) -> Result<Option<Limit>> {
+        let item = &mut items[at];
         let (socket, name, backup) = (&volumes_socket(self.dir), item.name(), &mut self.backup);
         item.meter = Arc::default();
         let saved = meter::during(&name, waiting, &item.meter, || match &mut item.data {
@@ -147,6 +161,10 @@ impl Saving<'_> {
             Data::Image(image) => image.save(self.dir, backup, limits, &item.meter),
         });
         item.added_bytes += item.meter.added_bytes.load(Relaxed);
+        if matches!(saved, Err(Error::Full(_))) && self.make_room(items, at)? {
+            return self.save(items, at, limits, waiting);
+        }
+        let item = &items[at];
         match saved {
             Ok(()) => self.record(item),
             Err(Error::OutOfTime(_)) => return Ok(Some(Limit::Time)),
@@ -158,6 +176,23 @@ impl Saving<'_> {
             Err(error) => return Err(error),
         }
         Ok(None)
+    }
+
+    /// Removes a larger unfinished copy for an item that does not fit. Returns whether the item gets another turn.
+    fn make_room(&mut self, items: &mut [Item], at: usize) -> Result<bool> {
+        let Item { claim, meter, added_bytes, has_displaced, is_displaced, .. } = &items[at];
+        if *has_displaced || *is_displaced || self.time_left().as_secs() == 0 {
+            return Ok(false);
+        }
+        let saved = self.backup.newest(claim).and_then(|it| it.volume(claim)).map_or(0, |it| it.bytes);
+        let needed = meter.total_bytes.load(Relaxed).saturating_sub(saved).max(*added_bytes);
+        let Some(holder) = self.backup.displace(claim, needed)? else { return Ok(false) };
+        self.outcome.warnings.push(format!("the unfinished copy of {holder} was removed to make room for {claim}"));
+        items[at].has_displaced = true;
+        if let Some(item) = items.iter_mut().find(|item| item.claim == holder) {
+            item.is_displaced = item.added_bytes > 0;
+        }
+        Ok(true)
     }
 
     fn record(&mut self, item: &Item) {
@@ -204,6 +239,10 @@ impl Saving<'_> {
 }
 
 impl Item {
+    fn new(claim: Claim, data: Data) -> Self {
+        Self { claim, data, meter: Arc::default(), added_bytes: 0, has_displaced: false, is_displaced: false }
+    }
+
     fn name(&self) -> String {
         match &self.data {
             Data::Volume(_) => format!("the volume of {}", self.claim),

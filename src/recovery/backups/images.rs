@@ -70,10 +70,6 @@ pub struct Wanted {
 /// Lists the names that the namespaces use which have not opted out, and the `pushed` ones that none uses. The
 /// namespaces take turns, so that one with many names cannot use up the time of the others.
 pub fn wanted(objects: &Objects, pushed: &[String]) -> Vec<Wanted> {
-    let is_covered = |namespace: &str| {
-        let namespace = objects.get(&Key::cluster(&kinds::NAMESPACE, namespace)).unwrap_or(&Value::Null);
-        annotation::get(namespace, BACKUP_IMAGES).or_else(|| annotation::get(namespace, BACKUP)) != Some("false")
-    };
     let (mut unused, mut found) = (BTreeSet::from_iter(pushed), BTreeMap::<String, (usize, Wanted)>::new());
     let mut turns = BTreeMap::<&str, usize>::new();
     // A worker writes its mirror pods itself, and a restore leaves them out.
@@ -81,7 +77,7 @@ pub fn wanted(objects: &Objects, pushed: &[String]) -> Vec<Wanted> {
     for (key, object) in objects.iter().filter(|(_, object)| !is_mirror(object)) {
         for (name, _) in containers(key, object) {
             unused.remove(&name);
-            if !is_covered(&key.namespace) {
+            if !is_covered(objects, &key.namespace) {
                 continue;
             }
             let turn = turns.entry(&key.namespace).or_default();
@@ -92,11 +88,17 @@ pub fn wanted(objects: &Objects, pushed: &[String]) -> Vec<Wanted> {
             wanted.nodes.extend(running_on(object).filter(|_| *key.kind == kinds::POD).map(str::to_owned));
         }
     }
-    for name in unused.into_iter().filter(|_| is_covered(NAMESPACE)) {
+    for name in unused.into_iter().filter(|_| is_covered(objects, NAMESPACE)) {
         found.insert(name.clone(), (0, Wanted { name: name.clone(), ..Wanted::default() }));
     }
     let by_turn = BTreeMap::from_iter(found.into_iter().map(|(name, (turn, wanted))| ((turn, name), wanted)));
     by_turn.into_values().collect()
+}
+
+/// Returns whether the images of a namespace have not opted out.
+pub fn is_covered(objects: &Objects, namespace: &str) -> bool {
+    let namespace = objects.get(&Key::cluster(&kinds::NAMESPACE, namespace)).unwrap_or(&Value::Null);
+    annotation::get(namespace, BACKUP_IMAGES).or_else(|| annotation::get(namespace, BACKUP)) != Some("false")
 }
 
 /// Returns the node of a pod that runs.

@@ -27,6 +27,9 @@ pub struct Contents {
     /// The images that were saved because no registry has them.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub images: Vec<SavedImage>,
+    /// The names of the images that could not be saved, and that no registry is known to have.
+    #[serde(default, rename = "unsavedImages", skip_serializing_if = "Vec::is_empty")]
+    pub unsaved_images: Vec<String>,
     /// The reasons why the generation is partial.
     pub problems: Vec<String>,
 }

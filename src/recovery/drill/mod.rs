@@ -10,6 +10,7 @@ pub mod room;
 
 mod inventory;
 mod journal;
+mod original;
 mod pod;
 mod seal;
 

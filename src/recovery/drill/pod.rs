@@ -6,13 +6,13 @@ use serde_json::{Value, json};
 
 use skein_object::claims::IMAGE_VOLUME;
 use skein_object::container_options::{self, ANNOTATION, ContainerOptions, image_volumes};
-use skein_object::pod_security::{ENFORCE, Rules};
 use skein_object::typed::{Container, Metadata, Pod, PodVolume, Reference, VolumeMount};
 use skein_object::{Key, kinds};
 use skein_updates::annotation;
 use skein_updates::edit::{annotate, remove, remove_if};
 use skein_updates::views::{ImageVolumes, ServiceAccount};
 
+use super::original::Original;
 use super::seal::seal_claim;
 use crate::backups::directories::{Directory, Place, State};
 use crate::restore::{Item, Objects, each, each_container, template_pointer, visit_references};
@@ -73,9 +73,14 @@ fn has_word(words: &str, word: &str) -> bool {
 }
 
 impl PodSealer<'_> {
+    pub fn original(&self) -> Original<'_> {
+        Original { app: self.app, backup: self.backup }
+    }
+
     /// Seals a template for the drill `name`. Returns the reasons why it cannot start, which follow its workload's name.
     pub fn seal(&self, template: &mut Value, name: &str, excluded: &mut Vec<String>) -> Vec<String> {
         let mut obstacles = Vec::from_iter(hardware(template));
+        obstacles.extend(self.original().apply_limit_ranges(template));
         self.inherit_pull_secrets(template);
         remove_if(template, "/spec", &|field| !has_word(FIELDS, field));
         obstacles.extend(self.seal_volumes(template, name, excluded));
@@ -91,10 +96,7 @@ impl PodSealer<'_> {
         let spec = &mut template["spec"];
         (spec["automountServiceAccountToken"], spec["priorityClassName"]) = (false.into(), name.into());
         spec["terminationGracePeriodSeconds"] = 1.into();
-        let baseline = Rules::read(name, |label| (label == ENFORCE).then_some("baseline"), None);
-        // The level refuses every host path, so the place of the data directory does not matter.
-        let refusal = baseline.check_pod(template, &Value::Null, Path::new("/var/lib/skein")).refused;
-        obstacles.extend(refusal.filter(|_| obstacles.is_empty()).map(|refusal| refusal.message));
+        obstacles.extend(self.original().refusal(template).filter(|_| obstacles.is_empty()));
         obstacles
     }
 
@@ -111,7 +113,7 @@ impl PodSealer<'_> {
         let (mut obstacles, mut dropped) = (Vec::new(), Vec::new());
         each(template, "spec/volumes/*", &mut |volume| {
             retain(volume, "projected/sources", &|source| PROJECTIONS.iter().any(|kind| source.get(kind).is_some()));
-            each(volume, "ephemeral/volumeClaimTemplate", &mut |claim| seal_claim(claim, class));
+            each(volume, "ephemeral/volumeClaimTemplate", &mut |claim| seal_claim(claim, class, self.original()));
             let view = PodVolume::of(volume);
             let (name, path) = (view.name().to_owned(), view.host_path().map(|it| it.path()));
             let claim = view.persistent_volume_claim().map(|it| it.claim_name());

@@ -30,13 +30,14 @@ pub fn pods_of(pods: &Objects, workload: usize) -> impl Iterator<Item = Pod<'_>>
 /// Lists what keeps a copy from counting as started.
 pub fn pending(sealed: &SealedApp, pods: &Objects) -> Vec<Pending> {
     let mut all = Vec::new();
-    // A Compose service may run once and stay exited, but an app of nothing else has not started.
+    // A Compose service may run once and stay exited, as its original did, but an app of nothing else has not started.
     let may_exit = pods.values().any(|pod| Pod::of(pod).is_ready());
     for (position, (key, object)) in sealed.workloads.iter().enumerate() {
         let name = format!("{} {}", key.kind.singular, key.name);
+        let had_exited = |name: &str| sealed.exited.iter().any(|(at, it)| *at == position && it == name);
         let is_good = |pod: &Pod<'_>| match *key.kind == kinds::JOB {
             true => pod.status().phase() == "Succeeded",
-            false => pod.is_ready() || may_exit && has_ended_well(*pod),
+            false => pod.is_ready() || may_exit && has_ended_well(*pod, &had_exited),
         };
         let (good, bad): (Vec<_>, Vec<_>) = pods_of(pods, position).partition(is_good);
         let wanted = Workload::of(object).spec().replicas().unwrap_or(1);
@@ -53,9 +54,9 @@ pub fn restarts(pods: &Objects) -> u64 {
     pods.values().flat_map(|pod| Pod::of(pod).status().all_containers()).map(ContainerStatus::restart_count).sum()
 }
 
-fn has_ended_well(pod: Pod<'_>) -> bool {
+fn has_ended_well(pod: Pod<'_>, had_exited: &dyn Fn(&str) -> bool) -> bool {
     let mut all = pod.status().container_statuses();
-    !all.is_empty() && all.all(is_done)
+    !all.is_empty() && all.all(|it| it.ready() || is_done(it) && had_exited(it.name()))
 }
 
 fn is_done(container: ContainerStatus<'_>) -> bool {
@@ -64,7 +65,8 @@ fn is_done(container: ContainerStatus<'_>) -> bool {
 }
 
 fn describe(workload: &str, pod: Pod<'_>) -> Pending {
-    let Some(container) = pod.status().all_containers().find(|it| !is_done(*it)) else {
+    let exited = || pod.status().container_statuses().find(|it| !it.ready());
+    let Some(container) = pod.status().all_containers().find(|it| !is_done(*it)).or_else(exited) else {
         let unmet = pod.status().conditions().find(|it| it.is_false() && !it.message().is_empty());
         let detail = unmet.map_or(pod.status().phase(), |it| it.message());
         return Pending { text: format!("{workload} is not ready: {detail}"), log: None };

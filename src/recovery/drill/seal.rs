@@ -8,11 +8,12 @@ use skein_object::claims::{ENFORCE_SIZE, IMAGE_VOLUME};
 use skein_object::pod_security::ENFORCE;
 use skein_object::replication::LOCAL;
 use skein_object::typed::{Data, Metadata, Node, Service, Workload};
-use skein_object::{Key, Kind, kinds};
+use skein_object::{Key, Kind, Quantity, kinds};
 use skein_state::storage::IMPORT;
 use skein_updates::annotation;
 use skein_updates::edit::{annotate, remove, remove_if};
 
+use super::original::Original;
 use super::pod::PodSealer;
 use super::{APP, Inventory, LABEL, NODE};
 use crate::backups::BACKUP;
@@ -29,6 +30,7 @@ const START: &str = "skein.dev/drill-start";
 /// The label of a copy's pods with the position of their workload in [`SealedApp::workloads`].
 pub const WORKLOAD: &str = "skein.dev/drill-workload";
 
+const SIZE: &str = "spec/resources/requests/storage";
 const HOSTNAME: &str = "kubernetes.io/hostname";
 /// The annotations that a copy keeps: its names on Compose networks, and the volumes of its images.
 const ANNOTATIONS: [&str; 5] = [
@@ -57,6 +59,10 @@ const WORKLOAD_FIELDS: [&str; 12] = [
 ];
 /// The lowest priority, so that a copy is the first to give way.
 const PRIORITY: i32 = i32::MIN;
+/// The endings of the names in a ResourceQuota that limit pods.
+const POD_RESOURCES: [&str; 4] = ["pods", "cpu", "memory", "ephemeral-storage"];
+/// The most that a claim asks for beyond twice its data, since its request is withheld from real claims.
+const MAX_SPARE_BYTES: u64 = 1 << 30;
 
 /// The objects of a copy.
 #[derive(Debug, Default)]
@@ -75,6 +81,10 @@ pub struct SealedApp {
     pub obstacles: Vec<String>,
     /// The host paths and shares that have opted out of backups, and are empty in the copy.
     pub excluded: Vec<String>,
+    /// The workloads that were stopped, and are left out.
+    pub stopped: Vec<Key>,
+    /// The containers that had exited in the original, each after the position of its workload.
+    pub exited: Vec<(usize, String)>,
 }
 
 /// A command that has to succeed in a copy.
@@ -105,7 +115,7 @@ pub fn seal(app: &str, name: &str, items: &[Item], backup: &Objects, directories
         let (key, mut object) = relocate(item, name);
         match built_in(&key) {
             "PersistentVolumeClaim" => {
-                seal_claim(&mut object, name);
+                seal_claim(&mut object, name, Original { app, backup });
                 sealed.claims.push((key, object));
             }
             "Service" if seal_service(&mut object) => sealed.others.push((key, object)),
@@ -114,7 +124,11 @@ pub fn seal(app: &str, name: &str, items: &[Item], backup: &Objects, directories
                 sealed.others.push((key, object));
             }
             "Deployment" | "StatefulSet" | "DaemonSet" | "ReplicaSet" | "ReplicationController" | "Pod" | "Job" => {
-                running.extend(runs(item, items).then_some(item));
+                if runs(item, items) {
+                    running.push(item);
+                } else {
+                    sealed.leave_out(item, backup);
+                }
             }
             _ => {}
         }
@@ -150,6 +164,12 @@ fn runs(Item { key, manifest, .. }: &Item, items: &[Item]) -> bool {
     !is_stopped && (spec.replicas() != Some(0) || metadata.annotation("skein.dev/replicas-awake").is_some())
 }
 
+/// Reads an annotation of a workload, or else of its pod template.
+fn setting<'a>(Item { key, manifest, .. }: &'a Item, name: &str) -> Option<&'a str> {
+    let template = template_pointer(key).and_then(|pointer| manifest.pointer(pointer));
+    annotation::get(manifest, name).or_else(|| annotation::get(template?, name))
+}
+
 fn relocate(item: &Item, namespace: &str) -> (Key, Value) {
     let mut object = item.manifest.clone();
     object["metadata"]["namespace"] = namespace.into();
@@ -179,43 +199,86 @@ fn seal_service(service: &mut Value) -> bool {
     is_copied
 }
 
-/// Makes a claim or a claim template ask for a new volume of the drill's `class`. It asks for next to no space, which
-/// would be withheld from real claims.
-pub(super) fn seal_claim(claim: &mut Value, class: &str) {
+/// Makes a claim or a claim template ask for a new volume of the drill's `class`. Unless its size is enforced, it asks for
+/// next to no space, which would be withheld from real claims.
+pub(super) fn seal_claim(claim: &mut Value, class: &str, original: Original<'_>) {
+    let is_enforced =
+        annotation::get(claim, ENFORCE_SIZE) != Some("false") || original.has_quota(&["requests.storage"]);
+    let mut size = Value::from("1Mi");
+    if is_enforced {
+        each(claim, SIZE, &mut |own| size = own.take());
+    }
     remove_if(claim, "/metadata/annotations", &|name| !ANNOTATIONS.contains(&name));
-    for (name, value) in [(ENFORCE_SIZE, "false"), (BACKUP, "false"), (TRASH, "0"), ("skein.dev/copies", "0")] {
+    for (name, value) in [(BACKUP, "false"), (TRASH, "0"), ("skein.dev/copies", "0")] {
         annotate(claim, name, value);
     }
-    let resources = json!({"requests": {"storage": "1Mi"}});
+    annotate(claim, ENFORCE_SIZE, is_enforced.to_string());
+    let resources = json!({"requests": {"storage": size}});
     claim["spec"] = json!({"accessModes": ["ReadWriteOnce"], "storageClassName": class, "resources": resources});
 }
 
 impl SealedApp {
+    /// Notes a workload that does not run. The copy proves too little if it has a check, or was meant to run.
+    fn leave_out(&mut self, item: &Item, backup: &Objects) {
+        let replicas = |object: &Value| Workload::of(object).spec().replicas();
+        let was_running = backup.get(&item.source).is_some_and(|saved| replicas(saved) != replicas(&item.manifest));
+        if setting(item, CHECK).is_some() {
+            self.obstacles.push(format!("{} has a check, but was not running", item.source));
+        } else if was_running {
+            self.obstacles.push(format!("{} is restored {}", item.source, item.note));
+        } else if *item.key.kind != kinds::JOB {
+            self.stopped.push(item.source.clone());
+        }
+    }
+
     fn add_workload(&mut self, item: &Item, sealer: &PodSealer<'_>) {
         let (key, mut object) = relocate(item, &self.name);
         let (pointer, position) = (template_pointer(&key).unwrap_or_default(), self.workloads.len());
-        let both = [Some(&item.manifest), item.manifest.pointer(pointer)];
-        let setting = |name| both.into_iter().flatten().find_map(|it| annotation::get(it, name));
-        if let Some(text) = setting(CHECK) {
+        let original = sealer.original();
+        let pods = original.pods(&item.source);
+        if pods.is_empty() && original.has_quota(&POD_RESOURCES) {
+            self.obstacles.push(format!("{} had no pod, so its ResourceQuota may not admit one", item.source));
+        }
+        let containers = pods.iter().flat_map(|pod| pod.status().container_statuses());
+        let exited = containers.filter(|it| it.state().terminated().is_some());
+        self.exited.extend(exited.map(|it| (position, it.name().to_owned())));
+        if let Some(text) = setting(item, CHECK) {
             // An empty command fails the drill, since a check that is not understood must not count as passed.
-            let (container, command) = (setting(CHECK_CONTAINER).map(Into::into), command(text).unwrap_or_default());
+            let (container, command) =
+                (setting(item, CHECK_CONTAINER).map(Into::into), command(text).unwrap_or_default());
             self.checks.push(Check { workload: position, container, command });
         }
         if *key.kind != kinds::POD {
             remove_if(&mut object, "/spec", &|field| !WORKLOAD_FIELDS.contains(&field));
             // The members of a StatefulSet may need each other.
-            let is_set = *key.kind == kinds::STATEFUL_SET;
-            each(&mut object, "spec/replicas", &mut |count| {
-                *count = if is_set && *count != 0 { count.take() } else { 1.into() }
-            });
-            each(&mut object, "spec/volumeClaimTemplates/*", &mut |claim| seal_claim(claim, &self.name));
+            let is_set = *key.kind == kinds::STATEFUL_SET || *key.kind == kinds::JOB;
+            // Only the pods that existed have passed admission.
+            let most = if is_set { pods.len().max(1) as u64 } else { 1 };
+            for path in ["spec/replicas", "spec/parallelism"] {
+                each(&mut object, path, &mut |count| *count = count.as_u64().unwrap_or(1).clamp(1, most).into());
+            }
+            each(&mut object, "spec/volumeClaimTemplates/*", &mut |claim| seal_claim(claim, &self.name, original));
         }
         if let Some(template) = object.pointer_mut(pointer) {
+            original.pin_images(&item.source, template);
             let obstacles = sealer.seal(template, &self.name, &mut self.excluded);
             self.obstacles.extend(obstacles.into_iter().map(|why| format!("{} {why}", item.source)));
             template["metadata"]["labels"][WORKLOAD] = position.to_string().into();
         }
         self.workloads.push((key, object));
+    }
+
+    /// Fits each enforced size to the disk space that the claim with this name `needs` for its data.
+    pub fn fit_claims(&mut self, needs: &dyn Fn(&str) -> u64) {
+        let enforced = self.claims.iter_mut().filter(|(_, it)| annotation::get(it, ENFORCE_SIZE) != Some("false"));
+        for (key, claim) in enforced {
+            let least = needs(&key.name);
+            let most = least.saturating_mul(2).saturating_add(MAX_SPARE_BYTES);
+            each(claim, SIZE, &mut |size| {
+                let own = size.as_str().and_then(|it| it.parse().ok()).map_or(0, Quantity::value);
+                *size = own.unsigned_abs().clamp(least, most).to_string().into();
+            });
+        }
     }
 
     /// Puts all pods and volumes on one node, and makes the claims with saved data wait for it.

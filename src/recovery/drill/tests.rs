@@ -8,19 +8,24 @@ use skein_base::time::Wall;
 use skein_object::{Key, Kind, kinds};
 
 use super::*;
-use crate::restore::{Objects, Request, select};
+use crate::restore::{Item, Objects, Request, select};
 
 const NAME: &str = "skein-drill-1";
 
 fn sealed(objects: Vec<(&'static Kind, &str, Value)>) -> SealedApp {
+    let (backup, items) = selected(objects);
+    seal("shop", NAME, &items, &backup, &[])
+}
+
+fn selected(objects: Vec<(&'static Kind, &str, Value)>) -> (Objects, Vec<Item>) {
     let namespace = Key::cluster(&kinds::NAMESPACE, "shop");
     let mut backup = Objects::from([(namespace.clone(), json!({"metadata": {"name": "shop"}}))]);
     for (kind, name, mut object) in objects {
         object["metadata"]["name"] = name.into();
-        backup.insert(Key::new(kind, "shop", name), object);
+        backup.insert(Key::new(kind, if kind.namespaced { "shop" } else { "" }, name), object);
     }
     let items = select(&backup, &Request::new(namespace, None, None).unwrap()).unwrap().items;
-    seal("shop", NAME, &items, &backup, &[])
+    (backup, items)
 }
 
 fn web(mut spec: Value) -> (&'static Kind, &'static str, Value) {
@@ -63,6 +68,98 @@ fn ties_to_the_host_keep_a_copy_from_starting() {
     ] {
         assert_eq!(sealed(vec![web(spec.clone())]).obstacles.len(), 1, "{spec}");
     }
+}
+
+fn set(annotations: &Value, replicas: u64) -> (&'static Kind, &'static str, Value) {
+    let spec = json!({"replicas": replicas, "template": {"spec": {"containers": [{"name": "c", "image": "db:1"}]}}});
+    (&kinds::STATEFUL_SET, "db", json!({"metadata": {"uid": "db", "annotations": annotations}, "spec": spec}))
+}
+
+fn member(name: &'static str, state: &Value) -> (&'static Kind, &'static str, Value) {
+    let owner = json!({"apiVersion": "apps/v1", "kind": "StatefulSet", "name": "db", "uid": "db", "controller": true});
+    let metadata = json!({"ownerReferences": [owner], "labels": {seal::WORKLOAD: "0"}});
+    let status = json!({"phase": "Running", "containerStatuses": [{"name": "c", "state": state}]});
+    (&kinds::POD, name, json!({"metadata": metadata, "status": status}))
+}
+
+#[test]
+fn copy_stays_within_the_limits_of_the_app() {
+    let (db, none) = (|| set(&json!({}), 500), Value::Null);
+    let quota = || (&kinds::RESOURCE_QUOTA, "q", json!({"spec": {"hard": {"pods": "2"}}}));
+    let range = json!({"spec": {"limits": [{"type": "Container", "default": {"memory": "1Gi"}}]}});
+    let copy =
+        sealed(vec![db(), member("db-0", &none), member("db-1", &none), quota(), (&kinds::LIMIT_RANGE, "r", range)]);
+    let spec = &copy.workloads[0].1["spec"];
+    assert_eq!((copy.obstacles.len(), &spec["replicas"]), (0, &json!(2)));
+    assert_eq!(spec["template"]["spec"]["containers"][0]["resources"]["limits"]["memory"], "1Gi");
+    assert!(sealed(vec![db(), quota()]).obstacles[0].contains("ResourceQuota"));
+    for (name, label) in
+        [("shop", "pod-security.kubernetes.io/enforce"), ("kube-system", "skein.dev/default-pod-security")]
+    {
+        let namespace = (&kinds::NAMESPACE, name, json!({"metadata": {"labels": {label: "restricted"}}}));
+        assert!(sealed(vec![db(), namespace]).obstacles[0].contains("restricted"));
+    }
+}
+
+#[test]
+fn claim_keeps_an_enforced_size() {
+    let claim = |name, size: &str, is_enforced: &str| {
+        let metadata = json!({"annotations": {"skein.dev/enforce-size": is_enforced}});
+        let spec = json!({"resources": {"requests": {"storage": size}}});
+        (&kinds::PERSISTENT_VOLUME_CLAIM, name, json!({"metadata": metadata, "spec": spec}))
+    };
+    let mut copy = sealed(vec![claim("a", "1Ki", "true"), claim("b", "1Ti", "true"), claim("c", "1Ti", "false")]);
+    copy.fit_claims(&|_| 1);
+    let sizes = copy.claims.iter().map(|(_, it)| &it["spec"]["resources"]["requests"]["storage"]);
+    assert_eq!(Vec::from_iter(sizes), ["1024", "1073741826", "1Mi"]);
+}
+
+#[test]
+fn copy_runs_the_pinned_image_or_else_the_baseline() {
+    let release = |tag: &str| format!("{tag}@sha256:{}", "0".repeat(64));
+    let status = json!({"containers": [{"container": "c", "declared": "db:1", "baseline": release("1")}]});
+    let mut db = set(&json!({"skein.dev/update-status": status.to_string()}), 1);
+    let image = |db| sealed(vec![db]).workloads[0].1["spec"]["template"]["spec"]["containers"][0]["image"].clone();
+    assert_eq!(image(db.clone()), release("db:1"));
+    let pins = json!([{"container": "c", "declared": "db:1", "release": release("2")}]);
+    db.2["spec"]["template"]["metadata"] = json!({"annotations": {"skein.dev/images": pins.to_string()}});
+    assert_eq!(image(db), release("db:2"));
+}
+
+#[test]
+fn stopped_workload_is_named_and_its_check_is_not_lost() {
+    let copy = sealed(vec![web(json!({})), set(&json!({}), 0)]);
+    assert_eq!((copy.obstacles.len(), copy.stopped.len()), (0, 1));
+    assert_eq!(sealed(vec![web(json!({})), set(&json!({"skein.dev/drill-check": "true"}), 0)]).obstacles.len(), 1);
+}
+
+#[test]
+fn only_a_container_that_had_exited_may_exit() {
+    let exited = json!({"terminated": {"exitCode": 0}});
+    let ready = json!({"status": {"phase": "Running", "conditions": [{"type": "Ready", "status": "True"}]}});
+    let pods = [("db-0", member("db-0", &exited).2), ("other", ready)];
+    let pods = Objects::from(pods.map(|(name, pod)| (Key::new(&kinds::POD, NAME, name), pod)));
+    let pending =
+        |state: &Value| readiness::pending(&sealed(vec![set(&json!({}), 1), member("db-0", state)]), &pods).len();
+    assert_eq!((pending(&exited), pending(&json!({"running": {}}))), (0, 1));
+}
+
+#[test]
+fn lost_and_unreadable_volumes_and_unsaved_images_are_missing() {
+    let claim = |name, volume: &str| {
+        (&kinds::PERSISTENT_VOLUME_CLAIM, name, json!({"metadata": {"uid": name}, "spec": {"volumeName": volume}}))
+    };
+    let volume = json!({"spec": {"claimRef": {"uid": "system"}, "hostPath": {"path": "/proc/x"}}});
+    let (backup, items) = selected(vec![
+        claim("lost", "gone"),
+        claim("new", ""),
+        claim("system", "v"),
+        (&kinds::PERSISTENT_VOLUME, "v", volume),
+    ]);
+    let mut inventory = Inventory::of("shop", &items, &backup, &[], &[]);
+    assert_eq!((inventory.missing.len(), inventory.excluded.len()), (2, 0));
+    inventory.add_images("shop", &backup, &["a:1".into(), "b:1".into()], &["b:1".into(), "c:1".into()]);
+    assert_eq!(inventory.missing[2..], ["the image b:1 is not in the backup"]);
 }
 
 #[test]

@@ -75,9 +75,11 @@ impl Driller<'_> {
         let mut sealed = drill::seal(app, &name, &items, &source.objects, &source.directories);
         let say = |line: String| println!("{}", printable(&format!("{app}: {line}")));
         inventory.excluded.iter().chain(&sealed.excluded).for_each(|it| say(format!("{it} is excluded from backups")));
+        sealed.stopped.iter().for_each(|it| say(format!("{it} was stopped, and is not started")));
         source.warnings().into_iter().for_each(say);
         let used = items.iter().flat_map(|item| images::containers(&item.key, &item.manifest));
         let used = Vec::from_iter(used.map(|(image, _)| image));
+        inventory.add_images(app, &source.objects, &used, &source.contents.unsaved_images);
         let is_its =
             |it: &Claim| it.namespace == app || used.iter().any(|image| images::is_snapshot_of(&it.name, image));
         if inventory.missing.is_empty() {
@@ -98,6 +100,11 @@ impl Driller<'_> {
         check::choose(self.args, &mut sealed)?;
         let node = self.choose_node(app, &sealed, &data)?;
         sealed.place(&node, &inventory);
+        sealed.fit_claims(&|name| {
+            let own = data.snapshots.iter().find(|(_, claim)| claim.as_deref() == Some(name));
+            let volume = own.and_then(|(snapshot, _)| self.generation.volume(snapshot));
+            volume.map_or(room::disk_bytes(0, 0), |it| room::disk_bytes(it.files, it.bytes))
+        });
         scratch::within((self.dir, self.cluster, self.me), (app, &sealed, &node), || {
             let node = Metadata::of_object(&node).name();
             say(format!("restoring generation {} into namespace {name} on node {node}", self.generation.id));

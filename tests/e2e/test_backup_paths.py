@@ -353,7 +353,7 @@ class Faults(Case):
         (whole,) = (it["id"] for it in schedule.generations())
         hook = "annotate", "-n", "killed", "pods", "--all"
         kubectl(*hook, "skein.dev/backup-hook=echo >/data/hooked; sleep 600")
-        kubectl("annotate", "-n", "kube-system", "secret/skein-backup-killed", "skein.dev/backup-request=kill")
+        kubectl("annotate", "--overwrite", "-n", "kube-system", "secret/skein-backup-killed", "skein.dev/backup-request=kill")
         eventually("the hook", (data("killed") / "hooked").exists, 90)
         # With this many holes the volume fails at once in the later runs, which then prune.
         sparse(data("killed") / "holes", 2000 * GIB)

@@ -162,7 +162,7 @@ class Loss(Apps):
         lose_machines(*NODES.values())
         for directory in ("projects", "images"):
             shutil.rmtree(RUN / directory)
-        print(agent("restore", *schedule.source, "--node-name", "n1", timeout=1200))
+        print(agent("restore", *schedule.source, "--node-name", "n1", "--docker", RUN / "n1/docker.sock", timeout=1200))
         start_restored()
 
     def test_the_posts_are_back(self):

@@ -33,6 +33,16 @@ const NICENESS: i32 = 10;
 /// Makes the child the first victim when memory runs out. It would otherwise inherit the agent's protection.
 const OOM_SCORE_ADJUSTMENT: &str = "1000";
 
+/// The bounds of the time for the commit and the prune, which is a fifth of the timeout. A short timeout is exceeded
+/// rather than lose what the run has saved.
+const MIN_COMMIT_TIME: Duration = Duration::from_mins(1);
+const MAX_COMMIT_TIME: Duration = Duration::from_hours(1);
+
+/// Returns the part of a schedule's timeout in which data is saved.
+pub fn time_for_data(timeout: Duration) -> Duration {
+    timeout - MAX_COMMIT_TIME.min(timeout / 5)
+}
+
 /// The input of the child.
 pub struct Input {
     /// The schedule's Secret.
@@ -41,7 +51,7 @@ pub struct Input {
     pub objects: BTreeMap<String, Vec<String>>,
 }
 
-/// Runs a backup in a child process, which is killed after `limit` or if the future is dropped.
+/// Runs a backup in a child process, which is killed after about `limit`, or if the future is dropped.
 pub(super) async fn run(
     data: PathBuf,
     secret: Value,
@@ -50,7 +60,12 @@ pub(super) async fn run(
     progress: watch::Sender<Option<Progress>>,
 ) -> Outcome {
     let mut outcome = Outcome::default();
-    match tokio::time::timeout(limit, supervise(&data, &secret, view, &mut outcome, &progress)).await {
+    match tokio::time::timeout(
+        limit.max(time_for_data(limit) + MIN_COMMIT_TIME),
+        supervise(&data, &secret, view, &mut outcome, &progress),
+    )
+    .await
+    {
         Ok(Ok(())) => {}
         Ok(Err(error)) => outcome.problems.push(format!("{error:#}")),
         Err(_) => outcome.problems.push(format!("the backup was stopped at its timeout of {}", text::duration(limit))),

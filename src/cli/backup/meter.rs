@@ -15,6 +15,8 @@ use skein_recovery::backups::Progress;
 const SAMPLE_INTERVAL: Duration = Duration::from_secs(2);
 /// Number of samples over which the speed is taken. Older ones may be of files that did not have to be sent.
 const MAX_SAMPLES: usize = 60;
+/// Number of samples before the first estimate. The first ones are of the listing and of filling buffers.
+const MIN_SAMPLES: usize = 3;
 
 /// Reports the progress of `item` to the agent while `work` runs.
 pub fn during<T>(item: &str, waiting: usize, meter: &Meter, work: impl FnOnce() -> T) -> T {
@@ -26,7 +28,7 @@ pub fn during<T>(item: &str, waiting: usize, meter: &Meter, work: impl FnOnce() 
                 let (total_bytes, done_bytes) = (meter.total_bytes.load(Relaxed), meter.done_bytes.load(Relaxed));
                 samples.push_front((Instant::now(), done_bytes));
                 samples.truncate(MAX_SAMPLES);
-                let since = samples.back().filter(|(_, before)| *before < done_bytes);
+                let since = samples.back().filter(|(_, before)| *before < done_bytes && samples.len() >= MIN_SAMPLES);
                 let seconds_left = since.map(|(then, before)| {
                     let ratio = total_bytes.saturating_sub(done_bytes) as f64 / (done_bytes - before) as f64;
                     (then.elapsed().as_secs_f64() * ratio).ceil() as u64

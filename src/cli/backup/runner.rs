@@ -1,7 +1,7 @@
 //! One scheduled backup, in [a child of the agent](child): state, hooks, data, commit, retention.
 
 use std::path::Path;
-use std::time::{Duration, Instant};
+use std::time::Instant;
 
 use anyhow::Context as _;
 use nix::mount::{MsFlags, mount};
@@ -19,9 +19,6 @@ use super::saving::Saving;
 use super::updated::Baseline;
 use crate::repository::Opened;
 
-/// The most time that is kept for the commit and the prune. A short timeout keeps a fifth.
-const MAX_RESERVED_TIME: Duration = Duration::from_hours(1);
-
 /// Runs the backup that the agent of `dir` sends, and reports its outcome.
 pub fn run(dir: &Path) -> anyhow::Result<()> {
     let (input, mut outcome) = (child::enter()?, Outcome::default());
@@ -36,7 +33,7 @@ pub fn run(dir: &Path) -> anyhow::Result<()> {
 fn back_up(dir: &Path, input: &Input, outcome: &mut Outcome) -> anyhow::Result<()> {
     let Schedule { name, settings, status, .. } = Schedule::of(&input.secret)?;
     let (identity, location) = (join_token::identity(dir)?, &settings.access.location);
-    let deadline = Instant::now() + settings.timeout - MAX_RESERVED_TIME.min(settings.timeout / 5);
+    let deadline = Instant::now() + child::time_for_data(settings.timeout);
     if matches!(location, Location::Nfs { .. }) && unshare(CloneFlags::CLONE_NEWNS).is_ok() {
         // In a namespace of its own, the mount ends with this process even if it is killed.
         mount(None::<&str>, "/", None::<&str>, MsFlags::MS_REC | MsFlags::MS_SLAVE, None::<&str>).ok();

@@ -142,6 +142,7 @@ pub(super) fn receive(mut socket: &UnixStream, volume_dir: &VolumeDir, limit: Op
     };
     writeln!(socket, "{}", error.to_string().replace('\n', " ")).ok();
     volume_dir.discard_draft()?;
+    volume_dir.remove_if_unused();
     socket.set_read_timeout(Some(POLL_INTERVAL))?;
     io::copy(&mut socket.take(MAX_DRAINED_BYTES), &mut io::sink()).ok();
     Err(error)

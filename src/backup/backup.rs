@@ -87,14 +87,17 @@ impl Backup {
     pub fn add_volume(&mut self, claim: &Claim, source: Arc<dyn Source>) -> Result<Volume> {
         // Images share layers, which only a current index knows to be stored.
         self.archiver.fresh_reader()?;
-        self.add_pass(claim, source, None, &Arc::default()).map_err(|error| self.suspend(claim, error))
+        self.add_pass(claim, source, true, None, &Arc::default()).map_err(|error| self.suspend(claim, error))
     }
 
     /// Saves a pass. After an error the caller must [`suspend`](Self::suspend) the claim.
+    ///
+    /// A source that `is_checked` never yields other bytes for a file than those that belong to its times.
     pub(crate) fn add_pass(
         &mut self,
         claim: &Claim,
         source: Arc<dyn Source>,
+        is_checked: bool,
         limits: Option<Limits>,
         meter: &Arc<Meter>,
     ) -> Result<Volume> {
@@ -105,6 +108,7 @@ impl Backup {
         let parent = if self.pass(claim).is_some() { None } else { self.newest_sound(claim)? };
         let new = |claim: &Claim| Unfinished::new(claim, generation::owned(&self.owner, self.time));
         let unfinished = self.unfinished.entry(claim.clone()).or_insert_with_key(new);
+        unfinished.is_checked = is_checked;
         if self.attempted.insert(claim.clone()) {
             let reader = self.archiver.reader()?;
             unfinished.retain(|snapshot| Ok(self.checker.faults(&reader, snapshot.tree)?.is_empty()))?;
@@ -121,6 +125,7 @@ impl Backup {
     /// Fails a claim, and stores its progress or, on a full target, removes it. Returns the error to report.
     pub(crate) fn suspend(&mut self, claim: &Claim, mut error: Error) -> Error {
         self.fail_volume(claim);
+        self.unfinished.get_mut(claim).into_iter().for_each(Unfinished::end_attempt);
         if let (Some(unfinished), Error::Source(_) | Error::OutOfTime(_) | Error::TooLarge(_)) =
             (self.unfinished.get_mut(claim), &error)
         {
@@ -133,10 +138,15 @@ impl Backup {
     }
 
     /// Returns the size of the files that an unfinished attempt has of a claim, and at most that of all its data here.
-    pub(crate) fn stored_bytes(&self, claim: &Claim) -> (u64, u64) {
+    pub fn stored_bytes(&self, claim: &Claim) -> (u64, u64) {
         let (files, pinned) = self.unfinished.get(claim).map(Unfinished::bytes).unwrap_or_default();
         let saved = self.newest(claim).and_then(|it| it.volume(claim)).map_or(0, |volume| volume.bytes);
         (files, files.saturating_add(pinned).saturating_add(saved))
+    }
+
+    /// Returns whether a claim's data may be in the repository under the id of a cluster that this one was restored from.
+    pub(crate) fn may_be_inherited(&self, claim: &Claim) -> bool {
+        !self.notes.restored_from.is_empty() && self.newest(claim).is_none()
     }
 
     /// Records that a claim could not be saved, so that retention keeps its last copy. Its passes are dropped.
@@ -173,10 +183,31 @@ impl Backup {
     /// uses the repository, that is left to the next prune.
     pub fn abandon(&mut self, claim: &Claim) -> Result<()> {
         self.fail_volume(claim);
-        let Some(unfinished) = self.unfinished.remove(claim) else { return Ok(()) };
+        if self.unfinished.contains_key(claim) { self.reclaim(Some(claim)) } else { Ok(()) }
+    }
+
+    /// Removes the largest unfinished copy of another namespace, if it is larger than the `bytes` that a claim needs,
+    /// and returns its claim. Other data never displaces a claim's.
+    pub fn displace(&mut self, claim: &Claim, bytes: u64) -> Result<Option<Claim>> {
+        let yields = |other: &Claim| !claim.name.starts_with('@') || other.name.starts_with('@');
+        let rivals = self.holders().filter(|(_, other)| other.namespace != claim.namespace && yields(other));
+        let largest = rivals.max().filter(|(held, _)| *held > bytes).map(|(_, other)| other.clone());
+        largest.map(|other| self.reclaim(Some(&other)).map(|()| other)).transpose()
+    }
+
+    /// Lists the unfinished claims that are not saved in this generation, each after the most that it holds.
+    fn holders(&self) -> impl Iterator<Item = (u64, &Claim)> {
+        let unsaved = self.unfinished.iter().filter(|(claim, _)| self.pass(claim).is_none());
+        unsaved.map(|(claim, it)| (it.bytes().0.saturating_add(it.bytes().1), claim))
+    }
+
+    /// Removes a claim's unfinished snapshots, and then all packs that no snapshot needs.
+    fn reclaim(&mut self, claim: Option<&Claim>) -> Result<()> {
+        let unfinished = claim.and_then(|claim| self.unfinished.remove(claim));
         let others = self.unfinished.values().flat_map(Unfinished::snapshots);
         let held = Vec::from_iter(self.volumes.iter().map(|volume| volume.stored).chain(others));
-        let freed = unfinished.remove(&self.archiver.session).and_then(|()| reclaim::run(&mut self.archiver, &held));
+        let removed = unfinished.map_or(Ok(()), |it| it.remove(&self.archiver.session));
+        let freed = removed.and_then(|()| reclaim::run(&mut self.archiver, &held));
         self.checker = Checker::default();
         self.archiver.reset()?;
         match freed {
@@ -191,18 +222,34 @@ impl Backup {
         file.tags.add(generation::PROVISIONAL.into());
         let failed = Vec::from_iter(BTreeSet::from_iter(self.failed.iter().chain(pending).cloned()));
         generation::tag_state(&mut file, self.volumes.len(), &failed, true, &self.notes);
-        self.publish(files, file).map(drop)
+        self.publish(files, &file).map(drop)
     }
 
     /// Saves the cluster state as `files`, each a relative path and its contents, and makes the generation visible.
     pub fn commit(mut self, files: Vec<(String, Vec<u8>)>) -> Result<Generation> {
         let mut file = generation::template(&self.owner, &self.id, self.time);
         generation::tag_state(&mut file, self.volumes.len(), &self.failed, self.partial, &self.notes);
-        self.publish(files, file)
+        self.publish(files, &file)
     }
 
-    fn publish(&mut self, files: Vec<(String, Vec<u8>)>, template: SnapshotFile) -> Result<Generation> {
-        let (source, meter) = (Arc::new(StateFiles::new(files, self.time)), &Arc::default());
+    /// Commits. On a full target it frees unused packs, and then one unfinished claim after another, the largest first.
+    fn publish(&mut self, files: Vec<(String, Vec<u8>)>, template: &SnapshotFile) -> Result<Generation> {
+        let (source, mut is_reclaimed) = (Arc::new(StateFiles::new(files, self.time)), false);
+        loop {
+            let result = self.try_publish(Arc::clone(&source), template.clone());
+            let largest = self.holders().max().filter(|_| is_reclaimed).map(|(_, claim)| claim.clone());
+            if !matches!(result, Err(Error::Full(_))) || is_reclaimed && largest.is_none() {
+                return result;
+            }
+            self.archiver.reset()?;
+            self.reclaim(largest.as_ref())?;
+            is_reclaimed = true;
+            source.next.store(0, Ordering::Relaxed);
+        }
+    }
+
+    fn try_publish(&mut self, source: Arc<StateFiles>, template: SnapshotFile) -> Result<Generation> {
+        let meter = &Arc::default();
         let job = Job { root: STATE_PATH.into(), source, template, parent: None, limits: None, meter };
         let file = self.archiver.archive(&job)?;
         let generation = Generation::new(self.owner.clone(), self.id.clone(), &file, self.volumes.clone());

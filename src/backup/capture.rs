@@ -71,11 +71,13 @@ fn save_passes(
         meter.total_bytes.store(total, Ordering::Relaxed);
         meter.done_bytes.store(done.min(total), Ordering::Relaxed);
         let new = pass.allocated_bytes().unwrap_or(0).saturating_sub(stored);
-        if limits.max_added_bytes.is_some_and(|most| new / MAX_COMPRESSION > most) {
+        if limits.max_added_bytes.is_some_and(|most| new / MAX_COMPRESSION > most) && !backup.may_be_inherited(claim) {
             return Err(Error::TooLarge(format!("{} is far larger than its share of the target", claim.path())));
         }
+        // A primary of 0.2.0 tells neither the size nor that it has misread a file.
+        let is_checked = pass.allocated_bytes().is_some();
         let source = PassSource::new(backup, claim, pass)?;
-        let saved = backup.add_pass(claim, Arc::new(source), Some(limits), meter)?;
+        let saved = backup.add_pass(claim, Arc::new(source), is_checked, Some(limits), meter)?;
         match capture.next_pass().map_err(unreadable)? {
             Some(next) => capture = next,
             None if saved.files == files as u64 => return Ok(saved),

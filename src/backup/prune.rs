@@ -19,6 +19,8 @@ use crate::{Error, Owner, Reader, Repository, Result, Retention, repair};
 const RESUME_HOURS: i64 = 48;
 /// With nothing to forget and no more index files than this, there is too little to gain from reading all directories.
 const FEW_INDEX_FILES: usize = 50;
+/// A target is nearly full with less room than this, or than a tenth of its packs.
+const LITTLE_ROOM_BYTES: u64 = 64 << 20;
 const LOCK_CHECK_INTERVAL: Duration = Duration::from_secs(10);
 
 /// The outcome of [`Repository::prune`].
@@ -50,7 +52,10 @@ impl Repository {
         }
         catalog.generations.retain(|generation| generation.owner == *owner);
         catalog.orphans.retain(|(of, _)| of == owner);
-        if keep.expired(&catalog.generations, zone, &BTreeSet::new()).is_empty()
+        let little_room = LITTLE_ROOM_BYTES.max(self.pack_bytes()? / 10);
+        let has_room = self.free_bytes().is_none_or(|free| free >= little_room);
+        if has_room
+            && keep.expired(&catalog.generations, zone, &BTreeSet::new()).is_empty()
             && catalog.orphans.is_empty()
             && !survey.has_unindexed
             && self.storage.list(repair::LOSSES)?.is_empty()
@@ -79,13 +84,16 @@ impl Repository {
         }
 
         let is_interrupted = catalog.generations.last().is_some_and(|newest| newest.provisional);
-        let freed_bytes = self.free_space(&lock, &catalog.snapshots, is_interrupted)?;
+        let freed_bytes = self.free_space(&lock, &catalog.snapshots, is_interrupted && has_room)?;
         Ok(Pruned { forgotten: expired.iter().map(|generation| generation.id.clone()).collect(), freed_bytes })
     }
 
+    fn pack_bytes(&self) -> Result<u64> {
+        Ok(self.storage.list(PACKS)?.iter().map(|(_, size)| size).sum())
+    }
+
     fn free_space(&self, lock: &Lock, snapshots: &[Snapshot], keep_recent: bool) -> Result<u64> {
-        let size = || self.storage.list(PACKS).map(|packs| packs.iter().map(|(_, size)| size).sum::<u64>());
-        let before = size()?;
+        let before = self.pack_bytes()?;
         // The lock makes rustic's delayed deletion unnecessary, and restic does not understand it.
         let mut options = PruneOptions::default().instant_delete(true);
         if keep_recent {
@@ -104,7 +112,7 @@ impl Repository {
         for (pack, _) in self.storage.list(repair::LOSSES)? {
             self.storage.remove(repair::LOSSES, &pack)?;
         }
-        Ok(before.saturating_sub(size()?))
+        Ok(before.saturating_sub(self.pack_bytes()?))
     }
 
     fn collect_garbage(&self, lock: &Lock, snapshots: &[Snapshot], options: &PruneOptions) -> Result<()> {

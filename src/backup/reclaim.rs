@@ -20,7 +20,9 @@ pub fn run(archiver: &mut Archiver, held: &[Snapshot]) -> Result<()> {
     let (repository, storage, catalog) = (&session.repository, &session.repository.storage, Catalog::read(&session)?);
     let known = BTreeSet::from_iter(catalog.snapshots.iter().map(|snapshot| snapshot.id));
     let is_alone = || -> Result<bool> {
-        Ok(storage.list(LOCKS)?.len() == 1 && storage.list(SNAPSHOTS)?.iter().all(|(id, _)| known.contains(id)))
+        // An empty lock is a failed upload, or belongs to a process that has yet to read the index.
+        let locks = storage.list(LOCKS)?.iter().filter(|(_, size)| *size > 0).count();
+        Ok(locks == 1 && storage.list(SNAPSHOTS)?.iter().all(|(id, _)| known.contains(id)))
     };
     if !is_alone()? {
         return Ok(());

@@ -22,6 +22,9 @@ use crate::{Claim, Entry, Result};
 const PATH: &str = "/unfinished/";
 const TAG: &str = "unfinished";
 const PIN_TAG: &str = "chunks";
+/// Marks a prefix that may have wrong bytes under a file's true times. Only its own attempt corrects them, so for any
+/// other it is no parent, and merely keeps its chunks.
+const UNCHECKED_TAG: &str = "unchecked";
 /// Each prefix is a parent, whose directories are read.
 const MAX_PREFIXES: usize = 4;
 
@@ -32,6 +35,8 @@ pub struct Part {
     end: Option<PathBuf>,
     /// Whether it is on the target, and not only held by the backend.
     is_stored: bool,
+    /// Whether the running attempt has made it.
+    is_current: bool,
 }
 
 impl Part {
@@ -39,7 +44,7 @@ impl Part {
         let claim = Claim::parse(file.paths.to_string().strip_prefix(PATH).filter(|_| file.tags.contains(TAG))?)?;
         let end =
             file.description.as_ref().map(|text| OsString::from_vec(hex::decode(text).unwrap_or_default()).into());
-        Some((claim, Self { file, end, is_stored: true }))
+        Some((claim, Self { file, end, is_stored: true, is_current: false }))
     }
 
     pub fn snapshot(&self) -> Snapshot {
@@ -74,13 +79,15 @@ pub struct Unfinished {
     replaced: Vec<Id>,
     /// The data that this backup has added for the claim.
     pub added_bytes: u64,
+    /// Whether the source of the running attempt reports the files that it misreads.
+    pub is_checked: bool,
 }
 
 impl Unfinished {
     pub fn new(claim: &Claim, mut template: SnapshotFile) -> Self {
         template.paths.add(format!("{PATH}{claim}"));
         template.tags.add(TAG.into());
-        Self { template, prefixes: Vec::new(), pin: None, replaced: Vec::new(), added_bytes: 0 }
+        Self { template, prefixes: Vec::new(), pin: None, replaced: Vec::new(), added_bytes: 0, is_checked: true }
     }
 
     /// Adds a part, in the place of those that it makes unnecessary.
@@ -98,9 +105,12 @@ impl Unfinished {
 
     /// Adds a held snapshot that has the files up to `end`, but perhaps none from `first_missing` on.
     pub fn advance(&mut self, held: &SnapshotFile, end: Option<PathBuf>, first_missing: Option<&Path>) {
-        let file =
+        let mut file =
             SnapshotFile { id: held.id, tree: held.tree, summary: held.summary.clone(), ..self.template.clone() };
-        let part = Part { file, end, is_stored: false };
+        if !self.is_checked {
+            file.tags.add(UNCHECKED_TAG.into());
+        }
+        let part = Part { file, end, is_stored: false, is_current: true };
         let is_whole = |pin: &Part| first_missing.is_none_or(|path| pin.end.as_deref().is_some_and(|end| end < path));
         let pin = self.pin.take_if(|pin| part.reaches(pin) && is_whole(pin));
         self.replace(pin);
@@ -119,9 +129,14 @@ impl Unfinished {
         Ok(())
     }
 
-    /// Returns the prefixes, the newest first.
+    pub fn end_attempt(&mut self) {
+        self.prefixes.iter_mut().for_each(|part| part.is_current = false);
+    }
+
+    /// Returns the prefixes that can be trusted, the newest first.
     pub fn parents(&self) -> impl Iterator<Item = Snapshot> {
-        self.prefixes.iter().rev().map(Part::snapshot)
+        let trusted = self.prefixes.iter().filter(|part| part.is_current || !part.file.tags.contains(UNCHECKED_TAG));
+        trusted.rev().map(Part::snapshot)
     }
 
     pub fn snapshots(&self) -> impl Iterator<Item = Snapshot> {
@@ -184,7 +199,7 @@ impl Unfinished {
         let mut file = SnapshotFile { tree, summary: Some(summary), ..self.template.clone() };
         file.tags.add(PIN_TAG.into());
         let end = Some(end).max(self.pin.as_ref().and_then(|pin| pin.end.clone()));
-        self.push(Part { file, end, is_stored: false });
+        self.push(Part { file, end, is_stored: false, is_current: true });
         Ok(())
     }
 

@@ -3,10 +3,12 @@
 use std::sync::Mutex;
 use std::time::{Duration, Instant};
 
+use nix::mount::{MntFlags, MsFlags, mount, umount2};
+
 use super::*;
 use crate::capture::{Limits, Meter};
 use crate::generation::Catalog;
-use crate::storage::SNAPSHOTS;
+use crate::storage::{LOCKS, SNAPSHOTS};
 
 const MIB: usize = 1 << 20;
 
@@ -28,7 +30,8 @@ fn watched(files: &[File], bad: &'static str) -> (Arc<Memory>, Arc<Mutex<Vec<Str
 fn attempt(backup: &mut Backup, source: Arc<Memory>, time: Duration, most: usize) -> (Result<Volume>, Arc<Meter>) {
     let (limits, meter) =
         (Limits { deadline: Instant::now() + time, max_added_bytes: Some(most as u64) }, Arc::default());
-    (backup.add_pass(&claim(), source, Some(limits), &meter).map_err(|error| backup.suspend(&claim(), error)), meter)
+    let saved = backup.add_pass(&claim(), source, true, Some(limits), &meter);
+    (saved.map_err(|error| backup.suspend(&claim(), error)), meter)
 }
 
 fn unfinished(repository: &Repository) -> usize {
@@ -134,6 +137,61 @@ fn abandoning_frees_only_what_nobody_else_may_need() {
     assert!(size(&repository) < 4 * MIB && before > 4 * MIB, "{before} and then {}", size(&repository));
     assert_eq!(backup.commit(Vec::new()).unwrap().volumes.len(), 1);
     restic(&repository, &["check", "--read-data"]);
+}
+
+#[test]
+fn only_a_smaller_claim_of_another_namespace_displaces_an_unfinished_one() {
+    let (_directory, repository) = create();
+    let mut backup = begin(&repository);
+    assert!(backup.add_volume(&claim(), watched(&[file("a", 1, MIB), file("b", 2, 9)], "b").0).is_err());
+    repository.storage.add(LOCKS, Vec::new()).unwrap();
+    let mut displace = |name, bytes| backup.displace(&Claim::parse(name).unwrap(), bytes).unwrap();
+    assert_eq!([displace("shop/x", 1), displace("blog/@x", 1), displace("blog/x", 2 << 20)], [None, None, None]);
+    assert_eq!(displace("blog/x", 1), Some(claim()));
+    assert!(size(&repository) < MIB && unfinished(&repository) == 0);
+}
+
+#[test]
+fn a_commit_takes_the_room_of_unfinished_claims_and_a_prune_keeps_nothing_on_a_full_target() {
+    struct Mounted(TempDir);
+    impl Drop for Mounted {
+        fn drop(&mut self) {
+            let _ = umount2(self.0.path(), MntFlags::MNT_DETACH);
+        }
+    }
+    let disk = Mounted(tempfile::tempdir().unwrap());
+    mount(Some("tmpfs"), disk.0.path(), Some("tmpfs"), MsFlags::empty(), Some("size=5m")).unwrap();
+    let repository = Repository::open_or_init(&Target::Directory(disk.0.path().into()), PASSWORD, None).unwrap();
+    let fail = |backup: &mut Backup, bytes| {
+        let saved = backup.add_volume(&claim(), watched(&[file("a", 1, bytes), file("b", 2, 9)], "b").0);
+        assert_fails(saved, "bad sector");
+    };
+    fail(&mut begin(&repository), 4 * MIB);
+    let mut backup = begin(&repository);
+    backup.commit_provisionally(vec![("state".into(), file("", 3, 2 * MIB).1)], &[claim()]).unwrap();
+    assert_eq!(unfinished(&repository), 0);
+
+    fail(&mut backup, 2 * MIB);
+    let reader = repository.reader().unwrap();
+    backup.abandon(&claim()).unwrap();
+    drop((backup, reader));
+    assert!(keep_last(&repository, 1).unwrap().freed_bytes > MIB as u64);
+    restic(&repository, &["check", "--read-data"]);
+}
+
+#[test]
+fn files_from_an_unchecked_source_are_read_again_by_every_later_attempt() {
+    let (_directory, repository) = create();
+    let (files, mut backup) = ([file("a", 1, 1000), file("b", 2, 1000)], begin(&repository));
+    let misread = [(files[0].0.clone(), vec![0; 1000]), files[1].clone()];
+    for _ in 0..2 {
+        let (source, opened) = watched(&misread, "b");
+        let error = backup.add_pass(&claim(), source, false, None, &Arc::default()).unwrap_err();
+        backup.suspend(&claim(), error);
+        assert_eq!(*opened.lock().unwrap(), ["a"]);
+    }
+    drop(backup);
+    assert_eq!(load(&repository, &save(&repository, &files)).unwrap(), files);
 }
 
 #[test]

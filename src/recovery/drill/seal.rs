@@ -32,8 +32,9 @@ pub const WORKLOAD: &str = "skein.dev/drill-workload";
 
 const SIZE: &str = "spec/resources/requests/storage";
 const HOSTNAME: &str = "kubernetes.io/hostname";
-/// The annotations that a copy keeps: its names on Compose networks, and the volumes of its images.
-const ANNOTATIONS: [&str; 5] = [
+/// The annotations that a copy keeps: its names on Compose networks, the volumes of its images, and a lifted size limit.
+const ANNOTATIONS: [&str; 6] = [
+    ENFORCE_SIZE,
     "skein.dev/addresses",
     "skein.dev/image-volume-path",
     "skein.dev/image-volume-version",

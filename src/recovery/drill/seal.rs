@@ -32,7 +32,7 @@ pub const WORKLOAD: &str = "skein.dev/drill-workload";
 
 const SIZE: &str = "spec/resources/requests/storage";
 const HOSTNAME: &str = "kubernetes.io/hostname";
-/// The annotations that a copy keeps: its names on Compose networks, the volumes of its images, and a lifted size limit.
+/// The annotations that a copy keeps: its names on Compose networks, its image volumes, and a lifted size limit.
 const ANNOTATIONS: [&str; 6] = [
     ENFORCE_SIZE,
     "skein.dev/addresses",

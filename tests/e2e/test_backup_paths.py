@@ -194,7 +194,9 @@ class Coverage(Case):
             kubectl("annotate", "--overwrite", "-n", "annotated", "deployment/app", f"{INCLUDE}=data")
 
     def test_a_copy_runs_on_the_saved_data_and_never_writes_the_original_path(self):
-        project = self.project("original", {"app": service("./data:/data", "./state.db:/state.db")}, {"data/note": "monday", "state.db": "rows"})
+        project = self.project("original", {"app": service("./data:/data", "./state.db:/state.db", "named:/named")},
+                               {"data/note": "monday", "state.db": "rows"}, volumes={"named": {}})
+        shell("original", "echo -n volume >/named/note")
         schedule = self.schedule("original")
         schedule.run()
         shell("original", "echo -n friday >/data/note")
@@ -207,6 +209,9 @@ class Coverage(Case):
         schedule.restore("namespace/original", "--as", "trial")
         self.assertEqual(shell("trial", "cat /found /state.db; echo copy >/data/note; echo copy >/data/new; echo copy >/state.db"), "mondayrows")
         self.assertEqual((tree(), set(pods("", "original"))), (before, running))
+        project("-p", "trial", "up", "-d", "--force-recreate")
+        self.assertEqual(shell("trial", "cat /found /named/note; echo again >/data/note; echo again >/state.db"), "copy\nvolume")
+        self.assertEqual(tree(), before)
         schedule.restore("deployment/app", "-n", "original", "--as", "second")
         self.assertEqual(shell("original", "cat /found /state.db; echo copy >/data/note", app="second"), "mondayrows")
         self.assertEqual(tree(), before)
@@ -248,7 +253,7 @@ class Coverage(Case):
             self.assertEqual(schedule.files("edited"), {"note": b"monday"})
 
     def test_a_stopped_app_stays_covered(self):
-        project = self.project("stopped", {"app": service("./data:/data")})
+        project = self.project("stopped", {"app": service("./data:/data", "./data/inner:/inner")})
         schedule = self.schedule("stopped", "--keep", "last=1")
         schedule.run()
         for command in ("stop", "down"):

@@ -136,6 +136,8 @@ impl Prober<'_> {
     /// Decides what the backup has of each directory, and drops those that are not worth recording.
     pub fn settle(&self, all: &mut Vec<Found>, backup: &Backup) {
         let mut silent = BTreeSet::new();
+        let wanted = all.iter().filter(|it| it.is_wanted()).map(|it| it.directory.clone());
+        let saved_before = Vec::from_iter(wanted.filter(|it| backup.newest(&snapshot_name(it)).is_some()));
         all.retain_mut(|found| {
             let Some(members) = &self.members else {
                 if found.is_wanted() {
@@ -143,7 +145,9 @@ impl Prober<'_> {
                 }
                 return true;
             };
-            let was_saved = |it: &Directory| backup.newest(&snapshot_name(it)).is_some();
+            let was_saved = |it: &Directory| {
+                backup.newest(&snapshot_name(it)).is_some() || saved_before.iter().any(|outer| outer.contains(it))
+            };
             let directory = &mut found.directory;
             if !members.contains(&directory.node) && directory.place.host_path().is_none() {
                 self.node.clone_into(&mut directory.node);

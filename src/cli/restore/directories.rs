@@ -6,7 +6,7 @@ use anyhow::Context as _;
 use serde_json::json;
 
 use skein_host::clock;
-use skein_insight::text::printable;
+use skein_insight::text::{printable, quote};
 use skein_object::{Key, kinds};
 use skein_recovery::backups::directories::{Directory, Probe};
 use skein_recovery::restore::directories::DirectoryStep;
@@ -47,11 +47,20 @@ impl Directories {
 
     /// Puts the staged data in place, once the pods that write there have stopped.
     pub fn swap(&self, plan: &Plan) -> anyhow::Result<()> {
+        let shell = std::env::current_dir().unwrap_or_default();
         for DirectoryStep { target, .. } in written(plan) {
             let swapped = progress::during(&format!("Replacing {target}"), || self.connect(target)?.swap(target));
             if let Some(kept) = swapped.with_context(|| format!("failed to replace {target}"))? {
                 let line = format!("the replaced contents of {target} are kept in {kept} until you delete them");
                 println!("{}", printable(&line));
+                if std::env::current_dir().is_ok_and(|now| now != shell && now.starts_with(&kept)) {
+                    let line = format!(
+                        "your working directory has moved into {kept}, with any file named above. Run `cd {}` before \
+                         `agent compose`, which would otherwise start the app on the replaced data",
+                        quote(&shell.to_string_lossy())
+                    );
+                    eprintln!("warning: {}", printable(&line));
+                }
             }
         }
         Ok(())

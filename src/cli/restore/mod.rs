@@ -90,6 +90,12 @@ pub fn run(mut args: Args, settings_file: Option<PathBuf>) -> anyhow::Result<()>
         args.object = args.file.take_if(is_object).map(|word| word.to_string_lossy().into_owned());
     }
     if let Some(file) = &args.file {
+        let is_word = !file.to_string_lossy().contains(['/', ':', '.']);
+        ensure!(
+            !is_word || file.exists(),
+            "failed to load the backup {0}: no such file. To restore an app, write namespace/{0}",
+            file.display()
+        );
         let (name, is_repository) = (file.display(), file.join("snapshots").is_dir() && file.join("keys").is_dir());
         ensure!(!is_repository || file.join(source::STATE).exists(), "{name} is a repository: pass it with --repo");
         ensure!(
@@ -162,6 +168,7 @@ fn restore_object(args: &Args, request: &Request, dir: &Path) -> anyhow::Result<
         review::confirm(&plan)?;
     }
     execute::run(&cluster, &plan, &source, &live, &nodes)?;
-    println!("restored {}", request.target);
+    let copy = plan.steps.iter().find(|step| step.item.source == request.target && request.is_copy());
+    println!("restored {}{}", request.target, copy.map(|step| format!(" as {}", step.item.key)).unwrap_or_default());
     Ok(())
 }

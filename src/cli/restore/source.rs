@@ -92,7 +92,8 @@ impl Source {
             }
             incomplete.get_or_insert(source);
         }
-        let has_others = repository.generations()?.len() > all.len();
+        let has_others =
+            repository.generations()?.iter().any(|it| all.iter().all(|ours| ours.owner.cluster != it.owner.cluster));
         let others = if has_others { ". Those of other clusters need --generation" } else { "" };
         incomplete.with_context(|| format!("no generation has {}: see `agent backup ls`{others}", request.target))
     }

@@ -8,6 +8,7 @@ use base64::engine::general_purpose::STANDARD;
 use serde_json::Value;
 
 use skein_object::typed::{Claim, Data, Object, Workload};
+use skein_recovery::restore::as_claims::COMPOSE_PATH;
 
 use super::names::{IMAGE_IDS, PINNED, SALT, SERVICE, SERVICES, VALUES, digest};
 use super::value::{entries, text};
@@ -30,6 +31,8 @@ pub struct Target {
     pub volumes: BTreeMap<String, String>,
     /// The names of the claims that the project's namespace has. A directory that became a claim stays one.
     pub claims: BTreeSet<String>,
+    /// The claims that stand for host paths in a restored copy, by the path as the file writes it.
+    pub restored_paths: BTreeMap<String, String>,
     /// A value that changes with the image, such as its ID, by service. A change restarts the service's pods.
     pub image_ids: BTreeMap<String, String>,
     /// The cluster's Namespaces, Ingresses, Middlewares and Services, each with its `kind`. `None` if they are not known.
@@ -74,6 +77,9 @@ impl Target {
         let (metadata, template) = (Workload::of(object).metadata(), Workload::of(object).spec().template());
         if !Claim::of(object).spec().access_modes().is_empty() {
             self.claims.insert(metadata.name().to_owned());
+        }
+        if let Some(path) = metadata.annotation(COMPOSE_PATH) {
+            self.restored_paths.insert(path.to_owned(), metadata.name().to_owned());
         }
         if let Some(volume) = metadata.annotation(Self::VOLUME_NAME) {
             self.volumes.insert(metadata.name().to_owned(), volume.to_owned());

@@ -1,11 +1,13 @@
 //! Gives saved directories local volumes: in a copy, which must not touch the original's, and where the place is gone.
 
+use std::path::Path;
+
 use serde_json::{Value, json};
 
 use skein_base::ids::Uid;
 use skein_object::claims::ENFORCE_SIZE;
 use skein_object::replication::LOCAL;
-use skein_object::typed::{Metadata, PodVolume, VolumeMount};
+use skein_object::typed::{Entries, FromJson as _, Metadata, PodVolume, VolumeMount};
 use skein_object::{Key, kinds};
 use skein_state::storage::PRIMARY;
 use skein_updates::edit::remove;
@@ -13,7 +15,11 @@ use skein_updates::edit::remove;
 use super::references::{each_container, template_pointer};
 use super::{Objects, each, list};
 use crate::backups::directories::{Directory, Place, State};
+use crate::backups::survey::{RECORD, Remembered, host_paths};
 
+/// The annotation of a claim that stands for a Compose project's host path, with that path as the file writes it.
+/// Without it, an `up` of the copy would go back to the original's directory.
+pub const COMPOSE_PATH: &str = "skein.dev/compose-path";
 /// The annotation of a made-up PersistentVolume with its [`Directory`] as JSON. It never reaches a cluster.
 const DIRECTORY: &str = "skein.dev/directory";
 /// Length limit of the readable part of a claim's name.
@@ -37,8 +43,10 @@ pub(super) fn add_claim(backup: &mut Objects, directory: &Directory) {
     let key = Key::new(&kinds::PERSISTENT_VOLUME_CLAIM, &directory.namespace, &name);
     // No real volume's name has an `@`.
     let volume = Key::cluster(&kinds::PERSISTENT_VOLUME, format!("@{name}"));
+    let written = as_written(backup, directory);
     let claim = backup.entry(key).or_insert_with(|| {
-        let metadata = json!({"name": name, "namespace": directory.namespace, "uid": name});
+        let annotations = json!({COMPOSE_PATH: written});
+        let metadata = json!({"name": name, "namespace": directory.namespace, "uid": name, "annotations": annotations});
         let spec = json!({"resources": {"requests": {"storage": "100Mi"}}});
         json!({"apiVersion": "v1", "kind": "PersistentVolumeClaim", "metadata": metadata, "spec": spec})
     });
@@ -50,6 +58,15 @@ pub(super) fn add_claim(backup: &mut Objects, directory: &Directory) {
     let reference = json!({"namespace": directory.namespace, "name": name, "uid": Metadata::of_object(claim).uid()});
     let spec = json!({"claimRef": reference, "csi": {"driver": LOCAL}, "persistentVolumeReclaimPolicy": "Delete"});
     backup.insert(volume, json!({"apiVersion": "v1", "kind": "PersistentVolume", "metadata": metadata, "spec": spec}));
+}
+
+/// Returns a path relative to its Compose project, if the project's record has it so.
+fn as_written(backup: &Objects, Directory { namespace, place, .. }: &Directory) -> String {
+    let services = backup.get(&Key::new(&kinds::CONFIG_MAP, namespace, RECORD)).map(host_paths).unwrap_or_default();
+    let mut mounts = Entries::<Remembered<'_>>::from_json(&services).iter().flat_map(|(_, it)| it.mounts().iter());
+    let found = mounts
+        .find(|(_, it)| it.written().starts_with('.') && it.path().map(Path::new) == place.host_path().map(Path::new));
+    found.map_or_else(|| place.to_string(), |(_, it)| it.written().to_owned())
 }
 
 /// Makes a claim ask for a volume of the default class. Nothing has limited the size of its data so far.

@@ -5,7 +5,8 @@ use serde_json::{Value, json};
 use skein_object::managed::LAST_APPLIED;
 use skein_object::typed::{Data, Pod, Service};
 use skein_object::{Key, Kind, kinds};
-use skein_updates::edit::{remove, remove_annotations, remove_if};
+use skein_updates::annotation;
+use skein_updates::edit::{annotate, remove, remove_annotations, remove_if};
 use skein_updates::views::{Verbatim, is_written};
 
 use super::plan::HELM_RELEASE;
@@ -14,6 +15,8 @@ use super::select::Policy;
 use super::{Item, Request, RestoreError, Selection, built_in, each};
 use crate::backups::survey::{HOST_PATHS, RECORD};
 
+/// The annotation of a Compose project's claim with the name that Docker would give to its volume.
+const COMPOSE_VOLUME: &str = "skein.dev/compose-volume";
 /// The only label of a renamed workload's pods. With any of the original's, some Service might select them.
 const RESTORED_AS: &str = "skein.dev/restored-as";
 /// The fields of a Service that publish it outside the cluster.
@@ -142,6 +145,17 @@ fn relocate(Item { key, manifest, .. }: &mut Item, Request { from, to, .. }: &Re
             set("/data/project");
             // The paths are the original's, and a backup of the copy would take them for its own.
             remove(manifest, "/data", &[HOST_PATHS]);
+        }
+        // Compose finds a volume by its name in Docker, which by default starts with the project's.
+        "PersistentVolumeClaim" => {
+            let name =
+                annotation::get(manifest, COMPOSE_VOLUME).and_then(|it| it.strip_prefix(from)?.strip_prefix('_'));
+            if let Some(name) =
+                name.filter(|it| key.name.starts_with(&it.to_ascii_lowercase().replace(['_', '.'], "-")))
+            {
+                let name = format!("{to}_{name}");
+                annotate(manifest, COMPOSE_VOLUME, name);
+            }
         }
         "RoleBinding" => each(manifest, "subjects/*/namespace", &mut |namespace| {
             if namespace == from {

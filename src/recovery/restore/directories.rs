@@ -38,10 +38,18 @@ pub fn selected<'a>(request: &Request, items: &[Item], directories: &'a [Directo
     let is_selected = |it: &&Directory| {
         let is_its_claim =
             |key: &Key| *key.kind == kinds::PERSISTENT_VOLUME_CLAIM && it.claim.as_ref() == Some(&key.name);
-        let is_whole = !request.target.kind.namespaced && it.state == State::Saved && it.claim.is_none();
-        is_whole || items.iter().any(|item| is_its_claim(&item.source) || mounts(it, &item.source, &item.manifest))
+        let is_whole = !request.target.kind.namespaced && it.state != State::ReadOnly && it.claim.is_none();
+        is_whole || is_mounted(it, items) || items.iter().any(|item| is_its_claim(&item.source))
     };
     directories.iter().filter(|it| it.namespace == request.from).filter(is_selected).collect()
+}
+
+fn moved(from: &str, to: &str) -> String {
+    format!("on node {to} instead of {from}: change your files if they name that node")
+}
+
+fn is_mounted(directory: &Directory, items: &[Item]) -> bool {
+    items.iter().any(|item| mounts(directory, &item.source, &item.manifest))
 }
 
 /// Returns whether a workload's pods would mount a directory.
@@ -96,6 +104,8 @@ impl DirectoryPlanner<'_> {
                 let target = Directory { namespace: self.request.to.clone(), ..source.clone() };
                 let is_named = source.state != State::Saved && self.request.from != self.request.to;
                 steps.extend(is_named.then(|| DirectoryStep { target, ..keep("the backup has no data for it") }));
+            } else if source.state != State::Saved && source.claim.is_none() && !is_mounted(source, items) {
+                steps.push(keep("with its present data: the backup has none"));
             } else if source.state != State::Saved {
                 steps.push(self.without_data(keep("with its present data: the backup has none"))?);
             } else if let Some(target) = self.target(source, backup)? {
@@ -120,7 +130,7 @@ impl DirectoryPlanner<'_> {
             for Item { key, manifest, note, .. } in items.iter_mut().filter(|_| source.place.host_path().is_some()) {
                 pins::move_record(key, manifest, &has_moved, &source.node, &target.node);
                 if mounts(source, key, manifest) && pins::repin(key, manifest, &source.node, &target.node) {
-                    *note = format!("on node {} instead of {}", target.node, source.node);
+                    *note = moved(&source.node, &target.node);
                 }
             }
         }
@@ -162,7 +172,9 @@ impl DirectoryPlanner<'_> {
             Some(true) => Ok(node),
             _ if source.place.host_path().is_none() => Ok(self.this_node),
             _ if source.state != State::Saved => Ok(node),
-            _ => Err(RestoreError::Refused(format!("node {node} is not ready for {source}: pass --to-node"))),
+            _ => Err(RestoreError::Refused(format!(
+                "node {node:?} does not exist or is not ready: choose another for {source} with --to-node"
+            ))),
         }
     }
 
@@ -239,7 +251,7 @@ impl DirectoryPlanner<'_> {
             };
             let to = self.request.node.as_deref().or(self.is_ready(&from).is_none().then_some(self.this_node));
             if let Some(to) = to.filter(|to| pins::repin(key, manifest, &from, to)) {
-                *note = format!("on node {to} instead of {from}");
+                *note = moved(&from, to);
             }
         }
     }

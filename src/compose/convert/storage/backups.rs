@@ -6,17 +6,18 @@ use skein_object::typed::PodVolume;
 use skein_recovery::backups::directories::Place;
 use skein_recovery::backups::paths::{EXCLUDE, INCLUDE};
 
-use super::host::absolute;
+use super::host::{absolute, shown};
 use super::mount::{Mount, Source};
 use super::plan::Storage;
 use crate::convert::context::{Context, Pod, Service};
-use crate::convert::report::error;
+use crate::convert::report::{error, warn};
 use crate::convert::settings::KEY;
 use crate::convert::value::scalar;
 use crate::diagnostic::Error;
 
 /// Annotates the workload of `pod`. A named volume that stands for a path or a share follows its own `backup`.
-pub fn annotate(cx: &Context<'_>, storage: &Storage<'_>, pod: &Pod<'_>, workload: &mut Value) -> Result<(), Error> {
+pub fn annotate(cx: &mut Context<'_>, storage: &Storage<'_>, pod: &Pod<'_>, workload: &mut Value) -> Result<(), Error> {
+    pod.members.iter().for_each(|service| warn_if_inside(cx, storage, service));
     for (name, key, wanted) in [(INCLUDE, "backup-include", "true"), (EXCLUDE, "backup-exclude", "false")] {
         let mut places = Vec::new();
         for service in &pod.members {
@@ -52,6 +53,25 @@ pub fn annotate(cx: &Context<'_>, storage: &Storage<'_>, pod: &Pod<'_>, workload
         }
     }
     Ok(())
+}
+
+/// Warns of an excluded path that is saved all the same, with a mounted directory of the project above it.
+fn warn_if_inside(cx: &mut Context<'_>, storage: &Storage<'_>, service: &Service<'_>) {
+    let project = cx.project;
+    let excluded = cx.services.iter().flat_map(|it| it.spec.settings().backup_exclude());
+    let excluded = Vec::from_iter(excluded.map(|entry| absolute(project, entry)));
+    let written = cx.services.iter().flat_map(|it| storage.mounts(it)).filter(|mount| !mount.read_only);
+    let paths = written.filter_map(|mount| if let Source::Host(path) = &mount.source { Some(path) } else { None });
+    let saved = Vec::from_iter(
+        paths.filter(|it| it.starts_with(&project.dir) && !excluded.iter().any(|out| it.starts_with(out))),
+    );
+    for entry in service.spec.settings().backup_exclude() {
+        if let Some(outer) = saved.iter().find(|outer| absolute(project, entry).starts_with(outer)) {
+            let message =
+                format!("{entry:?} is backed up and restored all the same, as a part of {:?}", shown(project, outer));
+            warn(cx, service, &format!("{KEY}.backup-exclude"), &message);
+        }
+    }
 }
 
 /// Returns whether a mount writes below the project's directory, inside a path that only another service excludes. An

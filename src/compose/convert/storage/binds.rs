@@ -235,7 +235,8 @@ fn claim_name(cx: &Context<'_>, root: &Path) -> (String, bool) {
         Ok(metadata) => metadata.kind == FileKind::File,
         Err(_) => cx.target.claims.contains(&of_file),
     };
-    (if is_file { of_file } else { name }, is_file)
+    let restored = cx.target.restored_paths.get(&shown(cx.project, root)).cloned();
+    (restored.unwrap_or(if is_file { of_file } else { name }), is_file)
 }
 
 fn has_claim(cx: &Context<'_>, root: &Path) -> bool {

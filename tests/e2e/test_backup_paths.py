@@ -375,7 +375,7 @@ class Faults(Case):
                 self.assertEqual((generations[0]["id"], generations[-1]["volumes"], generations[-1]["partial"]), (whole, [], True))
                 self.assertIn(f"From generation {whole}", schedule.restore("namespace/killed", "--dry-run"))
                 agent("restore", *schedule.source, "--data", WORK / step, "--docker", RUN / "n1/docker.sock")
-                self.assertEqual([it.read_text() for it in (WORK / step).glob("volumes/*/data-*/note")], ["monday"])
+                self.assertEqual([it.read_text() for it in (WORK / step).glob("volumes/**/note")], ["monday"])
 
     def test_a_slow_first_backup_finishes_over_several_runs_and_shows_its_progress(self):
         self.app_with_claim("library")

@@ -115,6 +115,11 @@ pub fn is_managed(object: &Value) -> bool {
     Metadata::of_object(object).label(names::MANAGED_BY) == Some(names::MANAGER) && owner(object).is_none()
 }
 
+/// Whether an object is a claim that a restore has made for a host path of the project.
+pub fn is_restored_path(object: &Value) -> bool {
+    Metadata::of_object(object).annotation(skein_recovery::restore::as_claims::COMPOSE_PATH).is_some()
+}
+
 /// Whether an object runs services.
 pub fn is_workload(object: &Value) -> bool {
     WORKLOADS.iter().any(|workload| workload.1 == kind(object))

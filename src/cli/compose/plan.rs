@@ -89,7 +89,8 @@ async fn compare(
         return try_stand_in(namespace, wanted, TRIAL_NAMESPACE).await.map(|()| Action::Create);
     }
     if let Some(existing) = existing {
-        ensure!(is_namespace || objects::is_managed(existing), "it exists, and `agent compose` has not created it");
+        let is_ours = is_namespace || objects::is_managed(existing) || objects::is_restored_path(existing);
+        ensure!(is_ours, "it exists, and `agent compose` has not created it");
         ensure!(!objects::is_deleting(existing), "it is being deleted; try again when it is gone");
     }
     match (dry_run(namespace, wanted).await?, existing) {

@@ -41,7 +41,8 @@ pub struct Part {
 
 impl Part {
     pub fn parse(file: SnapshotFile) -> Option<(Claim, Self)> {
-        let claim = Claim::parse(file.paths.to_string().strip_prefix(PATH).filter(|_| file.tags.contains(TAG))?)?;
+        let path = file.paths.to_string();
+        let claim = Claim::parse(path.strip_prefix(PATH).filter(|_| file.tags.contains(TAG))?)?;
         let end =
             file.description.as_ref().map(|text| OsString::from_vec(hex::decode(text).unwrap_or_default()).into());
         Some((claim, Self { file, end, is_stored: true, is_current: false }))

@@ -97,7 +97,7 @@ pub(super) fn mount(added: &[Directory], key: &Key, mut object: Value) -> Value 
         let (name, place) = (PodVolume::of(volume).name().to_owned(), Place::of_pod_volume(PodVolume::of(volume)));
         let found = added.iter().find_map(|it| Some((it, place.as_ref()?.below(&it.place)?.to_str()?.to_owned())));
         let Some((Directory { place, is_file, .. }, below)) = found else { return };
-        let file = place.to_string().rsplit('/').next().filter(|_| *is_file).map(str::to_owned);
+        let file = place.host_path().and_then(|path| path.rsplit('/').next()).filter(|_| *is_file).map(str::to_owned);
         *volume = json!({"name": name, "persistentVolumeClaim": {"claimName": claim_name(place)}});
         moved.push((name, file.unwrap_or(below)));
     });

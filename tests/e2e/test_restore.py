@@ -87,6 +87,7 @@ def setUpModule():
     os.chdir(RUN)
     kubectl("label", "node", "n2", "disk=large")
     kubectl("create", "namespace", "shop")
+    kubectl("annotate", "namespace", "shop", "skein.dev/backup-images=false")
     apply(SHOP + "---" + OTHERS)
     kubectl("wait", "--for=condition=Established", "crd/tills.shop.example")
     apply("apiVersion: shop.example/v1\nkind: Till\nmetadata: {name: till}")

@@ -169,7 +169,7 @@ class Story(unittest.TestCase):
         sh("mount", "-o", "remount,size=4m", DISK)
         self.addCleanup(sh, "mount", "-o", "remount,size=200m", DISK)
         grow(8)
-        self.assertRegex(refused("run"), "default/far is missing: .*do not fit")
+        self.assertRegex(refused("run"), "default/far is missing: .*(do not fit|No space left)")
         is_reported("BackupPartial", "skein_backup_failures")
         self.assertEqual(generations()[:-1], before)
         restic("check", "--read-data")

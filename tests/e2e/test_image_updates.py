@@ -206,7 +206,8 @@ class Updates(unittest.TestCase):
         self.assertEqual(updates("check", "deploy/torrent")[0], 0)
         self.assertEqual({method for _, method, path in second.asked if "/manifests/" in path}, {"HEAD"})
         self.publish("torrent:5.2.0_v2.0.12-ls455", "other", year=2024)
-        self.assertIn("Not followed: 5.2.0_v2.0.12-ls455 is higher", updates("check", "deploy/torrent")[1])
+        # The status says "Waiting" until the update's rollout has ended.
+        eventually("the other form", lambda: "Not followed: 5.2.0_v2.0.12-ls455 is higher" in updates("check", "deploy/torrent")[1], 90)
         self.assertIn("has another form", on_said("n1", "agent", "why", "deploy/torrent")[1])
         self.assertEqual(second.authorizations, {"Bearer granted"})
 

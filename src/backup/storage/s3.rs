@@ -120,7 +120,7 @@ impl S3 {
     /// Sends a request, and once more if the answer names another region.
     fn send(&self, method: &Method, sign: Sign<'_>, headers: &[(&str, &str)], body: &[Bytes]) -> io::Result<Response> {
         let send = |bucket: &Bucket| {
-            // All requests are idempotent. Each attempt is signed anew, since a slow one can outlast a signature.
+            // All requests are idempotent. Each attempt is signed again, since a slow one can outlast a signature.
             let attempt = || self.client.send(method, &sign(bucket), headers, body);
             let is_transient = |result: &std::result::Result<Response, skein_http::Error>| {
                 result.as_ref().map_or_else(skein_http::Error::is_transient, is_transient)

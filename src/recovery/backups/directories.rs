@@ -36,7 +36,7 @@ pub struct Directory {
     pub is_read_only: bool,
     /// Whether it was not known to be empty.
     pub has_data: bool,
-    /// What the generation has of it.
+    /// The part of it that the generation has.
     pub state: State,
 }
 
@@ -65,7 +65,7 @@ pub enum Place {
     },
 }
 
-/// What a generation has of a [`Directory`].
+/// The part of a [`Directory`] that a generation has.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase")]
 pub enum State {
@@ -94,7 +94,7 @@ pub struct PodMount {
     pub volume: String,
 }
 
-/// What a node finds in the place of a directory.
+/// The result of a look at the place of a directory.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase")]
 pub enum Probe {

@@ -10,7 +10,7 @@ use super::select::Policy;
 use super::{Action, Item, Objects, Plan, Request, RestoreError, as_claims, pins, template_pointer, volume_of};
 use crate::backups::directories::{Directory, Place, Probe, State};
 
-/// What a restore does about one directory.
+/// One directory and its change.
 #[derive(Clone, Debug)]
 pub struct DirectoryStep {
     /// The directory in the backup.

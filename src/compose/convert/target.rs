@@ -8,7 +8,7 @@ use base64::engine::general_purpose::STANDARD;
 use serde_json::Value;
 
 use skein_object::typed::{Claim, Data, Object, Workload};
-use skein_recovery::restore::as_claims::COMPOSE_PATH;
+use skein_recovery::restore::as_claims::{COMPOSE_PATH, COMPOSE_VOLUME};
 
 use super::names::{IMAGE_IDS, PINNED, SALT, SERVICE, SERVICES, VALUES, digest};
 use super::value::{entries, text};
@@ -68,7 +68,7 @@ pub enum Secrecy {
 
 impl Target {
     /// The annotation of a named volume's claim: the name that Docker would give to the volume.
-    pub const VOLUME_NAME: &str = "skein.dev/compose-volume";
+    pub const VOLUME_NAME: &str = COMPOSE_VOLUME;
     /// The annotation of an anonymous volume's claim: the name of its service.
     pub const VOLUME_OWNER: &str = "skein.dev/compose-volume-of";
 

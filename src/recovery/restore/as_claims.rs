@@ -20,6 +20,8 @@ use crate::backups::survey::{RECORD, Remembered, host_paths};
 /// The annotation of a claim that stands for a Compose project's host path, with that path as the file writes it.
 /// Without it, an `up` of the copy would go back to the original's directory.
 pub const COMPOSE_PATH: &str = "skein.dev/compose-path";
+/// The annotation of a Compose project's claim with the name that Docker would give to its volume.
+pub const COMPOSE_VOLUME: &str = "skein.dev/compose-volume";
 /// The annotation of a made-up PersistentVolume with its [`Directory`] as JSON. It never reaches a cluster.
 const DIRECTORY: &str = "skein.dev/directory";
 /// Length limit of the readable part of a claim's name.

@@ -9,14 +9,13 @@ use skein_updates::annotation;
 use skein_updates::edit::{annotate, remove, remove_annotations, remove_if};
 use skein_updates::views::{Verbatim, is_written};
 
+use super::as_claims::COMPOSE_VOLUME;
 use super::plan::HELM_RELEASE;
 use super::references::{self, Workload, each_container, template_pointer};
 use super::select::Policy;
 use super::{Item, Request, RestoreError, Selection, built_in, each};
 use crate::backups::survey::{HOST_PATHS, RECORD};
 
-/// The annotation of a Compose project's claim with the name that Docker would give to its volume.
-const COMPOSE_VOLUME: &str = "skein.dev/compose-volume";
 /// The only label of a renamed workload's pods. With any of the original's, some Service might select them.
 const RESTORED_AS: &str = "skein.dev/restored-as";
 /// The fields of a Service that publish it outside the cluster.

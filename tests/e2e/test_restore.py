@@ -4,6 +4,7 @@ import json
 import os
 import pty
 import shutil
+import signal
 import stat
 import subprocess
 import sys
@@ -173,9 +174,9 @@ def kept_notes():
     return [(data(claim) / "files/note").read_text() for claim in names("-n", "shop", "pvc", "-l", "skein.dev/replaced")]
 
 
-def start_restore(*args, **options):
+def start_restore(*args, stderr=subprocess.DEVNULL, **options):
     return subprocess.Popen([ROOT / "testnet/on", "n1", "agent", "restore", *args], start_new_session=True,
-                            stdout=subprocess.DEVNULL, stderr=subprocess.DEVNULL, **options)
+                            stdout=subprocess.DEVNULL, stderr=stderr, **options)
 
 
 class Restore(unittest.TestCase):
@@ -332,6 +333,25 @@ class Restore(unittest.TestCase):
         eventually("all volumes to have claims", lambda: {it["status"]["phase"] for it in get("pv")["items"]} == {"Bound"})
 
     @long
+    def test_06b_an_interrupted_restore_says_how_to_go_on(self):
+        (data() / "files/note").write_text("interrupted")
+        # The restore cannot end while it waits for this pod to go.
+        hold = "patch", "-n", "shop", "pod/db-0", "--type=merge", "-p"
+        kubectl(*hold, '{"metadata": {"finalizers": ["example.com/hold"]}}')
+        try:
+            process = start_restore("sts/db", "-n", "shop", "--yes", stderr=subprocess.PIPE, text=True)
+            eventually("the pod's deletion", lambda: "deletionTimestamp" in get("-n", "shop", "pod/db-0")["metadata"], 90)
+            os.killpg(process.pid, signal.SIGINT)
+            said = process.communicate(timeout=30)[1]
+        finally:
+            kubectl(*hold, '{"metadata": {"finalizers": null}}')
+        self.assertRegex(said, "interrupted: it is incomplete.*again with --generation")
+        self.assertEqual(process.returncode, 130)
+        agent("restore", "sts/db", "-n", "shop", "--yes", "--generation", said.split()[-1])
+        self.assert_restored()
+        self.assertIn("interrupted", kept_notes())
+
+    @long
     def test_07_a_compose_project_comes_back_and_has_a_copy(self):
         (file := RUN / "compose.yaml").write_text(
             "services: {web: {image: 'web:1', stop_grace_period: 1s, ports: ['8099:80'], volumes: ['notes:/notes']}}\n"
@@ -392,7 +412,7 @@ class Restore(unittest.TestCase):
     def test_10_a_new_cluster_comes_from_the_repository(self):
         wipe()
         text = agent("restore", *FROM_REPO, "--generation", saved["generation"], "--node-name", "n1", "--docker", RUN / "n1/docker.sock")
-        self.assertIn("on this machine now", text)
+        self.assertIn(f"Volume   shop/{CLAIM}: on this machine now", text)
         start_again()
         self.assert_restored(node="n1")
 

@@ -80,15 +80,22 @@ impl Cluster {
         self.find(&path(key, &Value::Null))
     }
 
-    /// Lists the objects of some built-in kinds: those of one namespace, if the kind has namespaces.
+    /// Lists the objects of some built-in kinds: those of one namespace, if it is named and the kind has namespaces.
     pub fn list(&self, kinds: &[&'static Kind], namespace: &str) -> anyhow::Result<Objects> {
+        self.select(kinds, namespace, "")
+    }
+
+    /// Lists with a `query`, which starts with `?`.
+    pub fn select(&self, kinds: &[&'static Kind], namespace: &str, query: &str) -> anyhow::Result<Objects> {
         let mut objects = Objects::new();
         for kind in kinds {
-            let key = |name: &str| Key::new(kind, if kind.namespaced { namespace } else { "" }, name);
-            let list = self.send(Method::GET, &collection(&key(""), &Value::Null), &Value::Null)?;
+            let path = collection(&Key::new(kind, if kind.namespaced { namespace } else { "" }, ""), &Value::Null);
+            let list = self.send(Method::GET, &format!("{path}{query}"), &Value::Null)?;
             for mut object in ObjectList::of(&list).items().json().iter().cloned() {
                 (object["apiVersion"], object["kind"]) = (kind.api_version().into(), kind.kind.into());
-                objects.insert(key(Metadata::of_object(&object).name()), object);
+                let metadata = Metadata::of_object(&object);
+                let key = Key::new(kind, metadata.namespace(), metadata.name());
+                objects.insert(key, object);
             }
         }
         Ok(objects)

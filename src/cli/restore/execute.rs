@@ -3,6 +3,7 @@
 use std::fs::File;
 use std::io::Write as _;
 use std::os::unix::fs::OpenOptionsExt as _;
+use std::sync::atomic::{AtomicBool, Ordering};
 
 use anyhow::{Context as _, ensure};
 use hyper::{Method, StatusCode};
@@ -16,6 +17,7 @@ use skein_recovery::restore::{Action, Item, Objects, Plan, Step, as_update, rele
 
 use super::cluster::{Cluster, MANAGER, POLL_INTERVAL, collection, invalid_field, path, status_of, wait};
 use super::directories::{self, Directories};
+use super::interrupted;
 use super::source::Source;
 use super::volumes::{self, Staged};
 
@@ -24,6 +26,9 @@ const MAX_ATTEMPTS: usize = 50;
 
 /// Stages the data, then switches to the restored objects.
 pub fn run(cluster: &Cluster, plan: &Plan, source: &Source, live: &Objects, nodes: &Directories) -> anyhow::Result<()> {
+    static IS_REPLACING: AtomicBool = AtomicBool::new(false);
+    let generation = source.generation().map(|saved| saved.generation.id.clone());
+    interrupted::explain(move || interrupted::in_cluster(IS_REPLACING.load(Ordering::Relaxed), generation.as_deref()))?;
     for step in written(plan).filter(|step| *step.item.key.kind == kinds::STORAGE_CLASS) {
         write(cluster, &step.item)?;
     }
@@ -31,6 +36,7 @@ pub fn run(cluster: &Cluster, plan: &Plan, source: &Source, live: &Objects, node
     let staged = volumes::stage_all(cluster, plan, source).context("nothing was replaced")?;
     nodes.stage(plan, source).context("nothing was replaced")?;
     save_discarded(&plan.discarded(live)).inspect_err(|_| nodes.discard(plan)).context("nothing was replaced")?;
+    IS_REPLACING.store(true, Ordering::Relaxed);
     switch(cluster, plan, source, &staged, live, nodes).context("the restore is incomplete, and can be run again")
 }
 

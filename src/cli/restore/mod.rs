@@ -2,12 +2,13 @@
 //!
 //! A restore into the running cluster fills new volumes before it replaces anything.
 
+pub mod cluster;
 pub mod drill;
 
-mod cluster;
 mod directories;
 mod execute;
 mod images;
+mod interrupted;
 mod review;
 mod source;
 mod volumes;
@@ -19,7 +20,8 @@ use anyhow::{Context as _, bail, ensure};
 use skein_agent::admin::backup::generation::SavedGeneration;
 use skein_agent::admin::join_token;
 use skein_agent::bootstrap::component_config::volumes_socket;
-use skein_config::Settings;
+use skein_config::{Config, Settings};
+use skein_insight::text::printable;
 use skein_recovery::restore::{self, Request, parse_target};
 
 use super::client::Client;
@@ -115,8 +117,20 @@ pub fn run(mut args: Args, settings_file: Option<PathBuf>) -> anyhow::Result<()>
     }
 }
 
-fn restore_cluster(args: Args, settings_file: Option<PathBuf>) -> anyhow::Result<()> {
-    let config = super::complete(args.settings, settings_file)?;
+fn restore_cluster(mut args: Args, settings_file: Option<PathBuf>) -> anyhow::Result<()> {
+    let config = super::complete(std::mem::take(&mut args.settings), settings_file)?;
+    let (data, volumes) = (config.data.clone(), config.volumes.clone());
+    let state = move || interrupted::of_new_cluster(&data, &volumes);
+    let on_signal = state.clone();
+    interrupted::explain(move || on_signal().unwrap_or_else(|| "it has left nothing unfinished".into()))?;
+    let restored = create_cluster(&args, config);
+    if let Some(state) = state() {
+        eprintln!("agent: {}", printable(&state));
+    }
+    restored
+}
+
+fn create_cluster(args: &Args, config: Config) -> anyhow::Result<()> {
     if let Some(file) = &args.file {
         return backup::restore(config, file, args.key.as_deref(), args.allow_missing_data);
     }

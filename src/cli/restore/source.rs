@@ -70,7 +70,8 @@ impl Source {
         request: &Request,
     ) -> anyhow::Result<Self> {
         let (reader, mut incomplete) = (repository.reader()?, None);
-        let all = candidates(repository, id, Some(lineage))?;
+        let listed = repository.generations()?;
+        let all = candidates_among(listed.clone(), id, Some(lineage))?;
         for (at, generation) in all.iter().enumerate() {
             let name = format!("generation {}", generation.id);
             let saved = Box::new(SavedGeneration { reader: reader.clone(), generation: generation.clone() });
@@ -92,8 +93,7 @@ impl Source {
             }
             incomplete.get_or_insert(source);
         }
-        let has_others =
-            repository.generations()?.iter().any(|it| all.iter().all(|ours| ours.owner.cluster != it.owner.cluster));
+        let has_others = listed.iter().any(|it| all.iter().all(|ours| ours.owner.cluster != it.owner.cluster));
         let others = if has_others { ". Those of other clusters need --generation" } else { "" };
         incomplete.with_context(|| format!("no generation has {}: see `agent backup ls`{others}", request.target))
     }
@@ -231,7 +231,14 @@ pub fn candidates(
     id: Option<&str>,
     lineage: Option<&Lineage>,
 ) -> anyhow::Result<Vec<Generation>> {
-    let mut all = repository.generations()?;
+    candidates_among(repository.generations()?, id, lineage)
+}
+
+fn candidates_among(
+    mut all: Vec<Generation>,
+    id: Option<&str>,
+    lineage: Option<&Lineage>,
+) -> anyhow::Result<Vec<Generation>> {
     all.reverse();
     if let Some(id) = id {
         all.retain(|generation| !id.is_empty() && generation.id.starts_with(id));

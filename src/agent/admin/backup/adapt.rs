@@ -1,16 +1,19 @@
 //! Brings back the host paths of a new cluster, and adapts its objects to the one machine that has all data.
 
+use std::collections::BTreeMap;
+
 use anyhow::Context as _;
 
 use skein_base::ids::Term;
 use skein_config::Config;
 use skein_host::clock;
+use skein_object::typed::Metadata;
 use skein_object::{Key, kinds};
 use skein_recovery::backups::directories::{Directory, State};
 use skein_recovery::backups::survey;
 use skein_recovery::drill;
 use skein_recovery::restore::new_cluster::NewCluster;
-use skein_recovery::restore::{Objects, pins, template_pointer};
+use skein_recovery::restore::{Objects, pins, template_pointer, volume_of};
 use skein_state::store::{self, Author, Change, Precondition, Store};
 use skein_volumes::directory::{has_data, restore_offline};
 
@@ -53,6 +56,7 @@ pub fn run(
             (Err(why), _) => report.warnings.push(format!("{key} could not be adapted to this machine: {why}")),
         }
     }
+    name_by_claims(&mut report.volumes, &objects, &directories);
     for change in images::restore(config, data, &view, report)? {
         store.commit(now, Author::Client, Term(0), change).context("failed to record a pushed image")?;
     }
@@ -115,4 +119,51 @@ fn warning(directory: &Directory, restored: &[&Directory], allows_missing_data: 
         (_, None) => format!("{directory} is not in the backup, and is left as it is"),
         (_, Some(_)) => format!("{directory} is not in the backup: its pods {pods}"),
     })
+}
+
+/// Renames volumes to their claims. Drops those that were saved as directories, which have their own lines.
+fn name_by_claims(volumes: &mut Vec<(String, bool)>, objects: &Objects, directories: &[Directory]) {
+    let bound = objects.keys().filter_map(|key| Some((Metadata::of_object(volume_of(objects, key)?).name(), key)));
+    let claims: BTreeMap<_, _> = bound.collect();
+    volumes.retain_mut(|(name, _)| {
+        let Some(claim) = claims.get(name.as_str()) else { return true };
+        *name = format!("{}/{}", claim.namespace, claim.name);
+        let mut saved = directories.iter().filter(|it| it.state == State::Saved);
+        !saved.any(|it| it.namespace == claim.namespace && it.claim.as_ref() == Some(&claim.name))
+    });
+    volumes.sort();
+}
+
+#[cfg(test)]
+mod tests {
+    use serde_json::json;
+
+    use skein_recovery::backups::directories::Place;
+
+    use super::*;
+
+    #[test]
+    fn volumes_are_listed_by_their_claims() {
+        let mut objects = Objects::new();
+        // The last volume belongs to an earlier claim of that name.
+        for (claim, volume, holder) in [("db", "pvc-1", "db"), ("disk", "pvc-2", "disk"), ("new", "pvc-3", "old")] {
+            let object = json!({"metadata": {"uid": claim}, "spec": {"volumeName": volume}});
+            objects.insert(Key::new(&kinds::PERSISTENT_VOLUME_CLAIM, "shop", claim), object);
+            let object = json!({"metadata": {"name": volume}, "spec": {"claimRef": {"uid": holder}}});
+            objects.insert(Key::cluster(&kinds::PERSISTENT_VOLUME, volume), object);
+        }
+        let disk = Directory {
+            namespace: "shop".into(),
+            node: "n1".into(),
+            place: Place::Host { path: "/mnt/disk".into() },
+            claim: Some("disk".into()),
+            is_file: false,
+            is_read_only: false,
+            has_data: true,
+            state: State::Saved,
+        };
+        let mut volumes = vec![("pvc-1".to_owned(), true), ("pvc-2".to_owned(), false), ("pvc-3".to_owned(), false)];
+        name_by_claims(&mut volumes, &objects, &[disk]);
+        assert_eq!(volumes, [("pvc-3".to_owned(), false), ("shop/db".to_owned(), true)]);
+    }
 }

@@ -173,7 +173,8 @@ pub struct RestoreReport {
     pub cluster: String,
     /// Number of objects restored.
     pub restored: usize,
-    /// The restored PersistentVolumes, each with whether the backup contained its data.
+    /// The restored PersistentVolumes, each with whether the backup contained its data. A bound one is named
+    /// `NAMESPACE/CLAIM`.
     pub volumes: Vec<(String, bool)>,
     /// The objects that were skipped, each with the reason.
     pub skipped: Vec<(Key, &'static str)>,
@@ -294,10 +295,15 @@ fn restore_state(
 /// # Errors
 /// Fails if a restore was interrupted.
 pub fn check_not_interrupted(dir: &DataDir) -> anyhow::Result<()> {
-    if dir.path().join(RESTORING).exists() {
+    if is_unfinished(dir.path()) {
         bail!("a restore into {} was interrupted: empty the directory and restore again", dir.path().display());
     }
     Ok(())
+}
+
+/// Returns whether a restore into a data directory has begun and not ended.
+pub fn is_unfinished(dir: &Path) -> bool {
+    dir.join(RESTORING).exists()
 }
 
 /// Adopts the old cluster's address ranges, which its Services' addresses belong to.

@@ -3,36 +3,20 @@
 use std::io::{self, Write};
 use std::sync::atomic::{AtomicBool, Ordering};
 
-use tokio::signal::unix::{SignalKind, signal};
+use tokio::signal::unix::SignalKind;
 
-/// The exit code of an interrupted command.
-pub const EXIT_CODE: i32 = 130;
+pub use crate::restore::interrupted::EXIT_CODE;
+use crate::restore::interrupted::on_signals;
 
 static HAS_COME: AtomicBool = AtomicBool::new(false);
 
 /// Catches the first signal. The second ends the process.
 pub fn catch() -> io::Result<()> {
-    let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build()?;
-    let [interrupt, terminate, hangup] = {
-        let _context = runtime.enter();
-        [SignalKind::interrupt(), SignalKind::terminate(), SignalKind::hangup()].map(signal)
-    };
-    let (mut interrupt, mut terminate, mut hangup) = (interrupt?, terminate?, hangup?);
-    let watch = move || {
-        runtime.block_on(async {
-            loop {
-                tokio::select! {
-                    _ = interrupt.recv() => {}
-                    _ = terminate.recv() => {}
-                    _ = hangup.recv() => {}
-                }
-                if HAS_COME.swap(true, Ordering::Relaxed) {
-                    std::process::exit(EXIT_CODE);
-                }
-            }
-        });
-    };
-    std::thread::Builder::new().spawn(watch).map(drop)
+    on_signals(&[SignalKind::interrupt(), SignalKind::terminate(), SignalKind::hangup()], || {
+        if HAS_COME.swap(true, Ordering::Relaxed) {
+            std::process::exit(EXIT_CODE);
+        }
+    })
 }
 
 /// Returns whether a signal has come.

@@ -15,9 +15,9 @@ use skein_backup::{Backup, Claim, Error};
 use skein_base::time::Wall;
 use skein_object::typed::Metadata;
 use skein_object::{Key, kinds};
-use skein_recovery::backups::directories::{Directory, Place, Probe, State};
+use skein_recovery::backups::directories::{Directory, Place, Probe};
 use skein_recovery::backups::layout::{SavedReplica, SavedVolume, manifest_path};
-use skein_recovery::backups::survey::{self, Found};
+use skein_recovery::backups::survey::{self, Circumstances, Found};
 use skein_recovery::backups::{self, Location};
 use skein_recovery::restore::{Objects, volume_of};
 use skein_state::storage::{PRIMARY, replicas};
@@ -116,11 +116,6 @@ impl LocalVolume {
     }
 }
 
-/// Returns the name of a directory's snapshot.
-pub fn claim_of(found: &Found) -> Claim {
-    snapshot_name(&found.directory)
-}
-
 /// Asks the nodes about the directories.
 pub struct Prober<'a> {
     pub socket: &'a Path,
@@ -133,38 +128,8 @@ pub struct Prober<'a> {
 }
 
 impl Prober<'_> {
-    /// Decides what the backup has of each directory, and drops those that are not worth recording.
+    /// Does the I/O of [`survey::settle`].
     pub fn settle(&self, all: &mut Vec<Found>, backup: &Backup) {
-        let mut silent = BTreeSet::new();
-        let wanted = all.iter().filter(|it| it.is_wanted()).map(|it| it.directory.clone());
-        let saved_before = Vec::from_iter(wanted.filter(|it| backup.newest(&snapshot_name(it)).is_some()));
-        all.retain_mut(|found| {
-            let Some(members) = &self.members else {
-                if found.is_wanted() {
-                    found.directory.state = State::Refused("that needs a newer Skein on every node".into());
-                }
-                return true;
-            };
-            let was_saved = |it: &Directory| {
-                backup.newest(&snapshot_name(it)).is_some() || saved_before.iter().any(|outer| outer.contains(it))
-            };
-            let directory = &mut found.directory;
-            if !members.contains(&directory.node) && directory.place.host_path().is_none() {
-                self.node.clone_into(&mut directory.node);
-            } else if directory.node.is_empty() && directory.claim.is_none() {
-                // A workload without pods has its path where it was saved.
-                let mut on_each = members.iter().map(|node| Directory { node: node.clone(), ..directory.clone() });
-                *directory = on_each.find(was_saved).unwrap_or_else(|| directory.clone());
-            }
-            let (was_saved, is_member) = (was_saved(directory), members.contains(&directory.node));
-            if !is_member && found.is_wanted() {
-                let is_gone = !found.directory.node.is_empty();
-                found.directory.state =
-                    if is_gone { State::Missing } else { State::Refused("no pod mounts it".into()) };
-            }
-            let probe = (is_member && found.is_probed(was_saved)).then(|| self.probe(found, &mut silent).ok());
-            found.settle(probe.flatten().as_ref(), was_saved)
-        });
         let repository = match self.location.clone() {
             Location::Directory(path) => {
                 std::fs::canonicalize(path).ok().map(|it| Place::Host { path: it.display().to_string() })
@@ -172,7 +137,13 @@ impl Prober<'_> {
             Location::Nfs { server, path } => Some(Place::Nfs { server, path, options: Vec::new() }),
             _ => None,
         };
-        survey::nest(all, Some(self.node).zip(repository.as_ref()));
+        let saved_files = &|directory: &Directory| {
+            let claim = snapshot_name(directory);
+            Some(backup.newest(&claim)?.volume(&claim)?.files)
+        };
+        let (members, repository, mut silent) = (self.members.as_deref(), repository.as_ref(), BTreeSet::new());
+        let run = Circumstances { node: self.node, members, repository, saved_files };
+        survey::settle(all, &run, &mut |found| self.probe(found, &mut silent).ok());
     }
 
     fn probe(&self, Found { directory, mount, .. }: &Found, silent: &mut BTreeSet<String>) -> io::Result<Probe> {
@@ -184,7 +155,7 @@ impl Prober<'_> {
     }
 }
 
-/// Saves a directory.
+/// Saves a directory. After an error the caller must fail its claim.
 pub fn save_directory(
     found: &Found,
     backup: &mut Backup,
@@ -194,5 +165,6 @@ pub fn save_directory(
 ) -> skein_backup::Result<()> {
     let Found { directory, mount, .. } = found;
     let open = |deadline| Connection::open(socket, &directory.node)?.read(directory, mount.as_ref(), deadline);
-    capture::save(backup, &claim_of(found), &open, limits, meter).map(drop)
+    let saved = capture::save(backup, &snapshot_name(directory), &open, limits, meter)?;
+    found.reason_rejected(saved.files).map_or(Ok(()), |why| Err(Error::Source(why.into())))
 }

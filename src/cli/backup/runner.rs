@@ -15,7 +15,7 @@ use skein_host::clock;
 use skein_recovery::backups::layout::Contents;
 use skein_recovery::backups::{self, Location, Outcome, Schedule};
 
-use super::saving::Saving;
+use super::saving::{Saving, state_files};
 use super::updated::Baseline;
 use crate::repository::Opened;
 
@@ -53,7 +53,7 @@ fn back_up(dir: &Path, input: &Input, outcome: &mut Outcome) -> anyhow::Result<(
         (Owner { cluster: identity.cluster, schedule: name }, jiff::Timestamp::from_microsecond(time.0)?);
     let repository = &opened.repository;
     let saved = repository.begin(&owner, time).and_then(|backup| {
-        let contents = &mut contents;
+        let (state, contents) = (state_files(state, input), &mut contents);
         Saving { dir, input, state, repository, location, backup, baseline, deadline, contents, outcome }.run()
     });
     match saved {

@@ -9,6 +9,7 @@ use std::time::{Duration, Instant};
 use indicatif::HumanBytes;
 use serde_json::{Value, json};
 
+use skein_agent::admin::backup::generation::snapshot_name;
 use skein_agent::admin::join_token;
 use skein_agent::bootstrap::component_config::volumes_socket;
 use skein_backup::capture::{Limits, Meter};
@@ -31,8 +32,8 @@ pub struct Saving<'a> {
     /// The agent's data directory.
     pub dir: &'a Path,
     pub input: &'a Input,
-    /// The state as a backup file.
-    pub state: Vec<u8>,
+    /// The result of [`state_files`].
+    pub state: Vec<(String, Vec<u8>)>,
     pub repository: &'a Repository,
     pub location: &'a Location,
     pub backup: Backup,
@@ -116,7 +117,7 @@ impl Saving<'_> {
         let system = objects.get(&Key::cluster(&kinds::NAMESPACE, "kube-system")).unwrap_or(&Value::Null);
         self.backup.notes().restored_from = backups::restored_from(system).into_iter().map(|(id, _)| id).collect();
         let (volumes, mut found) = (inventory::volumes(&objects), survey(&objects));
-        let wanted = found.iter().filter(|it| it.is_wanted()).map(inventory::claim_of);
+        let wanted = found.iter().filter(|it| it.is_wanted()).map(|it| snapshot_name(&it.directory));
         let pending = Vec::from_iter(volumes.iter().map(LocalVolume::claim).chain(wanted));
         self.contents.directories = Some(found.iter().map(|it| it.directory.clone()).collect());
         if !pending.is_empty() {
@@ -133,12 +134,12 @@ impl Saving<'_> {
         for found in &found {
             let Some(uncovered) = Uncovered::of(&found.directory) else { continue };
             self.outcome.uncovered.push(uncovered);
-            self.backup.notes().uncovered.push(inventory::claim_of(found));
+            self.backup.notes().uncovered.push(snapshot_name(&found.directory));
         }
 
         let mut all = Vec::from_iter(volumes.into_iter().map(|it| (it.claim(), Data::Volume(it))));
         let wanted = found.into_iter().enumerate().filter(|(_, it)| it.is_wanted());
-        all.extend(wanted.map(|(at, it)| (inventory::claim_of(&it), Data::Directory(it, at))));
+        all.extend(wanted.map(|(at, it)| (snapshot_name(&it.directory), Data::Directory(it, at))));
         if is_enabled {
             let (left, warnings) = (self.time_left(), &mut self.outcome.warnings);
             let images =
@@ -226,16 +227,24 @@ impl Saving<'_> {
 
     /// Returns the files of the state's snapshot.
     fn files(&self) -> Vec<(String, Vec<u8>)> {
-        let pretty = |value: Value| format!("{value:#}\n").into_bytes();
-        let contents = (CONTENTS_FILE.to_owned(), pretty(json!(self.contents)));
-        let mut files = vec![(STATE_FILE.to_owned(), self.state.clone()), contents];
-        for path in self.input.objects.keys() {
-            let mut list = json!({"apiVersion": "v1", "kind": "List"});
-            list["items"] = inventory::parse(self.input, path, "").collect();
-            files.push((path.clone(), pretty(list)));
-        }
-        files
+        let contents = (CONTENTS_FILE.to_owned(), pretty(&json!(self.contents)));
+        self.state.iter().cloned().chain([contents]).collect()
     }
+}
+
+/// Returns the files that are the same in all commits of a run: the `state` as a backup file, and the manifests.
+pub fn state_files(state: Vec<u8>, input: &Input) -> Vec<(String, Vec<u8>)> {
+    let mut files = vec![(STATE_FILE.to_owned(), state)];
+    for path in input.objects.keys() {
+        let mut list = json!({"apiVersion": "v1", "kind": "List"});
+        list["items"] = inventory::parse(input, path, "").collect();
+        files.push((path.clone(), pretty(&list)));
+    }
+    files
+}
+
+fn pretty(value: &Value) -> Vec<u8> {
+    format!("{value:#}\n").into_bytes()
 }
 
 impl Item {

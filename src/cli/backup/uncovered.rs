@@ -3,16 +3,15 @@
 use std::path::Path;
 
 use skein_insight::text::printable;
-use skein_object::typed::{Metadata, ObjectList};
-use skein_object::{Key, kinds};
+use skein_object::kinds;
 use skein_recovery::backups::directories::State;
 use skein_recovery::backups::paths::HOW_TO_CHOOSE;
 use skein_recovery::backups::survey::{self, Found, KINDS, RECORD};
 use skein_recovery::backups::{Outcome, Uncovered};
 use skein_recovery::restore::Objects;
 
-use crate::client;
 use crate::repository::local_client;
+use crate::restore::cluster::Cluster;
 
 /// Prints the warnings of a run.
 pub fn warn(outcome: &Outcome) {
@@ -47,17 +46,8 @@ fn find(dir: &Path) -> Vec<Found> {
 }
 
 fn objects(dir: &Path) -> anyhow::Result<Objects> {
-    let mut objects = Objects::new();
-    for kind in KINDS.into_iter().chain([&kinds::CONFIG_MAP]) {
-        let root = if kind.group.is_empty() { "api" } else { "apis" };
-        let query =
-            if *kind == kinds::CONFIG_MAP { format!("?fieldSelector=metadata.name%3D{RECORD}") } else { String::new() };
-        let list =
-            client::wait(local_client(dir)?.get(&format!("/{root}/{}/{}{query}", kind.api_version(), kind.plural)))?;
-        for object in ObjectList::of(&list).items().json() {
-            let metadata = Metadata::of_object(object);
-            objects.insert(Key::new(kind, metadata.namespace(), metadata.name()), object.clone());
-        }
-    }
+    let cluster = Cluster::new(local_client(dir)?)?;
+    let mut objects = cluster.list(&KINDS, "")?;
+    objects.extend(cluster.select(&[&kinds::CONFIG_MAP], "", &format!("?fieldSelector=metadata.name%3D{RECORD}"))?);
     Ok(objects)
 }

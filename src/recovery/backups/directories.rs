@@ -34,7 +34,7 @@ pub struct Directory {
     pub is_file: bool,
     /// Whether no pod writes to it. A restore then never replaces it, since it may be the machine's own.
     pub is_read_only: bool,
-    /// Whether it was not known to be empty.
+    /// Whether it was not known to be empty, or has failed because it was.
     pub has_data: bool,
     /// The part of it that the generation has.
     pub state: State,
@@ -164,6 +164,11 @@ impl Place {
             _ => None,
         }
     }
+
+    /// Returns whether one of the two is the other or inside it, on one machine.
+    pub fn overlaps(&self, other: &Self) -> bool {
+        self.below(other).or(other.below(self)).is_some()
+    }
 }
 
 impl fmt::Display for Place {
@@ -201,8 +206,7 @@ impl Directory {
 
     /// Returns whether the two have files in common.
     pub fn overlaps(&self, other: &Self) -> bool {
-        (self.node == other.node || self.place.host_path().is_none())
-            && self.place.below(&other.place).or(other.place.below(&self.place)).is_some()
+        (self.node == other.node || self.place.host_path().is_none()) && self.place.overlaps(&other.place)
     }
 
     /// Lists the volumes of a pod in `namespace` that show some of the directory, if the pod is on its node.

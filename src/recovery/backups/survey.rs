@@ -64,6 +64,8 @@ pub struct Found {
     is_chosen: bool,
     /// Whether it had data before a restore.
     was_restored: bool,
+    /// Whether its newest snapshot has a file.
+    had_files: bool,
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
@@ -212,6 +214,7 @@ impl Directories<'_> {
             is_written: is_written.is_none(),
             is_chosen: false,
             was_restored: false,
+            had_files: false,
         };
         let found = self.found.entry(new.directory.name()).or_insert(new);
         (found.user, found.is_written) = (found.user.max(user), found.is_written || is_written == Some(true));
@@ -225,15 +228,24 @@ impl Found {
         self.directory.state == State::Failed
     }
 
+    /// Says why a snapshot with this number of `files` must not be kept. The mount point of a missing disk would
+    /// otherwise expire the generations that have the data.
+    pub fn reason_rejected(&self, files: u64) -> Option<&'static str> {
+        (self.had_files && files == 0).then_some(
+            "it has no files, but had some in its last backup, which is kept. If its disk is not mounted, mount it. If \
+             it is empty on purpose, create any file in it, such as .keep",
+        )
+    }
+
     /// Returns whether its node is asked about it. A share may be slow to mount, and a path that no pod has mounted is
     /// not the tenant's to learn about.
-    pub fn is_probed(&self, was_saved: bool) -> bool {
+    fn is_probed(&self, was_saved: bool) -> bool {
         self.directory.place.host_path().is_some() && (self.user == User::Admitted || was_saved)
     }
 
     /// Takes in the node's answer, if there is one. `was_saved` says whether an earlier generation has the directory,
     /// which proves that a pod has mounted it: a stopped app stays covered. Returns whether it is worth recording.
-    pub fn settle(&mut self, probe: Option<&Probe>, was_saved: bool) -> bool {
+    pub(crate) fn settle(&mut self, probe: Option<&Probe>, was_saved: bool) -> bool {
         let (is_wanted, directory) = (self.is_wanted(), &mut self.directory);
         let facts = if let Some(Probe::Found(facts)) = probe { Some(facts) } else { None };
         directory.is_file = facts.is_some_and(|facts| facts.is_file);
@@ -249,7 +261,7 @@ impl Found {
             _ if is_optional && !facts.map_or(was_saved && probe.is_none(), |facts| facts.is_small) => State::ReadOnly,
             Some(Probe::Refused(reason)) => State::Refused(reason.clone()),
             Some(Probe::Missing) => State::Missing,
-            _ if awaits_data => State::Missing,
+            _ if awaits_data && !self.had_files => State::Missing,
             _ if self.user < User::Admitted && !was_saved => State::Refused("no pod mounts it".into()),
             _ if matches!(directory.place, Place::Csi { .. }) && self.mount.is_none() => {
                 State::Refused("no running pod mounts it".into())
@@ -258,6 +270,56 @@ impl Found {
         };
         directory.state = state;
         true
+    }
+}
+
+/// The facts about a run that decide what it saves.
+pub struct Circumstances<'a> {
+    /// The node that runs the backup.
+    pub node: &'a str,
+    /// The cluster's members; `None` while some cannot be asked about directories.
+    pub members: Option<&'a [String]>,
+    /// The place of the repository, if it is a directory of that node or a share.
+    pub repository: Option<&'a Place>,
+    /// Returns the number of files in a directory's newest snapshot, if it has one.
+    pub saved_files: &'a dyn Fn(&Directory) -> Option<u64>,
+}
+
+/// Decides what a backup has of each directory, and drops those that are not worth recording. `probe` asks a
+/// directory's node, which may not answer.
+pub fn settle(all: &mut Vec<Found>, run: &Circumstances<'_>, probe: &mut dyn FnMut(&Found) -> Option<Probe>) {
+    let Some(members) = run.members else {
+        for found in all.iter_mut().filter(|it| it.is_wanted()) {
+            found.directory.state = State::Refused("that needs a newer Skein on every node".into());
+        }
+        return;
+    };
+    let has_snapshot = |it: &Directory| (run.saved_files)(it).is_some();
+    let wanted = all.iter().filter(|it| it.is_wanted()).map(|it| it.directory.clone());
+    let saved_before = Vec::from_iter(wanted.filter(has_snapshot));
+    let was_saved = |it: &Directory| has_snapshot(it) || saved_before.iter().any(|outer| outer.contains(it));
+    all.retain_mut(|found| {
+        let directory = &mut found.directory;
+        if !members.contains(&directory.node) && directory.place.host_path().is_none() {
+            run.node.clone_into(&mut directory.node);
+        } else if directory.node.is_empty() && directory.claim.is_none() {
+            // A workload without pods has its path where it was saved.
+            let mut on_each = members.iter().map(|node| Directory { node: node.clone(), ..directory.clone() });
+            *directory = on_each.find(was_saved).unwrap_or_else(|| directory.clone());
+        }
+        let (was_saved, is_member) = (was_saved(directory), members.contains(&directory.node));
+        found.had_files = (run.saved_files)(directory).is_some_and(|files| files > 0);
+        if !is_member && found.is_wanted() {
+            let is_gone = !found.directory.node.is_empty();
+            found.directory.state = if is_gone { State::Missing } else { State::Refused("no pod mounts it".into()) };
+        }
+        let answer = if is_member && found.is_probed(was_saved) { probe(found) } else { None };
+        found.settle(answer.as_ref(), was_saved)
+    });
+    nest(all, Some(run.node).zip(run.repository));
+    // If one of these is empty it fails, and a restore must not start a pod on it.
+    for found in all.iter_mut().filter(|it| it.is_wanted()) {
+        found.directory.has_data |= found.had_files;
     }
 }
 
@@ -294,4 +356,92 @@ pub fn unsaved(objects: &Objects) -> Vec<Directory> {
         ..directory
     };
     in_use.map(without_data).collect()
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::backups::directories::Facts;
+
+    fn host(path: &str) -> Place {
+        Place::Host { path: path.into() }
+    }
+
+    /// Returns a written directory that is to be saved.
+    fn wanted(place: Place, node: &str, user: User) -> Found {
+        let mut all = Directories { namespace: "shop", found: BTreeMap::new() };
+        all.add(place, None, node, user, Some(true)).unwrap().clone()
+    }
+
+    /// Settles on n1 of n1 and n2, where every path is empty. `saved` has the number of files by snapshot name.
+    /// Also returns the names that were probed.
+    fn settled(mut all: Vec<Found>, saved: &[(&str, u64)]) -> (Vec<Found>, Vec<String>) {
+        let (members, repository, mut asked) = (["n1".to_owned(), "n2".to_owned()], host("/usb/repo"), Vec::new());
+        let run = Circumstances {
+            node: "n1",
+            members: Some(&members),
+            repository: Some(&repository),
+            saved_files: &|directory| saved.iter().find(|it| it.0 == directory.name()).map(|it| it.1),
+        };
+        settle(&mut all, &run, &mut |found| {
+            asked.push(found.directory.name());
+            Some(Probe::Found(Facts::default()))
+        });
+        (all, asked)
+    }
+
+    #[test]
+    fn each_directory_gets_a_node_and_a_state() {
+        let all = vec![
+            wanted(host("/running"), "n2", User::Admitted),
+            wanted(host("/left"), "n3", User::Admitted),
+            wanted(host("/stopped"), "", User::Workload),
+            wanted(host("/never"), "", User::Workload),
+            wanted(host("/named"), "n2", User::Record),
+            wanted(host("/usb"), "n1", User::Admitted),
+            wanted(Place::Nfs { server: "nas".into(), path: "/share".into(), options: vec![] }, "n3", User::Admitted),
+        ];
+        let (all, asked) = settled(all, &[("@n2+stopped", 1)]);
+        let refused = |why: &str| State::Refused(why.into());
+        assert_eq!(
+            Vec::from_iter(all.iter().map(|it| (it.directory.node.as_str(), it.directory.state.clone()))),
+            [
+                ("n2", State::Failed),
+                ("n3", State::Missing),
+                ("n2", State::Failed),
+                ("", refused("no pod mounts it")),
+                ("n2", refused("no pod mounts it")),
+                ("n1", refused("it holds the repository")),
+                ("n1", State::Failed),
+            ]
+        );
+        assert_eq!(asked, ["@n2+running", "@n2+stopped", "@n1+usb"]);
+    }
+
+    #[test]
+    fn nothing_is_asked_or_saved_beside_an_older_node() {
+        let mut all = vec![wanted(host("/data"), "n1", User::Admitted)];
+        let run = Circumstances { node: "n1", members: None, repository: None, saved_files: &|_| None };
+        settle(&mut all, &run, &mut |_| panic!("a node was asked"));
+        assert!(matches!(all[0].directory.state, State::Refused(_)));
+    }
+
+    #[test]
+    fn a_directory_that_has_lost_all_files_fails_until_it_has_one() {
+        for was_restored in [false, true] {
+            let disk = Found { was_restored, ..wanted(host("/disk"), "n2", User::Admitted) };
+            let disk = settled(vec![disk], &[("@n2+disk", 3)]).0.remove(0);
+            assert!(disk.is_wanted() && disk.directory.has_data);
+            assert!(disk.reason_rejected(0).unwrap().contains("create any file"));
+            assert_eq!(disk.reason_rejected(1), None);
+        }
+    }
+
+    #[test]
+    fn a_directory_that_had_no_files_is_saved_empty() {
+        let all = ["/new", "/spool"].map(|path| wanted(host(path), "n2", User::Admitted));
+        let (all, _) = settled(all.into(), &[("@n2+spool", 0)]);
+        let is_saved_empty = |it: &&Found| it.is_wanted() && !it.directory.has_data && it.reason_rejected(0).is_none();
+        assert_eq!(all.iter().filter(is_saved_empty).count(), 2);
+    }
 }

@@ -38,9 +38,7 @@ impl<'a> NewCluster<'a> {
         let (mut all, mut chosen) = (Vec::from_iter(saved), Vec::<&Directory>::new());
         all.sort_by_key(|it| (it.node != self.node, it.place.to_string().len()));
         for directory in all {
-            let overlaps =
-                |it: &&Directory| it.place.below(&directory.place).or(directory.place.below(&it.place)).is_some();
-            if !chosen.iter().any(overlaps) {
+            if !chosen.iter().any(|it| it.place.overlaps(&directory.place)) {
                 chosen.push(directory);
             }
         }
@@ -117,10 +115,7 @@ impl<'a> NewCluster<'a> {
             claims.any(|(claim, it)| workload.uses(claim, it) && is_here(claim))
         });
         // Its path may hold another node's data on this machine.
-        let is_taken = |it: &Directory| {
-            !here.contains(&it)
-                && here.iter().any(|other| other.overlaps(&Directory { node: other.node.clone(), ..it.clone() }))
-        };
+        let is_taken = |it: &Directory| !here.contains(&it) && here.iter().any(|other| other.place.overlaps(&it.place));
         let mut written = self.directories.iter().filter(|it| !it.is_read_only && mounts(it, key, object));
         (has_volume_here || here.iter().any(|it| mounts(it, key, object) || is_volume_of(it)))
             && !written.any(is_taken)

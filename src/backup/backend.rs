@@ -1,4 +1,4 @@
-//! rustic's view of the storage during one operation.
+//! The storage during one operation, also as rustic sees it.
 //!
 //! rustic ignores some errors, so nothing final is left to it: its snapshots stay in memory and its deletions are only
 //! recorded, until the caller has checked the outcome. The first failure of the target ends all further I/O.
@@ -38,8 +38,6 @@ pub struct State {
     pub held: BTreeMap<Id, Bytes>,
     /// The files that rustic wants deleted, in its order. Listings omit the index files among them.
     pub deleted: Vec<(FileType, Id)>,
-    /// The index files that were written, in order.
-    pub indexes: Vec<Id>,
     /// Counts what is written.
     pub meter: Arc<Meter>,
     /// The size and duration of the last large write.
@@ -81,6 +79,11 @@ impl Backend {
         self.state().timed.map_or(Duration::ZERO, |(size, time)| time.mul_f64(bytes as f64 / size as f64))
     }
 
+    /// Writes a pack or an index file.
+    pub fn put(&self, kind: FileType, id: &Id, data: Vec<u8>) -> Result<()> {
+        self.attempt(|storage| self.write(storage, kind, id, vec![data.into()]))
+    }
+
     fn write(&self, storage: &Storage, kind: FileType, id: &Id, parts: Vec<Bytes>) -> Result<()> {
         let (bytes, started) = (parts.iter().map(|part| part.len() as u64).sum(), Instant::now());
         let written = storage.write(&storage::path(kind.dirname(), id), parts);
@@ -90,7 +93,6 @@ impl Backend {
             state.unindexed.clear();
         }
         written?;
-        state.indexes.extend((kind == FileType::Index).then_some(*id));
         state.unindexed.extend((kind == FileType::Pack).then_some(*id));
         state.meter.added_bytes.fetch_add(bytes, Relaxed);
         if bytes >= MIN_TIMED_BYTES {

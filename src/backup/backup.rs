@@ -85,8 +85,6 @@ impl Backup {
     /// # Errors
     /// The claim then counts as failed. After [`Error::Source`] and [`Error::Full`], other claims can still be saved.
     pub fn add_volume(&mut self, claim: &Claim, source: Arc<dyn Source>) -> Result<Volume> {
-        // Images share layers, which only a current index knows to be stored.
-        self.archiver.fresh_reader()?;
         self.add_pass(claim, source, true, None, &Arc::default()).map_err(|error| self.suspend(claim, error))
     }
 
@@ -115,7 +113,7 @@ impl Backup {
         }
         let template = generation::template(&self.owner, &self.id, self.time);
         let job = Job { root: claim.path().into(), source, template, parent, limits, meter };
-        let volume = Volume::new(claim.clone(), &self.archiver.resume(job, unfinished)?);
+        let volume = Volume::new(claim.clone(), &self.archiver.archive(&job, Some(unfinished))?);
         self.failed.retain(|failed| failed != claim);
         self.volumes.retain(|volume| volume.claim != *claim);
         self.volumes.push(volume.clone());
@@ -139,9 +137,9 @@ impl Backup {
 
     /// Returns the size of the files that an unfinished attempt has of a claim, and at most that of all its data here.
     pub fn stored_bytes(&self, claim: &Claim) -> (u64, u64) {
-        let (files, pinned) = self.unfinished.get(claim).map(Unfinished::bytes).unwrap_or_default();
+        let files = self.unfinished.get(claim).map_or(0, Unfinished::bytes);
         let saved = self.newest(claim).and_then(|it| it.volume(claim)).map_or(0, |volume| volume.bytes);
-        (files, files.saturating_add(pinned).saturating_add(saved))
+        (files, files.saturating_add(saved))
     }
 
     /// Returns whether a claim's data may be in the repository under the id of a cluster that this one was restored from.
@@ -166,7 +164,7 @@ impl Backup {
     pub fn previous(&mut self, claim: &Claim) -> Result<Option<Walk>> {
         let parent =
             self.pass(claim).map(|pass| pass.stored).map_or_else(|| self.newest_sound(claim), |it| Ok(Some(it)));
-        parent?.map(|parent| self.archiver.fresh_reader()?.walk_tree(parent.tree, &claim.path())).transpose()
+        parent?.map(|parent| self.archiver.reader()?.walk_tree(parent.tree, &claim.path())).transpose()
     }
 
     /// Returns the facts that the next commit records.
@@ -198,7 +196,7 @@ impl Backup {
     /// Lists the unfinished claims that are not saved in this generation, each after the most that it holds.
     fn holders(&self) -> impl Iterator<Item = (u64, &Claim)> {
         let unsaved = self.unfinished.iter().filter(|(claim, _)| self.pass(claim).is_none());
-        unsaved.map(|(claim, it)| (it.bytes().0.saturating_add(it.bytes().1), claim))
+        unsaved.map(|(claim, it)| (it.bytes(), claim))
     }
 
     /// Removes a claim's unfinished snapshots, and then all packs that no snapshot needs.
@@ -251,7 +249,7 @@ impl Backup {
     fn try_publish(&mut self, source: Arc<StateFiles>, template: SnapshotFile) -> Result<Generation> {
         let meter = &Arc::default();
         let job = Job { root: STATE_PATH.into(), source, template, parent: None, limits: None, meter };
-        let file = self.archiver.archive(&job)?;
+        let file = self.archiver.archive(&job, None)?;
         let generation = Generation::new(self.owner.clone(), self.id.clone(), &file, self.volumes.clone());
         self.check_complete(&generation)?;
         let Archiver { session, lock, .. } = &self.archiver;
@@ -295,7 +293,6 @@ impl Backup {
     fn newest_sound(&mut self, claim: &Claim) -> Result<Option<Snapshot>> {
         let newest = self.newest(claim).and_then(|generation| generation.volume(claim));
         let Some(parent) = newest.map(|volume| volume.stored) else { return Ok(None) };
-        // rustic reuses a parent's unchanged directory even if the repository has lost it.
         let reader = self.archiver.reader()?;
         Ok(self.checker.faults(&reader, parent.tree)?.is_empty().then_some(parent))
     }

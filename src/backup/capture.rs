@@ -90,7 +90,7 @@ struct PassSource {
     pass: Arc<Pass>,
     next: AtomicUsize,
     /// The contents from the previous pass that this one may refer to, by position.
-    previous: Arc<BTreeMap<usize, Content>>,
+    previous: BTreeMap<usize, Content>,
 }
 
 impl PassSource {
@@ -102,7 +102,7 @@ impl PassSource {
                 previous.extend(pass.position(&entry.path).filter(|at| pass.needs_previous(*at)).zip(Some(content)));
             }
         }
-        Ok(Self { pass, next: AtomicUsize::new(0), previous: Arc::new(previous) })
+        Ok(Self { pass, next: AtomicUsize::new(0), previous })
     }
 }
 
@@ -112,17 +112,13 @@ impl Source for PassSource {
     }
 
     fn open(&self, entry: &Entry) -> io::Result<Box<dyn Read + Send>> {
-        let position = self.pass.position(&entry.path).ok_or(ErrorKind::NotFound)?;
+        let position = self.next.load(Ordering::Relaxed).saturating_sub(1);
+        self.pass.entries().get(position).filter(|it| it.path() == entry.path).ok_or(ErrorKind::NotFound)?;
         let previous: Box<dyn Read + Send> = match self.previous.get(&position) {
             Some(content) => Box::new(content.clone()),
             None => Box::new(io::empty()),
         };
         Ok(Box::new(self.pass.open(position, previous)))
-    }
-
-    fn restart(&self) -> Option<Arc<dyn Source>> {
-        let (pass, previous) = (Arc::clone(&self.pass), Arc::clone(&self.previous));
-        Some(Arc::new(Self { pass, next: AtomicUsize::new(0), previous }))
     }
 }
 

@@ -93,7 +93,7 @@ impl Checker {
 
     fn fault(&mut self, reader: &Reader, kind: BlobType, id: Id) -> Option<Fault> {
         match reader.locate(kind, id) {
-            Ok(pack) => {
+            Ok((pack, _)) => {
                 self.used.insert(pack);
                 self.damaged_packs.contains(&pack).then_some(Fault::Damaged(pack))
             }

@@ -1,7 +1,7 @@
 //! Backup repositories in the format of restic, in a directory or an S3 bucket, and the backups that fill them.
 //!
-//! `rustic_core` chunks, encrypts, indexes and prunes. This crate adds storage, restic's locks, and *generations*: one
-//! snapshot of `/volumes/NAMESPACE/CLAIM` for each claim, and one of `/state`.
+//! `rustic_core` has the formats, and prunes. This crate adds storage, an archiver, restic's locks, and *generations*:
+//! one snapshot of `/volumes/NAMESPACE/CLAIM` for each claim, and one of `/state`.
 //!
 //! Invariants:
 //! * *Atomicity*: the state's snapshot is written after those that it counts, and removed first. A generation exists
@@ -27,6 +27,7 @@ mod check;
 mod entry;
 mod error;
 mod generation;
+mod index;
 mod key;
 mod lock;
 mod prune;

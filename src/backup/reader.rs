@@ -1,22 +1,26 @@
 //! Reading a generation, one chunk at a time.
 
+use std::cell::RefCell;
 use std::io::{self, Read};
 use std::os::unix::ffi::OsStrExt;
 use std::path::PathBuf;
-use std::sync::{Arc, OnceLock, PoisonError, RwLock, RwLockReadGuard};
+use std::sync::{Arc, OnceLock};
 use std::vec;
 
 use bytes::{Buf, Bytes};
 use rustic_core::repofile::{BlobType, Node, Tree};
-use rustic_core::{ConfigOptions, DataId, Id, TreeId};
+use rustic_core::{DataId, FileType, Id, ReadBackend as _, TreeId};
 use serde::de::DeserializeOwned;
+use zstd::bulk::Decompressor;
 
+use crate::archive::packer::decode;
 use crate::check::Fault;
 use crate::entry::is_name;
 use crate::generation::STATE_PATH;
+use crate::index::Blob;
 use crate::lock::Lock;
 use crate::repair::{self, Losses};
-use crate::repository::{Indexed, Session};
+use crate::repository::Session;
 use crate::{Claim, Entry, Error, Generation, Repository, Result, storage};
 
 /// A repository with its index in memory.
@@ -25,11 +29,6 @@ pub struct Reader(Arc<Shared>);
 
 struct Shared {
     session: Session,
-    index: RwLock<Indexed>,
-    /// The number of index files that the session had written when the index was loaded.
-    written: usize,
-    /// The configured compression at that time, which rustic does not look up again.
-    compression: Option<i32>,
     losses: OnceLock<Losses>,
     _lock: Option<Lock>,
 }
@@ -76,40 +75,14 @@ impl Reader {
         self.walk_tree(generation.volume(claim).ok_or_else(missing)?.stored.tree, &claim.path())
     }
 
+    /// Brings the session's index up to date.
     pub(crate) fn new(session: &Session, lock: Option<Lock>) -> Result<Self> {
-        let written = session.backend.state().indexes.len();
-        let index = session.load_index()?;
-        let (compression, index) = (index.config().compression, RwLock::new(index));
-        Ok(Self(Arc::new(Shared {
-            session: session.clone(),
-            index,
-            written,
-            compression,
-            losses: OnceLock::new(),
-            _lock: lock,
-        })))
+        session.index_mut().refresh(session)?;
+        Ok(Self(Arc::new(Shared { session: session.clone(), losses: OnceLock::new(), _lock: lock })))
     }
 
-    pub(crate) fn index(&self) -> RwLockReadGuard<'_, Indexed> {
-        self.0.index.read().unwrap_or_else(PoisonError::into_inner)
-    }
-
-    /// Returns whether the index lacks something that this session has written.
-    pub(crate) fn is_stale(&self) -> bool {
-        self.0.written != self.0.session.backend.state().indexes.len()
-    }
-
-    pub(crate) fn compression(&self) -> Option<i32> {
-        self.0.compression
-    }
-
-    /// Changes the configuration that rustic works with. The one on the target stays as it is.
-    pub(crate) fn configure(&self, options: &ConfigOptions) -> Result<()> {
-        let mut index = self.0.index.write().unwrap_or_else(PoisonError::into_inner);
-        if index.config().append_only != Some(true) {
-            index.apply_config(options)?;
-        }
-        Ok(())
+    pub(crate) fn has(&self, kind: BlobType, id: Id) -> bool {
+        self.0.session.index().get(kind, id).is_some()
     }
 
     pub(crate) fn walk_tree(&self, tree: TreeId, path: &str) -> Result<Walk> {
@@ -127,13 +100,10 @@ impl Reader {
         Ok(found)
     }
 
-    /// Returns the pack that holds a blob.
-    pub(crate) fn locate(&self, kind: BlobType, id: Id) -> std::result::Result<Id, Fault> {
-        let entry = match kind {
-            BlobType::Tree => self.index().get_index_entry(&TreeId::from(id)),
-            BlobType::Data => self.index().get_index_entry(&DataId::from(id)),
-        };
-        entry.map(|entry| *entry.pack).map_err(|_| {
+    /// Returns a blob and its pack.
+    pub(crate) fn locate(&self, kind: BlobType, id: Id) -> std::result::Result<(Id, Blob), Fault> {
+        let found = self.0.session.index().get(kind, id);
+        found.ok_or_else(|| {
             let losses = self.0.losses.get_or_init(|| repair::losses(&self.0.session.repository).unwrap_or_default());
             losses.get(&id).map_or(Fault::Unindexed, |pack| Fault::Lost(*pack))
         })
@@ -149,10 +119,14 @@ impl Reader {
     }
 
     fn blob(&self, kind: BlobType, id: Id) -> std::result::Result<Bytes, Fault> {
-        let pack = self.locate(kind, id)?;
-        let data = self.index().cat_blob(kind, &id.to_hex()).ok().filter(|data| storage::hash(data) == id);
-        data.ok_or_else(|| {
-            let _ = self.check_target().and_then(|()| repair::mark(&self.0.session.repository, &pack));
+        thread_local!(static DECOMPRESSOR: RefCell<Decompressor<'static>> = RefCell::default());
+        let ((pack, blob), Session { backend, repository, .. }) = (self.locate(kind, id)?, &self.0.session);
+        let stored = backend.read_partial(FileType::Pack, &pack, kind == BlobType::Tree, blob.offset, blob.length);
+        let data = stored.ok().and_then(|stored| {
+            DECOMPRESSOR.with_borrow_mut(|it| decode(&repository.cipher, it, &stored, blob.uncompressed_length))
+        });
+        data.filter(|data| storage::hash(data) == id).map(Bytes::from).ok_or_else(|| {
+            let _ = self.check_target().and_then(|()| repair::mark(repository, &pack));
             Fault::Damaged(pack)
         })
     }

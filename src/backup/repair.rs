@@ -8,10 +8,11 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use bytes::Bytes;
-use rustic_core::repofile::{BlobType, IndexBlob, IndexFile, IndexId, IndexPack};
-use rustic_core::{FileType, Id, ReadBackend as _};
-use serde::{Deserialize, Serialize};
+use rustic_core::Id;
+use rustic_core::repofile::{IndexFile, IndexId, IndexPack};
+use serde::Serialize;
 
+use crate::archive::packer::Pack;
 use crate::lock::Lock;
 use crate::repository::Session;
 use crate::storage::{self, INDEX, PACKS};
@@ -21,10 +22,6 @@ use crate::{Repository, Result};
 const MARKS: &str = "skein/damaged";
 /// Holds a file for each repaired pack with the ids of its lost blobs, as encrypted JSON, so that errors can name it.
 pub const LOSSES: &str = "skein/lost";
-
-/// The size of a pack's header without entries, and of the entry of an uncompressed blob.
-const HEADER_BYTES: u64 = 36;
-const HEADER_ENTRY_BYTES: u64 = 37;
 
 /// The pack with which each blob was lost.
 pub type Losses = BTreeMap<Id, Id>;
@@ -57,39 +54,10 @@ pub struct Survey {
     pub has_unindexed: bool,
 }
 
-/// The sizes in an index file, which parse several times faster than all of it.
-#[derive(Deserialize)]
-struct Sizes {
-    packs: Vec<PackSizes>,
-}
-
-#[derive(Deserialize)]
-struct PackSizes {
-    id: Id,
-    blobs: Vec<BlobSizes>,
-    size: Option<u64>,
-}
-
-#[derive(Deserialize)]
-struct BlobSizes {
-    length: u32,
-    uncompressed_length: Option<u32>,
-}
-
 pub fn survey(session: &Session) -> Result<Survey> {
     // The index is read first, because a concurrent backup writes it last.
-    let (storage, mut expected) = (&session.repository.storage, Vec::new());
-    for (id, _) in session.backend.list_with_size(FileType::Index)? {
-        let Ok(file) = serde_json::from_slice::<Sizes>(&session.rustic.cat_file(FileType::Index, &id.to_hex())?) else {
-            return Err(session.backend.damaged(FileType::Index, &id));
-        };
-        for PackSizes { id, blobs, size } in file.packs {
-            let stored = |blob: &BlobSizes| {
-                u64::from(blob.length) + HEADER_ENTRY_BYTES + if blob.uncompressed_length.is_some() { 4 } else { 0 }
-            };
-            expected.push((id, size.unwrap_or_else(|| blobs.iter().map(stored).sum::<u64>() + HEADER_BYTES)));
-        }
-    }
+    session.index_mut().refresh(session)?;
+    let (storage, expected) = (&session.repository.storage, session.index().packs.clone());
     let (mut sizes, mut indexed) = (BTreeMap::new(), BTreeMap::new());
     sizes.extend(storage.list(PACKS)?);
     indexed.extend(expected.into_iter().map(|(id, size)| (id, sizes.get(&id) == Some(&size))));
@@ -133,41 +101,28 @@ pub fn run(session: &Session, survey: &Survey, lock: &Lock) -> Result<()> {
 /// Copies the blobs whose MAC is right to a new pack, and records the others.
 fn salvage(repository: &Repository, damaged: &IndexPack, data: &[u8]) -> Result<IndexPack> {
     let Repository { storage, cipher, .. } = repository;
-    let (mut intact, mut lost) = (Vec::new(), Vec::new());
+    let (mut intact, mut lost) = (Pack::default(), Vec::new());
     for blob in damaged.blobs.iter().copied() {
         let location = blob.location;
         let encrypted = data.get(location.offset as usize..).and_then(|rest| rest.get(..location.length as usize));
         match encrypted.filter(|encrypted| cipher.decrypt(encrypted).is_some()) {
-            Some(encrypted) => intact.push((blob, encrypted)),
+            Some(encrypted) => intact.push(blob.tpe, *blob.id, location.uncompressed_length, encrypted),
             None => lost.push(*blob.id),
         }
     }
+    let is_all_lost = lost.len() == damaged.blobs.len();
     let lost = cipher.encrypt(&serde_json::to_vec(&lost).expect("ids are JSON"));
     storage.write(&storage::path(LOSSES, &damaged.id), vec![lost.into()])?;
-    if intact.is_empty() { Ok(IndexPack::default()) } else { repository.add_pack(intact) }
+    if is_all_lost {
+        return Ok(IndexPack::default());
+    }
+    let (data, pack) = intact.seal(cipher);
+    storage.add(PACKS, data)?;
+    // rustic does not export the type of a blob's location.
+    Ok(serde_json::from_value(serde_json::json!(pack)).expect("both are entries of an index file"))
 }
 
 impl Repository {
-    /// Writes encrypted blobs in restic's pack format.
-    pub(crate) fn add_pack(&self, blobs: Vec<(IndexBlob, &[u8])>) -> Result<IndexPack> {
-        let (mut pack, mut body, mut header) = (IndexPack::default(), Vec::new(), Vec::new());
-        for (mut blob, encrypted) in blobs {
-            let location = blob.location;
-            blob.location.offset = body.len() as u32;
-            body.extend_from_slice(encrypted);
-            header.push(u8::from(blob.tpe == BlobType::Tree) | u8::from(location.uncompressed_length.is_some()) << 1);
-            header.extend(location.length.to_le_bytes());
-            header.extend(location.uncompressed_length.iter().flat_map(|length| length.get().to_le_bytes()));
-            header.extend(hex::decode(blob.id.to_hex().as_str()).expect("it was just encoded"));
-            pack.blobs.push(blob);
-        }
-        let header = self.cipher.encrypt(&header);
-        body.extend_from_slice(&header);
-        body.extend((header.len() as u32).to_le_bytes());
-        pack.id = self.storage.add(PACKS, body)?.into();
-        Ok(pack)
-    }
-
     /// Writes an index or snapshot file.
     pub(crate) fn add_json(&self, directory: &str, file: &impl Serialize) -> Result<Id> {
         self.storage.add(directory, self.cipher.encrypt(&serde_json::to_vec(file).expect("restic's files are JSON")))

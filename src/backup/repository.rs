@@ -1,15 +1,20 @@
 //! Opening and creating a repository.
 
-use std::sync::Arc;
+use std::sync::{Arc, PoisonError, RwLock, RwLockReadGuard, RwLockWriteGuard};
 
 use bytes::Bytes;
 use rustic_core::repofile::MasterKey;
-use rustic_core::{ConfigOptions, Credentials, IndexedFullStatus, KeyOptions, OpenStatus};
+use rustic_core::{ConfigOptions, Credentials, Id, KeyOptions, OpenStatus};
+use serde::Serialize;
 
 use crate::backend::Backend;
+use crate::index::Index;
 use crate::key::{self, Cipher};
 use crate::storage::{self, CONFIG, INDEX, KEYS, PACKS, SNAPSHOTS, Storage};
 use crate::{Error, Result, Target};
+
+/// The first byte of a file whose rest is compressed.
+const COMPRESSED: u8 = 2;
 
 /// An open repository.
 #[derive(Clone)]
@@ -28,10 +33,9 @@ pub struct Session {
     pub repository: Repository,
     pub backend: Arc<Backend>,
     pub rustic: Arc<rustic_core::Repository<OpenStatus>>,
+    /// Empty until the first refresh.
+    index: Arc<RwLock<Index>>,
 }
-
-/// rustic's repository with its index in memory.
-pub type Indexed = rustic_core::Repository<IndexedFullStatus>;
 
 impl Repository {
     /// Opens a repository without writing to it.
@@ -104,7 +108,7 @@ impl Repository {
     pub(crate) fn session(&self) -> Result<Session> {
         let backend = Backend::new(&self.storage, Some(self.config.clone()));
         let rustic = Arc::new(backend.rustic()?.open(&self.credentials)?);
-        Ok(Session { repository: self.clone(), backend, rustic })
+        Ok(Session { repository: self.clone(), backend, rustic, index: Arc::default() })
     }
 
     /// Fails if the target no longer holds the repository that was opened.
@@ -117,8 +121,22 @@ impl Repository {
 }
 
 impl Session {
-    pub fn load_index(&self) -> Result<Indexed> {
-        Ok(self.backend.rustic()?.open(&self.repository.credentials)?.to_indexed()?)
+    pub fn index(&self) -> RwLockReadGuard<'_, Index> {
+        self.index.read().unwrap_or_else(PoisonError::into_inner)
+    }
+
+    pub fn index_mut(&self) -> RwLockWriteGuard<'_, Index> {
+        self.index.write().unwrap_or_else(PoisonError::into_inner)
+    }
+
+    /// Returns the id and the stored form of an index or snapshot file.
+    pub fn encode(&self, file: &impl Serialize) -> Result<(Id, Vec<u8>)> {
+        let mut plain = serde_json::to_vec(file).expect("restic's files are JSON");
+        if let Some(Ok(compressed)) = self.rustic.config().zstd()?.map(|level| zstd::bulk::compress(&plain, level)) {
+            plain = [&[COMPRESSED][..], &compressed].concat();
+        }
+        let data = self.repository.cipher.encrypt(&plain);
+        Ok((storage::hash(&data), data))
     }
 }
 
@@ -158,7 +176,7 @@ fn config() -> ConfigOptions {
     options.set_chunk_min_size = "256KiB".parse().ok();
     options.set_chunk_size = "256KiB".parse().ok();
     options.set_chunk_max_size = "1MiB".parse().ok();
-    // About five packs are in memory at once, so they must not grow with the repository.
+    // About three packs are in memory at once, so they must not grow with the repository.
     options.set_datapack_size = "8MiB".parse().ok();
     options.set_datapack_growfactor = Some(0);
     options.set_treepack_growfactor = Some(0);

@@ -1,39 +1,57 @@
 //! The progress of a claim that is not saved yet, as snapshots of `/unfinished/NAMESPACE/CLAIM`.
 //!
-//! A *prefix* has the files up to some path, each of them whole, and serves as a parent. A *pin* lists the chunks of
-//! large files that may have been cut off, which only keeps them from being pruned. Neither has the tag `generation`.
+//! A *prefix* has the files up to some path, and serves as a parent. Its last file may be cut off, which only keeps the
+//! chunks from being pruned. It lacks the tag `generation`.
 
 use std::ffi::OsString;
 use std::os::unix::ffi::{OsStrExt as _, OsStringExt as _};
-use std::path::{Path, PathBuf};
+use std::path::PathBuf;
 
 use jiff::Timestamp;
-use rustic_core::repofile::{BlobType, IndexFile, IndexId, SnapshotFile, SnapshotSummary, Tree};
-use rustic_core::{DataId, Id};
-use serde_json::json;
+use rustic_core::Id;
+use rustic_core::repofile::SnapshotFile;
 
 use crate::generation::Snapshot;
 use crate::lock::Lock;
 use crate::repository::Session;
-use crate::source::private_directory;
-use crate::storage::{self, INDEX, SNAPSHOTS};
-use crate::{Claim, Entry, Result};
+use crate::storage::SNAPSHOTS;
+use crate::{Claim, Result};
 
 const PATH: &str = "/unfinished/";
 const TAG: &str = "unfinished";
-const PIN_TAG: &str = "chunks";
 /// Marks a prefix that may have wrong bytes under a file's true times. Only its own attempt corrects them, so for any
 /// other it is no parent, and merely keeps its chunks.
 const UNCHECKED_TAG: &str = "unchecked";
 /// Each prefix is a parent, whose directories are read.
 const MAX_PREFIXES: usize = 4;
 
-/// A prefix or a pin.
+/// The point up to which a pass has looked.
+#[derive(PartialEq, Eq, PartialOrd, Ord)]
+pub struct End {
+    pub path: PathBuf,
+    /// The length of that entry's stored part; `u64::MAX` if it is finished.
+    pub offset: u64,
+}
+
+impl End {
+    /// Reads a snapshot's description. One that is not understood reaches nowhere.
+    fn parse(text: &str) -> Self {
+        let (path, offset) = text.split_once(' ').unwrap_or((text, ""));
+        let path = OsString::from_vec(hex::decode(path).unwrap_or_default()).into();
+        Self { path, offset: offset.parse().unwrap_or(0) }
+    }
+
+    fn describe(&self) -> String {
+        format!("{} {}", hex::encode(self.path.as_os_str().as_bytes()), self.offset)
+    }
+}
+
+/// A prefix.
 pub struct Part {
     file: SnapshotFile,
-    /// The last path that it has looked at; `None` for a whole pass.
-    end: Option<PathBuf>,
-    /// Whether it is on the target, and not only held by the backend.
+    /// `None` for a whole pass.
+    end: Option<End>,
+    /// Whether it is on the target.
     is_stored: bool,
     /// Whether the running attempt has made it.
     is_current: bool,
@@ -43,8 +61,7 @@ impl Part {
     pub fn parse(file: SnapshotFile) -> Option<(Claim, Self)> {
         let path = file.paths.to_string();
         let claim = Claim::parse(path.strip_prefix(PATH).filter(|_| file.tags.contains(TAG))?)?;
-        let end =
-            file.description.as_ref().map(|text| OsString::from_vec(hex::decode(text).unwrap_or_default()).into());
+        let end = file.description.as_deref().map(End::parse);
         Some((claim, Self { file, end, is_stored: true, is_current: false }))
     }
 
@@ -75,7 +92,6 @@ pub struct Unfinished {
     template: SnapshotFile,
     /// Oldest first. Each reaches farther than the newer ones.
     prefixes: Vec<Part>,
-    pin: Option<Part>,
     /// Snapshots on the target that can go once the others are there.
     replaced: Vec<Id>,
     /// The data that this backup has added for the claim.
@@ -88,45 +104,35 @@ impl Unfinished {
     pub fn new(claim: &Claim, mut template: SnapshotFile) -> Self {
         template.paths.add(format!("{PATH}{claim}"));
         template.tags.add(TAG.into());
-        Self { template, prefixes: Vec::new(), pin: None, replaced: Vec::new(), added_bytes: 0, is_checked: true }
+        Self { template, prefixes: Vec::new(), replaced: Vec::new(), added_bytes: 0, is_checked: true }
     }
 
     /// Adds a part, in the place of those that it makes unnecessary.
     pub fn push(&mut self, part: Part) {
-        let mut replaced = Vec::new();
-        if part.file.tags.contains(PIN_TAG) {
-            replaced.extend(self.pin.replace(part));
-        } else {
-            replaced.extend(self.prefixes.extract_if(.., |older| part.reaches(older)));
-            replaced.extend((self.prefixes.len() == MAX_PREFIXES).then(|| self.prefixes.remove(1)));
-            self.prefixes.push(part);
-        }
+        let mut replaced = Vec::from_iter(self.prefixes.extract_if(.., |older| part.reaches(older)));
+        replaced.extend((self.prefixes.len() == MAX_PREFIXES).then(|| self.prefixes.remove(1)));
+        self.prefixes.push(part);
         self.replace(replaced);
     }
 
-    /// Adds a held snapshot that has the files up to `end`, but perhaps none from `first_missing` on.
-    pub fn advance(&mut self, held: &SnapshotFile, end: Option<PathBuf>, first_missing: Option<&Path>) {
+    /// Adds a snapshot that has the files up to `end`, and is not on the target.
+    pub fn advance(&mut self, made: &SnapshotFile, end: Option<End>) {
         let mut file =
-            SnapshotFile { id: held.id, tree: held.tree, summary: held.summary.clone(), ..self.template.clone() };
+            SnapshotFile { id: made.id, tree: made.tree, summary: made.summary.clone(), ..self.template.clone() };
         if !self.is_checked {
             file.tags.add(UNCHECKED_TAG.into());
         }
-        let part = Part { file, end, is_stored: false, is_current: true };
-        let is_whole = |pin: &Part| first_missing.is_none_or(|path| pin.end.as_deref().is_some_and(|end| end < path));
-        let pin = self.pin.take_if(|pin| part.reaches(pin) && is_whole(pin));
-        self.replace(pin);
-        self.push(part);
+        self.push(Part { file, end, is_stored: false, is_current: true });
     }
 
     /// Gives up the parts whose snapshots fail a test.
     pub fn retain(&mut self, mut is_kept: impl FnMut(Snapshot) -> Result<bool>) -> Result<()> {
-        let mut dropped = Vec::new();
-        for part in self.prefixes.iter().chain(&self.pin) {
-            dropped.extend((!is_kept(part.snapshot())?).then_some(part.file.id));
+        for at in (0..self.prefixes.len()).rev() {
+            if !is_kept(self.prefixes[at].snapshot())? {
+                let part = self.prefixes.remove(at);
+                self.replace([part]);
+            }
         }
-        let mut parts = Vec::from_iter(self.prefixes.extract_if(.., |part| dropped.contains(&part.file.id)));
-        parts.extend(self.pin.take_if(|part| dropped.contains(&part.file.id)));
-        self.replace(parts);
         Ok(())
     }
 
@@ -141,19 +147,19 @@ impl Unfinished {
     }
 
     pub fn snapshots(&self) -> impl Iterator<Item = Snapshot> {
-        self.prefixes.iter().chain(&self.pin).map(Part::snapshot)
+        self.prefixes.iter().map(Part::snapshot)
     }
 
-    /// Returns the size of the files in the largest prefix, and that of the pinned chunks.
-    pub fn bytes(&self) -> (u64, u64) {
-        (self.prefixes.iter().map(Part::bytes).max().unwrap_or(0), self.pin.as_ref().map_or(0, Part::bytes))
+    /// Returns the size of the files in the largest prefix.
+    pub fn bytes(&self) -> u64 {
+        self.prefixes.iter().map(Part::bytes).max().unwrap_or(0)
     }
 
     /// Writes the parts that the target lacks, and then removes the replaced ones.
     pub fn store(&mut self, session: &Session, lock: &Lock) -> Result<()> {
-        for part in self.prefixes.iter_mut().chain(&mut self.pin).filter(|part| !part.is_stored) {
+        for part in self.prefixes.iter_mut().filter(|part| !part.is_stored) {
             lock.check()?;
-            let description = part.end.as_ref().map(|end| hex::encode(end.as_os_str().as_bytes()));
+            let description = part.end.as_ref().map(End::describe);
             let file = SnapshotFile { id: Id::default().into(), description, ..part.file.clone() };
             (part.file.id, part.is_stored) = (session.repository.add_json(SNAPSHOTS, &file)?.into(), true);
         }
@@ -170,53 +176,7 @@ impl Unfinished {
         self.replaced.iter().try_for_each(|id| session.repository.storage.remove(SNAPSHOTS, id))
     }
 
-    /// Pins the full-sized chunks in some index files, which belong to files up to `end`. The new tree contains the
-    /// previous pin's, so that a file of any size costs one snapshot.
-    pub fn pin(&mut self, session: &Session, indexes: &[Id], end: PathBuf) -> Result<()> {
-        let (mut content, mut size, least) = (Vec::new(), 0, session.rustic.config().chunk_min_size() as u64);
-        for id in indexes {
-            let packs = session.rustic.get_file::<IndexFile>(&IndexId::from(*id))?.packs;
-            for blob in packs.iter().flat_map(|pack| &pack.blobs).filter(|blob| blob.tpe == BlobType::Data) {
-                let length = u64::from(blob.location.data_length());
-                if length >= least {
-                    content.push(DataId::from(*blob.id));
-                    size += length;
-                }
-            }
-        }
-        if content.is_empty() {
-            return Ok(());
-        }
-        let node = |entry: Entry, name: &str| entry.to_node(name.as_ref()).expect("it has no extended attributes");
-        let mut nodes = vec![node(Entry { size, mode: 0o600, links: 1, ..Entry::default() }, "chunks")];
-        nodes[0].content = Some(content);
-        if let Some(pin) = &self.pin {
-            nodes.push(node(private_directory(), "earlier"));
-            nodes[1].subtree = Some(pin.file.tree);
-        }
-        let mut summary = SnapshotSummary::default();
-        summary.total_bytes_processed = size + self.bytes().1;
-        let tree = add_tree(session, &Tree { nodes })?.into();
-        let mut file = SnapshotFile { tree, summary: Some(summary), ..self.template.clone() };
-        file.tags.add(PIN_TAG.into());
-        let end = Some(end).max(self.pin.as_ref().and_then(|pin| pin.end.clone()));
-        self.push(Part { file, end, is_stored: false, is_current: true });
-        Ok(())
-    }
-
     fn replace(&mut self, parts: impl IntoIterator<Item = Part>) {
         self.replaced.extend(parts.into_iter().filter(|part| part.is_stored).map(|part| *part.file.id));
     }
-}
-
-/// Writes a tree with a pack and an index file of its own.
-fn add_tree(session: &Session, tree: &Tree) -> Result<Id> {
-    let (repository, plain) = (&session.repository, serde_json::to_vec(tree).expect("a tree is JSON"));
-    let (id, encrypted) = (storage::hash(&plain), repository.cipher.encrypt(&plain));
-    // rustic does not export the type of a blob's location.
-    let blob = json!({ "id": id, "type": "tree", "offset": 0, "length": encrypted.len() }).to_string();
-    let pack = repository.add_pack(vec![(serde_json::from_str(&blob).expect("it has all fields"), &encrypted[..])])?;
-    let index = repository.add_json(INDEX, &IndexFile { packs: vec![pack], ..IndexFile::default() })?;
-    session.backend.state().indexes.push(index);
-    Ok(id)
 }

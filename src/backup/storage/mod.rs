@@ -17,7 +17,6 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use rustic_core::{FileType, Id};
-use sha2::{Digest, Sha256};
 
 use crate::{Error, Result};
 use pacer::Pacer;
@@ -189,5 +188,6 @@ fn optional<T>(result: io::Result<T>) -> io::Result<Option<T>> {
 }
 
 pub fn hash(data: &[u8]) -> Id {
-    Id::new(Sha256::digest(data).into())
+    // ring has assembly for the processors that lack SHA instructions, such as the Raspberry Pi 4's.
+    Id::new(ring::digest::digest(&ring::digest::SHA256, data).as_ref().try_into().expect("SHA-256 has 32 bytes"))
 }

@@ -129,7 +129,7 @@ fn a_backup_notices_a_missing_pack_of_directories_by_itself() {
     let (_directory, repository) = create();
     let files = [special("a", EntryKind::Directory), file("a/b", 1, 1000)];
     let tree = save(&repository, &files).volumes[0].stored.tree;
-    let pack = repository.reader().unwrap().locate(BlobType::Tree, *tree).unwrap();
+    let (pack, _) = repository.reader().unwrap().locate(BlobType::Tree, *tree).unwrap();
     repository.storage.remove(PACKS, &pack).unwrap();
     assert_eq!(load(&repository, &save(&repository, &files)).unwrap(), files);
 }

@@ -87,3 +87,33 @@ fn a_repository_that_restic_created_is_used_as_it_is() {
     save(&repository, &[file("a", 1, 1000)]);
     restic(&repository, &["check", "--read-data"]);
 }
+
+#[test]
+fn data_that_rustic_has_stored_is_not_stored_again() {
+    let (directory, repository) = create();
+    let (files, path) = ([file("a", 1, 9_000_000), file("b", 2, 256 << 10)], directory.path().join("files"));
+    fs::create_dir(&path).unwrap();
+    files.iter().for_each(|(entry, data)| fs::write(path.join(&entry.path), data).unwrap());
+    let rustic = Arc::into_inner(repository.session().unwrap().rustic).unwrap().to_indexed_ids().unwrap();
+    let snapshot = rustic_core::repofile::SnapshotFile::default();
+    rustic.backup(&rustic_core::BackupOptions::default(), &[path].into_iter().collect(), snapshot).unwrap();
+    let generation = save(&repository, &files);
+    assert!(generation.added_bytes < 10_000, "{}", generation.added_bytes);
+    assert!(load(&repository, &generation).unwrap() == files);
+}
+
+#[test]
+fn more_files_than_one_index_file_holds_are_stored_once() {
+    let (_directory, repository) = create();
+    // Each content appears twice, and far apart.
+    let numbered = |number: u32| {
+        let (entry, _) = file(format!("{number:06}"), 0, 0);
+        (Entry { size: 4, ..entry }, (number % 45_000).to_le_bytes().to_vec())
+    };
+    let files = Vec::from_iter((0..50_000).map(numbered));
+    assert!(load(&repository, &save(&repository, &files)).unwrap() == files);
+    assert!(repository.storage.list(storage::INDEX).unwrap().len() > 2);
+    let blobs = String::from_utf8(restic(&repository, &["list", "blobs"])).unwrap();
+    assert_eq!(blobs.lines().filter(|line| line.starts_with("data")).count(), 45_001);
+    restic(&repository, &["check", "--read-data"]);
+}

@@ -32,7 +32,7 @@ type Hook = Arc<dyn Fn(&Entry) -> io::Result<()> + Send + Sync>;
 struct Memory {
     entries: Vec<Entry>,
     next: AtomicUsize,
-    contents: Arc<BTreeMap<PathBuf, bytes::Bytes>>,
+    contents: BTreeMap<PathBuf, bytes::Bytes>,
     on_open: Hook,
 }
 
@@ -45,11 +45,6 @@ impl Source for Memory {
         (self.on_open)(entry)?;
         Ok(Box::new(Cursor::new(self.contents[&entry.path].clone())))
     }
-
-    fn restart(&self) -> Option<Arc<dyn Source>> {
-        let (contents, on_open) = (Arc::clone(&self.contents), Arc::clone(&self.on_open));
-        Some(Arc::new(Self { entries: self.entries.clone(), next: 0.into(), contents, on_open }))
-    }
 }
 
 fn source(files: &[File]) -> Arc<Memory> {
@@ -59,7 +54,7 @@ fn source(files: &[File]) -> Arc<Memory> {
 fn hooked(files: &[File], on_open: Hook) -> Arc<Memory> {
     let entries: Vec<_> = [private_directory()].into_iter().chain(files.iter().map(|file| file.0.clone())).collect();
     let contents = files.iter().map(|(entry, data)| (entry.path.clone(), data.clone().into())).collect();
-    Arc::new(Memory { entries, next: 0.into(), contents: Arc::new(contents), on_open })
+    Arc::new(Memory { entries, next: 0.into(), contents, on_open })
 }
 
 /// Returns a file of incompressible data.

@@ -125,7 +125,7 @@ fn abandoning_frees_only_what_nobody_else_may_need() {
     let (_directory, repository) = create();
     let (files, other) = ([file("a", 1, MIB), file("b", 2, 20 * MIB)], Claim { name: "other".into(), ..claim() });
     let mut backup = begin(&repository);
-    assert!(attempt(&mut backup, source(&files), Duration::from_secs(600), 4 * MIB).0.is_err());
+    assert!(attempt(&mut backup, source(&files), Duration::from_secs(600), 8 * MIB).0.is_err());
     let (before, reader) = (size(&repository), repository.reader().unwrap());
     backup.abandon(&claim()).unwrap();
     assert_eq!((size(&repository), unfinished(&repository)), (before, 0));
@@ -195,19 +195,26 @@ fn files_from_an_unchecked_source_are_read_again_by_every_later_attempt() {
 }
 
 #[test]
-fn many_small_files_among_large_ones_are_read_once_and_chunked_alike() {
+fn a_file_that_fails_at_its_end_is_read_again() {
     let (_directory, repository) = create();
-    let length = |number| if number % 200 == 0 { 2 * MIB } else { number };
-    let mut files =
-        Vec::from_iter((0..601).map(|number| file(format!("{number:03}"), (number / 3) as u8, length(number))));
-    let (mut backup, (source, opened)) = (begin(&repository), watched(&files, ""));
-    backup.add_volume(&claim(), source).unwrap();
-    let order = opened.lock().unwrap().clone();
-    let position = |name| order.iter().position(|it| it == name);
-    assert!(order.len() == 601 && position("400") > position("599"));
-    assert!(load(&repository, &backup.commit(Vec::new()).unwrap()).unwrap() == files);
-    files[400].0.changed.1 += 1;
-    assert!(save(&repository, &files).added_bytes < 100_000);
+    let (files, mut backup) = ([file("a", 1, 3 * MIB)], begin(&repository));
+    let longer = [(files[0].0.clone(), file("a", 2, 3 * MIB + 1).1)];
+    assert_fails(backup.add_volume(&claim(), source(&longer)), "longer than its size");
+    drop(backup);
+    assert!(load(&repository, &save(&repository, &files)).unwrap() == files);
+}
+
+#[test]
+fn an_attempt_that_gets_less_far_in_a_file_keeps_the_chunks_of_the_last() {
+    let (_directory, repository) = create();
+    let files = [file("film", 1, 12 * MIB)];
+    for length in [10 * MIB, 3 * MIB] {
+        let (mut backup, cut) = (begin(&repository), [(files[0].0.clone(), files[0].1[..length].to_vec())]);
+        assert_fails(backup.add_volume(&claim(), source(&cut)), "ended before its size");
+        backup.commit(Vec::new()).unwrap();
+        restic(&repository, &["prune", "--max-unused", "0"]);
+    }
+    assert!(save(&repository, &files).added_bytes < 4 * MIB as u64);
     restic(&repository, &["check", "--read-data"]);
 }
 

@@ -15,7 +15,7 @@ use skein_io::safe_fs;
 
 use crate::precopy::content::{hash, open, write_back};
 use crate::precopy::scanner::{Order, Unchanged, Visited, scan};
-use crate::precopy::{Attributes, EntryKind, Freeze, Policy, Stamp, run_frozen, with_path};
+use crate::precopy::{Attributes, EntryKind, Freeze, Policy, Stamp, parallel, run_frozen, with_path};
 use crate::trash;
 
 use super::frozen::{FrozenFiles, number, read_block};
@@ -137,7 +137,7 @@ impl<'a> Server<'a> {
     /// Returns how many bytes of changed files have no hashes; `None` if nothing has changed since the listing.
     fn changes(&self) -> io::Result<Option<u64>> {
         let (mut same, mut unhashed) = (0, None::<u64>);
-        let skipped = walk(&self.root, self.filter, &mut |Visited { path, .. }, found| {
+        let skipped = walk(&self.root, self.filter, 1, &mut |Visited { path, .. }, found| {
             if self.position(path, found).is_some() {
                 same += 1;
             } else {
@@ -154,7 +154,8 @@ impl<'a> Server<'a> {
     fn list(&mut self, out: &mut dyn Write) -> io::Result<()> {
         let (mut listed, mut count, mut same, mut holes) = (Vec::new(), 0, 0..0, 0_u64);
         let (is_frozen, mut allocated) = (self.frozen.is_some(), 0_u64);
-        let skipped = walk(&self.root.try_clone()?, self.filter, &mut |visited, found| {
+        let threads = if is_frozen { parallel::count() } else { 1 };
+        let skipped = walk(&self.root.try_clone()?, self.filter, threads, &mut |visited, found| {
             let position = self.position(visited.path, found);
             if position != Some(same.end) {
                 if !same.is_empty() {
@@ -294,6 +295,7 @@ impl<'a> Server<'a> {
 fn walk(
     root: &Dir,
     filter: Filter<'_>,
+    threads: usize,
     visit: &mut dyn FnMut(Visited<'_>, &Metadata) -> io::Result<bool>,
 ) -> io::Result<Option<Error>> {
     let (top, mut skipped) = (Visited { dir: root, name: b".", path: b"" }, None);
@@ -303,7 +305,7 @@ fn walk(
     let mut skip = |path: &[u8], error| skipped = skipped.take().or(Some(with_path(path)(error)));
     scan(root, Order::DepthFirst, Unchanged::new(), |dir, listing| {
         let Ok(listing) = listing.map_err(|error| skip(&[dir, b"/"].concat()[2..], error)) else { return Ok(()) };
-        listing.for_each(|entry, found| {
+        listing.for_each_with(threads, |entry, found| {
             let path = &entry.path[b"./".len()..];
             if dir == b"." && !filter(entry.name) {
                 return Ok(false);

@@ -103,6 +103,19 @@ fn the_result_is_the_volume_at_the_freeze() {
 }
 
 #[test]
+fn a_freeze_finds_each_change_among_many_files() {
+    let names = Vec::from_iter((0..3_000).map(|n| if n == 2_500 { "2500/inner".into() } else { format!("{n:04}") }));
+    let dir = volume(&Vec::from_iter(names.iter().map(|name| (name.as_str(), name.as_bytes()))));
+    let capture = start(dir.path(), |_| ());
+    let first = store(&capture, &Stored::new());
+    [1, 700, 2_048, 2_049, 2_499, 2_500, 2_999]
+        .into_iter()
+        .for_each(|n| overwrite(&dir.path().join(&names[n]), n as u64));
+    let stored = finish(capture, first);
+    assert!(names.iter().all(|name| stored[Path::new(name)].1 == fs::read(dir.path().join(name)).unwrap()));
+}
+
+#[test]
 fn another_file_at_a_listed_path_is_not_taken_for_the_listed_one() {
     let dir = volume(&[("a/file", b"one"), ("b/file", b"two")]);
     let capture = start(dir.path(), |_| ());

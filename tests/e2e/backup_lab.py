@@ -8,7 +8,7 @@ from pathlib import Path
 
 sys.path.insert(0, str(Path(__file__).resolve().parents[1] / "lib"))
 from commands import eventually, sh
-from testnet import RUN, docker, on, on_said, ready_nodes, testnet
+from testnet import RUN, docker, function, on, on_said, ready_nodes, testnet
 
 NEVER = "0 0 29 2 *"
 
@@ -63,6 +63,13 @@ class Schedule:
 
     def state(self, name):
         return json.loads(self.restic("dump", self.snapshots()["/state"], f"/state/{name}"))
+
+
+def add_worker(node):
+    function("make_host", node)
+    (RUN / node / "token").write_text(on("n1", "agent", "token", "create", "--role", "worker"))
+    testnet("start", node)
+    eventually("the worker", lambda: node in ready_nodes("n1"), 90)
 
 
 def lose_machines(*nodes):

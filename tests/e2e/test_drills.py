@@ -1,4 +1,4 @@
-"""Restore drills on two real nodes. Commands run on n1, and the apps on n2."""
+"""Restore drills on two real nodes. Commands run on n1, and the apps on n2. SKEIN_LONG adds a worker with a small disk."""
 
 import json
 import os
@@ -10,12 +10,16 @@ import unittest
 from pathlib import Path
 
 sys.path.insert(0, str(Path(__file__).resolve().parents[1] / "lib"))
+from backup_lab import add_worker  # noqa: E402
 from commands import eventually, sh  # noqa: E402
 from testnet import AGENT, ROOT, RUN, address, boot, create, get, kubectl, kubectl_said, on, on_said, started, testnet  # noqa: E402
 
 REPO, PASSWORD, BLOG, STRAY = (RUN / name for name in ("repo", "password", "blog", "stray"))
 FILES_ONLY, FAILED = 4, 5
-long = unittest.skipUnless(os.environ.get("SKEIN_LONG"), "part of `long`")
+WORKER, ON_WORKER = "n3", {"kubernetes.io/hostname": "n3"}
+WORKER_DISK = RUN / WORKER / "data/volumes"
+IS_LONG = bool(os.environ.get("SKEIN_LONG"))
+long = unittest.skipUnless(IS_LONG, "part of `long`")
 
 SHOP = """
 {apiVersion: v1, kind: ServiceAccount, metadata: {name: db}}
@@ -65,6 +69,11 @@ spec:
 
 def setUpModule():
     boot("--nodes", "2", "--bare")
+    if IS_LONG:
+        add_worker(WORKER)
+        WORKER_DISK.mkdir(exist_ok=True)
+        sh("mkfs.ext4", "-q", "-m0", "-b4096", RUN / "worker.img", "256M")
+        sh("mount", RUN / "worker.img", WORKER_DISK)
     sh(ROOT / "testnet/sample/build", "1", RUN / "images/web-1")
     testnet("image", "web:1", RUN / "images/web-1")
     kubectl("create", "namespace", "shop")
@@ -244,6 +253,39 @@ class Drills(unittest.TestCase):
         agent("backup", "run")
         self.assertRegex(drill("greedy", code=1), "no room.*memory")
         self.assertEqual(leftovers(), [])
+
+    @long
+    def test_without_disk_room_it_goes_elsewhere_or_refuses_and_spares_the_trash(self):
+        app(self, "bulky", nodeSelector=ON_WORKER)
+        kubectl("exec", "-n", "bulky", "deployment/web", "--", "sh", "-c", "head -c 50000000 /dev/zero | tr '\\0' x > /data/large")
+        create(apiVersion="v1", kind="PersistentVolumeClaim", metadata={"name": "old", "annotations": {"volume.kubernetes.io/selected-node": WORKER}},
+               spec={"accessModes": ["ReadWriteOnce"], "resources": {"requests": {"storage": "10Mi"}}})
+        old = WORKER_DISK / eventually("a volume", lambda: get("pvc", "old")["spec"].get("volumeName"))
+        eventually("its record", (old / "claim.json").exists)
+        # The copy would fit if this were purged.
+        (old / "data-0/precious").write_bytes(b"x" * 80_000_000)
+        kubectl("delete", "pvc", "old")
+        (trashed,) = eventually("the trash", lambda: list(WORKER_DISK.glob("deleted-volumes/*/*/precious")))
+        self.addCleanup(agent, "volume", "purge", "old")
+        agent("backup", "run")
+        kubectl("cordon", "n1", "n2")
+        self.addCleanup(kubectl, "uncordon", "n1", "n2")
+        self.assertRegex(drill("bulky", code=1), rf"no room.*disk of node {WORKER} lacks \d+ MiB")
+        self.assertEqual((leftovers(), records().get("bulky", {}).get("last")), ([], None))
+        kubectl("uncordon", "n1", "n2")
+        self.assertRegex(drill("bulky", "--check", "test -s /data/large"), "(?s)on node n1.*bulky: checked")
+        self.assertTrue(trashed.exists())
+
+    @long
+    def test_app_of_a_worker_is_drilled_there_under_the_seal(self):
+        app(self, "remote", nodeSelector=ON_WORKER)
+        reaches = f"curl -sm 2 -o /dev/null {get('-n', 'shop', 'pod', 'db-0')['status']['podIP']}"
+        kubectl("exec", "-n", "remote", "deployment/web", "--", "sh", "-c", f"{reaches} && echo monday > /data/note")
+        agent("backup", "run")
+        kubectl("exec", "-n", "remote", "deployment/web", "--", "sh", "-c", "echo friday > /data/note")
+        before = set(WORKER_DISK.rglob("note"))
+        self.assertRegex(drill("remote", "--check", f"grep monday /data/note && ! {reaches}"), f"(?s)on node {WORKER}.*remote: checked")
+        self.assertEqual((leftovers(), set(WORKER_DISK.rglob("note"))), ([], before))
 
     @long
     def test_compose_project_starts_without_its_finished_job(self):

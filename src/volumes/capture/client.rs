@@ -180,6 +180,11 @@ impl Pass {
         self.entries.binary_search_by(|entry| entry.path().cmp(path)).ok()
     }
 
+    /// Returns the first position from `start` on whose entry differs from the previous pass.
+    pub fn next_new(&self, start: usize) -> Option<usize> {
+        (start..self.entries.len()).find(|position| self.is_new[*position])
+    }
+
     /// Returns whether [`Self::open`] may need the file's contents from the previous pass.
     pub fn needs_previous(&self, position: usize) -> bool {
         self.is_frozen && self.is_new[position] && self.entries[position].size() > SMALL_FILE_BYTES

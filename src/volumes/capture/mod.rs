@@ -12,6 +12,7 @@
 mod client;
 mod frozen;
 pub(crate) mod server;
+mod subtrees;
 mod wire;
 
 #[cfg(test)]

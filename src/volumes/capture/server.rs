@@ -15,10 +15,11 @@ use skein_io::safe_fs;
 
 use crate::precopy::content::{hash, open, write_back};
 use crate::precopy::scanner::{Order, Unchanged, Visited, scan};
-use crate::precopy::{Attributes, EntryKind, Freeze, Policy, Stamp, parallel, run_frozen, with_path};
+use crate::precopy::{Attributes, EntryKind, Freeze, Policy, Stamp, run_frozen, with_path};
 use crate::trash;
 
 use super::frozen::{FrozenFiles, number, read_block};
+use super::subtrees::{Subtrees, Totals};
 use super::wire::{self, BLOCK_BYTES, BUFFER_BYTES, Entry, Hash, MAX_PATH_BYTES, Message, SMALL_FILE_BYTES};
 
 /// Timeout for a silent client. It may be waiting for a slow upload.
@@ -65,6 +66,7 @@ struct Server<'a> {
     listed: Vec<(u64, usize)>,
     /// The length of the listing.
     count: usize,
+    subtrees: Subtrees,
     /// The paths at which a read did not find the listed file. A directory above may have been moved away and back.
     misread: BTreeSet<Vec<u8>>,
     /// The hashes of the blocks that the client has, by path.
@@ -85,6 +87,7 @@ impl<'a> Server<'a> {
             key: RandomState::new(),
             listed: Vec::new(),
             count: 0,
+            subtrees: Subtrees::default(),
             misread: BTreeSet::new(),
             sent: BTreeMap::new(),
             hashes: 0,
@@ -135,27 +138,38 @@ impl<'a> Server<'a> {
     }
 
     /// Returns how many bytes of changed files have no hashes; `None` if nothing has changed since the listing.
-    fn changes(&self) -> io::Result<Option<u64>> {
-        let (mut same, mut unhashed) = (0, None::<u64>);
-        let skipped = walk(&self.root, self.filter, 1, &mut |Visited { path, .. }, found| {
-            if self.position(path, found).is_some() {
-                same += 1;
-            } else {
-                let hashed = self.sent.get(path).map_or(0, Vec::len) as u64 * BLOCK_BYTES as u64;
-                unhashed = Some(unhashed.unwrap_or(0).saturating_add(found.len().saturating_sub(hashed)));
+    fn changes(&mut self) -> io::Result<Option<u64>> {
+        let (mut same, mut unhashed, unchanged) = (0, None::<u64>, self.unchanged_subtrees());
+        let skipped = walk(&self.root, self.filter, &mut |Visited { path, .. }, found| {
+            if let Some(position) = self.position(path, found) {
+                let below = unchanged.get(&position);
+                same += 1 + below.map_or(0, |below| below.entries);
+                return Ok(below.is_none());
             }
+            let hashed = self.sent.get(path).map_or(0, Vec::len) as u64 * BLOCK_BYTES as u64;
+            unhashed = Some(unhashed.unwrap_or(0).saturating_add(found.len().saturating_sub(hashed)));
             Ok(true)
         })?;
         self.check_root()?;
         Ok(unhashed.or((same != self.count || skipped.is_some()).then_some(0)))
     }
 
+    fn unchanged_subtrees(&mut self) -> BTreeMap<usize, Totals> {
+        let mut subtrees = std::mem::take(&mut self.subtrees);
+        let Self { root, filter, key, listed, misread, .. } = &*self;
+        let unchanged = subtrees.unchanged(root, *filter, &|path, found| position(key, listed, misread, path, found));
+        self.subtrees = subtrees;
+        unchanged
+    }
+
     /// Sends a listing, as its differences from the previous one.
     fn list(&mut self, out: &mut dyn Write) -> io::Result<()> {
-        let (mut listed, mut count, mut same, mut holes) = (Vec::new(), 0, 0..0, 0_u64);
-        let (is_frozen, mut allocated) = (self.frozen.is_some(), 0_u64);
-        let threads = if is_frozen { parallel::count() } else { 1 };
-        let skipped = walk(&self.root.try_clone()?, self.filter, threads, &mut |visited, found| {
+        let (mut listed, mut totals, mut same, mut subtrees) =
+            (Vec::new(), Totals::default(), 0..0, Subtrees::default());
+        // No listing follows a frozen one, so it need not renumber the entries that it skips.
+        let (is_frozen, mut is_skipped) = (self.frozen.is_some(), vec![false; self.count]);
+        let unchanged = if is_frozen { self.unchanged_subtrees() } else { BTreeMap::new() };
+        let skipped = walk(&self.root.try_clone()?, self.filter, &mut |visited, found| {
             let position = self.position(visited.path, found);
             if position != Some(same.end) {
                 if !same.is_empty() {
@@ -169,30 +183,34 @@ impl<'a> Server<'a> {
             } else {
                 match self.describe(visited, found, is_settled) {
                     Ok(entry) => Message::Entry(entry).write(out)?,
-                    Err(error) if is_frozen => return Err(with_path(visited.path)(error)),
+                    Err(error) if is_frozen || visited.path.is_empty() => return Err(with_path(visited.path)(error)),
                     // The next pass finds an entry that was not listed.
                     Err(_) => return Ok(false),
                 }
             }
-            listed.extend(is_settled.then(|| (self.fingerprint(visited.path, found), count)));
-            count += 1;
-            holes = holes.saturating_add(found.len().saturating_sub(found.blocks() * 512));
-            if found.is_file() {
-                allocated = allocated.saturating_add(found.len().min(found.blocks() * 512) / found.nlink().max(1));
-            }
-            Ok(true)
+            listed.extend(is_settled.then(|| (fingerprint(&self.key, visited.path, found), totals.entries)));
+            subtrees.push(visited.path, totals.entries, found);
+            totals.add(Totals::of(found));
+            let Some(below) = position.and_then(|position| unchanged.get(&position)) else { return Ok(true) };
+            is_skipped[same.end..][..below.entries].fill(true);
+            same.end += below.entries;
+            totals.add(*below);
+            Ok(false)
         })?;
         skipped.filter(|_| is_frozen).map_or_else(|| self.check_root(), Err)?;
+        let holes = totals.hole_bytes;
         if holes > MAX_HOLE_BYTES {
             return Err(Error::other(format!(
                 "its sparse files have {} GiB of holes; the limit is 1 TiB",
                 holes >> 30
             )));
         }
+        listed.extend(self.listed.iter().filter(|(_, position)| is_skipped[*position]));
         listed.sort_unstable();
-        (self.listed, self.count, self.misread, self.passes) = (listed, count, BTreeSet::new(), self.passes + 1);
+        (self.listed, self.count, self.subtrees) = (listed, totals.entries, subtrees);
+        (self.misread, self.passes) = (BTreeSet::new(), self.passes + 1);
         Message::Same(same.start, same.end).write(out)?;
-        Message::End(is_frozen, Some(allocated)).write(out)
+        Message::End(is_frozen, Some(totals.allocated_bytes)).write(out)
     }
 
     /// Reads a new or changed entry, and during a freeze preserves its contents.
@@ -271,14 +289,8 @@ impl<'a> Server<'a> {
         Ok(())
     }
 
-    /// Returns the position of an entry in the listing, if it has not changed since.
     fn position(&self, path: &[u8], found: &Metadata) -> Option<usize> {
-        let at = self.listed.binary_search_by_key(&self.fingerprint(path, found), |(print, _)| *print).ok()?;
-        (!self.misread.contains(path)).then_some(self.listed[at].1)
-    }
-
-    fn fingerprint(&self, path: &[u8], found: &Metadata) -> u64 {
-        self.key.hash_one((path, Stamp::of(found), found.len()))
+        position(&self.key, &self.listed, &self.misread, path, found)
     }
 
     /// Fails if the open directory is no longer the volume, as after a rollback.
@@ -289,23 +301,38 @@ impl<'a> Server<'a> {
     }
 }
 
+/// Returns the position of an entry in the listing, if it has not changed since.
+fn position(
+    key: &RandomState,
+    listed: &[(u64, usize)],
+    misread: &BTreeSet<Vec<u8>>,
+    path: &[u8],
+    found: &Metadata,
+) -> Option<usize> {
+    let at = listed.binary_search_by_key(&fingerprint(key, path, found), |(print, _)| *print).ok()?;
+    (!misread.contains(path)).then_some(listed[at].1)
+}
+
+fn fingerprint(key: &RandomState, path: &[u8], found: &Metadata) -> u64 {
+    key.hash_one((path, Stamp::of(found), found.len()))
+}
+
 /// Visits all entries by their paths in a listing, the root first. `visit` returns whether to descend into a directory.
 ///
 /// An unreadable entry is skipped, since a pod may have just replaced it. The first such error is returned as a value.
 fn walk(
     root: &Dir,
     filter: Filter<'_>,
-    threads: usize,
     visit: &mut dyn FnMut(Visited<'_>, &Metadata) -> io::Result<bool>,
 ) -> io::Result<Option<Error>> {
     let (top, mut skipped) = (Visited { dir: root, name: b".", path: b"" }, None);
     if !visit(top, &fs::metadata(top.fd_path())?)? {
-        return Err(Error::other("failed to read the attributes of the volume's directory"));
+        return Ok(None);
     }
     let mut skip = |path: &[u8], error| skipped = skipped.take().or(Some(with_path(path)(error)));
     scan(root, Order::DepthFirst, Unchanged::new(), |dir, listing| {
         let Ok(listing) = listing.map_err(|error| skip(&[dir, b"/"].concat()[2..], error)) else { return Ok(()) };
-        listing.for_each_with(threads, |entry, found| {
+        listing.for_each(|entry, found| {
             let path = &entry.path[b"./".len()..];
             if dir == b"." && !filter(entry.name) {
                 return Ok(false);

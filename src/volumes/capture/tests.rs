@@ -104,14 +104,20 @@ fn the_result_is_the_volume_at_the_freeze() {
 
 #[test]
 fn a_freeze_finds_each_change_among_many_files() {
-    let names = Vec::from_iter((0..3_000).map(|n| if n == 2_500 { "2500/inner".into() } else { format!("{n:04}") }));
+    let names = Vec::from_iter((0..300).map(|n| format!("{}/{}{}{n}", n % 7, n % 3, ["/", "."][n % 2])));
     let dir = volume(&Vec::from_iter(names.iter().map(|name| (name.as_str(), name.as_bytes()))));
     let capture = start(dir.path(), |_| ());
     let first = store(&capture, &Stored::new());
-    [1, 700, 2_048, 2_049, 2_499, 2_500, 2_999]
-        .into_iter()
-        .for_each(|n| overwrite(&dir.path().join(&names[n]), n as u64));
-    let stored = finish(capture, first);
+    [0, 1, 8].into_iter().for_each(|n| overwrite(&dir.path().join(&names[n]), n as u64));
+    let mut names = names;
+    fs::remove_file(dir.path().join(names.swap_remove(2))).unwrap();
+    names.push("3/0/new".into());
+    fs::write(dir.path().join("3/0/new"), "new").unwrap();
+    let capture = capture.next_pass().unwrap().unwrap();
+    assert_eq!(capture.pass().allocated_bytes(), start(dir.path(), |_| ()).pass().allocated_bytes());
+    // Without a parent, the unchanged files are read after the freeze too.
+    let stored = store(&capture, &Stored::new());
+    assert!(first.len() == stored.len() && capture.next_pass().unwrap().is_none());
     assert!(names.iter().all(|name| stored[Path::new(name)].1 == fs::read(dir.path().join(name)).unwrap()));
 }
 

@@ -5,7 +5,6 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::ffi::OsStr;
 use std::fs::{self, DirEntry, Metadata};
 use std::io::{self, Error};
-use std::ops::Range;
 use std::os::unix::ffi::{OsStrExt as _, OsStringExt as _};
 use std::os::unix::fs::MetadataExt as _;
 use std::path::PathBuf;
@@ -13,11 +12,6 @@ use std::path::PathBuf;
 use cap_std::fs::Dir;
 
 use skein_io::safe_fs;
-
-use super::parallel;
-
-/// The lengths of a run of files that several threads share.
-const FILES_AHEAD: Range<usize> = 64..2_048;
 
 /// The order of a scan. Released builds rely on both.
 #[derive(Clone, Copy, PartialEq)]
@@ -82,47 +76,20 @@ impl Listing<'_> {
     /// Visits the entries in byte order, each right after its `lstat`. `visit` returns whether to descend into it.
     pub fn for_each(
         &mut self,
-        visit: impl FnMut(Visited<'_>, io::Result<Metadata>) -> io::Result<bool>,
-    ) -> io::Result<()> {
-        self.for_each_with(1, visit)
-    }
-
-    /// Like [`Self::for_each`], but several threads `lstat` long runs of files ahead. That suits a tree that is frozen.
-    pub fn for_each_with(
-        &mut self,
-        threads: usize,
         mut visit: impl FnMut(Visited<'_>, io::Result<Metadata>) -> io::Result<bool>,
     ) -> io::Result<()> {
-        let mut ahead = Vec::new();
         while let Some((name, listed)) = self.names.pop() {
-            let found = ahead.pop().or_else(|| listed.map(|it| it.metadata()));
             let path = [self.path, b"/", &name].concat();
             let entry = Visited { dir: &self.dir, name: &name, path: &path };
-            if visit(entry, found.unwrap_or_else(|| fs::symlink_metadata(entry.fd_path())))? {
+            if visit(entry, listed.map_or_else(|| fs::symlink_metadata(entry.fd_path()), |it| it.metadata()))? {
                 if self.order == Order::DepthFirst {
-                    ahead.clear();
                     self.names.iter_mut().map_while(|(_, listed)| listed.take()).for_each(drop);
                     self.stack.push((self.path.to_vec(), Some(std::mem::take(&mut self.names))));
                 }
                 self.stack.push((path, None));
-            } else if threads > 1 && ahead.is_empty() {
-                ahead = self.stat_ahead(threads);
             }
         }
         Ok(())
-    }
-
-    /// Returns the metadata of the next files, the first one last, unless they are too few to be worth a thread.
-    fn stat_ahead(&self, threads: usize) -> Vec<io::Result<Metadata>> {
-        let is_file = |it: &&DirEntry| it.file_type().is_ok_and(|kind| kind.is_file());
-        let files = self.names.iter().rev().map_while(|(_, listed)| listed.as_deref().filter(is_file));
-        let files = Vec::from_iter(files.take(FILES_AHEAD.end));
-        if files.len() < FILES_AHEAD.start {
-            return Vec::new();
-        }
-        let mut found = parallel::map(&files, &mut vec![(); threads], |file, ()| file.metadata());
-        found.reverse();
-        found
     }
 }
 

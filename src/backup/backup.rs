@@ -103,7 +103,8 @@ impl Backup {
             return Err(Error::Invalid(format!("invalid claim name {:?}", claim.to_string())));
         }
         // A previous pass is among the unfinished snapshots.
-        let parent = if self.pass(claim).is_some() { None } else { self.newest_sound(claim)? };
+        let previous = self.pass(claim).map(|pass| pass.stored);
+        let parent = if previous.is_some() { None } else { self.newest_sound(claim)? };
         let new = |claim: &Claim| Unfinished::new(claim, generation::owned(&self.owner, self.time));
         let unfinished = self.unfinished.entry(claim.clone()).or_insert_with_key(new);
         unfinished.is_checked = is_checked;
@@ -112,7 +113,7 @@ impl Backup {
             unfinished.retain(|snapshot| Ok(self.checker.faults(&reader, snapshot.tree)?.is_empty()))?;
         }
         let template = generation::template(&self.owner, &self.id, self.time);
-        let job = Job { root: claim.path().into(), source, template, parent, limits, meter };
+        let job = Job { root: claim.path().into(), source, template, parent, previous, limits, meter };
         let volume = Volume::new(claim.clone(), &self.archiver.archive(&job, Some(unfinished))?);
         self.failed.retain(|failed| failed != claim);
         self.volumes.retain(|volume| volume.claim != *claim);
@@ -248,7 +249,7 @@ impl Backup {
 
     fn try_publish(&mut self, source: Arc<StateFiles>, template: SnapshotFile) -> Result<Generation> {
         let meter = &Arc::default();
-        let job = Job { root: STATE_PATH.into(), source, template, parent: None, limits: None, meter };
+        let job = Job { root: STATE_PATH.into(), source, template, parent: None, previous: None, limits: None, meter };
         let file = self.archiver.archive(&job, None)?;
         let generation = Generation::new(self.owner.clone(), self.id.clone(), &file, self.volumes.clone());
         self.check_complete(&generation)?;

@@ -63,7 +63,7 @@ fn save_passes(
     meter: &Arc<Meter>,
 ) -> Result<Volume> {
     let unreadable = |error: io::Error| Error::Source(error.to_string());
-    let mut capture = open(limits.deadline).map_err(unreadable)?;
+    let (mut capture, mut was_whole) = (open(limits.deadline).map_err(unreadable)?, false);
     loop {
         let (pass, (done, stored)) = (capture.pass(), backup.stored_bytes(claim));
         let total = pass.entries().iter().fold(0_u64, |sum, entry| sum.saturating_add(entry.size()));
@@ -76,11 +76,12 @@ fn save_passes(
         }
         // A primary of 0.2.0 tells neither the size nor that it has misread a file.
         let is_checked = pass.allocated_bytes().is_some();
-        let source = PassSource::new(backup, claim, pass)?;
+        let source = PassSource::new(backup, claim, pass, was_whole)?;
         let saved = backup.add_pass(claim, Arc::new(source), is_checked, Some(limits), meter)?;
+        was_whole = saved.files == files as u64;
         match capture.next_pass().map_err(unreadable)? {
             Some(next) => capture = next,
-            None if saved.files == files as u64 => return Ok(saved),
+            None if was_whole => return Ok(saved),
             None => return Err(Error::Source("the volume's node has left out some files".into())),
         }
     }
@@ -89,12 +90,14 @@ fn save_passes(
 struct PassSource {
     pass: Arc<Pass>,
     next: AtomicUsize,
+    /// No entry from `next` up to this one is new. `None` unless the previous pass has stored all its entries.
+    next_new: Option<AtomicUsize>,
     /// The contents from the previous pass that this one may refer to, by position.
     previous: BTreeMap<usize, Content>,
 }
 
 impl PassSource {
-    fn new(backup: &mut Backup, claim: &Claim, pass: Arc<Pass>) -> Result<Self> {
+    fn new(backup: &mut Backup, claim: &Claim, pass: Arc<Pass>, may_skip: bool) -> Result<Self> {
         let mut previous = BTreeMap::new();
         if (0..pass.entries().len()).any(|position| pass.needs_previous(position)) {
             for stored in backup.previous(claim)?.into_iter().flatten() {
@@ -102,7 +105,7 @@ impl PassSource {
                 previous.extend(pass.position(&entry.path).filter(|at| pass.needs_previous(*at)).zip(Some(content)));
             }
         }
-        Ok(Self { pass, next: AtomicUsize::new(0), previous })
+        Ok(Self { pass, next: AtomicUsize::new(0), next_new: may_skip.then(AtomicUsize::default), previous })
     }
 }
 
@@ -119,6 +122,22 @@ impl Source for PassSource {
             None => Box::new(io::empty()),
         };
         Ok(Box::new(self.pass.open(position, previous)))
+    }
+
+    fn skip_unchanged(&self) -> Option<(u64, u64)> {
+        let (entries, at) = (self.pass.entries(), self.next.load(Ordering::Relaxed).checked_sub(1)?);
+        let (directory, next_new) = (entries.get(at)?.path(), self.next_new.as_ref()?);
+        let new = self.pass.next_new(next_new.load(Ordering::Relaxed).max(at)).unwrap_or(entries.len());
+        next_new.store(new, Ordering::Relaxed);
+        // A removal changes the directory's own entry.
+        if entries.get(new).is_some_and(|new| new.path().starts_with(directory)) {
+            return None;
+        }
+        let below = &entries[at + 1..new];
+        let below = &below[..below.partition_point(|entry| entry.path().starts_with(directory))];
+        self.next.fetch_add(below.len(), Ordering::Relaxed);
+        let files = below.iter().filter(|entry| entry.kind != capture::EntryKind::Dir);
+        Some(files.fold((0, 0), |(files, bytes), entry| (files + 1, bytes.saturating_add(entry.size()))))
     }
 }
 

@@ -18,6 +18,7 @@ const HEADER_BYTES: u64 = 36;
 const HEADER_ENTRY_BYTES: u64 = 37;
 /// New blobs are sorted in with the others from this number on, if they are also a quarter of them.
 const MIN_MERGED_BLOBS: usize = 1 << 14;
+const BUCKET_BITS: u32 = 14;
 
 /// An index file.
 #[derive(Default, Serialize, Deserialize)]
@@ -70,6 +71,8 @@ pub struct Index {
     /// The id and the expected size of each pack.
     pub packs: Vec<(Id, u64)>,
     sorted: Vec<(Key, Place)>,
+    /// The position in `sorted` at which each bucket starts, and its length. A lookup then misses the cache less often.
+    starts: Vec<usize>,
     recent: BTreeMap<Key, Place>,
 }
 
@@ -102,7 +105,8 @@ impl Index {
     /// Returns a blob and its pack.
     pub fn get(&self, kind: BlobType, id: Id) -> Option<(Id, Blob)> {
         let key = key(kind, id);
-        let sorted = self.sorted.binary_search_by(|(other, _)| other.cmp(&key)).ok().map(|at| &self.sorted[at].1);
+        let near = self.starts.get(bucket(id)..bucket(id) + 2).map_or(&[][..], |ends| &self.sorted[ends[0]..ends[1]]);
+        let sorted = near.binary_search_by(|(other, _)| other.cmp(&key)).ok().map(|at| &near[at].1);
         let Place { pack, offset, length, uncompressed_length } = *sorted.or_else(|| self.recent.get(&key))?;
         Some((self.packs[pack as usize].0, Blob { id, kind, offset, length, uncompressed_length }))
     }
@@ -128,5 +132,12 @@ impl Index {
     fn merge(&mut self) {
         self.sorted.extend(std::mem::take(&mut self.recent));
         self.sorted.sort_unstable_by_key(|(key, _)| *key);
+        let start = |number| self.sorted.partition_point(|((id, _), _)| bucket(*id) < number);
+        self.starts = Vec::from_iter((0..=1 << BUCKET_BITS).map(start));
     }
+}
+
+/// Returns the first bits of an id.
+fn bucket(id: Id) -> usize {
+    (id.as_u32().swap_bytes() >> (u32::BITS - BUCKET_BITS)) as usize
 }

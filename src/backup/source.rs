@@ -17,6 +17,12 @@ pub trait Source: Send + Sync {
     /// Returns exactly `entry.size` bytes of the regular file that [`next`](Self::next) has just returned. It is called
     /// only for files that have changed.
     fn open(&self, entry: &Entry) -> io::Result<Box<dyn Read + Send>>;
+
+    /// Skips all below the directory that [`next`](Self::next) has just returned, if that is as in the source of the
+    /// previous pass. Returns the number and size of the skipped entries other than directories.
+    fn skip_unchanged(&self) -> Option<(u64, u64)> {
+        None
+    }
 }
 
 /// The entries of a source, each of them in order and in a directory that came before it.

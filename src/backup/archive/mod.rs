@@ -40,6 +40,8 @@ pub struct Job<'a> {
     pub template: SnapshotFile,
     /// The last complete snapshot.
     pub parent: Option<Snapshot>,
+    /// The previous pass over the same data in this backup.
+    pub previous: Option<Snapshot>,
     pub limits: Option<Limits>,
     pub meter: &'a Arc<Meter>,
 }

@@ -23,8 +23,10 @@ const THREADS: usize = 2;
 const BATCH_BYTES: usize = 256 << 10;
 const QUEUED_BATCHES: usize = 2;
 const MAX_PACK_BLOBS: usize = 10_000;
-/// Keeps an index file below the 8 MiB that restic's design asks for.
-const MAX_INDEX_BLOBS: usize = 40_000;
+/// The blobs from which an index file is written. It is in memory several times then.
+const MAX_INDEX_BLOBS: usize = 20_000;
+/// Room for a pack's last chunk and its header, so that the pack need not be copied to grow.
+const PACK_SLACK_BYTES: usize = 2 << 20;
 
 /// A pack that is being filled.
 #[derive(Default)]
@@ -190,6 +192,9 @@ impl Shared {
         let (mut open, mut full) = (lock(&self.open), Vec::new());
         for (kind, id, (uncompressed_length, encrypted)) in encoded {
             let pack = &mut open[usize::from(kind == BlobType::Tree)];
+            if pack.body.len() > BATCH_BYTES && pack.body.capacity() < self.pack_bytes {
+                pack.body.reserve_exact(self.pack_bytes + PACK_SLACK_BYTES - pack.body.len());
+            }
             pack.push(kind, id, uncompressed_length, &encrypted);
             full.extend((pack.body.len() >= self.pack_bytes || pack.blobs.len() >= MAX_PACK_BLOBS).then(|| take(pack)));
         }

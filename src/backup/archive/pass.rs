@@ -64,7 +64,7 @@ impl<'a> Pass<'a> {
             unfinished,
             chunker: Chunker::new(config)?,
             packer: Packer::new(&archiver.session, pack_bytes)?,
-            trees: Trees::new(reader, parents),
+            trees: Trees::new(reader, parents, job.previous.map(|it| it.tree)),
             pack_bytes,
             summary,
             last: PathBuf::new(),
@@ -101,10 +101,7 @@ impl<'a> Pass<'a> {
             self.trees.leave_to(above.len() + entry.path.iter().count(), &mut self.packer);
             self.last.clone_from(&entry.path);
             match entry.kind {
-                EntryKind::Directory => {
-                    self.summary.total_dirs_processed += 1;
-                    self.trees.enter(node);
-                }
+                EntryKind::Directory => self.add_directory(node),
                 EntryKind::File => self.add_file(&entry, node)?,
                 _ => self.add(&node),
             }
@@ -114,16 +111,28 @@ impl<'a> Pass<'a> {
 
     fn add(&mut self, node: &Node) {
         self.trees.add(node);
-        self.summary.total_files_processed += 1;
-        self.summary.total_bytes_processed = self.summary.total_bytes_processed.saturating_add(node.meta.size);
+        self.count(1, node.meta.size);
+    }
+
+    fn add_directory(&mut self, mut node: Node) {
+        let previous = self.trees.previous(&node);
+        let Some((files, bytes)) = previous.and_then(|_| self.job.source.skip_unchanged()) else {
+            return self.trees.enter(node);
+        };
+        node.subtree = previous;
+        self.trees.add(&node);
+        self.count(files, bytes);
+    }
+
+    fn count(&mut self, files: u64, bytes: u64) {
+        self.summary.total_files_processed += files;
+        self.summary.total_bytes_processed = self.summary.total_bytes_processed.saturating_add(bytes);
         self.job.meter.done_bytes.fetch_max(self.summary.total_bytes_processed, Relaxed);
     }
 
     fn add_file(&mut self, entry: &Entry, mut node: Node) -> Result<()> {
         node.content = self.trees.unchanged(&node);
-        if node.content.is_some() {
-            self.summary.files_unmodified += 1;
-        } else {
+        if node.content.is_none() {
             // Without a ctime, a part of a file never passes for all of it.
             let mut part = Node { content: Some(Vec::new()), ..node.clone() };
             (part.meta.size, part.meta.ctime) = (0, None);
@@ -136,7 +145,6 @@ impl<'a> Pass<'a> {
                 }
                 Err(error) => return Err(self.unreadable(&entry.path, &error)),
             }
-            self.summary.files_new += 1;
         }
         self.add(&node);
         Ok(())

@@ -20,6 +20,9 @@ struct Earlier {
     ctime: Option<Timestamp>,
     content: Option<Vec<DataId>>,
     subtree: Option<TreeId>,
+    /// Whether it is from the previous pass.
+    #[serde(skip)]
+    is_previous: bool,
 }
 
 #[derive(Deserialize)]
@@ -43,16 +46,21 @@ pub struct Trees {
 }
 
 impl Trees {
-    pub fn new(reader: Reader, parents: BTreeSet<TreeId>) -> Self {
+    pub fn new(reader: Reader, parents: BTreeSet<TreeId>, previous: Option<TreeId>) -> Self {
         let mut trees = Self { reader, open: Vec::new() };
-        trees.push(Node::default(), parents);
+        trees.push(Node::default(), parents, previous);
         trees
     }
 
     /// Opens a subdirectory of the current one.
     pub fn enter(&mut self, node: Node) {
-        let earlier = self.versions(&node).filter_map(|it| it.subtree).collect();
-        self.push(node, earlier);
+        let (earlier, previous) = (self.versions(&node).filter_map(|it| it.subtree).collect(), self.previous(&node));
+        self.push(node, earlier, previous);
+    }
+
+    /// Returns a subdirectory of the current one as the previous pass has stored it.
+    pub fn previous(&self, directory: &Node) -> Option<TreeId> {
+        self.versions(directory).find(|it| it.is_previous)?.subtree
     }
 
     /// Stores the open directories, until the current one is `depth` below the top.
@@ -89,10 +97,13 @@ impl Trees {
         last.and_then(|top| top.subtree).unwrap_or_default()
     }
 
-    fn push(&mut self, node: Node, trees: BTreeSet<TreeId>) {
+    fn push(&mut self, node: Node, trees: BTreeSet<TreeId>, previous: Option<TreeId>) {
         // The files of a directory that cannot be read count as new.
-        let trees = trees.into_iter().filter_map(|id| self.reader.tree::<EarlierTree>(id).ok()?.nodes);
-        let mut earlier = Vec::from_iter(trees.flatten());
+        let mut earlier = Vec::new();
+        for id in trees {
+            let nodes = self.reader.tree::<EarlierTree>(id).ok().and_then(|tree| tree.nodes).unwrap_or_default();
+            earlier.extend(nodes.into_iter().map(|node| Earlier { is_previous: previous == Some(id), ..node }));
+        }
         earlier.sort_unstable_by(|a, b| a.name.cmp(&b.name));
         self.open.push(Directory { node, nodes: br#"{"nodes":["#.to_vec(), earlier });
     }

@@ -11,12 +11,12 @@ use skein_agent::admin::join_token;
 use skein_backup::{Claim, Generation, Repository};
 use skein_insight::text::printable;
 use skein_object::{Key, kinds};
-use skein_recovery::backups::directories::{Directory, State};
+use skein_recovery::backups::directories::{Directory, Place, State};
 use skein_recovery::backups::layout::Contents;
 use skein_recovery::backups::{restored_from, survey};
 use skein_recovery::restore::directories::{self, DirectoryPlanner};
 use skein_recovery::restore::{self, Objects, Plan, Request, RestoreError, Selection};
-use skein_recovery::restore::{as_claims, is_excluded, select, volume_of};
+use skein_recovery::restore::{as_claims, is_excluded, select};
 
 use super::cluster::Cluster;
 use super::directories::Directories;
@@ -165,7 +165,14 @@ impl Source {
         let was_saved =
             |it: &Directory| earlier.iter().any(|generation| generation.volume(&snapshot_name(it)).is_some());
         let mut selected = directories::selected(request, &self.selection.items, &self.directories).into_iter();
-        selected.find(|it| matches!(it.state, State::Failed | State::Missing) && was_saved(it))
+        // A CSI volume is refused only for lack of a running pod. A host path that is refused cannot be restored either.
+        let is_lacking = |it: &Directory| {
+            matches!(
+                (&it.state, &it.place),
+                (State::Failed | State::Missing, _) | (State::Refused(_), Place::Csi { .. })
+            )
+        };
+        selected.find(|it| is_lacking(it) && was_saved(it))
     }
 
     /// Writes the data of a directory as an archive.
@@ -174,14 +181,14 @@ impl Source {
         generation.pack(&snapshot_name(directory), out)
     }
 
-    /// Returns a claim whose data should have been saved, but was not. A requested claim also counts if it was unbound or
-    /// excluded, since an older generation may have its data.
+    /// Returns a claim whose data should have been saved, but was not. A requested claim also counts if it was unbound,
+    /// excluded or not covered, since an older generation may have its data.
     fn missing_claim<'a>(&'a self, target: &'a Key) -> Option<&'a Key> {
-        if *target.kind == kinds::PERSISTENT_VOLUME_CLAIM && volume_of(&self.objects, target).is_none() {
+        if *target.kind == kinds::PERSISTENT_VOLUME_CLAIM && !self.saved.contains(target) {
             return Some(target);
         }
         let mut claims = self.selection.volumes(&self.objects).map(|(claim, _)| claim);
-        claims.find(|claim| !self.saved.contains(claim) && (*claim == target || !is_excluded(&self.objects, claim)))
+        claims.find(|claim| !self.saved.contains(claim) && !is_excluded(&self.objects, claim))
     }
 
     /// Returns the generation, if the backup is one.

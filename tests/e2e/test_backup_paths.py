@@ -13,10 +13,11 @@ from pathlib import Path
 
 sys.path.insert(0, str(Path(__file__).resolve().parents[1] / "lib"))
 import agents
-from backup_lab import Schedule, agent, lose_machines, start_restored
+from backup_lab import Schedule, add_worker, agent, lose_machines, start_restored
 from commands import eventually, sh
 from compose_lab import Project, web_root
-from testnet import RUN, boot, function, get, is_ready, kubectl, on, pods, ready_nodes, testnet
+from csi_lab import DRIVER, start_driver
+from testnet import RUN, boot, get, is_ready, kubectl, pods, ready_nodes, testnet
 from traffic import apply
 from volumes import of
 
@@ -24,17 +25,14 @@ IS_LONG = bool(os.environ.get("SKEIN_LONG"))
 long = unittest.skipUnless(IS_LONG, "part of `long`")
 WORK = Path(unittest.enterModuleContext(tempfile.TemporaryDirectory())).resolve()
 IMAGE, IMAGE_ROOT, WORKER = "busybox:1", RUN / "images/busybox", "n3"
-INCLUDE, EXCLUDE = "skein.dev/backup-include", "skein.dev/backup-exclude"
+BACKUP, INCLUDE, EXCLUDE = "skein.dev/backup", "skein.dev/backup-include", "skein.dev/backup-exclude"
 GIB, MIB = 1 << 30, 1 << 20
 
 
 def setUpModule():
     boot("--nodes", "2", "--bare")
     if IS_LONG:
-        function("make_host", WORKER)
-        (RUN / WORKER / "token").write_text(on("n1", "agent", "token", "create", "--role", "worker"))
-        testnet("start", WORKER)
-        eventually("the worker", lambda: WORKER in ready_nodes("n1"), 90)
+        add_worker(WORKER)
     (IMAGE_ROOT / "bin").mkdir(parents=True)
     shutil.copy(web_root() / "bin/busybox", IMAGE_ROOT / "bin")
     for applet in ("sh", "sleep", "cat"):
@@ -127,6 +125,16 @@ class Case(unittest.TestCase):
         self.namespace(namespace)
         deployment(namespace, node, {"data": claim(namespace, "data", annotations)})
         shell(namespace, "echo -n monday >/data/note")
+
+    def static_claim(self, namespace, name, source, annotations=(), **spec):
+        """Creates a claim, and for it a PersistentVolume on n2 with this source and the name NAMESPACE-NAME."""
+        volume = f"{namespace}-{name}"
+        self.addCleanup(kubectl, "delete", "pv", volume, "--ignore-not-found", "--wait=false")
+        affinity = {"required": {"nodeSelectorTerms": [{"matchExpressions": [{"key": "kubernetes.io/hostname", "operator": "In", "values": ["n2"]}]}]}}
+        spec = {"storageClassName": "", **spec}
+        apply({"apiVersion": "v1", "kind": "PersistentVolume", "metadata": {"name": volume},
+               "spec": {"capacity": {"storage": "1Gi"}, "accessModes": ["ReadWriteOnce"], "nodeAffinity": affinity, **source, **spec}})
+        return claim(namespace, name, annotations, volumeName=volume, **spec)
 
     def assert_complete(self, schedule):
         newest = schedule.generations()[-1]
@@ -228,6 +236,23 @@ class Coverage(Case):
         self.assertIn(str(music), schedule.restore("namespace/emptied", "--allow-missing-data"))
         self.assertEqual(shell("emptied", "cat /found"), "monday")
 
+    def test_a_covered_path_that_has_become_empty_fails_until_it_has_a_file(self):
+        project = self.project("unmounted", {"app": service("./data:/data", "./logs:/logs")}, {"data/note": "monday", "logs/log": "line"})
+        schedule = self.schedule("unmounted", "--keep", "last=1")
+        schedule.run()
+        (whole,) = (it["id"] for it in schedule.generations())
+        (project.dir / "data/note").unlink()
+        # The second run must not take the first for the last backup.
+        for _ in range(2):
+            self.assertRegex(schedule.run(code=1), f"{project.dir}/data .*has no files.*create any file")
+            generations = schedule.generations()
+            self.assertEqual((generations[0]["id"], generations[-1]["partial"], len(generations[-1]["failed"])), (whole, True, 1))
+        self.assertIn(f"From generation {whole}", schedule.restore("namespace/unmounted", "--dry-run"))
+        (project.dir / "data/.keep").touch()
+        schedule.run()
+        self.assert_complete(schedule)
+        self.assertEqual(schedule.files("unmounted"), {".keep": b"", "log": b"line"})
+
     def test_a_link_out_of_the_project_is_named_and_not_followed(self):
         private = outside("private")
         self.remove_later("linked")
@@ -265,11 +290,7 @@ class Coverage(Case):
     def test_a_host_path_volume_opts_in(self):
         path = outside("static")
         self.namespace("static")
-        self.addCleanup(kubectl, "delete", "pv", "static", "--wait=false")
-        affinity = {"required": {"nodeSelectorTerms": [{"matchExpressions": [{"key": "kubernetes.io/hostname", "operator": "In", "values": ["n2"]}]}]}}
-        apply({"apiVersion": "v1", "kind": "PersistentVolume", "metadata": {"name": "static"},
-               "spec": {"capacity": {"storage": "1Gi"}, "accessModes": ["ReadWriteOnce"], "nodeAffinity": affinity, **host(path)}})
-        deployment("static", "n2", {"data": claim("static", "data", storageClassName="", volumeName="static")})
+        deployment("static", "n2", {"data": self.static_claim("static", "data", host(path))})
         shell("static", "")
         schedule = self.schedule("static")
         self.assertRegex(schedule.run(), "static/data.*not backed up")
@@ -282,6 +303,60 @@ class Coverage(Case):
         schedule.restore("deployment/app", "-n", "static")
         self.assertEqual((shell("static", "cat /data/static"), (path / "static").read_text()), ("static", "static"))
         self.assertEqual([it.read_text() for it in WORK.glob("static.replaced-*/static")], ["later"])
+
+    def test_a_mount_point_is_restored_from_within(self):
+        disk = WORK / "disk"
+        disk.mkdir()
+        sh("mkfs.ext4", "-q", "-m0", WORK / "disk.img", "32M")
+        sh("mount", WORK / "disk.img", disk)
+        self.addCleanup(sh, "umount", "-l", disk)
+        self.namespace("mounted")
+        deployment("mounted", "n2", {"data": host(disk)}, {INCLUDE: str(disk)})
+        shell("mounted", "echo -n monday >/data/note")
+        saved = {"note": b"monday", "large": os.urandom(10 * MIB)}
+        (disk / "large").write_bytes(saved["large"])
+        os.chown(disk, 1000, 1000)
+        schedule = self.schedule("mounted")
+        schedule.run()
+        os.chown(disk, 0, 0)
+        shell("mounted", "echo -n friday >/data/note")
+
+        (disk / "newer").write_bytes(os.urandom(10 * MIB))
+        before = set(disk.iterdir()), set(pods("", "mounted"))
+        self.assertRegex(schedule.restore("namespace/mounted", code=1), "nothing was replaced.*too full")
+        self.assertEqual((set(disk.iterdir()), set(pods("", "mounted"))), before)
+
+        (disk / "newer").write_text("small")
+        text = schedule.restore("namespace/mounted")
+        self.assertEqual(shell("mounted", "cat /data/note; echo /data/*"), "monday/data/large /data/lost+found /data/note")
+        (kept,) = disk.glob(".skein-restore*")
+        self.assertIn(str(kept), text)
+        self.assertEqual(((kept / "note").read_text(), (kept / "newer").read_text()), ("friday", "small"))
+        self.assertEqual((disk.is_mount(), disk.stat().st_uid), (True, 1000))
+        schedule.run()
+        self.assertTrue(schedule.files("mounted") == saved)
+
+    def test_no_pod_starts_on_a_restored_local_volume_that_is_empty(self):
+        path = outside("drive")
+        self.namespace("drive")
+        volumes = {"data": self.static_claim("drive", "data", {"local": {"path": str(path)}})}
+        deployment("drive", "n2", volumes)
+        shell("drive", "")
+        deployment("drive", "n2", volumes, replicas=0)
+        schedule = self.schedule("drive")
+        self.assertRegex(schedule.run(), "drive/data.*not backed up")
+        kubectl("delete", "namespace", "drive")
+        (path / "drive").unlink()
+        self.assertRegex(schedule.restore("namespace/drive", code=1), f"{path}.*--allow-missing-data")
+        (path / "drive").write_text("drive")
+        schedule.restore("namespace/drive")
+        # As if its disk were not mounted when the app starts.
+        (path / "drive").unlink()
+        kubectl("scale", "-n", "drive", "deployment/app", "--replicas=1")
+        eventually("the reason", lambda: f'{path}" had data before the restore' in agent("why", "deployment/app", "-n", "drive", code=None), 60)
+        self.assertEqual([pod["status"]["phase"] for pod in pods("", "drive").values()], ["Pending"])
+        (path / "drive").write_text("returned")
+        self.assertEqual(shell("drive", "cat /data/drive"), "returned")
 
     def test_a_workers_path_and_volume_are_saved_and_restored(self):
         path = outside("remote")
@@ -297,6 +372,76 @@ class Coverage(Case):
         schedule.restore("namespace/remote")
         self.assertEqual(shell("remote", "cat /data/note /path/remote"), "mondayremote")
         self.assertEqual((data("remote", node=WORKER) / "note").read_text(), "monday")
+
+
+@long
+class Csi(Case):
+    @classmethod
+    def setUpClass(cls):
+        cls.addClassCleanup(kubectl, "delete", "daemonset/driver", "secret/word")
+        start_driver("n2", IMAGE)
+        kubectl("create", "secret", "generic", "word", "--from-literal=word=sesame")
+
+    def app(self, namespace, **claims):
+        """Runs an app with CSI claims of these names and annotations. Each has a file that is named like it."""
+        def source(name):
+            return {"csi": {"driver": DRIVER, "volumeHandle": f"{namespace}-{name}", "nodeStageSecretRef": {"namespace": "default", "name": "word"}}}
+
+        self.namespace(namespace)
+        deployment(namespace, "n2", {name: self.static_claim(namespace, name, source(name), it, storageClassName="folders") for name, it in claims.items()})
+        self.attach(f"{namespace}-{name}" for name in claims)
+        shell(namespace, "; ".join(f"echo -n monday >/{name}/{name}" for name in claims))
+
+    def attach(self, volumes):
+        """Does what the driver's attacher would."""
+        for volume in volumes:
+            def attachments(volume=volume):
+                return [it for it in get("volumeattachments")["items"] if it["spec"]["source"]["persistentVolumeName"] == volume]
+
+            (attachment,) = eventually(f"the attachment of {volume}", attachments, 60)
+            status = {"status": {"attached": True, "attachmentMetadata": {"device": "7"}}}
+            kubectl("patch", "volumeattachment", attachment["metadata"]["name"], "--type=merge", "--subresource=status", "-p", json.dumps(status))
+
+    def test_a_claim_that_opts_in_comes_back_and_one_that_does_not_is_named(self):
+        self.app("driven", wanted={BACKUP: "true"}, undecided={}, unwanted={BACKUP: "false"})
+        schedule = self.schedule("driven")
+        for command, text in {"schedule": schedule.said, "run": schedule.run(), "ls": schedule.ls(), "why": why()}.items():
+            with self.subTest(command):
+                self.assertIn("driven/undecided", text)
+                self.assertNotRegex(text, "driven/unwanted|driven/wanted.*not backed up")
+        self.assert_complete(schedule)
+        self.assertEqual(schedule.files("driven"), {"wanted": b"monday"})
+
+        shell("driven", "for name in wanted undecided unwanted; do echo -n friday >/$name/$name; done")
+        text = schedule.restore("namespace/driven")
+        self.assertRegex(text, "keep .*undecided.*backup has none")
+        self.attach(["driven-undecided", "driven-unwanted"])
+        self.assertEqual(shell("driven", "cat /wanted/* /undecided/* /unwanted/*"), "mondayfridayfriday")
+        self.assertEqual((data("driven", "wanted", "n2") / "wanted").read_text(), "monday")
+        (kept,) = get("-n", "driven", "pvc", "-l", "skein.dev/replaced")["items"]
+        self.assertEqual(kept["spec"]["volumeName"], "driven-wanted")
+        self.assertEqual((RUN / "n2/kubelet/folders/driven-wanted/wanted").read_text(), "friday")
+        # The replaced data is nothing to warn of.
+        self.assertNotIn(kept["metadata"]["name"], schedule.run())
+        self.assertEqual(schedule.files("driven"), {"wanted": b"monday"})
+
+    def test_a_claim_comes_back_without_its_volume_and_is_named_while_no_pod_mounts_it(self):
+        self.app("lost", data={BACKUP: "true"})
+        schedule = self.schedule("lost")
+        schedule.run()
+        self.remove_later("spare")
+        schedule.restore("namespace/lost", "--as", "spare")
+        self.assertEqual(shell("spare", "cat /data/data; echo copy >/data/data"), "monday")
+        self.assertEqual(shell("lost", "cat /data/data"), "monday")
+        kubectl("scale", "-n", "lost", "deployment/app", "--replicas=0")
+        eventually("the pod to go", lambda: not get("-n", "lost", "pods")["items"], 60)
+        self.assertRegex(schedule.run(), "lost/data.*no running pod mounts it")
+        kubectl("delete", "namespace/lost", "pv/lost-data")
+        shutil.rmtree(RUN / "n2/kubelet/folders/lost-data")
+        self.assertIn(f"From generation {schedule.generations()[0]['id']}", schedule.restore("namespace/lost", "--dry-run"))
+        schedule.restore("pvc/data", "-n", "lost")
+        deployment("lost", "n2", {"data": of("data")})
+        self.assertEqual(shell("lost", "cat /data/data"), "monday")
 
 
 @long

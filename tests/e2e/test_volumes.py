@@ -13,6 +13,7 @@ from pathlib import Path
 sys.path.insert(0, str(Path(__file__).resolve().parents[1] / "lib"))
 import agents  # noqa: E402
 from commands import eventually, sh  # noqa: E402
+from csi_lab import DRIVER, start_driver  # noqa: E402
 from testnet import NAME, NODES, ROOT, RUN, all_ready, boot, container_of, create, docker, get, kubectl, kubectl_said, on, on_said, testnet  # noqa: E402
 from volumes import claim, copied, copies, inside, of, pod, ready, shelf  # noqa: E402
 
@@ -224,18 +225,8 @@ class Story(unittest.TestCase):
 
     def test_09_a_csi_driver_registers_and_publishes(self):
         # The test does what a driver's provisioner, attacher and resizer do.
-        driver, root, storage = "folders.test.dev", str(RUN / "n3/kubelet"), "storage.k8s.io/v1"
-        create(apiVersion=storage, kind="CSIDriver", metadata={"name": driver}, spec={"podInfoOnMount": True})
-        create(apiVersion=storage, kind="StorageClass", metadata={"name": "folders"}, provisioner=driver)
-        paths = {"root": root, "usr": "/usr", "lib": "/lib", "code": str(Path(__file__).resolve().parent)}
-        mounts = [{"name": name, "mountPath": path, "readOnly": name != "root"} for name, path in paths.items()]
-        container = {"name": "c", "image": "databases:1", "command": ["/usr/bin/python3", f"{paths['code']}/csi_driver.py", root],
-                     "volumeMounts": mounts}
-        create(apiVersion="apps/v1", kind="DaemonSet", metadata={"name": "driver"}, spec={"selector": {"matchLabels": {"app": "driver"}},
-               "template": {"metadata": {"labels": {"app": "driver"}}, "spec": {
-                   "nodeSelector": {"kubernetes.io/hostname": "n3"}, "terminationGracePeriodSeconds": 1, "containers": [container],
-                   "volumes": [{"name": name, "hostPath": {"path": path, "type": "Directory"}} for name, path in paths.items()]}}})
-        self.assertEqual(eventually("the driver", lambda: get("csinode", "n3")["spec"]["drivers"]),
+        driver, root = DRIVER, str(RUN / "n3/kubelet")
+        self.assertEqual(start_driver("n3", "databases:1"),
                          [{"name": driver, "nodeID": "machine-1", "topologyKeys": [f"{driver}/rack"]}])
         claim("theirs", storageClassName="folders")
         says("pvc", "theirs", f"volume.kubernetes.io/storage-provisioner: {driver}")

@@ -24,8 +24,10 @@ spec:
   - name: c
     image: box:1
     command: [/bin/busybox, sleep, "10000"]
-    volumeMounts: [{name: photos, mountPath: /photos}, {name: shared, mountPath: /shared}, {name: local, mountPath: /local}]
+    volumeMounts: [{name: photos, mountPath: /photos}, {name: shared, mountPath: /shared}, {name: local, mountPath: /local},
+                   {name: notes, mountPath: /notes}]
   volumes:
   - {name: photos, nfs: {server: 127.0.0.1, path: /photos, readOnly: true}}
+  - {name: notes, nfs: {server: 127.0.0.1, path: /notes}}
   - {name: shared, persistentVolumeClaim: {claimName: shared}}
   - {name: local, persistentVolumeClaim: {claimName: local}}

@@ -129,7 +129,6 @@ impl Source for PassSource {
         let (directory, next_new) = (entries.get(at)?.path(), self.next_new.as_ref()?);
         let new = self.pass.next_new(next_new.load(Ordering::Relaxed).max(at)).unwrap_or(entries.len());
         next_new.store(new, Ordering::Relaxed);
-        // A removal changes the directory's own entry.
         if entries.get(new).is_some_and(|new| new.path().starts_with(directory)) {
             return None;
         }

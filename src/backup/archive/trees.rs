@@ -16,6 +16,9 @@ struct Earlier {
     name: String,
     #[serde(default)]
     size: u64,
+    /// It tells apart files that were written at once, when their directories change places.
+    #[serde(default)]
+    inode: u64,
     mtime: Option<Timestamp>,
     ctime: Option<Timestamp>,
     content: Option<Vec<DataId>>,
@@ -75,9 +78,8 @@ impl Trees {
 
     /// Returns the chunks of a file in the current directory, if it is unchanged and the index has them.
     pub fn unchanged(&self, file: &Node) -> Option<Vec<DataId>> {
-        let is_same = |it: &&Earlier| {
-            it.ctime.is_some() && (it.size, it.mtime, it.ctime) == (file.meta.size, file.meta.mtime, file.meta.ctime)
-        };
+        let stamp = (file.meta.inode, file.meta.size, file.meta.mtime, file.meta.ctime);
+        let is_same = |it: &&Earlier| it.ctime.is_some() && (it.inode, it.size, it.mtime, it.ctime) == stamp;
         let is_stored = |chunks: &&Vec<DataId>| {
             chunks.is_empty() == (file.meta.size == 0) && chunks.iter().all(|id| self.reader.has(BlobType::Data, **id))
         };

@@ -117,3 +117,12 @@ fn more_files_than_one_index_file_holds_are_stored_once() {
     assert_eq!(blobs.lines().filter(|line| line.starts_with("data")).count(), 45_001);
     restic(&repository, &["check", "--read-data"]);
 }
+
+#[test]
+fn another_file_with_the_same_size_and_times_is_read() {
+    let (_directory, repository) = create();
+    let (blue, green) = (file("state", 1, 100), file("state", 2, 100).1);
+    let swapped = [(Entry { inode: 2, ..blue.0.clone() }, green)];
+    save(&repository, &[blue]);
+    assert_eq!(load(&repository, &save(&repository, &swapped)).unwrap(), swapped);
+}

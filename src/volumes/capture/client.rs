@@ -58,7 +58,7 @@ pub struct Capture {
 /// A listing of the volume, and access to its files from any thread.
 pub struct Pass {
     entries: Vec<Arc<Entry>>,
-    /// For each entry, whether it differs from the previous pass.
+    /// For each entry, whether it differs from the previous pass. A directory does if it has lost an entry.
     is_new: Vec<bool>,
     is_frozen: bool,
     allocated_bytes: Option<u64>,
@@ -109,13 +109,14 @@ impl Capture {
 
     /// Reads a listing; `None` if it is the same as `previous`.
     fn start(mut input: BufReader<Input>, previous: &[Arc<Entry>], passes: usize) -> io::Result<Option<Self>> {
-        let mut listing = Listing::default();
+        let (mut listing, mut is_kept) = (Listing::default(), vec![false; previous.len()]);
         let (is_frozen, allocated_bytes) = loop {
             match Message::read(&mut input)? {
                 Message::Entry(entry) => listing.push(Arc::new(entry), true)?,
                 Message::Same(start, end) => {
                     let same = previous.get(start..end).ok_or_else(invalid_message)?;
                     same.iter().try_for_each(|entry| listing.push(Arc::clone(entry), false))?;
+                    is_kept[start..end].fill(true);
                 }
                 Message::Unchanged if listing.entries.is_empty() => return Ok(None),
                 Message::End(is_frozen, bytes)
@@ -128,7 +129,13 @@ impl Capture {
         };
         let ((pending, expected), stream) = (sync_channel(MAX_PENDING), input.get_ref().stream.try_clone()?);
         let requests = Mutex::new(Requests { pending: Some(pending), ..Requests::default() });
-        let Listing { entries, is_new, .. } = listing;
+        let Listing { entries, mut is_new, .. } = listing;
+        // Not every file system changes a directory's ctime when an entry is removed.
+        for (gone, _) in previous.iter().zip(is_kept).filter(|(_, is_kept)| !is_kept) {
+            if let Some(Ok(at)) = gone.path().parent().map(|dir| entries.binary_search_by(|it| it.path().cmp(dir))) {
+                is_new[at] = true;
+            }
+        }
         let pass = Arc::new(Pass { entries, is_new, is_frozen, allocated_bytes, stream, requests });
         let receiver = std::thread::Builder::new().name("capture".into()).spawn(move || receive(input, &expected))?;
         Ok(Some(Self { pass, passes, receiver: Some(receiver) }))

@@ -195,6 +195,21 @@ fn a_forged_listing_is_refused() {
 }
 
 #[test]
+fn a_directory_that_has_lost_an_entry_is_new_whatever_its_ctime() {
+    let (near, mut far) = UnixStream::pair().unwrap();
+    let entry = |path: &str| {
+        let (path, attributes) = (path.as_bytes().to_vec().into(), Attributes::default());
+        Message::Entry(Entry { path, kind: EntryKind::Dir, attributes, changed: (0, 0), inode: 0, links: 1 })
+    };
+    let first = ["", "a", "b", "b/gone", "c"].map(entry).into_iter().chain([Message::End(false, None)]);
+    let second = [Message::Same(0, 3), Message::Same(4, 5), Message::End(true, None)];
+    first.chain(second).for_each(|message| message.write(&mut far).unwrap());
+    let capture = Capture::over(near, Instant::now() + Duration::from_secs(60)).unwrap();
+    let pass = capture.next_pass().unwrap().unwrap().pass();
+    assert_eq!([pass.next_new(0), pass.next_new(3)], [Some(2), None]);
+}
+
+#[test]
 fn a_silent_primary_times_out() {
     let (near, _far) = UnixStream::pair().unwrap();
     let opened = Capture::over(near, Instant::now() + Duration::from_millis(50));

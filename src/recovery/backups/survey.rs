@@ -260,7 +260,8 @@ impl Found {
             _ if !is_wanted => return true,
             _ if is_optional && !facts.map_or(was_saved && probe.is_none(), |facts| facts.is_small) => State::ReadOnly,
             Some(Probe::Refused(reason)) => State::Refused(reason.clone()),
-            Some(Probe::Missing) => State::Missing,
+            // One that had files is tried and fails, like an empty one: its disk may not be mounted.
+            Some(Probe::Missing) if !self.had_files => State::Missing,
             _ if awaits_data && !self.had_files => State::Missing,
             _ if self.user < User::Admitted && !was_saved => State::Refused("no pod mounts it".into()),
             _ if matches!(directory.place, Place::Csi { .. }) && self.mount.is_none() => {
@@ -434,6 +435,14 @@ mod tests {
             assert!(disk.is_wanted() && disk.directory.has_data);
             assert!(disk.reason_rejected(0).unwrap().contains("create any file"));
             assert_eq!(disk.reason_rejected(1), None);
+        }
+    }
+
+    #[test]
+    fn a_missing_directory_fails_only_if_it_had_files() {
+        for (had_files, state) in [(true, State::Failed), (false, State::Missing)] {
+            let mut disk = Found { had_files, ..wanted(host("/disk"), "n2", User::Admitted) };
+            assert!(disk.settle(Some(&Probe::Missing), true) && disk.directory.state == state);
         }
     }
 

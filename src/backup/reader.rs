@@ -16,7 +16,7 @@ use zstd::bulk::Decompressor;
 use crate::archive::packer::decode;
 use crate::check::Fault;
 use crate::entry::is_name;
-use crate::generation::STATE_PATH;
+use crate::generation::{Catalog, STATE_PATH};
 use crate::index::Blob;
 use crate::lock::Lock;
 use crate::repair::{self, Losses};
@@ -51,9 +51,17 @@ pub struct Content {
 impl Repository {
     /// Prepares to read the generations that exist now, and holds off pruning meanwhile.
     pub fn reader(&self) -> Result<Reader> {
+        Ok(self.reader_and_generations()?.0)
+    }
+
+    /// Returns a [`reader`](Self::reader) and the generations that it can read, although a backup may be adding one.
+    pub fn reader_and_generations(&self) -> Result<(Reader, Vec<Generation>)> {
         // A read-only or full target, or a dead machine's lock, must not prevent a restore. Without a lock, a
         // concurrent prune can make a read fail, but not return wrong data.
-        Reader::new(&self.session()?, Lock::shared(self).ok())
+        let (lock, session) = (Lock::shared(self).ok(), self.session()?);
+        // A backup writes its index before its snapshots.
+        let generations = Catalog::read(&session)?.generations;
+        Ok((Reader::new(&session, lock)?, generations))
     }
 }
 

@@ -135,8 +135,8 @@ fn create_cluster(args: &Args, config: Config) -> anyhow::Result<()> {
         return backup::restore(config, file, args.key.as_deref(), args.allow_missing_data);
     }
     let (opened, data) = (args.repository.open(&config.data)?, config.data.clone());
-    let reader = opened.repository.reader()?;
-    let generation = source::candidates(&opened.repository, args.generation.as_deref(), None)?.swap_remove(0);
+    let (reader, listed) = opened.repository.reader_and_generations()?;
+    let generation = source::candidates(listed, args.generation.as_deref(), None)?.swap_remove(0);
     let saved = SavedGeneration { reader, generation };
     let step = format!("Restoring generation {}", saved.generation.id);
     backup::print_restored(&progress::during(&step, || saved.restore(config, args.allow_missing_data))?, &data);

@@ -69,9 +69,8 @@ impl Source {
         lineage: &Lineage,
         request: &Request,
     ) -> anyhow::Result<Self> {
-        let (reader, mut incomplete) = (repository.reader()?, None);
-        let listed = repository.generations()?;
-        let all = candidates_among(listed.clone(), id, Some(lineage))?;
+        let ((reader, listed), mut incomplete) = (repository.reader_and_generations()?, None);
+        let all = candidates(listed.clone(), id, Some(lineage))?;
         for (at, generation) in all.iter().enumerate() {
             let name = format!("generation {}", generation.id);
             let saved = Box::new(SavedGeneration { reader: reader.clone(), generation: generation.clone() });
@@ -234,14 +233,6 @@ impl Lineage {
 
 /// Lists the generations to choose from, the newest first. There is at least one.
 pub fn candidates(
-    repository: &Repository,
-    id: Option<&str>,
-    lineage: Option<&Lineage>,
-) -> anyhow::Result<Vec<Generation>> {
-    candidates_among(repository.generations()?, id, lineage)
-}
-
-fn candidates_among(
     mut all: Vec<Generation>,
     id: Option<&str>,
     lineage: Option<&Lineage>,

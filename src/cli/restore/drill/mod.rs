@@ -147,7 +147,7 @@ fn choose_generation(
     repository: &Repository,
     lineage: &Lineage,
 ) -> anyhow::Result<(Generation, bool)> {
-    let mut all = source::candidates(repository, args.generation.as_deref(), Some(lineage))?;
+    let mut all = source::candidates(repository.generations()?, args.generation.as_deref(), Some(lineage))?;
     if args.repository.repo.is_none() && args.generation.is_none() {
         // Schedules may share a repository.
         let secret = repository::schedule(dir, args.repository.schedule.as_deref())?;

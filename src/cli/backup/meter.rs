@@ -15,8 +15,8 @@ use skein_recovery::backups::Progress;
 const SAMPLE_INTERVAL: Duration = Duration::from_secs(2);
 /// Number of samples over which the speed is taken. Older ones may be of files that did not have to be sent.
 const MAX_SAMPLES: usize = 60;
-/// Number of samples before the first estimate. The first ones are of the listing and of filling buffers.
-const MIN_SAMPLES: usize = 3;
+/// Number of samples before the first estimate. The time up to the first goes into listing and filling buffers.
+const MIN_SAMPLES: usize = 2;
 
 /// Reports the progress of `item` to the agent while `work` runs.
 pub fn during<T>(item: &str, waiting: usize, meter: &Meter, work: impl FnOnce() -> T) -> T {

@@ -192,7 +192,9 @@ pub fn run_now(dir: &Path, name: Option<&str>) -> anyhow::Result<()> {
     let progress = progress::Progress::start(&format!("Waiting for backup {name}"));
     let (started, mut shown) = (std::time::Instant::now(), None);
     let last = loop {
-        let schedule = Schedule::of(&repository::schedule(dir, Some(&name))?)?;
+        // The backup itself may keep the agent from answering in time.
+        let read = || repository::schedule(dir, Some(&name));
+        let schedule = Schedule::of(&read().or_else(|_| read()).or_else(|_| read())?)?;
         if !schedule.is_requested() {
             break schedule.status.last.filter(|_| schedule.request.is_some()).context("the request was withdrawn")?;
         }

@@ -18,6 +18,7 @@ const SANS_IO: &[&str] = &[
     "base",
     "object",
     "packed",
+    "synchronous",
     "consensus",
     "state",
     "updates",

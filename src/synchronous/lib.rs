@@ -1,0 +1,79 @@
+//! Synchronous block replication of one volume to one replica, after DRBD's protocol C and its activity log.
+//!
+//! The [`Primary`] writes each block to its own [`Disk`] and sends it to the [`Replica`]. It completes a flush once both
+//! disks have it, or by itself while it is *alone*. The agent decides by [`supervise`] when it may be alone.
+//!
+//! Invariants:
+//! * *No synced write is lost*: the primary is alone only while the quorum's record names no replica, and a replica is
+//!   recorded only after the primary has durably stopped being alone.
+//! * *The bitmaps cover every difference*: a region is durably marked before it is written, and cleared only once both
+//!   disks have flushed it. Two disks of one *pair* are equal elsewhere, whichever of them is the primary.
+//! * *A replica is a state after a power cut*, unless it is marked as torn. It differs from a primary that is not alone
+//!   only by writes that no flush has covered, and any mix of those is valid. That needs the file system to be mounted
+//!   only once the primary [can flush](Status::can_flush).
+//! * *A disk that has gone back in time is noticed*, by its epoch, which advances at each cleaning that finds a marked
+//!   region. A primary is noticed only from two epochs back, and only within its pair; a failed one that returns as
+//!   the replica, from one. Only a full comparison finds the rest.
+
+mod header;
+mod message;
+mod primary;
+mod regions;
+mod replica;
+pub mod supervise;
+
+#[cfg(test)]
+mod tests;
+
+pub use header::{HEADER_BYTES, Header, STATE_BYTES};
+pub use message::{Hash, Reply, Request};
+pub use primary::{Error, Phase, Primary, Status};
+pub use regions::Regions;
+pub use replica::Replica;
+
+/// The blocks of a volume, and their [`Header`]. Offsets do not count the header.
+pub trait Disk {
+    /// A failure of the disk.
+    type Error;
+    /// The unit that is compared and sent again.
+    const PIECE_BYTES: u64 = 256 << 10;
+    /// The number of pieces in a region, which is the unit of the bitmap. At most 32.
+    const REGION_PIECES: u64 = 16;
+    /// The size of a region.
+    const REGION_BYTES: u64 = Self::PIECE_BYTES * Self::REGION_PIECES;
+
+    /// Fills a buffer.
+    fn read(&mut self, offset: u64, buffer: &mut [u8]) -> Result<(), Self::Error>;
+    /// Writes data, which a power cut may undo until the next flush.
+    fn write(&mut self, offset: u64, data: &[u8]) -> Result<(), Self::Error>;
+    /// Like a write of zeros, but frees the space.
+    fn discard(&mut self, offset: u64, length: u64) -> Result<(), Self::Error>;
+    /// Makes all writes durable.
+    fn flush(&mut self) -> Result<(), Self::Error>;
+    /// Stores the header durably: first its bitmap, then the rest at once. It need not flush other writes.
+    fn save(&mut self, header: &Header) -> Result<(), Self::Error>;
+    /// Returns whether a range is known to hold only zeros.
+    fn is_hole(&mut self, offset: u64, length: u64) -> bool;
+}
+
+/// Returns the hash of each piece of a region. Zeros have the default hash.
+fn hashes<D: Disk>(disk: &mut D, region: u64) -> Result<Vec<Hash>, D::Error> {
+    let (start, mut buffer) = (region * D::REGION_BYTES, Vec::new());
+    let is_hole = disk.is_hole(start, D::REGION_BYTES);
+    let hash = |piece| {
+        let offset = start + piece * D::PIECE_BYTES;
+        if is_hole || disk.is_hole(offset, D::PIECE_BYTES) {
+            return Ok(Hash::default());
+        }
+        buffer.resize(D::PIECE_BYTES as usize, 0);
+        disk.read(offset, &mut buffer)?;
+        let first = |hash: blake3::Hash| hash.as_bytes().first_chunk().copied().unwrap_or_default();
+        Ok(if is_zeros(&buffer) { Hash::default() } else { first(blake3::hash(&buffer)) })
+    };
+    (0..D::REGION_PIECES).map(hash).collect()
+}
+
+fn is_zeros(data: &[u8]) -> bool {
+    static ZEROS: [u8; 4_096] = [0; _];
+    data.chunks(ZEROS.len()).all(|chunk| ZEROS.starts_with(chunk))
+}

@@ -1,0 +1,390 @@
+//! The primary: it serves the block device, and brings a replica up to date.
+//!
+//! ```text
+//! Unlinked -> Greeting -> Sweeping (compares the dirty regions) -> Settling (a commit) -> InSync
+//! ```
+
+use std::collections::VecDeque;
+
+use minicbor::{Decode, Encode};
+
+use crate::{Disk, Header, Regions, Reply, Request, hashes, is_zeros};
+
+/// The comparisons that may await their answers.
+const MAX_COMPARISONS: usize = 4;
+/// The regions that are marked along with one that continues a sequential write. Each marking waits for the disk.
+const REGIONS_AHEAD: u64 = 3;
+
+/// A function that sends a message to the replica.
+type Send<'a> = &'a mut dyn FnMut(Request<'_>);
+
+/// A failure. Unless it is the disk's, it concerns only the link or the one request.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Error<E> {
+    /// The disk has failed.
+    Disk(E),
+    /// A message does not fit the state of the link, or a range lies beyond the volume.
+    Unexpected,
+    /// The replica is not the one that the quorum may have on record, and the primary is not alone.
+    Unknown,
+    /// The replica has writes that the primary lacks.
+    Ahead,
+}
+
+impl<E> From<E> for Error<E> {
+    fn from(error: E) -> Self {
+        Self::Disk(error)
+    }
+}
+
+/// The progress of a link.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Hash, PartialOrd, Ord, Encode, Decode)]
+#[cbor(index_only)]
+pub enum Phase {
+    /// There is no link.
+    #[default]
+    #[n(0)]
+    Unlinked,
+    /// The replica has yet to say what it has.
+    #[n(1)]
+    Greeting,
+    /// The replica gets all writes, and the regions that it lacks.
+    #[n(2)]
+    Sweeping,
+    /// The replica has been sent everything. No flush completes without it, even if the primary is alone.
+    #[n(3)]
+    Settling,
+    /// The replica has all synced writes, and the primary is not alone.
+    #[n(4)]
+    InSync,
+}
+
+/// The state of a primary, for its agent.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Encode, Decode)]
+#[cbor(map)]
+pub struct Status {
+    /// The progress of the link.
+    #[n(0)]
+    pub phase: Phase,
+    /// See [`Header::is_alone`].
+    #[n(1)]
+    pub is_alone: bool,
+    /// Whether a flush waits for a replica that is not in sync.
+    #[n(2)]
+    pub is_blocked: bool,
+    /// Whether a full comparison is running.
+    #[n(3)]
+    pub is_comparing: bool,
+    /// The bytes that full comparisons have found to differ, and have repaired.
+    #[n(4)]
+    pub repaired_bytes: u64,
+    /// The bytes that were sent to catch up.
+    #[n(5)]
+    pub resent_bytes: u64,
+}
+
+impl Status {
+    /// Returns whether a flush would complete.
+    pub fn can_flush(&self) -> bool {
+        self.is_alone || self.phase == Phase::InSync
+    }
+}
+
+#[derive(Clone, Debug, Default, PartialEq, Eq, Hash, PartialOrd, Ord)]
+struct Link {
+    phase: Phase,
+    /// The number of the last flush that was sent, and of the last that was answered.
+    sent: u64,
+    flushed: u64,
+    /// The regions that are being compared, and the first that is not sent yet.
+    sweep: Option<(Regions, u64)>,
+    comparing: VecDeque<u64>,
+    /// The number of the commit that awaits its answer, and the regions that it may clear.
+    commit: Option<(u64, Regions)>,
+    /// The start of the running full comparison.
+    comparison: Option<i64>,
+}
+
+/// The primary of a volume. After an [`Error::Disk`] it must not be used.
+#[derive(Clone, Debug, PartialEq, Eq, Hash, PartialOrd, Ord)]
+pub struct Primary {
+    header: Header,
+    link: Link,
+    /// The pair that an unknown replica gets.
+    new_pair: u64,
+    /// The number of the last flush.
+    flushes: u64,
+    /// The device's flushes that are durable here, each with its number.
+    waiting: VecDeque<(u64, u64)>,
+    /// The regions written since the last [`clean`](Self::clean).
+    touched: Regions,
+    repaired_bytes: u64,
+    resent_bytes: u64,
+}
+
+impl Primary {
+    /// Starts on a disk that is not torn, and makes what a killed predecessor has written durable.
+    pub fn open<D: Disk>(disk: &mut D, header: Header, generation: u32) -> Result<Self, D::Error> {
+        let header = Header { generation, ..header };
+        disk.flush()?;
+        disk.save(&header)?;
+        let (link, waiting, touched) = Default::default();
+        Ok(Self { header, link, new_pair: 0, flushes: 0, waiting, touched, repaired_bytes: 0, resent_bytes: 0 })
+    }
+
+    /// Returns the header as it is on the disk.
+    pub fn header(&self) -> &Header {
+        &self.header
+    }
+
+    /// Returns the state for the agent.
+    pub fn status(&self) -> Status {
+        let (repaired_bytes, resent_bytes, phase) = (self.repaired_bytes, self.resent_bytes, self.link.phase);
+        let is_blocked = !self.waiting.is_empty() && phase != Phase::InSync && !self.header.is_alone;
+        let (is_alone, is_comparing) = (self.header.is_alone, self.link.comparison.is_some());
+        Status { phase, is_alone, is_blocked, is_comparing, repaired_bytes, resent_bytes }
+    }
+
+    /// Returns whether the replica owes an answer.
+    pub fn awaits_reply(&self) -> bool {
+        self.link.phase == Phase::Greeting || self.link.flushed < self.link.sent || !self.link.comparing.is_empty()
+    }
+
+    /// Writes for the device.
+    pub fn write<D: Disk>(
+        &mut self,
+        disk: &mut D,
+        offset: u64,
+        data: &[u8],
+        send: Send<'_>,
+    ) -> Result<(), Error<D::Error>> {
+        self.mark(disk, offset, data.len() as u64)?;
+        self.send(Request::Write(offset, data), send);
+        Ok(disk.write(offset, data)?)
+    }
+
+    /// Discards for the device.
+    pub fn discard<D: Disk>(
+        &mut self,
+        disk: &mut D,
+        offset: u64,
+        length: u64,
+        send: Send<'_>,
+    ) -> Result<(), Error<D::Error>> {
+        self.mark(disk, offset, length)?;
+        self.send(Request::Discard(offset, length), send);
+        Ok(disk.discard(offset, length)?)
+    }
+
+    /// Starts a flush for the device. [`completed`](Self::completed) returns its `id` later.
+    pub fn flush<D: Disk>(&mut self, disk: &mut D, id: u64, send: Send<'_>) -> Result<(), D::Error> {
+        // Sent first, so that both disks work at once.
+        let number = self.request_flush(None, send);
+        disk.flush()?;
+        self.waiting.push_back((id, number));
+        Ok(())
+    }
+
+    /// Returns the next of the device's flushes that is complete.
+    pub fn completed(&mut self) -> Option<u64> {
+        let is_complete = |(_, number): &mut (u64, u64)| match self.link.phase {
+            Phase::Unlinked | Phase::Greeting | Phase::Sweeping => self.header.is_alone,
+            Phase::Settling => false,
+            Phase::InSync => *number <= self.link.flushed,
+        };
+        self.waiting.front_mut().is_some_and(is_complete).then(|| self.waiting.pop_front())?.map(|(id, _)| id)
+    }
+
+    /// Makes the volume at least `length` bytes long.
+    pub fn grow<D: Disk>(&mut self, disk: &mut D, length: u64, send: Send<'_>) -> Result<(), D::Error> {
+        self.header.length = self.header.length.max(length);
+        disk.save(&self.header)?;
+        self.send(Request::Grow(self.header.length), send);
+        Ok(())
+    }
+
+    /// Lets flushes complete without a replica. A link that has begun ends, unless its replica is marked as torn and is
+    /// still being swept.
+    pub fn go_alone<D: Disk>(&mut self, disk: &mut D) -> Result<(), D::Error> {
+        if self.link.phase >= if self.header.is_alone { Phase::Settling } else { Phase::Sweeping } {
+            self.unlink();
+        }
+        self.header.is_alone = true;
+        disk.save(&self.header)
+    }
+
+    /// Starts a link, in place of any other. `random` is not 0.
+    pub fn link(&mut self, random: u64) {
+        (self.link, self.new_pair) = (Link { phase: Phase::Greeting, ..Link::default() }, random);
+    }
+
+    /// Forgets the link.
+    pub fn unlink(&mut self) {
+        self.link = Link::default();
+    }
+
+    /// Handles a message of the replica. After an error the link must end.
+    pub fn receive<D: Disk>(&mut self, disk: &mut D, reply: Reply, send: Send<'_>) -> Result<(), Error<D::Error>> {
+        match reply {
+            Reply::Hello { pair, epoch, dirty } if self.link.phase == Phase::Greeting => {
+                self.begin(disk, &Header { pair, epoch, dirty: Regions::from_bytes(&dirty), ..Header::default() }, send)
+            }
+            Reply::Flushed(number) if number <= self.link.sent => {
+                self.link.flushed = number.max(self.link.flushed);
+                if let Some((_, regions)) = self.link.commit.take_if(|(commit, _)| *commit <= number) {
+                    // The epoch first: a replica that is restored to the old one needs the regions.
+                    (self.header.epoch, self.header.is_alone) = (self.header.epoch + 1, false);
+                    disk.save(&self.header)?;
+                    self.header.dirty = self.header.dirty.without(&regions.without(&self.touched));
+                    disk.save(&self.header)?;
+                    self.link.phase = Phase::InSync;
+                }
+                Ok(())
+            }
+            Reply::Compared(region, pieces) if self.link.comparing.front() == Some(&region) => {
+                self.link.comparing.pop_front();
+                self.resend(disk, region, pieces, send)
+            }
+            Reply::Busy => Ok(()),
+            _ => Err(Error::Unexpected),
+        }
+    }
+
+    /// Returns whether [`sweep`](Self::sweep) has something to do.
+    pub fn can_sweep(&self) -> bool {
+        let Link { sweep: Some((regions, next)), comparing, .. } = &self.link else { return false };
+        comparing.is_empty() || comparing.len() < MAX_COMPARISONS && regions.next(*next).is_some()
+    }
+
+    /// Returns the region that [`sweep`](Self::sweep) reads next.
+    pub fn next_region(&self) -> Option<u64> {
+        self.link.sweep.as_ref().and_then(|(regions, next)| regions.next(*next))
+    }
+
+    /// Compares the next region, or ends the sweep.
+    pub fn sweep<D: Disk>(&mut self, disk: &mut D, send: Send<'_>) -> Result<(), D::Error> {
+        let region = self.next_region();
+        match (self.can_sweep(), region, &mut self.link.sweep) {
+            (true, Some(region), Some((_, next))) => {
+                *next = region + 1;
+                self.link.comparing.push_back(region);
+                send(Request::Compare(region, hashes(disk, region)?));
+            }
+            (true, None, sweep) if self.link.phase == Phase::Sweeping => {
+                (*sweep, self.link.phase) = (None, Phase::Settling);
+                self.commit(disk, Regions::default(), send)?;
+            }
+            (true, None, sweep) => {
+                *sweep = None;
+                self.header.compared_at = self.link.comparison.take().unwrap_or_default();
+                disk.save(&self.header)?;
+            }
+            _ => {}
+        }
+        Ok(())
+    }
+
+    /// Starts a comparison of all regions, if the replica is in sync. `now` is in seconds since 1970.
+    pub fn compare<D: Disk>(&mut self, now: i64) {
+        if self.link.phase == Phase::InSync && self.link.sweep.is_none() {
+            let mut all = Regions::default();
+            all.insert(0..self.header.length.div_ceil(D::REGION_BYTES));
+            (self.link.sweep, self.link.comparison) = (Some((all, 0)), Some(now));
+        }
+    }
+
+    /// Starts to clear the regions that were not written since the last call.
+    pub fn clean<D: Disk>(&mut self, disk: &mut D, send: Send<'_>) -> Result<(), D::Error> {
+        if self.link.phase != Phase::InSync || self.link.commit.is_some() {
+            return Ok(());
+        }
+        let idle = self.header.dirty.without(&std::mem::take(&mut self.touched));
+        // Even with nothing to clear: the epoch must advance under an app that keeps writing the same regions.
+        if self.header.dirty.is_empty() { Ok(()) } else { self.commit(disk, idle, send) }
+    }
+
+    fn begin<D: Disk>(&mut self, disk: &mut D, theirs: &Header, send: Send<'_>) -> Result<(), Error<D::Error>> {
+        let (count, header) = (self.header.length.div_ceil(D::REGION_BYTES), &mut self.header);
+        let is_known = theirs.pair != 0 && theirs.pair == header.pair && theirs.epoch >= header.epoch;
+        if theirs.is_ahead_of(header.pair, header.epoch) {
+            return Err(Error::Ahead);
+        } else if is_known && theirs.dirty.next(count).is_none() {
+            header.dirty.add(&theirs.dirty);
+        } else if header.is_alone {
+            let differs = |region: &u64| theirs.pair != 0 || !disk.is_hole(region * D::REGION_BYTES, D::REGION_BYTES);
+            (0..count).filter(differs).for_each(|region| header.dirty.insert(region..region + 1));
+            header.pair = self.new_pair;
+        } else {
+            return Err(Error::Unknown);
+        }
+        // A hole that is not durable could turn back into data, in a region that is not marked.
+        disk.flush()?;
+        disk.save(header)?;
+        let Header { pair, epoch, generation, length, is_alone: is_torn, is_unlimited, .. } = *header;
+        send(Request::Begin { pair, epoch, generation, length, is_torn, is_unlimited });
+        (self.link.phase, self.link.sweep) = (Phase::Sweeping, Some((header.dirty.clone(), 0)));
+        Ok(())
+    }
+
+    /// Sends the present contents of the pieces that differ.
+    fn resend<D: Disk>(
+        &mut self,
+        disk: &mut D,
+        region: u64,
+        pieces: u32,
+        send: Send<'_>,
+    ) -> Result<(), Error<D::Error>> {
+        let mut buffer = Vec::new();
+        for piece in (0..D::REGION_PIECES).filter(|piece| pieces & 1 << piece != 0) {
+            let offset = region * D::REGION_BYTES + piece * D::PIECE_BYTES;
+            let length = D::PIECE_BYTES.min(self.header.length.saturating_sub(offset));
+            if length == 0 {
+                break;
+            }
+            self.mark(disk, offset, length)?;
+            buffer.resize(length as usize, 0);
+            disk.read(offset, &mut buffer)?;
+            send(if is_zeros(&buffer) { Request::Discard(offset, length) } else { Request::Write(offset, &buffer) });
+            *if self.link.phase == Phase::InSync { &mut self.repaired_bytes } else { &mut self.resent_bytes } += length;
+        }
+        // The app waits for the commit at the end, so little must be left for that to write.
+        if pieces != 0 {
+            self.request_flush(None, send);
+        }
+        Ok(())
+    }
+
+    fn commit<D: Disk>(&mut self, disk: &mut D, regions: Regions, send: Send<'_>) -> Result<(), D::Error> {
+        let number = self.request_flush(Some(self.header.epoch + 1), send);
+        self.link.commit = Some((number, regions));
+        disk.flush()
+    }
+
+    fn request_flush(&mut self, epoch: Option<u64>, send: Send<'_>) -> u64 {
+        self.flushes += 1;
+        if self.link.phase >= Phase::Sweeping {
+            self.link.sent = self.flushes;
+            send(Request::Flush(self.flushes, epoch));
+        }
+        self.flushes
+    }
+
+    fn send(&self, request: Request<'_>, send: Send<'_>) {
+        if self.link.phase >= Phase::Sweeping {
+            send(request);
+        }
+    }
+
+    fn mark<D: Disk>(&mut self, disk: &mut D, offset: u64, length: u64) -> Result<(), Error<D::Error>> {
+        let end = offset.checked_add(length).filter(|end| *end <= self.header.length).ok_or(Error::Unexpected)?;
+        let (regions, dirty) = (offset / D::REGION_BYTES..end.div_ceil(D::REGION_BYTES), &mut self.header.dirty);
+        self.touched.insert(regions.clone());
+        if regions.clone().any(|region| !dirty.contains(region)) {
+            let is_sequential = regions.start.checked_sub(1).is_some_and(|before| self.touched.contains(before));
+            let end = regions.end + if is_sequential { REGIONS_AHEAD } else { 0 };
+            dirty.insert(regions.start..end.min(self.header.length.div_ceil(D::REGION_BYTES)));
+            disk.save(&self.header)?;
+        }
+        Ok(())
+    }
+}

@@ -1,0 +1,8 @@
+//! Tests of the protocol: a model of its surroundings, searched exhaustively and at random.
+
+mod cases;
+mod disk;
+mod exhaustive;
+mod invariants;
+mod simulation;
+mod world;

@@ -5,11 +5,13 @@ pub mod drill;
 pub mod restore;
 pub mod trash;
 
+mod synchronous;
+
 use skein_updates::Invalid;
 
-/// Checks an object's annotations for updates, the trash and backups. Returns the first error of each module.
+/// Checks an object's annotations for updates, the trash, backups and synchronous volumes. Returns the first error of each module.
 pub fn validate(kind: &skein_object::Kind, object: &serde_json::Value) -> Vec<Invalid> {
-    let modules = [trash::validate, backups::validate];
+    let modules = [trash::validate, backups::validate, synchronous::validate];
     let own = modules.iter().filter(|_| !kind.is_custom()).filter_map(|validate| validate(kind, object).err());
     skein_updates::validate(kind, object).into_iter().chain(own).collect()
 }

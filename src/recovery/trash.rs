@@ -9,7 +9,7 @@ use serde_json::{Value, json};
 use skein_object::typed::{self, Workload};
 use skein_object::{Kind, kinds};
 use skein_state::storage::class::Class;
-use skein_state::storage::{Claim, IMPORT, PROMOTE, Volume, bytes};
+use skein_state::storage::{Claim, IMPORT, PROMOTE, Volume, bytes, synchronous};
 use skein_updates::views::{Verbatim, claim_ref};
 use skein_updates::{Invalid, annotation, parse_duration};
 
@@ -21,10 +21,12 @@ const DEFAULT_RETENTION: Duration = Duration::from_hours(24);
 const TRANSIENT: [&str; 5] =
     ["pv.kubernetes.io/", "volume.kubernetes.io/", "volume.beta.kubernetes.io/", IMPORT, PROMOTE];
 /// The prefixes of the annotations that pass to a claim of another name.
-const SETTINGS: [&str; 6] = [
+const SETTINGS: [&str; 8] = [
     TRASH,
     "skein.dev/copies",
     "skein.dev/copy-every",
+    synchronous::MODE,
+    synchronous::COMPARE_EVERY,
     "skein.dev/when-lost",
     "skein.dev/enforce-size",
     "skein.dev/backup",

@@ -27,6 +27,8 @@ pub struct TrustState {
     /// The cluster's feature level. The data directory may still hold the previous one until the next register is
     /// written.
     pub level: u32,
+    /// Identifies the last `agent recover`, if there was one.
+    pub recovery: Option<skein_base::ids::Uid>,
 }
 
 impl TrustState {

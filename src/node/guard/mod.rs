@@ -44,9 +44,9 @@ use skein_auth::trust::ring::{self, KeyEnvelope, KeyRingSummary};
 use skein_auth::trust::{KeyRing, TrustState};
 use skein_base::crypto::EncryptionKey;
 use skein_base::features::Feature;
-use skein_base::ids::NodeId;
+use skein_base::ids::{NodeId, Uid};
 use skein_base::time::Now;
-use skein_consensus::election::Registers;
+use skein_consensus::election::{RECOVERY, Registers};
 use skein_state::store::SecretKeys;
 
 use super::sleep::Deadline;
@@ -166,6 +166,7 @@ impl Node {
             credentials: Credentials(entries.collect()),
             slow: registers.get(PACE_REGISTER).is_some_and(|register| !register.value.is_empty()),
             level: self.cluster.leadership.level(),
+            recovery: registers.get(RECOVERY).map(|register| Uid::derived(&[&register.value])),
         };
         if guard.executor.is_idle() {
             guard.ring = ring.map(Arc::new);

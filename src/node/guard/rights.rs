@@ -14,6 +14,7 @@ use skein_base::time::Wall;
 use skein_object::{Key, Kind, kinds, write};
 use skein_routing::{host_listeners, sleep};
 use skein_state::reader::Reader;
+use skein_state::storage::synchronous::SyncRecord;
 use skein_state::storage::{self, Claim, PRIMARY, Volume, VolumeBinding, actions, disk, replicas, snapshots, text};
 use skein_state::store::{Author, Change, DeleteOptions, Entry, Precondition, Snapshot};
 use skein_topology::{members, site};
@@ -224,7 +225,7 @@ fn wake_services(view: &Snapshot, entry: &Entry) -> impl Iterator<Item = String>
 }
 
 /// Returns whether a worker may make a Lease write: handing over a volume as requested, accepting or declining one, or
-/// answering for the checkpoints of its own.
+/// answering for the checkpoints and the synchronous replica of its own.
 pub(super) fn may_write_lease(view: &Snapshot, worker: &str, key: &Key, object: &Value) -> bool {
     let new = VolumeBinding::read(&std::sync::Arc::new(Entry::of(key.clone(), Default::default(), object)));
     let (Some(old), Some(new)) = (view.get(key).and_then(VolumeBinding::read), new) else { return false };
@@ -239,6 +240,12 @@ pub(super) fn may_write_lease(view: &Snapshot, worker: &str, key: &Key, object: 
     {
         return old.primary == worker && checkpoint::is_answer(&old, object) && has_types(&kinds::LEASE, object);
     }
+    let is_same_volume = (&new.volume, new.claim, new.kind) == (&old.volume, old.claim, old.kind);
+    if new.sync.serial != old.sync.serial && new.generation == old.generation {
+        let sync = SyncRecord { succeeds: old.sync.succeeds.clone(), ..new.sync.clone() };
+        let recorded = VolumeBinding { sync, entry: new.entry.clone(), ..old.clone() };
+        return old.primary == worker && !old.forced && new == recorded && has_types(&kinds::LEASE, object);
+    }
     let is_promoted = old.forced && old.to.as_deref() == Some(worker);
     let moves = old.to.as_ref() == Some(&new.primary)
         && new.generation == old.generation + 1
@@ -247,10 +254,18 @@ pub(super) fn may_write_lease(view: &Snapshot, worker: &str, key: &Key, object: 
     // A node recorded as having handed over keeps no displaced data, so only that node may claim it.
     let is_handover_claim_valid = new.handed_over_by.as_deref().is_none_or(|by| by == worker)
         || stays && new.handed_over_by == old.handed_over_by;
+    // The same goes for a primary that is succeeded, so only its replica in sync may say that.
+    let succeeds = (is_promoted && old.sync.in_sync.as_deref() == Some(worker)).then_some(&old.primary);
+    let is_record_valid = if stays {
+        new.sync.succeeds == old.sync.succeeds && (new.sync.in_sync.is_none() || new.sync == old.sync)
+    } else {
+        new.sync.in_sync.is_none() && new.sync.succeeds.as_ref().is_none_or(|it| Some(it) == succeeds)
+    };
     (moves || stays)
         && is_handover_claim_valid
+        && is_record_valid
         && new.to.is_none()
-        && (&new.volume, new.claim, new.kind) == (&old.volume, old.claim, old.kind)
+        && is_same_volume
         && has_types(&kinds::LEASE, object)
 }
 

@@ -78,3 +78,26 @@ fn a_worker_reports_host_listeners_only_for_its_own_node() {
     let patch = json!({"metadata": {"annotations": {host_listeners::ANNOTATION: "22/TCP"}}});
     assert_eq!(["n4", "n5"].map(|worker| edit(&Snapshot::default(), worker, &node, &patch).is_some()), [true, false]);
 }
+
+#[test]
+fn only_the_primary_writes_the_record_and_only_its_replica_succeeds_it() {
+    use skein_state::storage::synchronous::{Succession, record, succeed};
+    let allows = |view: &Snapshot, worker, change| {
+        let Change::Update { key, object, .. } = change else { panic!("expected an update") };
+        may_write_lease(view, worker, &key, &object)
+    };
+    let new = VolumeBinding::new("data", VolumeKind::Local, None, "n4");
+    let (view, _) = view_with(&new);
+    let recorded = record(&VolumeBinding::of(&view, "data").unwrap(), Some("n5"), None).unwrap();
+    assert_eq!(["n4", "n5"].map(|worker| allows(&view, worker, recorded.clone())), [true, false]);
+
+    for in_sync in [Some("n5".to_owned()), None] {
+        let sync = SyncRecord { in_sync: in_sync.clone(), serial: 1, ..SyncRecord::default() };
+        let (view, _) = view_with(&VolumeBinding { to: Some("n5".into()), forced: true, sync, ..new.clone() });
+        let mut binding = VolumeBinding::of(&view, "data").unwrap();
+        assert!(record(&binding, None, None).is_none());
+        binding.sync.in_sync = Some("n5".into());
+        let Succession::Lossless(change) = succeed(&binding, None, "n5", None) else { panic!("it is in sync") };
+        assert_eq!(allows(&view, "n5", change), in_sync.is_some());
+    }
+}

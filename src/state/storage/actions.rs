@@ -19,6 +19,8 @@ pub struct LocalState {
     pub has_draft: bool,
     /// Whether the directories may come from another cluster, as on a machine that joins after a restore.
     pub may_be_foreign: bool,
+    /// Whether the oldest generation's data is that of a synchronous volume, whose replica has all its synced writes.
+    pub is_in_sync: bool,
 }
 
 /// A replica on a node's disk.
@@ -70,7 +72,8 @@ pub fn next(view: &Snapshot, me: &str, name: &str, local: &LocalState) -> Option
     }
     let binding = VolumeBinding::of(view, name)?;
     if let Some(&old) = local.generations.first().filter(|generation| **generation < binding.generation) {
-        let was_handed_over = old + 1 == binding.generation && binding.handed_over_by.as_deref() == Some(me);
+        let giver = binding.handed_over_by.as_ref().or(binding.sync.succeeds.as_ref().filter(|_| local.is_in_sync));
+        let was_handed_over = old + 1 == binding.generation && giver.is_some_and(|giver| giver == me);
         return Some(if was_handed_over { VolumeAction::Demote(old) } else { VolumeAction::SetAside(old) });
     }
     // Data of this cluster is never ahead of the binding, but it may be ahead of the snapshot of a node that has just

@@ -13,6 +13,7 @@ use skein_object::{Key, Selector, kinds};
 use crate::store::{Change, Entry, Snapshot};
 
 use super::class::VolumeKind;
+use super::synchronous::SyncRecord;
 use super::{Volume, create, delete, update};
 
 /// The label that names the node with the data. Set on bindings, volumes and snapshot contents.
@@ -25,6 +26,10 @@ const CLAIM: &str = "claim";
 const TO: &str = "to";
 const FORCED: &str = "forced";
 const HANDED_OVER_BY: &str = "given-by";
+const IN_SYNC: &str = "in-sync";
+const SYNC_RECOVERY: &str = "sync-recovery";
+const SYNC_SERIAL: &str = "sync-serial";
+const SUCCEEDS: &str = "succeeds";
 
 /// The quorum-decided state of one volume.
 #[derive(Clone, Debug, PartialEq)]
@@ -46,6 +51,8 @@ pub struct VolumeBinding {
     pub forced: bool,
     /// The previous primary, if it handed over all its data.
     pub handed_over_by: Option<String>,
+    /// The state of its synchronous replica.
+    pub sync: SyncRecord,
     /// The Lease that this binding was read from.
     pub entry: Option<Arc<Entry>>,
 }
@@ -54,7 +61,8 @@ impl VolumeBinding {
     /// Creates a binding in generation 0.
     pub fn new(volume: &str, kind: VolumeKind, claim: Option<Uid>, primary: &str) -> Self {
         let (volume, primary) = (volume.to_owned(), primary.to_owned());
-        Self { volume, kind, claim, primary, generation: 0, to: None, forced: false, handed_over_by: None, entry: None }
+        let (to, handed_over_by, sync, entry) = Default::default();
+        Self { volume, kind, claim, primary, generation: 0, to, forced: false, handed_over_by, sync, entry }
     }
 
     /// Looks up the binding of a volume.
@@ -120,6 +128,12 @@ impl VolumeBinding {
             to: label(TO),
             forced: label(FORCED).is_some(),
             handed_over_by: label(HANDED_OVER_BY),
+            sync: SyncRecord {
+                in_sync: label(IN_SYNC),
+                recovery: label(SYNC_RECOVERY).and_then(|uid| uid.parse().ok()),
+                serial: label(SYNC_SERIAL).and_then(|serial| serial.parse().ok()).unwrap_or(0),
+                succeeds: label(SUCCEEDS),
+            },
             entry: Some(Arc::clone(entry)),
         })
     }
@@ -133,6 +147,10 @@ impl VolumeBinding {
             (TO, self.to.clone()),
             (FORCED, self.forced.then(|| "true".to_owned())),
             (HANDED_OVER_BY, self.handed_over_by.clone()),
+            (IN_SYNC, self.sync.in_sync.clone()),
+            (SYNC_RECOVERY, self.sync.recovery.map(|uid| uid.to_string())),
+            (SYNC_SERIAL, (self.sync.serial > 0).then(|| self.sync.serial.to_string())),
+            (SUCCEEDS, self.sync.succeeds.clone()),
         ];
         let mut object = self.entry.as_ref().map_or(Value::Null, |entry| entry.value());
         object["metadata"]["labels"] = labels.into_iter().filter_map(|(name, value)| Some((name, value?))).collect();
@@ -158,7 +176,7 @@ impl VolumeBinding {
         self.moved(by).write()
     }
 
-    fn moved(&self, primary: &str) -> Self {
+    pub(super) fn moved(&self, primary: &str) -> Self {
         let generation = self.generation.saturating_add(1);
         Self { generation, entry: self.entry.clone(), ..Self::new(&self.volume, self.kind, self.claim, primary) }
     }

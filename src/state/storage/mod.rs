@@ -23,6 +23,7 @@ pub mod kept;
 pub mod kept_directories;
 pub mod replicas;
 pub mod snapshots;
+pub mod synchronous;
 
 mod binding;
 mod claim;

@@ -16,7 +16,7 @@ use skein_object::{Key, kinds};
 use crate::store::{Change, Entry, Snapshot, WatchEvent};
 
 use super::disk::{self, StorageNode};
-use super::{Claim, VolumeBinding, items, text, update_status};
+use super::{Claim, VolumeBinding, items, synchronous, text, update_status};
 
 /// The start of the message of a sync that failed because the pod could not be frozen, which is no fault of the replica.
 pub const FREEZE_FAILED: &str = "failed to freeze the pod";
@@ -28,6 +28,10 @@ pub const SITE: &str = "skein.dev/site";
 const OTHER_SITE: &str = "skein.dev/other-site";
 const REPLICA_CONDITION_PREFIX: &str = "CopyOn-";
 const MISSING: &str = "Missing";
+/// The condition reasons of a synchronous replica: it has all synced writes, an earlier state, or no usable state.
+const IN_SYNC: &str = "InSync";
+const STALE: &str = "Stale";
+const CATCHING_UP: &str = "CatchingUp";
 /// Time to wait for a lost node before its replica is recreated elsewhere.
 const LOST_NODE_TIMEOUT: Duration = Duration::from_secs(600);
 
@@ -44,6 +48,8 @@ pub struct ReplicaStatus {
     pub is_missing: bool,
     /// Whether its syncs fail for a cause that would also fail a final sync.
     pub is_failing: bool,
+    /// Whether it is synchronous. It then has all synced writes while it is healthy, whatever `as_of` says.
+    pub is_synchronous: bool,
 }
 
 /// Lists the replicas in a claim's conditions, newest first.
@@ -58,42 +64,75 @@ pub fn from_json(claim: &Value) -> Vec<ReplicaStatus> {
         let as_of = serde_json::from_value(condition["lastProbeTime"].clone()).ok().map(|time| Wall::of(&time));
         let reason = text(&condition["reason"]);
         let is_failing = reason == BEHIND && !text(&condition["message"]).contains(FREEZE_FAILED);
-        Some(ReplicaStatus { node, as_of, is_healthy: reason == "Copied", is_missing: reason == MISSING, is_failing })
+        let (is_healthy, is_missing) = (reason == "Copied" || reason == IN_SYNC, reason == MISSING);
+        let is_synchronous = [IN_SYNC, STALE, CATCHING_UP].contains(&reason);
+        Some(ReplicaStatus { node, as_of, is_healthy, is_missing, is_failing, is_synchronous })
     };
     let mut all: Vec<ReplicaStatus> = items(&claim["status"]["conditions"]).filter_map(read).collect();
     all.sort_by_key(|replica| std::cmp::Reverse(replica.as_of));
     all
 }
 
-/// Returns the nodes that should hold a replica: current holders first, then new ones. Volumes with the same namespace
-/// and primary prefer the same nodes, so that a pod with several finds them together.
+/// Returns the nodes that should hold a replica: the synchronous one first, then current holders, then new ones.
 pub fn wanted(view: &Snapshot, claim: &Claim, binding: &VolumeBinding, now: Wall) -> Vec<String> {
-    let (policy, primary) = (claim.replica_policy(view), binding.primary.as_str());
-    let home = site_of(view, primary);
-    let is_eligible = |host: &StorageNode| {
-        let is_away = home.zip(site_of(view, host.name())).is_some_and(|(home, site)| home != site);
-        host.name() != primary && policy.node_selector.matches(&selectable_labels(&host.entry, is_away))
+    let (policy, first) = (claim.replica_policy(view), wanted_synchronous(view, claim, binding, now));
+    let count = policy.replicas - usize::from(synchronous::is_wanted(view, claim));
+    let is_eligible = |host: &StorageNode, is_away| {
+        first.as_deref() != Some(host.name()) && policy.node_selector.matches(&selectable_labels(&host.entry, is_away))
     };
-    let mut holders = Vec::from_iter(known(claim).into_iter().map(|replica| replica.node));
     // The previous primary has a replica too, even if it has not reported it yet.
-    holders.extend(binding.handed_over_by.clone().filter(|former| !holders.contains(former)));
-    let holders = holders.iter().filter_map(|node| StorageNode::of(view, node));
-    let holders = holders
-        .filter(|host| is_eligible(host) && host.lost_since().is_none_or(|since| now < since + LOST_NODE_TIMEOUT));
-    let mut holders: Vec<StorageNode> = holders.collect();
-    holders.sort_by_key(|host| !host.is_reachable());
-    if holders.len() < policy.replicas {
-        let is_new = |host: &StorageNode| holders.iter().all(|has| has.name() != host.name());
-        let mut others: Vec<StorageNode> =
-            StorageNode::eligible(view).filter(|host| is_eligible(host) && is_new(host)).collect();
-        others.sort_by_cached_key(|host| {
-            Uid::derived(&[&claim.entry.key.namespace, primary, host.name()].map(str::as_bytes))
-        });
-        holders.extend(
-            others.into_iter().filter(|host| disk::free(view, &host.node) >= claim.size()).take(policy.replicas),
-        );
+    let holders = known(claim).into_iter().map(|replica| replica.node).chain(binding.handed_over_by.clone());
+    let others = choose(view, claim, binding, now, holders.collect(), &is_eligible).take(count).collect::<Vec<_>>();
+    first.into_iter().chain(others).collect()
+}
+
+/// Returns the node that should hold the synchronous replica. Beside other replicas it is at the primary's site, and
+/// `copies-on` places only the others.
+pub fn wanted_synchronous(view: &Snapshot, claim: &Claim, binding: &VolumeBinding, now: Wall) -> Option<String> {
+    let policy = synchronous::is_wanted(view, claim).then(|| claim.replica_policy(view))?;
+    let is_eligible = |host: &StorageNode, is_away: bool| match policy.replicas {
+        1 => policy.node_selector.matches(&selectable_labels(&host.entry, is_away)),
+        _ => !is_away,
+    };
+    let recorded = [&binding.sync.in_sync, &binding.handed_over_by, &binding.sync.succeeds];
+    let reported = known(claim).into_iter().filter(|replica| replica.is_synchronous || policy.replicas == 1);
+    let holders = recorded.into_iter().flatten().cloned().chain(reported.map(|replica| replica.node));
+    choose(view, claim, binding, now, holders.collect(), &is_eligible).next()
+}
+
+/// Lists the eligible nodes, the `holders` first. Volumes with the same namespace and primary prefer the same nodes, so
+/// that a pod with several finds them together. `is_eligible` is told whether a node is at another site.
+fn choose<'a>(
+    view: &'a Snapshot,
+    claim: &'a Claim,
+    binding: &'a VolumeBinding,
+    now: Wall,
+    holders: Vec<String>,
+    is_eligible: &'a dyn Fn(&StorageNode, bool) -> bool,
+) -> impl Iterator<Item = String> + 'a {
+    let (primary, home) = (binding.primary.as_str(), site_of(view, &binding.primary));
+    let is_away = move |host: &StorageNode| home.zip(site_of(view, host.name())).is_some_and(|(home, it)| home != it);
+    let is_eligible = move |host: &StorageNode| host.name() != primary && is_eligible(host, is_away(host));
+    let mut kept: Vec<StorageNode> = Vec::new();
+    for host in holders.iter().filter_map(|node| StorageNode::of(view, node)) {
+        let is_new = kept.iter().all(|other| other.name() != host.name());
+        if is_new && is_eligible(&host) && host.lost_since().is_none_or(|since| now < since + LOST_NODE_TIMEOUT) {
+            kept.push(host);
+        }
     }
-    holders.iter().take(policy.replicas).map(|host| host.name().to_owned()).collect()
+    kept.sort_by_key(|host| !host.is_reachable());
+    let others = std::iter::once_with(move || {
+        let is_new = |host: &StorageNode| holders.iter().all(|holder| holder != host.name());
+        let mut others = Vec::from_iter(StorageNode::eligible(view).filter(|host| is_eligible(host) && is_new(host)));
+        // Every commit waits for a synchronous replica, so it is best near.
+        let is_near_best = synchronous::is_wanted(view, claim);
+        others.sort_by_cached_key(|host| {
+            let names = [&claim.entry.key.namespace, primary, host.name()];
+            (is_near_best && is_away(host), Uid::derived(&names.map(str::as_bytes)))
+        });
+        others.into_iter().filter(move |host| disk::free(view, &host.node) >= claim.size())
+    });
+    kept.into_iter().chain(others.flatten()).map(|host| host.name().to_owned())
 }
 
 /// Explains a shortage of replicas if the claim asks for them at another site than that of `primary`.
@@ -131,6 +170,35 @@ pub fn surplus(view: &Snapshot, claim: &Claim, primary: &str, wanted: &[String])
 /// Returns the change that reports a successful sync and the point in time that it reflects.
 pub fn synced(claim: &Claim, node: &str, as_of: Wall, message: &str) -> Option<Change> {
     set_replica_condition(claim, node, Some(as_of), "Copied", message, as_of)
+}
+
+/// The state of a synchronous replica, as its primary sees it.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Synchrony {
+    /// It has all synced writes.
+    InSync,
+    /// The primary goes on without it.
+    Stale,
+    /// It is being overwritten with what it lacks, and cannot be used until that is done.
+    CatchingUp,
+}
+
+/// Returns the change that reports the state of a synchronous replica, if that has changed.
+pub fn synchronous(claim: &Claim, node: &str, state: Synchrony, now: Wall) -> Option<Change> {
+    let old = known(claim).into_iter().find(|replica| replica.node == node);
+    let (was_healthy, as_of) = old.as_ref().map_or((false, None), |old| (old.is_healthy, old.as_of));
+    let was_synchronous = old.is_some_and(|old| old.is_synchronous);
+    let (as_of, reason, message) = match state {
+        Synchrony::InSync if was_synchronous && was_healthy => return None,
+        Synchrony::InSync => (Some(now), IN_SYNC, "it has every write that the app has synced"),
+        // An asynchronous replica stays usable until the synchronous one takes its place.
+        _ if !was_synchronous && as_of.is_some() => return None,
+        Synchrony::Stale => {
+            (as_of.map(|it| if was_healthy { now } else { it }), STALE, "the volume goes on without it")
+        }
+        Synchrony::CatchingUp => (None, CATCHING_UP, "it receives what it lacks, and cannot be promoted until then"),
+    };
+    set_replica_condition(claim, node, as_of, reason, message, now)
 }
 
 /// Returns the change that reports why a replica is not being updated.

@@ -262,6 +262,28 @@ fn replica_is_promoted_after_delay_and_stale_request_is_ignored() {
 }
 
 #[test]
+fn a_synchronous_replica_is_promoted_without_a_person_only_while_it_is_in_sync() {
+    use skein_state::storage::synchronous::{self, MODE, Succession};
+    for is_in_sync in [true, false] {
+        let (mut c, key, name) = with_local();
+        let annotations = json!({"skein.dev/copies": "1", "skein.dev/when-lost": "promote-after=1s", MODE: "sync"});
+        c.edit(&key, |claim| json_patch::merge(&mut claim["metadata"]["annotations"], &annotations));
+        // The condition may lag behind the record.
+        c.apply(replicas::synchronous(&data(&c), "n2", replicas::Synchrony::InSync, c.now.wall).unwrap()).unwrap();
+        let binding = VolumeBinding::of(&c.view, &name).unwrap();
+        c.apply(synchronous::record(&binding, is_in_sync.then_some("n2"), None).unwrap()).unwrap();
+        let lost = json!([{"key": UNREACHABLE, "effect": "NoExecute", "timeAdded": c.now.wall.to_string()}]);
+        c.edit(&Key::cluster(&kinds::NODE, "n1"), |node| node["spec"]["taints"] = lost);
+        c.wait(5);
+        let binding = VolumeBinding::of(&c.view, &name).unwrap();
+        assert_eq!(binding.forced, is_in_sync);
+        let answer = |recovery| synchronous::succeed(&binding, Some(&data(&c)), "n2", recovery);
+        assert_eq!(matches!(answer(None), Succession::Lossless(_)), is_in_sync);
+        assert!(matches!(answer(Some(skein_base::ids::Uid([1; 16]))), Succession::Refused(_)));
+    }
+}
+
+#[test]
 fn stateful_set_claims_follow_retention_policy() {
     for (scaled, deleted, left) in [
         ("Retain", "Retain", [2, 2]),

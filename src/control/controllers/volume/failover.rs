@@ -1,8 +1,9 @@
 //! Failover of a local volume: detects that its primary node cannot serve it, and promotes a replica.
 //!
-//! Replication is asynchronous, so a promotion loses the writes since the replica's last sync. It therefore happens
-//! only on the user's request or after the claim's `promote-after` delay. The leader names the best replica in the
-//! volume binding, and that node then takes over. Until then, an Event on the claim explains the options.
+//! A synchronous replica that is recorded as in sync is promoted at once. Any other promotion loses writes, so it
+//! happens only on the user's request or, for an asynchronous replica, after the claim's `promote-after` delay. The
+//! leader names the replica in the volume binding, and that node then takes over. Until then, an Event on the claim
+//! explains the options.
 
 use std::time::Duration;
 
@@ -23,6 +24,8 @@ use super::super::{Plan, edit};
 pub struct Outage {
     /// Completes the message "The volume is on node N, which". `None` while it is too early to warn.
     state: Option<&'static str>,
+    /// Whether the volume is known to have stopped there.
+    is_certain: bool,
     /// The time at which `promote-after` takes effect.
     due: Option<Wall>,
     /// The time at which the outage changes without a watch event.
@@ -46,18 +49,23 @@ impl Outage {
             let gone = disk::presumed_alive_until(view, &binding.primary);
             let (state, due) =
                 ((gone <= now).then_some("is lost"), claim.replica_policy(view).promote_after.map(|_| gone));
-            return Some(Self { state, due, changes_at: Some(gone), can_hand_over: false });
+            return Some(Self { state, is_certain: gone <= now, due, changes_at: Some(gone), can_hand_over: false });
         };
         if !primary.is_reachable() {
             let since = primary.lost_since();
-            return Some(Self { state: since.map(|_| "is lost"), due: after(since), ..Self::default() });
+            return Some(Self {
+                state: since.map(|_| "is lost"),
+                is_certain: since.is_some(),
+                due: after(since),
+                ..Self::default()
+            });
         }
         let damage = damage::of(claim, primary, &binding.volume);
         // A node that has just returned may hold the record that clears the condition.
         let settled = damage.filter(|_| !primary.is_returning());
         // Without Docker the pod usually keeps running and nothing is synced, so only the user may decide to discard
         // those writes.
-        let due = after(settled.filter(|damage| damage.cause != Cause::Runtime).map(|damage| damage.since));
+        let since = settled.filter(|damage| damage.cause != Cause::Runtime).map(|damage| damage.since);
         let state = match damage.map(|damage| damage.cause) {
             Some(Cause::Runtime) => Some("has no container runtime"),
             Some(_) => Some("cannot use it"),
@@ -67,14 +75,22 @@ impl Outage {
         };
         let can_hand_over =
             primary.wal_failure().is_none() && damage.is_none_or(|damage| damage.cause == Cause::Runtime);
-        Some(Self { state, due, changes_at: None, can_hand_over })
+        Some(Self { state, is_certain: since.is_some(), due: after(since), changes_at: None, can_hand_over })
     }
 }
 
-/// Plans the promotion of a replica, if the user requested it or `promote-after` has elapsed.
+/// Plans the promotion of a replica, if that loses nothing, the user requested it, or `promote-after` has elapsed.
 pub fn promote(view: &Snapshot, binding: &VolumeBinding, claim: &Claim, outage: &Outage, now: Wall) -> Option<Plan> {
     let is_wanted = request(claim).is_some() || outage.due.is_some_and(|due| due <= now);
-    let to = is_wanted.then(|| best_replica(view, binding, claim)).flatten().map(|(node, _)| node);
+    let is_fit = |node: &String| {
+        let is_missing = replicas::known(claim).iter().any(|replica| replica.node == *node && replica.is_missing);
+        let can_run = |host: StorageNode| host.can_take_volumes() && host.runtime_failure().is_none();
+        let is_allowed = request(claim).is_none_or(|request| request == "true" || request == node);
+        is_allowed && !is_missing && StorageNode::of(view, node).is_some_and(can_run)
+    };
+    let lossless = binding.sync.in_sync.clone().filter(|node| (outage.is_certain || is_wanted) && is_fit(node));
+    let best = || best_replica(view, binding, claim, request(claim).is_some()).map(|(node, _)| node);
+    let to = lossless.or_else(|| is_wanted.then(best).flatten());
     let is_recorded = binding.forced && binding.to == to;
     (to.is_some() || binding.forced).then(|| {
         plan_changes((!is_recorded).then(|| VolumeBinding { forced: to.is_some(), to, ..binding.clone() }.write()))
@@ -85,7 +101,7 @@ pub fn promote(view: &Snapshot, binding: &VolumeBinding, claim: &Claim, outage: 
 pub fn warn(view: &Snapshot, binding: &VolumeBinding, claim: &Claim, outage: &Outage, now: Wall) -> Plan {
     let mut plan = outage.state.map_or_else(Plan::default, |state| {
         let key = &claim.entry.key;
-        let remedy = match (best_replica(view, binding, claim), request(claim).filter(|node| *node != "true")) {
+        let remedy = match (best_replica(view, binding, claim, true), request(claim).filter(|node| *node != "true")) {
             (Some((node, of)), _) => format!(
                 "Node {node} has a copy of {of}. To promote it and discard later writes: kubectl annotate -n {} \
                  pvc {} {PROMOTE}=true",
@@ -115,12 +131,14 @@ fn request(claim: &Claim) -> Option<&str> {
 }
 
 /// Finds the newest replica on a node that can take the volume. One whose node cannot run the pod is promoted only on request.
-fn best_replica(view: &Snapshot, binding: &VolumeBinding, claim: &Claim) -> Option<(String, Wall)> {
+/// So is a synchronous one that may be stale, which counts only `with_stale`.
+fn best_replica(view: &Snapshot, binding: &VolumeBinding, claim: &Claim, with_stale: bool) -> Option<(String, Wall)> {
     let request = request(claim);
     let is_candidate = |replica: &ReplicaStatus| {
         // A replica with the data of a rolled back update must be asked for by name.
         let named = request.filter(|it| *it != "true");
         replica.node != binding.primary
+            && (with_stale || !replica.is_synchronous)
             && named.map_or_else(|| !is_outdated(binding, &replica.node), |it| it == replica.node)
     };
     let ranked = replicas::known(claim).into_iter().filter(is_candidate).filter_map(|replica| {

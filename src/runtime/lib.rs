@@ -59,6 +59,10 @@ pub trait Mounts: Send + Sync {
     fn mount<'a>(&'a self, pod: Uid, data: &'a PersistentSource, target: &'a Path)
     -> BoxFuture<'a, Result<(), String>>;
 
+    /// Points the symlinks in a pod's directory at the present place of each local volume, before a container starts.
+    /// It waits briefly for a volume that is being converted or mounted again.
+    fn refresh<'a>(&'a self, dir: &'a Path) -> BoxFuture<'a, Result<(), String>>;
+
     /// Undoes the external mounts (CSI publications) for the volumes in a pod's directory.
     fn unmount<'a>(&'a self, dir: &'a Path) -> BoxFuture<'a, Result<(), String>>;
 }
@@ -72,6 +76,10 @@ pub type Frozen = BoxFuture<'static, Result<Duration, String>>;
 pub trait Writers: Send + Sync {
     /// Returns whether any container of those pods is running.
     fn is_in_use(&self, dir: PathBuf) -> BoxFuture<'_, Result<bool, String>>;
+
+    /// Stops the containers of those pods, which then restart as their policy says. Each gets `grace` to exit, and the
+    /// sandboxes stay. Returns whether any was running.
+    fn stop(&self, dir: PathBuf, grace: Duration) -> BoxFuture<'_, Result<bool, String>>;
 
     /// Freezes the processes of some pods for at most a few seconds, and blocks container starts meanwhile.
     fn freeze(&self, users: Users) -> BoxFuture<'_, Result<Frozen, String>>;

@@ -84,6 +84,7 @@ impl Engine {
         let sandbox = sandbox.ok_or_else(|| Error::Files("the pod has no sandbox".into()))?;
         let name = body::container_name(pod, &spec.name, spec.attempt);
         let inherited = Inherited::of(&client.inspect(&sandbox).await?);
+        let _volumes = self.hold_volumes(pod).await?;
         let mut body = self.configure(&client, pod, spec.clone(), inherited).await?;
         // The pause container cannot pass this namespace on: Docker would refuse to join it once the owner is removed.
         if let Some((owner, _)) = self.running_owner(&client, pod.uid).await? {

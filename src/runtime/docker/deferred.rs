@@ -177,6 +177,7 @@ impl Engine {
         let dir = self.dir(pod.uid).gate();
         let gate = blocking(move || Gate::create(&dir)).await?;
         let inherited = Inherited { hostname: Some(record.hostname.clone()), ..Inherited::default() };
+        let _volumes = self.hold_volumes(pod).await?;
         let mut body = self.configure(client, pod, spec.clone(), inherited).await?;
         body::own_namespaces(&mut body, &record.hostname, record.address);
         let image = client.image(body.image.as_deref().unwrap_or_default()).await?;

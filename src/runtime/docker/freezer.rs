@@ -38,6 +38,19 @@ impl Writers for Docker {
         })
     }
 
+    fn stop(&self, dir: PathBuf, grace: Duration) -> BoxFuture<'_, Result<bool, String>> {
+        let stopped = async move {
+            drop(self.engine.start_lock.write().await);
+            let running = self.engine.running(Users::Of(dir)).await?;
+            let ids = Vec::from_iter(running.into_iter().filter(|it| !is_sandbox(it)).filter_map(|it| it.id));
+            for id in &ids {
+                self.engine.client()?.stop(id, grace).await?;
+            }
+            Ok(!ids.is_empty())
+        };
+        Box::pin(async { stopped.await.map_err(|error: Error| error.to_string()) })
+    }
+
     fn mount_point(&self, pod: Uid, volume: &str) -> PathBuf {
         self.engine.dir(pod).persistent().join(volume)
     }

@@ -176,6 +176,7 @@ impl Docker {
             device_plugins: OnceLock::new(),
             traffic: OnceLock::new(),
             freeze_lock: Arc::default(),
+            start_lock: RwLock::default(),
             freezes: AtomicU32::new(0),
         };
         Self { engine: Arc::new(engine) }
@@ -332,6 +333,8 @@ struct Engine {
     traffic: OnceLock<Arc<dyn Traffic>>,
     /// Write-locked while containers are frozen; read-locked by operations that must not overlap a freeze.
     freeze_lock: Arc<RwLock<()>>,
+    /// Held for reading while a container with persistent volumes starts.
+    start_lock: RwLock<()>,
     /// Number of freezes so far.
     freezes: AtomicU32,
     /// The last usage measurement.

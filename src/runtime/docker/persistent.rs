@@ -1,5 +1,7 @@
 //! Mounts a pod's persistent volumes before its sandbox is created, and unmounts them when the pod is cleaned up.
 
+use tokio::sync::RwLockReadGuard;
+
 use skein_io::safe_fs;
 use skein_kubelet::action::{PodEvent, PodRef, VolumeSource, VolumeSpec};
 use skein_kubelet::persistent::PersistentSource;
@@ -38,6 +40,17 @@ impl Engine {
             self.report(pod, PodEvent::Warning { reason: "FsGroupFailed", message }).await;
         }
         Ok(())
+    }
+
+    /// Waits until a pod's volumes can be used. Until the guard is dropped, none of them is found to be unused and
+    /// replaced.
+    pub(super) async fn hold_volumes(&self, pod: &PodRef) -> Result<Option<RwLockReadGuard<'_, ()>>, Error> {
+        let links = self.dir(pod.uid).persistent();
+        let Some(mounts) = self.mounter.get().filter(|_| links.exists()) else { return Ok(None) };
+        // The long wait comes first, since the conversion that it is for needs the lock.
+        mounts.refresh(&links).await.map_err(Error::Files)?;
+        let guard = self.start_lock.read().await;
+        mounts.refresh(&links).await.map_err(Error::Files).map(|()| Some(guard))
     }
 
     pub(super) async fn unmount_persistent(&self, pod: &PodRef) -> Result<(), Error> {

@@ -243,6 +243,11 @@ enum Command {
         /// The directory that holds the deadline file
         dir: PathBuf,
     },
+    #[command(hide = true, name = skein_volumes::synchronous::COMMAND)]
+    VolumeHelper {
+        /// The helper's role and files
+        arguments: Vec<std::ffi::OsString>,
+    },
     #[command(hide = true, name = skein_net::datapath::COMMAND)]
     Traffic,
     /// Revert one change to an object, as a new change
@@ -426,6 +431,11 @@ pub fn main() -> ExitCode {
         Command::PodFencer { dir } => {
             skein_host::open_files::restore_default();
             skein_host::pod_fencer::run(&dir)
+        }
+        Command::VolumeHelper { arguments } => {
+            // Without a cgroup of its own it only dies with the agent, and its pods restart.
+            skein_host::pod_fencer::leave_unit(skein_volumes::synchronous::COMMAND).ok();
+            skein_volumes::synchronous::run_helper(&arguments).map_err(Into::into)
         }
         Command::Traffic => {
             #[cfg(target_env = "gnu")]

@@ -138,4 +138,10 @@ pub enum VolumeOp {
     /// Reads or restores a directory that is not a volume's primary copy. `skein_volumes::directory` defines what the
     /// stream carries. Needs feature level 10.
     Directory,
+    /// Links the local replica to a synchronous volume. `skein_volumes::synchronous` defines what the stream carries.
+    /// Needs feature level 10.
+    Link,
 }
+
+/// The first byte of a connection to the mesh's port that carries the writes of a synchronous volume.
+pub const LINK_FIRST_BYTE: u8 = 0x17;

@@ -22,7 +22,7 @@ mod session;
 mod usage;
 mod wake_flag;
 
-pub use call::{Call, Calls, Duplex, Stream, VolumeOp};
+pub use call::{Call, Calls, Duplex, LINK_FIRST_BYTE, Stream, VolumeOp};
 pub use framing::Framing;
 pub use logs::{LogOptions, LogStream, Logs};
 pub use session::{

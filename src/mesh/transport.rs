@@ -20,6 +20,7 @@ use super::{Event, limits};
 
 /// The first byte of a TLS handshake record. libp2p's negotiation never starts with it.
 const TUNNEL_FIRST_BYTE: u8 = 0x16;
+const DIVERTED: [u8; 2] = [TUNNEL_FIRST_BYTE, skein_io::LINK_FIRST_BYTE];
 
 /// Builds the transport, and the behaviour that opens its circuits. `port` is the listening port, or 0 for any.
 ///
@@ -71,14 +72,14 @@ fn check_port(stream: &tcp::tokio::TcpStream, end: &ConnectedPoint, port: u16) -
     Ok(())
 }
 
-/// Diverts incoming tunnel connections, identified by their first byte, so that members need only one open port.
+/// Diverts tunnel connections and volumes' links, identified by their first byte, so that members need one open port.
 async fn divert_tunnel(
     stream: tcp::tokio::TcpStream,
     is_incoming: bool,
     events: mpsc::Sender<Event>,
 ) -> io::Result<tcp::tokio::TcpStream> {
     let mut first = [0];
-    if !is_incoming || stream.0.peek(&mut first).await? == 0 || first[0] != TUNNEL_FIRST_BYTE {
+    if !is_incoming || stream.0.peek(&mut first).await? == 0 || !DIVERTED.contains(&first[0]) {
         return Ok(stream);
     }
     events.try_send(Event::TunnelConn(stream.0)).ok();

@@ -15,6 +15,7 @@ pub mod backup;
 pub mod capture;
 pub mod directory;
 pub mod import;
+pub mod synchronous;
 pub mod trash;
 
 mod checkpoint;

@@ -21,6 +21,7 @@ use skein_state::storage::{self, VolumeBinding, snapshots};
 use skein_state::store::{Change, Entry, Rejected, Snapshot};
 
 use super::locks::Locks;
+use super::synchronous::{PendingLinks, Supervisors};
 use super::volume_dir::{self, VolumeDir};
 use super::worker::VolumeWorker;
 use super::{Config, Mounter, run_detached, socket};
@@ -57,6 +58,8 @@ pub struct VolumeManager {
     pub(super) synced: Mutex<BTreeMap<(String, String), Wall>>,
     /// Notified when a volume enters or leaves the trash.
     pub(super) trash_changed: Notify,
+    pub(super) supervisors: Supervisors,
+    pub(super) pending_links: PendingLinks,
     /// The volumes that cannot be used here, as last reported to the node.
     damaged: Mutex<BTreeSet<String>>,
 }
@@ -86,6 +89,8 @@ impl VolumeManager {
             changes: watch::Sender::new(()),
             synced: Mutex::default(),
             trash_changed: Notify::new(),
+            supervisors: Supervisors::default(),
+            pending_links: PendingLinks::default(),
             damaged: Mutex::default(),
         }
     }

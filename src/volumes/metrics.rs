@@ -55,7 +55,7 @@ impl VolumeManager {
         let read = |binding: VolumeBinding| {
             let claim = Claim::by_uid(view, binding.claim?)?;
             let label = format!("{}/{}", claim.entry.key.namespace, claim.entry.key.name);
-            let data = self.volume_dir(&binding.volume).ok()?.data(binding.generation);
+            let data = self.volume_dir(&binding.volume).ok()?.files(binding.generation);
             (claim.volume_name()? == binding.volume).then_some(LocalVolume { name: binding.volume, claim, label, data })
         };
         let node = &self.config.node;
@@ -71,6 +71,7 @@ impl VolumeManager {
         for replica in known {
             // A sync that found no change is seldom written to the claim.
             let synced = self.synced.blocking_lock().get(&(volume.name.clone(), replica.node.clone())).copied();
+            let synced = (replica.is_synchronous && replica.is_healthy).then_some(now).or(synced);
             let Some(as_of) = replica.as_of.map(|as_of| as_of.max(synced.unwrap_or(as_of))) else { continue };
             metrics
                 .gauge("skein_volume_replica_age_seconds", "Time since the moment that a replica reflects.")

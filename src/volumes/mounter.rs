@@ -1,21 +1,28 @@
 //! Mounts persistent volumes for the container runtime.
 
+use std::ffi::OsStr;
 use std::io;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
 use futures_util::future::BoxFuture;
 
 use skein_base::ids::Uid;
+use skein_blockdev::VolumeFile;
 use skein_io::safe_fs::ignore_not_found;
 use skein_kubelet::persistent::PersistentSource;
 use skein_runtime::Mounts;
 
 use super::checkpoint::CheckpointDir;
 use super::csi::Drivers;
+use super::synchronous::is_converting;
 use super::volume_dir::VolumeDir;
 use super::{Config, nfs, run_detached};
+
+const POLL_INTERVAL: Duration = Duration::from_millis(20);
+/// Time for which a container waits for a conversion or a mount. After an error it would wait out a backoff.
+const MOUNT_TIMEOUT: Duration = Duration::from_secs(20);
 
 /// The mounter for local, NFS and CSI volumes.
 pub struct Mounter {
@@ -27,6 +34,26 @@ impl Mounter {
     /// Creates a mounter. It discovers CSI drivers once a [`VolumeManager`](super::VolumeManager) runs with it.
     pub fn new(config: &Config) -> Self {
         Self { dir: config.dir.clone(), drivers: Arc::new(Drivers::new(config.kubelet.clone())) }
+    }
+
+    /// Points a pod's links to local volumes at their present form.
+    async fn relink(&self, links: &Path) -> io::Result<()> {
+        for link in ignore_not_found(std::fs::read_dir(links))?.into_iter().flatten() {
+            let link = link?.path();
+            let Ok(target) = std::fs::read_link(&link) else { continue };
+            let mut parts = target.strip_prefix(&self.dir).into_iter().flatten().filter_map(OsStr::to_str);
+            let (Some(volume), Some(("data" | "mount", number))) =
+                (parts.next(), parts.next().and_then(|it| it.split_once('-')))
+            else {
+                continue;
+            };
+            let (volume_dir, Ok(generation)) = (VolumeDir::of(&self.dir, volume)?, number.parse()) else { continue };
+            // A `local` PersistentVolume may name any directory.
+            if [volume_dir.data(generation), volume_dir.mount_point(generation).join("data")].contains(&target) {
+                replace_link(&link, &usable(&volume_dir, generation).await?)?;
+            }
+        }
+        Ok(())
     }
 
     async fn provide(&self, pod: Uid, data: &PersistentSource, target: &Path) -> io::Result<()> {
@@ -44,12 +71,16 @@ impl Mounter {
                 return run_detached(move || nfs::mount(&share, &target)).await;
             }
         };
-        if std::fs::read_link(target).is_ok_and(|to| to == dir) {
-            return Ok(());
-        }
-        ignore_not_found(std::fs::remove_file(target))?;
-        std::os::unix::fs::symlink(dir, target)
+        replace_link(target, &dir)
     }
+}
+
+fn replace_link(link: &Path, dir: &Path) -> io::Result<()> {
+    if std::fs::read_link(link).is_ok_and(|to| to == dir) {
+        return Ok(());
+    }
+    ignore_not_found(std::fs::remove_file(link))?;
+    std::os::unix::fs::symlink(dir, link)
 }
 
 /// Returns the data directory of a local volume. A missing one is never recreated: a database would start empty in it,
@@ -62,12 +93,31 @@ async fn local(volume_dir: &VolumeDir, generation: u32) -> io::Result<PathBuf> {
         if !checkpoints.is_busy() && (volume_dir.data(generation).exists() || !volume_dir.replica().0.exists()) {
             break;
         }
-        tokio::time::sleep(Duration::from_millis(20)).await;
+        tokio::time::sleep(POLL_INTERVAL).await;
     }
     if checkpoints.is_busy() {
         return Err(io::Error::other("a checkpoint of the volume is being taken or restored"));
     }
-    volume_dir.fault(generation).map_or_else(|| Ok(volume_dir.data(generation)), |why| Err(io::Error::other(why)))
+    volume_dir.fault(generation).map_or(Ok(()), |why| Err(io::Error::other(why)))?;
+    usable(volume_dir, generation).await
+}
+
+/// Returns the directory that pods use, once a conversion has ended and a synchronous volume is mounted.
+async fn usable(volume_dir: &VolumeDir, generation: u32) -> io::Result<PathBuf> {
+    let deadline = Instant::now() + MOUNT_TIMEOUT;
+    loop {
+        let (files, data) = (volume_dir.files(generation), volume_dir.data(generation));
+        let is_mounted = || VolumeFile::helper(&data).is_some() && files.is_dir();
+        let why = match () {
+            () if is_converting(volume_dir) => "the volume is being converted",
+            () if files != data && !is_mounted() => "the synchronous volume is not mounted yet: see the claim's Events",
+            () => return Ok(files),
+        };
+        if Instant::now() >= deadline {
+            return Err(io::Error::other(why));
+        }
+        tokio::time::sleep(POLL_INTERVAL).await;
+    }
 }
 
 impl Mounts for Mounter {
@@ -78,6 +128,10 @@ impl Mounts for Mounter {
         target: &'a Path,
     ) -> BoxFuture<'a, Result<(), String>> {
         Box::pin(async move { self.provide(pod, data, target).await.map_err(|error| error.to_string()) })
+    }
+
+    fn refresh<'a>(&'a self, dir: &'a Path) -> BoxFuture<'a, Result<(), String>> {
+        Box::pin(async move { self.relink(dir).await.map_err(|error| error.to_string()) })
     }
 
     fn unmount<'a>(&'a self, dir: &'a Path) -> BoxFuture<'a, Result<(), String>> {

@@ -90,14 +90,21 @@ impl Replicator {
             }
         }
         let mut next = Duration::MAX;
+        let synchronous = replicas::wanted_synchronous(&manager.handle.snapshot(), claim, binding, (manager.clock)());
+        let is_file = volume_dir.data(binding.generation).is_file();
         for node in wanted {
+            // Its helper keeps the synchronous replica, which needs only the checkpoints from here.
+            let is_linked =
+                is_file && [&synchronous, &binding.sync.in_sync, &binding.to].contains(&&Some(node.clone()));
             let state = self.replicas.entry(node.clone()).or_default();
             let is_due = state.wait(policy.sync_interval).is_zero();
             // A checkpoint goes before the writes that followed it, but after a replica's first sync.
             if replicas::known(claim).iter().any(|replica| replica.node == node && replica.as_of.is_some()) {
                 state.checkpoints.update(manager, binding, &node, is_due).await;
             }
-            if is_due {
+            if is_due && is_linked {
+                self.replicas.entry(node.clone()).or_default().last = Some((Instant::now(), Duration::ZERO));
+            } else if is_due {
                 // A failure is reported in the claim.
                 self.sync(manager, volume_dir, binding, &node).await.ok();
             }
@@ -106,7 +113,7 @@ impl Replicator {
         Ok(next)
     }
 
-    /// Sends the target of a move the final sync, and the checkpoints. Returns the binding to hand over.
+    /// Sends the target of a move the final sync unless its replica is synchronous, and the checkpoints. Returns the binding to hand over.
     pub async fn complete(
         &mut self,
         manager: &VolumeManager,
@@ -114,7 +121,9 @@ impl Replicator {
         binding: &VolumeBinding,
         node: &str,
     ) -> io::Result<VolumeBinding> {
-        self.sync(manager, volume_dir, binding, node).await?;
+        if !volume_dir.data(binding.generation).is_file() {
+            self.sync(manager, volume_dir, binding, node).await?;
+        }
         let since = *self.moving_since.get_or_insert_with(Instant::now);
         self.replicas.entry(node.to_owned()).or_default().checkpoints.complete(manager, binding, node, since).await
     }
@@ -189,7 +198,7 @@ async fn send(
 }
 
 /// Records the first sync to `node` after a checkpoint was restored, which makes that replica fit for a failover again.
-async fn report_resynced(manager: &VolumeManager, binding: &VolumeBinding, node: &str) -> io::Result<()> {
+pub(super) async fn report_resynced(manager: &VolumeManager, binding: &VolumeBinding, node: &str) -> io::Result<()> {
     if !checkpoint::replicas::is_outdated(binding, node) {
         return Ok(());
     }

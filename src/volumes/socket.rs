@@ -1,6 +1,6 @@
 //! The agent's root-only volume socket. A local command writes one line, and is connected to the node that serves it.
 //!
-//! The line is a volume's name for a sync, `capture VOLUME`, `directory NODE` or `trash NODE`.
+//! The line is a volume's name for a sync, `capture VOLUME`, `alone VOLUME`, `directory NODE` or `trash NODE`.
 
 use std::fs;
 use std::io::{self, Error, Write as _};
@@ -19,7 +19,7 @@ use skein_state::storage::{VolumeBinding, VolumeKind};
 
 use super::manager::{POLL_INTERVAL, VolumeManager};
 use super::transfer::answer;
-use super::{capture, directory, replication, trash};
+use super::{capture, directory, replication, synchronous, trash};
 
 /// Maximum number of commands that are served at once.
 const MAX_COMMANDS: usize = 16;
@@ -63,6 +63,9 @@ async fn dispatch(manager: &VolumeManager, mut stream: BufReader<UnixStream>) ->
     let mut line = String::new();
     (&mut stream).take(MAX_LINE_BYTES).read_line(&mut line).await?;
     let (line, of) = (line.trim_end(), |volume| VolumeBinding::of(&manager.handle.snapshot(), volume));
+    if let Some(volume) = line.strip_prefix(synchronous::ALONE_COMMAND) {
+        return manager.serve_alone(volume, stream.into_inner()).await;
+    }
     let (op, binding, refusal): (_, _, fn(&str) -> Vec<u8>) = if let Some(node) = line.strip_prefix(trash::COMMAND) {
         (VolumeOp::Trash, Some(VolumeBinding::new("", VolumeKind::Local, None, node)), trash::refusal)
     } else if let Some(node) = line.strip_prefix(directory::COMMAND) {

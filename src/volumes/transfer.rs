@@ -25,7 +25,7 @@ use crate::replication::{self, Index, Replica, SyncJob, SyncReport};
 use super::checkpoint::CheckpointDir;
 use super::manager::{POLL_INTERVAL, VolumeManager};
 use super::run_detached;
-use super::volume_dir::VolumeDir;
+use super::volume_dir::{VolumeDir, is_mount_point};
 
 /// The error kind of a sync that failed after it had frozen a pod.
 pub(super) const FAILED_AFTER_FREEZE: ErrorKind = ErrorKind::ResourceBusy;
@@ -62,7 +62,7 @@ impl VolumeManager {
             return Err(Error::other("the volume is about to move"));
         }
         let stream = self.call(binding, node, VolumeOp::Receive).await?;
-        let data = self.volume_dir(&binding.volume)?.data(binding.generation);
+        let data = self.volume_dir(&binding.volume)?.files(binding.generation);
         self.send(binding, data, index, stream, self.wait_while(binding, predicate)).await
     }
 
@@ -105,7 +105,7 @@ impl VolumeManager {
             VolumeOp::Capture => return self.serve_capture(volume, stream).await,
             VolumeOp::Trash => return self.serve_trash(stream).await,
             VolumeOp::Directory => return self.serve_directory(stream).await,
-            VolumeOp::Receive | VolumeOp::Send | VolumeOp::Discard | VolumeOp::Checkpoint(_) => {}
+            VolumeOp::Receive | VolumeOp::Send | VolumeOp::Discard | VolumeOp::Checkpoint(_) | VolumeOp::Link => {}
         }
         let (_lock, volume_dir) = (self.locks.lock(volume).await, self.volume_dir(volume)?);
         let checked = {
@@ -120,16 +120,21 @@ impl VolumeManager {
             binding.map(|binding| (binding, Volume::named(&view, volume).map(|volume| volume.entry.uid)))
         };
         match (checked, volume_op) {
+            (checked, VolumeOp::Link) => self.serve_link(checked.map(|(binding, _)| binding), stream).await,
             (Err(why), _) => refuse(stream, &format!("node {} refuses: {why}", self.config.node)).await,
             (Ok((binding, _)), VolumeOp::Send) => {
-                let data = volume_dir.data(binding.generation);
+                let data = volume_dir.files(binding.generation);
                 let changed = self.wait_while(&binding, |now| is_unchanged(&binding, now));
                 self.send(&binding, data, None, stream, changed).await.map(drop)
             }
             (Ok((binding, _)), VolumeOp::Checkpoint(serial)) => self.receive_checkpoint(&binding, serial, stream).await,
             (Ok((binding, volume_uid)), VolumeOp::Receive) => {
                 let checkpoints = CheckpointDir(volume_dir.clone());
-                let replica = match self.prepare_replica(&binding, volume_dir, volume_uid).await {
+                let prepared = async {
+                    self.discard_file(&binding).await?;
+                    self.prepare_replica(&binding, volume_dir, volume_uid).await
+                };
+                let replica = match prepared.await {
                     Ok(replica) => replica,
                     Err(why) => {
                         return refuse(stream, &format!("node {} failed to create a replica: {why}", self.config.node))
@@ -152,7 +157,8 @@ impl VolumeManager {
             (Ok(_), VolumeOp::Import | VolumeOp::Capture | VolumeOp::Trash | VolumeOp::Directory) => {
                 Err(ErrorKind::Unsupported.into())
             }
-            (Ok(_), VolumeOp::Discard) => {
+            (Ok((binding, _)), VolumeOp::Discard) => {
+                self.discard_file(&binding).await?;
                 // The volume lives on, and no pod has stayed ready on the data that a spare is a copy of.
                 let checkpoints = CheckpointDir(volume_dir.clone());
                 run_detached(move || checkpoints.set_spares_aside().and_then(|()| volume_dir.discard_replica()))
@@ -163,9 +169,19 @@ impl VolumeManager {
         }
     }
 
+    /// Gives up a synchronous replica, unless the binding still relies on it.
+    async fn discard_file(&self, binding: &VolumeBinding) -> io::Result<()> {
+        if binding.sync.in_sync.as_ref() == Some(&self.config.node) {
+            return Err(Error::other("its replica is still recorded as in sync"));
+        }
+        self.end_link(binding, None).await?;
+        let replica = self.volume_dir(&binding.volume)?.replica();
+        run_detached(move || replica.remove_file()).await
+    }
+
     /// Creates a replica's directories. If the replica is incomplete, as on a new disk, corrects the claim's condition.
     /// Otherwise other replicas could be deleted on the strength of this one.
-    async fn prepare_replica(
+    pub(super) async fn prepare_replica(
         &self,
         binding: &VolumeBinding,
         volume_dir: VolumeDir,
@@ -240,7 +256,9 @@ impl VolumeManager {
         let freeze = self.freezer(dir.clone(), SYNC_NICENESS);
         move || {
             set_niceness(SYNC_NICENESS);
-            let spool = spool.as_deref().or(dir.parent()).unwrap_or(&dir);
+            // A synchronous volume's own file system is the app's.
+            let beside = dir.ancestors().skip(1).find(|it| !is_mount_point(it));
+            let spool = spool.as_deref().or(beside).unwrap_or(&dir);
             let index = index.map_or_else(|| Index::temporary(spool).map(Arc::new), Ok)?;
             run(&SyncJob { dir: &dir, spool, index: &index, freeze: &freeze })
         }

@@ -2,6 +2,7 @@
 //!
 //! ```text
 //! VOLUME/data-N/        the volume in generation N, on its primary
+//! VOLUME/mount-N/       where that is mounted if it is the file of a synchronous volume
 //! VOLUME/claim          on the primary: the claim's name, for administrators
 //! VOLUME/claim.json     the claim's name and settings, for the trash; it stays while any data is kept
 //! VOLUME/cluster        the ID of the cluster that these directories belong to
@@ -24,6 +25,7 @@ use std::path::{Path, PathBuf};
 use rustix::io::Errno;
 
 use skein_base::ids::{ClusterId, Uid};
+use skein_blockdev::VolumeFile;
 use skein_io::safe_fs::{self, ignore_not_found};
 use skein_state::storage::actions::{LocalReplica, LocalState};
 
@@ -49,6 +51,11 @@ pub fn volumes(dir: &Path) -> BTreeSet<String> {
     names(dir).unwrap_or_default().into_iter().filter(|name| name.starts_with("pvc-")).collect()
 }
 
+/// Returns whether a path is named like a [`VolumeDir::mount_point`].
+pub fn is_mount_point(path: &Path) -> bool {
+    path.file_name().is_some_and(|name| name.as_encoded_bytes().starts_with(b"mount-"))
+}
+
 fn names(dir: &Path) -> io::Result<Vec<String>> {
     let entries = ignore_not_found(fs::read_dir(dir))?.into_iter().flatten();
     entries.map(|entry| Ok(entry?.file_name().to_string_lossy().into_owned())).collect()
@@ -72,6 +79,26 @@ impl VolumeDir {
         self.0.join(format!("data-{generation}"))
     }
 
+    pub fn mount_point(&self, generation: u32) -> PathBuf {
+        self.0.join(format!("mount-{generation}"))
+    }
+
+    /// Returns the directory that pods use.
+    pub fn files(&self, generation: u32) -> PathBuf {
+        let data = self.data(generation);
+        match data.is_file().then(|| self.mount_point(generation).join("data")) {
+            // The file may come from a worker, whose link would lead into this host's files.
+            Some(files) if files.is_symlink() => self.0.join("invalid"),
+            files => files.unwrap_or(data),
+        }
+    }
+
+    /// Lists the generations that have a mount point.
+    pub fn mounted(&self) -> Vec<u32> {
+        let all = names(&self.0).unwrap_or_default();
+        all.iter().filter_map(|name| name.strip_prefix("mount-")?.parse().ok()).collect()
+    }
+
     pub fn index(&self, node: &str) -> PathBuf {
         self.0.join(format!("index-{}", node.replace('/', "_")))
     }
@@ -81,13 +108,22 @@ impl VolumeDir {
     }
 
     pub fn local_state(&self) -> io::Result<LocalState> {
-        let generations = names(&self.0)?.iter().filter_map(|name| name.strip_prefix("data-")?.parse().ok()).collect();
+        let generations: BTreeSet<u32> =
+            names(&self.0)?.iter().filter_map(|name| name.strip_prefix("data-")?.parse().ok()).collect();
         let replica = Some(self.replica()).filter(|replica| replica.0.exists()).map(|replica| LocalReplica {
             volume_uid: fs::read_to_string(replica.0.join("of")).ok().and_then(|uid| uid.parse().ok()),
             is_complete: replica.state().is_some(),
             is_restored: replica.0.join("restored").exists(),
         });
-        Ok(LocalState { generations, replica, has_draft: self.0.join("new").exists(), may_be_foreign: false })
+        let oldest = generations.first().map(|generation| self.data(*generation)).filter(|data| data.is_file());
+        let is_in_sync = oldest.is_some_and(|file| VolumeFile::header(&file).is_ok_and(|header| !header.is_alone));
+        Ok(LocalState {
+            generations,
+            replica,
+            has_draft: self.0.join("new").exists(),
+            may_be_foreign: false,
+            is_in_sync,
+        })
     }
 
     /// Returns whether the directories belong to `cluster`; `None` if the build that made them did not record it.
@@ -163,6 +199,12 @@ impl VolumeDir {
         safe_fs::rename(&replica.data(), &kept).map(|()| kept)
     }
 
+    /// Sets aside the file of a synchronous replica and returns its new path.
+    pub fn set_file_aside(&self, file: &Path) -> io::Result<PathBuf> {
+        let kept = self.unused("kept-copy");
+        safe_fs::rename(file, &kept).map(|()| kept)
+    }
+
     /// Returns a path called `name`, with a suffix if that is taken: a restored cluster counts through the same generations again.
     pub fn unused(&self, name: &str) -> PathBuf {
         let (mut path, mut number) = (self.0.join(name), 1);
@@ -207,7 +249,7 @@ impl VolumeDir {
     /// Lists the names of the directories with kept data, of any kind.
     pub fn kept(&self) -> Vec<String> {
         let all = names(&self.0).unwrap_or_default();
-        all.into_iter().filter(|name| name.starts_with("kept-") && self.0.join(name).is_dir()).collect()
+        all.into_iter().filter(|name| name.starts_with("kept-") && !name.ends_with(ACKNOWLEDGED)).collect()
     }
 
     /// Removes the acknowledgements of data that is gone, and the directory if it then holds at most the record of the
@@ -226,6 +268,9 @@ impl VolumeDir {
 
     /// Deletes the entries selected by the predicate, and the directory itself if it is then empty.
     fn delete(&self, should_delete: impl Fn(&str) -> bool) -> io::Result<()> {
+        if should_delete("converting") {
+            skein_blockdev::ext4::unmount(&self.0.join("converting/mount")).ok();
+        }
         // The record says whose the kept data is.
         let should_delete = |name: &str| should_delete(name) && (name != CLAIM_FILE || self.kept().is_empty());
         if should_delete("copy") && self.replica().0.exists() {

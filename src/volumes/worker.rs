@@ -9,6 +9,7 @@ use std::time::Duration;
 use tokio::time::{Instant, timeout};
 
 use skein_base::ids::Revision;
+use skein_blockdev::VolumeFile;
 use skein_kubelet::persistent::NfsShare;
 use skein_object::NoteType::{self, Normal, Warning};
 use skein_object::Quantity;
@@ -17,6 +18,7 @@ use skein_object::typed::{self, Metadata, PathSource, StorageClass};
 use skein_state::storage::actions::{self, VolumeAction};
 use skein_state::storage::damage::{self, Cause};
 use skein_state::storage::disk::StorageNode;
+use skein_state::storage::synchronous::{self, Succession};
 use skein_state::storage::{Claim, Volume, VolumeBinding, VolumeKind, replicas, snapshots};
 use skein_state::store::{Change, Entry};
 use skein_updates::checkpoint;
@@ -25,12 +27,15 @@ use super::checkpoint::{Checkpointer, Progress};
 use super::manager::{POLL_INTERVAL, VolumeManager};
 use super::nfs::TempMount;
 use super::replicator::Replicator;
+use super::synchronous::Served;
 use super::trash::ClaimRecorder;
 use super::volume_dir::VolumeDir;
 use super::{quota, run_detached};
 
 /// Poll interval while waiting for containers to exit. Also the initial backoff.
 const SHORT_POLL_INTERVAL: Duration = Duration::from_millis(250);
+/// Interval at which the helper of a synchronous volume is checked.
+const HELPER_POLL_INTERVAL: Duration = Duration::from_secs(1);
 /// Maximum backoff after a failure.
 const MAX_BACKOFF: Duration = Duration::from_secs(30);
 /// Runtime downtime after which the volume counts as damaged. A Docker restart takes less.
@@ -44,6 +49,7 @@ pub struct VolumeWorker {
     replicator: Replicator,
     recorder: ClaimRecorder,
     checkpointer: Checkpointer,
+    served: Served,
     /// The generation and size for which the quota was set.
     limited: Option<(u32, i64)>,
     /// The earliest time to retry snapshots after a failure.
@@ -58,6 +64,7 @@ impl VolumeWorker {
     pub fn new(manager: Arc<VolumeManager>, name: String, volume_dir: VolumeDir) -> Self {
         Self {
             checkpointer: Checkpointer::new(Arc::clone(&manager), name.clone(), volume_dir.clone()),
+            served: Served::new(Arc::clone(&manager), volume_dir.clone()),
             manager,
             name,
             volume_dir,
@@ -113,6 +120,7 @@ impl VolumeWorker {
         let _lock = self.manager.locks.lock(&self.name).await;
         let cluster = self.manager.cluster;
         let read_state = move |volume_dir: &VolumeDir| {
+            volume_dir.replica().settle().ok();
             let may_be_foreign = volume_dir.belongs_to(cluster) != Some(true);
             let local = actions::LocalState { may_be_foreign, ..volume_dir.local_state()? };
             let has_data = !local.generations.is_empty() || local.replica.is_some() || !volume_dir.kept().is_empty();
@@ -129,6 +137,21 @@ impl VolumeWorker {
             Some(VolumeAction::Maintain(binding, _) | VolumeAction::HandOver(binding, _)) => Some(binding),
             _ => None,
         };
+        if let Some(binding) = served {
+            let data = self.volume_dir.data(binding.generation);
+            let (was_file, is_ready) = (data.is_file(), self.served.maintain(binding).await);
+            if was_file != data.is_file() {
+                (self.replicator, self.limited) = (Replicator::default(), None);
+            }
+            if !is_ready {
+                self.check_health(binding).await.ok();
+                return Ok(Some(SHORT_POLL_INTERVAL));
+            }
+        } else if action.is_some() && self.take_down(&local, &action).await.map_err(|error| ("VolumeFailed", error))? {
+            // Its header may have changed until then.
+            return Ok(Some(Duration::ZERO));
+        }
+        let is_file = served.is_some_and(|binding| self.volume_dir.data(binding.generation).is_file());
         let max_wait = match (self.checkpointer.step(served).await, &action) {
             (Progress::Again(wait), _) => return Ok(Some(wait)),
             (Progress::Restored, _) => {
@@ -143,6 +166,7 @@ impl VolumeWorker {
                 return Ok(Some(SHORT_POLL_INTERVAL));
             }
             (Progress::Blocked, _) if served.is_some_and(checkpoint::is_urgent) => SHORT_POLL_INTERVAL,
+            (Progress::Blocked | Progress::Idle, _) if is_file => HELPER_POLL_INTERVAL,
             (Progress::Blocked | Progress::Idle, _) => Duration::MAX,
         };
         if !matches!(
@@ -168,6 +192,22 @@ impl VolumeWorker {
         self.execute(action).await.map(|wait| Some(wait.min(max_wait))).map_err(|error| (reason, error))
     }
 
+    /// Takes down the synchronous volumes that this node does not serve any more. Returns whether there was one.
+    async fn take_down(&self, local: &actions::LocalState, action: &Option<VolumeAction>) -> io::Result<bool> {
+        let generations = local.generations.clone();
+        let find = move |dir: &VolumeDir| {
+            let is_running = |generation: &u32| VolumeFile::helper(&dir.data(*generation)).is_some();
+            Ok(dir.mounted().into_iter().chain(generations.into_iter().filter(is_running)).next())
+        };
+        let Some(generation) = self.with_dir(find).await? else { return Ok(false) };
+        // The trash should get the last writes, but must not wait for them for ever.
+        let is_deleted = matches!(action, Some(VolumeAction::Erase(..)));
+        if !is_deleted || self.manager.take_down(&self.name, generation, true).await.is_err() {
+            self.manager.take_down(&self.name, generation, false).await?;
+        }
+        Ok(true)
+    }
+
     async fn execute(&mut self, action: VolumeAction) -> io::Result<Duration> {
         if let VolumeAction::HandOver(binding, _) = &action
             && !self.check_health(binding).await?
@@ -180,7 +220,7 @@ impl VolumeWorker {
             _ => None,
         };
         if let Some(generation) = given_up
-            && self.manager.writers.is_in_use(self.volume_dir.data(generation)).await.map_err(Error::other)?
+            && self.manager.writers.is_in_use(self.volume_dir.files(generation)).await.map_err(Error::other)?
         {
             return Ok(SHORT_POLL_INTERVAL);
         }
@@ -220,7 +260,7 @@ impl VolumeWorker {
         POLL_INTERVAL
     }
 
-    async fn provision(&self, binding: &VolumeBinding, claim: &Claim) -> io::Result<()> {
+    async fn provision(&mut self, binding: &VolumeBinding, claim: &Claim) -> io::Result<()> {
         let view = self.manager.handle.snapshot();
         let missing = || Error::other(format!("storageclass.storage.k8s.io {:?} not found", claim.class_name()));
         let (class, source) = (claim.class(&view).ok_or_else(missing)?, claim.source(&view, binding.kind));
@@ -234,13 +274,16 @@ impl VolumeWorker {
             if let Some(source) = source {
                 let (_lock, from) =
                     (self.manager.locks.lock(&source.name).await, self.manager.volume_dir(&source.name)?);
-                let dir = source.generation.map_or_else(|| from.replica().data(), |generation| from.data(generation));
+                let dir = source.generation.map_or_else(|| from.replica().data(), |generation| from.files(generation));
                 self.manager.sync_local(dir, new.clone()).await?;
             } else if Metadata::of_object(&claim.object).annotation(WORLD_WRITABLE) == Some("false") {
                 let root = new.data();
                 self.with_dir(move |_| fs::set_permissions(root, Permissions::from_mode(0o755))).await?;
             }
             self.with_dir(move |volume_dir| volume_dir.promote(&new, 0)).await?;
+        }
+        if binding.kind == VolumeKind::Local {
+            self.served.convert(binding).await;
         }
         if self.manager.commit(Volume::provisioned(binding, claim, &class)).await? {
             self.emit_event(Normal, "ProvisioningSucceeded", format!("Successfully provisioned volume {}", self.name));
@@ -259,6 +302,7 @@ impl VolumeWorker {
                 .with_dir(move |volume_dir| quota::set_limit(&volume_dir.data(generation), size.unsigned_abs()))
                 .await
                 && is_enforced
+                && !self.volume_dir.data(generation).is_file()
             {
                 let (dir, size) = (self.volume_dir.data(generation), Quantity::binary(size));
                 self.emit_event(
@@ -283,8 +327,8 @@ impl VolumeWorker {
 
     /// Returns whether the volume's files can be used, and reports in the claim and the Node whether a pod can use them.
     async fn check_health(&mut self, &VolumeBinding { generation, .. }: &VolumeBinding) -> io::Result<bool> {
-        let fault =
-            self.with_dir(move |volume_dir| Ok(volume_dir.fault(generation))).await?.map(|why| (Cause::Volume, why));
+        let fault = self.with_dir(move |volume_dir| Ok(volume_dir.fault(generation))).await?;
+        let fault = fault.or_else(|| self.served.fault(&self.name)).map(|why| (Cause::Volume, why));
         let is_healthy = fault.is_none();
         let fault = fault.or(self.runtime_fault().map(|why| (Cause::Runtime, why)));
         let (manager, fault) = (&self.manager, fault.as_ref().map(|(cause, why)| (*cause, why.as_str())));
@@ -311,7 +355,7 @@ impl VolumeWorker {
         let create = snapshots::create_content(&manager.handle.snapshot(), snapshot, volume, &binding.primary);
         manager.commit(create.map_err(Error::other)?).await?;
         if replica.state().is_none() {
-            manager.sync_local(self.volume_dir.data(binding.generation), replica).await?;
+            manager.sync_local(self.volume_dir.files(binding.generation), replica).await?;
         }
         let content = snapshots::content(&manager.handle.snapshot(), snapshot).cloned();
         for change in content
@@ -327,7 +371,15 @@ impl VolumeWorker {
     }
 
     async fn hand_over(&mut self, binding: &VolumeBinding, to: &str) -> io::Result<()> {
-        let binding = self.replicator.complete(&self.manager, &self.volume_dir, binding, to).await?;
+        let is_file = self.volume_dir.data(binding.generation).is_file();
+        if is_file && binding.sync.in_sync.as_deref() != Some(to) {
+            return Ok(());
+        }
+        let mut binding = self.replicator.complete(&self.manager, &self.volume_dir, binding, to).await?;
+        if is_file {
+            let Some(finished) = self.served.finish(&binding, to).await? else { return Ok(()) };
+            binding = finished;
+        }
         if self.manager.commit(binding.hand_over(to)).await? {
             self.emit_event(
                 Normal,
@@ -345,12 +397,20 @@ impl VolumeWorker {
         if local.replica.is_some_and(|replica| replica.is_restored) {
             self.report(replicas::all_dropped).await?;
         }
-        if self.manager.commit(binding.take_over(me)).await? {
-            self.emit_event(
-                Warning,
-                "Promoted",
-                format!("The replica on node {me} has replaced the volume on node {}", binding.primary),
-            );
+        let replaced = format!("The replica on node {me} has replaced the volume on node {}", binding.primary);
+        let recovery = self.manager.handle.trust_state().recovery;
+        let (change, reason, message) = match synchronous::succeed(binding, self.claim().as_ref(), me, recovery) {
+            _ if local.replica.is_none_or(|replica| !replica.is_complete) => return Ok(()),
+            _ if !self.volume_dir.replica().data().is_file() => (binding.take_over(me), "Promoted", replaced),
+            Succession::Lossless(change) => (change, "Promoted", format!("{replaced}, with every synced write")),
+            Succession::Requested(change) => (change, "Promoted", format!("{replaced}, and may lack its last writes")),
+            Succession::Refused(change) => {
+                let why = "may be stale, since `agent recover` has run. Only you can promote it";
+                (change, "PromotionRefused", format!("The replica on node {me} {why}"))
+            }
+        };
+        if self.manager.commit(change).await? {
+            self.emit_event(Warning, reason, message);
         }
         Ok(())
     }
@@ -363,6 +423,8 @@ impl VolumeWorker {
         let (me, now) = (&self.manager.config.node, (self.manager.clock)());
         let volume_uid = Volume::named(&self.manager.handle.snapshot(), &self.name).map(|volume| volume.entry.uid);
         match self.with_dir(move |volume_dir| volume_dir.demote(generation, volume_uid)).await {
+            // The primary reports a synchronous replica.
+            Ok(()) if self.volume_dir.replica().file().is_some() => Ok(()),
             Ok(()) => {
                 self.report(|claim| replicas::synced(claim, me, now, "this node was the primary until then")).await
             }

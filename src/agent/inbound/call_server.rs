@@ -142,9 +142,13 @@ impl CallServer {
         }))
     }
 
-    /// Hands an incoming tunnel connection to the data path.
+    /// Hands an incoming tunnel connection to the data path, or a synchronous volume's link to its manager.
     pub fn accept_tunnel(&self, socket: tokio::net::TcpStream) {
-        self.0.data_path.hand_over_tunnel_socket(socket);
+        if !skein_volumes::synchronous::is_link(&socket) {
+            self.0.data_path.hand_over_tunnel_socket(socket);
+        } else if let Some(volume_manager) = &self.0.volume_manager {
+            volume_manager.accept_link(socket);
+        }
     }
 
     /// Serves a call in its own task. A call that cannot be served is dropped, which the caller sees as a closed

@@ -63,7 +63,7 @@ impl VolumeManager {
     }
 
     async fn run_capture(&self, binding: &VolumeBinding, stream: UnixStream) -> io::Result<()> {
-        let (dir, volumes) = (self.volume_dir(&binding.volume)?.data(binding.generation), self.config.dir.clone());
+        let (dir, volumes) = (self.volume_dir(&binding.volume)?.files(binding.generation), self.config.dir.clone());
         // The client sets the pace. At the priority of syncs, its own threads would starve this one.
         let freeze = self.freezer(dir.clone(), 0);
         run_detached(move || server::serve(&stream, &dir, &|_| true, &volumes, &freeze)).await

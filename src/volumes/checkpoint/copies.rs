@@ -266,6 +266,10 @@ pub(super) fn prepare(dir: &CheckpointDir, key: CheckpointKey, cancelled: &Atomi
     if local.get(&key) == Some(&Stage::Draft) {
         return Ok(SEND_IT);
     }
+    // A synchronous replica has no files to start from.
+    if replica.file().is_some() {
+        return Replica(dir.path(key, Stage::Draft)).prepare().map(|_| SEND_IT);
+    }
     // A second copy of a checkpoint is no reason to purge the trash.
     match dir
         .begin_from(key, replica.data(), Box::new(|_| false), cancelled)

@@ -64,7 +64,7 @@ impl CheckpointDir {
     /// Starts an empty draft, in place of one that a crash may have left.
     pub fn begin(&self, key: CheckpointKey, cancelled: &AtomicBool) -> io::Result<Mirror> {
         let volumes = self.0.0.with_file_name("");
-        self.begin_from(key, self.0.data(key.generation), Box::new(move |bytes| make_room(&volumes, bytes)), cancelled)
+        self.begin_from(key, self.0.files(key.generation), Box::new(move |bytes| make_room(&volumes, bytes)), cancelled)
     }
 
     /// Like [`Self::begin`], for a copy of `source`.

@@ -142,7 +142,10 @@ impl Checkpointer {
                 }
             }
             CheckpointAction::Restore => self.restore(binding, key).await?,
-            CheckpointAction::FinishRestore => self.with_dir(move |dir| dir.finish_restore(key)).await?,
+            CheckpointAction::FinishRestore => {
+                self.manager.give_up_file(binding).await?;
+                self.with_dir(move |dir| dir.finish_restore(key)).await?;
+            }
             CheckpointAction::ReportRestored => {
                 let kept = format!("{} on node {}", self.dir.kept(key).display(), binding.primary);
                 return self.answer(key, &Answer::Restored(kept)).await.map(|()| Progress::Restored);
@@ -175,7 +178,7 @@ impl Checkpointer {
     }
 
     async fn has_container(&self, binding: &VolumeBinding) -> io::Result<bool> {
-        self.manager.writers.is_in_use(self.dir.0.data(binding.generation)).await.map_err(Error::other)
+        self.manager.writers.is_in_use(self.dir.0.files(binding.generation)).await.map_err(Error::other)
     }
 
     /// Names the pod that keeps using the volume. If it is not stopping, the request fails if it `may_fail`.
@@ -213,6 +216,7 @@ impl Checkpointer {
         if self.has_container(binding).await? {
             return Err(Error::other("a container started before the restore"));
         }
+        self.manager.give_up_file(binding).await?;
         let quota_bytes = self.quota_bytes().unwrap_or_default();
         self.with_dir(move |dir| dir.restore(key, quota_bytes)).await?;
         if let Err(why) = spared {

@@ -145,6 +145,9 @@ impl Server {
 
     fn read_replica(&self, volume: &str) -> io::Result<()> {
         let replica = VolumeDir::of(&self.config.dir, volume)?.replica();
+        if replica.data().is_file() {
+            return Err(Error::other("a synchronous replica is read only once it has been promoted"));
+        }
         if !replica.is_whole() {
             return Err(Error::other(format!("node {} has no complete replica", self.config.node)));
         }

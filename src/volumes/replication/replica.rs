@@ -5,6 +5,7 @@
 //! state        present once they are complete: the sync ID and format version
 //! journal/     an incoming sync: one file of operations per pass
 //! committed/   the journal after its commit, until it is applied
+//! next         a synchronous replica's volume file, until it is whole and takes the place of `data`
 //! stage/       temporary: used to test whether this disk supports an operation
 //! ```
 //!
@@ -19,7 +20,9 @@ use std::path::{Path, PathBuf};
 
 use serde::{Deserialize, Serialize};
 
+use skein_blockdev::VolumeFile;
 use skein_io::safe_fs::{self, ignore_not_found};
+use skein_synchronous::Header;
 
 use super::apply::Tree;
 use super::diff::{Diff, PassMode};
@@ -28,6 +31,7 @@ use super::watched::Watched;
 use super::wire::{FileOp, Message, VERSION, check_version, invalid_message, refusal};
 use crate::precopy::{EntryKind, temp_file, with_path};
 
+const NEXT: &str = "next";
 /// Number of bytes between free space checks.
 pub const SPACE_CHECK_BYTES: u64 = 1 << 20;
 /// Minimum disk usage of a file.
@@ -82,7 +86,41 @@ impl Replica {
 
     /// Reads the state; `None` unless the replica is complete.
     pub fn state(&self) -> Option<ReplicaState> {
-        read_state(&self.0).filter(|_| self.data().is_dir())
+        let of_file = self.whole_file().map(|_| ReplicaState { sync_id: None, version: Some(VERSION) });
+        of_file.or_else(|| read_state(&self.0).filter(|_| self.data().is_dir()))
+    }
+
+    /// Returns the volume file of a synchronous replica.
+    pub fn file(&self) -> Option<PathBuf> {
+        [self.data(), self.0.join(NEXT)].into_iter().find(|path| path.is_file())
+    }
+
+    fn whole_file(&self) -> Option<PathBuf> {
+        self.file().filter(|file| VolumeFile::header(file).is_ok_and(|header| !header.is_torn))
+    }
+
+    /// Returns the volume file. A new one goes beside the files of an asynchronous replica, which stay usable.
+    pub fn prepare_file(&self) -> io::Result<PathBuf> {
+        let (next, header) = (self.0.join(NEXT), Header { is_torn: true, ..Header::default() });
+        self.file().map_or_else(|| VolumeFile::create(&next, &header).map(|()| next), Ok)
+    }
+
+    /// Puts a new volume file in the place of the files, once it is whole.
+    pub fn settle(&self) -> io::Result<()> {
+        let Some(next) = self.whole_file().filter(|file| *file != self.data()) else { return Ok(()) };
+        self.mark_incomplete()?;
+        safe_fs::delete(&self.data(), &self.0.join("heap"))?;
+        safe_fs::rename(&next, &self.data())
+    }
+
+    /// Deletes the volume file, so that syncs can fill the replica.
+    pub fn remove_file(&self) -> io::Result<()> {
+        self.stop_helper()?;
+        self.file().map_or(Ok(()), fs::remove_file)
+    }
+
+    fn stop_helper(&self) -> io::Result<()> {
+        self.file().map_or(Ok(()), |file| VolumeFile::stop_helper(&file))
     }
 
     /// Returns whether the replica is complete, and no sync is partly applied to it.
@@ -92,7 +130,7 @@ impl Replica {
 
     /// Creates the replica's directories. Returns whether they are new.
     pub fn prepare(&self) -> io::Result<bool> {
-        if self.data().is_dir() {
+        if self.data().exists() {
             return Ok(false);
         }
         self.mark_incomplete()?;
@@ -106,8 +144,10 @@ impl Replica {
         safe_fs::rename(dir, &self.data())
     }
 
-    /// Replays a committed journal and discards an uncommitted one.
+    /// Replays a committed journal and discards an uncommitted one. A synchronous replica's link ends.
     pub fn recover(&self) -> io::Result<()> {
+        self.stop_helper()?;
+        self.settle()?;
         let committed = self.0.join("committed");
         // Check the version first, or a newer build's journal would be discarded as corrupt.
         [&self.0, &committed]
@@ -138,6 +178,7 @@ impl Replica {
     /// Marks the replica incomplete without needing free space. A crash in the deletion that follows then leaves
     /// nothing that could be promoted.
     pub fn invalidate(&self) -> io::Result<()> {
+        self.stop_helper()?;
         ["committed/state", "state"]
             .iter()
             .try_for_each(|file| ignore_not_found(fs::remove_file(self.0.join(file))).map(drop))

@@ -42,7 +42,10 @@ pub fn of_volume(view: &Snapshot, volume: &str, volume_dir: &VolumeDir) -> Vec<(
     };
     let whole = Item { name: volume.to_owned(), claim: claim_of(view, volume, volume_dir), ..Item::default() };
     let describe = |found: fs::DirEntry| {
-        let (name, metadata) = (found.file_name().into_string().ok()?, found.metadata().ok().filter(|it| it.is_dir())?);
+        let (name, metadata) = (found.file_name().into_string().ok()?, found.metadata().ok()?);
+        if !metadata.is_dir() && !name.starts_with("data-") && !volume_dir.kept().contains(&name) {
+            return None;
+        }
         let part =
             |state| Item { name: format!("{volume}/{name}"), state, since: Some(metadata.ctime()), ..whole.clone() };
         let item = match name.split('-').next()? {
@@ -61,5 +64,5 @@ pub fn of_volume(view: &Snapshot, volume: &str, volume_dir: &VolumeDir) -> Vec<(
 
 /// Returns the Unix time of the last sync that changed a replica.
 pub fn synced(replica: &Replica) -> Option<i64> {
-    Some(fs::metadata(replica.0.join("state")).ok()?.mtime())
+    Some(fs::metadata(replica.file().unwrap_or_else(|| replica.0.join("state"))).ok()?.mtime())
 }

@@ -1,0 +1,411 @@
+//! The task that executes [`skein_synchronous::supervise`] for one primary helper.
+//!
+//! It takes no lock and never waits for the volume's file system, since that may be waiting for it.
+
+use std::collections::BTreeMap;
+use std::fs::File;
+use std::io::{self, Error, Read as _};
+use std::os::fd::{AsFd as _, OwnedFd};
+use std::path::Path;
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::time::Duration;
+
+use tokio::io::Interest;
+use tokio::io::unix::AsyncFd;
+use tokio::sync::{mpsc, oneshot, watch};
+use tokio::task::JoinSet;
+use tokio::time::{Instant, sleep, timeout};
+
+use skein_blockdev::control::{self, Command, Report};
+use skein_blockdev::link::Key;
+use skein_blockdev::{VolumeFile, ext4};
+use skein_io::readiness;
+use skein_object::NoteType::{self, Normal, Warning};
+use skein_state::storage::replicas::{self, Synchrony};
+use skein_state::storage::{Claim, VolumeBinding, disk, synchronous};
+use skein_synchronous::Phase;
+use skein_synchronous::supervise::{self, Record, Step, Target};
+
+use crate::manager::VolumeManager;
+use crate::replication::reserve_bytes;
+use crate::replicator::report_resynced;
+use crate::run_detached;
+use crate::transfer::answer;
+
+use super::helper;
+use super::link::Offer;
+
+/// The start of the line with which a client of the volume socket lets a volume go on alone. Its name follows.
+pub const ALONE_COMMAND: &str = "alone ";
+const POLL_INTERVAL: Duration = Duration::from_secs(1);
+/// Poll interval while no flush can complete.
+const URGENT_POLL_INTERVAL: Duration = Duration::from_millis(100);
+/// Time in which a replica may catch up before the volume goes on without it.
+const GRACE: Duration = Duration::from_secs(1);
+/// The failures in a row after which a replica is reported as failing.
+const MAX_LINK_FAILURES: u32 = 6;
+const MAX_LINK_BACKOFF: Duration = Duration::from_secs(8);
+/// Time without an answer after which the helper counts as stalled.
+const STALL_TIMEOUT: Duration = Duration::from_secs(30);
+/// Time after which a volume that cannot flush is reported.
+const WARNING_DELAY: Duration = Duration::from_secs(5);
+
+/// The state of a helper as its supervisor last saw it.
+#[derive(Clone, Default)]
+pub struct Seen {
+    pub report: Report,
+    /// Whether a replica is on record, or none can be for now.
+    pub is_settled: bool,
+    pub is_stalled: bool,
+}
+
+type Request = (Command, oneshot::Sender<()>);
+
+/// The means to reach a supervisor. It has ended if `requests` is closed.
+#[derive(Clone)]
+pub struct Supervised {
+    pub seen: watch::Receiver<Seen>,
+    requests: mpsc::Sender<Request>,
+    task: tokio::task::AbortHandle,
+}
+
+impl Supervised {
+    /// Gives the helper a command, between two of the supervisor's own steps.
+    pub async fn ask(&self, command: Command) -> io::Result<()> {
+        let (done, answer) = oneshot::channel();
+        self.requests.send((command, done)).await.ok();
+        timeout(STALL_TIMEOUT, answer).await?.map_err(|_| Error::other("the volume's helper has exited"))
+    }
+}
+
+/// The supervisors of a node, by volume.
+#[derive(Default)]
+pub struct Supervisors(Mutex<BTreeMap<String, Supervised>>);
+
+impl Supervisors {
+    pub fn get(&self, volume: &str) -> Option<Supervised> {
+        self.lock().get(volume).filter(|it| !it.requests.is_closed()).cloned()
+    }
+
+    /// Ends a supervisor. It writes nothing more once this returns.
+    pub async fn end(&self, volume: &str) {
+        let Some(supervised) = self.lock().remove(volume) else { return };
+        supervised.task.abort();
+        supervised.requests.closed().await;
+    }
+
+    fn lock(&self) -> MutexGuard<'_, BTreeMap<String, Supervised>> {
+        self.0.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+}
+
+/// Lets a volume of the agent at `socket` complete its flushes without its replica, and without a quorum.
+///
+/// # Errors
+/// Fails if that agent does not serve the volume.
+pub fn go_alone(socket: &Path, volume: &str) -> io::Result<()> {
+    let mut refusal = String::new();
+    crate::socket::connect(socket, &format!("{ALONE_COMMAND}{volume}"))?.read_to_string(&mut refusal)?;
+    if refusal == "\n" { Ok(()) } else { Err(Error::other(refusal)) }
+}
+
+impl VolumeManager {
+    /// Serves [`ALONE_COMMAND`]. The answer is an empty line or a refusal.
+    pub(crate) async fn serve_alone(&self, volume: &str, stream: tokio::net::UnixStream) -> io::Result<()> {
+        let done = match self.supervisors.get(volume) {
+            None => Err(Error::other(format!("node {} does not serve it as a synchronous volume", self.config.node))),
+            Some(it) if it.seen.borrow().report.status.can_flush() => Err(Error::other("its writes are not waiting")),
+            Some(it) => it.ask(Command::GoAlone).await,
+        };
+        answer(stream, done.map_or_else(|error| error.to_string(), |()| "\n".into()).as_bytes()).await
+    }
+
+    /// Connects to a volume's helper, and supervises it until it exits.
+    pub(super) fn supervise(self: &Arc<Self>, binding: &VolumeBinding) -> io::Result<Supervised> {
+        let [_, socket] = helper::paths(&self.config, &binding.volume);
+        let ((seen_tx, seen), (requests, inbox)) = (watch::channel(Seen::default()), mpsc::channel(1));
+        let supervisor = Supervisor {
+            manager: Arc::clone(self),
+            binding: binding.clone(),
+            socket: readiness::register(control::connect(&socket)?, Interest::READABLE)?,
+            seen: seen_tx,
+            commands: 0,
+            report: Report::default(),
+            linking: JoinSet::new(),
+            background: JoinSet::new(),
+            link_at: Instant::now(),
+            link_failures: 0,
+            link_failure: None,
+            waiting_since: None,
+            warned: None,
+            repaired_bytes: None,
+        };
+        let task = tokio::spawn(supervisor.run(inbox)).abort_handle();
+        let supervised = Supervised { seen, requests, task };
+        self.supervisors.lock().insert(binding.volume.clone(), supervised.clone());
+        Ok(supervised)
+    }
+}
+
+struct Supervisor {
+    manager: Arc<VolumeManager>,
+    /// The binding when the supervisor started.
+    binding: VolumeBinding,
+    socket: AsyncFd<File>,
+    seen: watch::Sender<Seen>,
+    commands: u64,
+    report: Report,
+    linking: JoinSet<(String, io::Result<(OwnedFd, Key)>)>,
+    /// The reports and checks that may be slow.
+    background: JoinSet<()>,
+    link_at: Instant,
+    link_failures: u32,
+    /// The reason why the last link could not be opened.
+    link_failure: Option<String>,
+    waiting_since: Option<Instant>,
+    /// The reason of the last Event about the replica.
+    warned: Option<&'static str>,
+    repaired_bytes: Option<u64>,
+}
+
+impl Supervisor {
+    async fn run(mut self, mut inbox: mpsc::Receiver<Request>) {
+        let mut changes = self.manager.changes.subscribe();
+        let ended: io::Result<()> = async {
+            loop {
+                self.ask(&Command::Report, None).await?;
+                if self.step().await? {
+                    continue;
+                }
+                let is_urgent = !self.report.status.can_flush();
+                tokio::select! {
+                    unasked = receive(&self.socket) => drop(unasked?),
+                    Some((command, done)) = inbox.recv() => self.ask(&command, None).await.map(|()| _ = done.send(()))?,
+                    Some(Ok((node, link))) = self.linking.join_next() => self.hand_over_link(node, link).await?,
+                    _ = changes.changed() => {}
+                    () = sleep(if is_urgent { URGENT_POLL_INTERVAL } else { POLL_INTERVAL }) => {}
+                }
+            }
+        }
+        .await;
+        tracing::debug!(volume = self.binding.volume, ?ended, "stopped supervising a volume's helper");
+    }
+
+    /// Sends a command, and reads the report that follows from it.
+    async fn ask(&mut self, command: &Command, passed: Option<&OwnedFd>) -> io::Result<()> {
+        control::send(self.socket.get_ref(), command, passed.map(OwnedFd::as_fd))?;
+        self.commands += 1;
+        let asked = Instant::now();
+        while self.report.commands < self.commands {
+            match timeout(POLL_INTERVAL, receive(&self.socket)).await {
+                Ok(report) => self.report = report?,
+                Err(_) => {
+                    self.current_binding().await?;
+                    self.seen.send_modify(|seen| seen.is_stalled = asked.elapsed() >= STALL_TIMEOUT);
+                }
+            }
+        }
+        Ok(())
+    }
+
+    /// Returns the binding, if it is known. Kills the helper of a volume that has moved, which fails its waiting writes.
+    async fn current_binding(&self) -> io::Result<Option<VolumeBinding>> {
+        let binding = VolumeBinding::of(&self.manager.handle.snapshot(), &self.binding.volume);
+        if binding.as_ref().is_some_and(|now| now.generation > self.binding.generation) {
+            let file = self.manager.volume_dir(&self.binding.volume)?.data(self.binding.generation);
+            run_detached(move || VolumeFile::stop_helper(&file)).await?;
+            return Err(Error::other("the volume has another primary"));
+        }
+        Ok(binding.filter(|now| (now.generation, &now.primary) == (self.binding.generation, &self.binding.primary)))
+    }
+
+    /// Takes one step. Returns whether the next may follow at once.
+    async fn step(&mut self) -> io::Result<bool> {
+        let Some(binding) = self.current_binding().await? else { return Ok(false) };
+        let (manager, status, peer) = (Arc::clone(&self.manager), self.report.status, self.report.peer.clone());
+        let (view, recovery) = (manager.handle.snapshot(), manager.handle.trust_state().recovery);
+        let claim = binding.claim.and_then(|uid| Claim::by_uid(&view, uid));
+        let wanted = || replicas::wanted_synchronous(&view, claim.as_ref()?, &binding, (manager.clock)());
+        let node = binding.to.clone().or_else(wanted).filter(|node| disk::is_reachable(&view, node));
+        drop(view);
+        let target = node.as_ref().map_or(Target::None, |it| if *it == peer { Target::Linked } else { Target::Other });
+        let record = match &binding.sync.in_sync {
+            _ if binding.forced => Record::Frozen,
+            None => Record::None,
+            Some(_) if synchronous::is_in_sync(&binding, &peer, recovery) => Record::Linked,
+            Some(_) => Record::Other,
+        };
+        self.waiting_since = (!status.can_flush()).then(|| self.waiting_since.unwrap_or_else(Instant::now));
+        let waited = self.waiting_since.map_or(Duration::ZERO, |since| since.elapsed());
+        let is_overdue = waited >= GRACE || self.report.header.pair == 0;
+        let is_protected = status.phase == Phase::InSync && record == Record::Linked;
+        let is_settled = is_protected || status.is_alone && (node.is_none() || self.link_failures > 0);
+        self.seen.send_replace(Seen { report: self.report.clone(), is_settled, is_stalled: false });
+
+        let failing =
+            node.clone().filter(|_| self.link_failures >= MAX_LINK_FAILURES && status.phase == Phase::Unlinked);
+        // After `go-alone` the record is false. Another replica would hide that this file is ahead of the one on record.
+        let is_held = binding.forced || status.is_alone && record != Record::None && node != binding.sync.in_sync;
+        if let Some(node) = node.filter(|_| supervise::should_link(&status, target) && !is_held) {
+            self.start_link(&binding, node);
+        }
+        if let Some(step) = supervise::next(&status, record, target, is_overdue) {
+            let change = synchronous::record(&binding, (step == Step::Record).then_some(&peer), recovery);
+            if let Some(change) = change
+                && manager.commit(change).await.unwrap_or(false)
+            {
+                if step == Step::Release {
+                    self.ask(&Command::GoAlone, None).await?;
+                    self.link_at = self.link_at.min(Instant::now() + URGENT_POLL_INTERVAL);
+                }
+                return Ok(true);
+            }
+        }
+        if let Some(claim) = claim {
+            self.warn(&claim, waited, is_protected, record == Record::None);
+            self.compare(&claim, is_protected).await?;
+        }
+        self.start_background(binding, is_protected, failing);
+        Ok(false)
+    }
+
+    fn start_link(&mut self, binding: &VolumeBinding, node: String) {
+        if !self.linking.is_empty() || Instant::now() < self.link_at {
+            return;
+        }
+        let offer = Offer { pair: self.report.header.pair, epoch: self.report.header.epoch };
+        let (manager, binding) = (Arc::clone(&self.manager), binding.clone());
+        self.linking.spawn(async move {
+            let link = manager.open_link(&binding, &node, offer).await;
+            (node, link)
+        });
+    }
+
+    async fn hand_over_link(&mut self, node: String, link: io::Result<(OwnedFd, Key)>) -> io::Result<()> {
+        // A link that opens and then fails counts too. The count ends when the replica is in sync.
+        let backoff = MAX_LINK_BACKOFF.min(URGENT_POLL_INTERVAL * (1 << self.link_failures.min(10)));
+        self.link_at = Instant::now() + backoff;
+        match link {
+            Ok((socket, key)) => {
+                self.link_failure = None;
+                self.link_failures = if self.report.peer == node { self.link_failures + 1 } else { 0 };
+                self.ask(&Command::Link(node, key), Some(&socket)).await
+            }
+            Err(error) => {
+                self.link_failures += 1;
+                self.link_failure = Some(format!("failed to link it: {error}"));
+                Ok(())
+            }
+        }
+    }
+
+    /// Reports each change between having a replica, going on without one, and waiting.
+    fn warn(&mut self, claim: &Claim, waited: Duration, is_protected: bool, is_released: bool) {
+        let (Report { peer, failure, status, .. }, key) = (&self.report, &claim.entry.key);
+        let (kind, reason, message) = if is_protected {
+            self.link_failures = 0;
+            let sent = status.resent_bytes >> 10;
+            (
+                Normal,
+                "CopyInSync",
+                format!("The replica on node {peer} has all synced writes, after {sent} KiB were sent again"),
+            )
+        } else if waited >= WARNING_DELAY {
+            let message = format!(
+                "Writes wait, since the replica is not in sync and no quorum has recorded that. To go on without it, run \
+                 this on node {}: agent volume go-alone -n {} {}",
+                self.binding.primary, key.namespace, key.name
+            );
+            (Warning, "WritesWaiting", message)
+        } else if status.is_alone && is_released && !failure.is_empty() && self.report.header.epoch > 0 {
+            (Warning, "CopyStale", format!("The volume goes on without its replica on node {peer}: {failure}"))
+        } else {
+            return;
+        };
+        if self.warned.replace(reason) != Some(reason) {
+            self.emit(kind, reason, message);
+        }
+    }
+
+    /// Starts a full comparison when one is due, and reports what the last has found.
+    async fn compare(&mut self, claim: &Claim, is_protected: bool) -> io::Result<()> {
+        let Report { status, header, peer, .. } = self.report.clone();
+        if status.is_comparing {
+            return Ok(());
+        }
+        let repaired =
+            status.repaired_bytes - self.repaired_bytes.replace(status.repaired_bytes).unwrap_or(status.repaired_bytes);
+        if repaired > 0 {
+            let message = format!(
+                "The replica on node {peer} differed from the volume in {} KiB, and was repaired from it. Check both disks",
+                repaired >> 10
+            );
+            self.emit(Warning, "CopyRepaired", message);
+        }
+        let (now, interval) = (
+            (self.manager.clock)().0 / 1_000_000,
+            synchronous::compare_interval(&self.manager.handle.snapshot(), claim),
+        );
+        if is_protected && now.abs_diff(header.compared_at) >= interval.as_secs() {
+            self.ask(&Command::Compare(now), None).await?;
+        }
+        Ok(())
+    }
+
+    /// Writes the claim's conditions, and keeps the file system within the room of its disk.
+    fn start_background(&mut self, binding: VolumeBinding, is_protected: bool, failing: Option<String>) {
+        while self.background.try_join_next().is_some() {}
+        if !self.background.is_empty() {
+            return;
+        }
+        let (manager, Report { peer, status, .. }) = (Arc::clone(&self.manager), self.report.clone());
+        let state_of = move |node: &str, in_sync: Option<&str>| match status.phase {
+            _ if is_protected && node == peer => Some(Synchrony::InSync),
+            Phase::Sweeping | Phase::Settling if status.is_alone && node == peer => Some(Synchrony::CatchingUp),
+            Phase::InSync if node == peer => None,
+            _ => (in_sync != Some(node)).then_some(Synchrony::Stale),
+        };
+        let linked = Some(self.report.peer.clone()).filter(|_| status.phase >= Phase::Sweeping);
+        let why = self.link_failure.clone().unwrap_or_else(|| format!("its link fails: {}", self.report.failure));
+        self.background.spawn(async move {
+            if let Ok(dir) = manager.volume_dir(&binding.volume) {
+                tokio::task::spawn_blocking(move || limit_room(&dir.0, &dir.mount_point(binding.generation)))
+                    .await
+                    .ok();
+            }
+            let plan = |view: &skein_state::store::Snapshot| {
+                let claim = Claim::by_uid(view, binding.claim?)?;
+                // A move then goes elsewhere, and an asynchronous replica there is not taken to be current.
+                if let Some(node) = &failing {
+                    return replicas::behind(&claim, node, replicas::BEHIND, &why, (manager.clock)());
+                }
+                let known = replicas::known(&claim).into_iter().filter(|it| it.is_synchronous).map(|it| it.node);
+                known.chain(linked.clone()).filter(|node| *node != binding.primary).find_map(|node| {
+                    let state = state_of(&node, binding.sync.in_sync.as_deref())?;
+                    replicas::synchronous(&claim, &node, state, (manager.clock)())
+                })
+            };
+            manager.write(plan).await.ok();
+            if let Some(node) = linked.filter(|_| is_protected) {
+                report_resynced(&manager, &binding, &node).await.ok();
+            }
+        });
+    }
+
+    fn emit(&self, kind: NoteType, reason: &'static str, message: String) {
+        if let Some(claim) = self.binding.claim.and_then(|uid| Claim::by_uid(&self.manager.handle.snapshot(), uid)) {
+            self.manager.emit_event(&claim.entry, kind, reason, message);
+        }
+    }
+}
+
+async fn receive(socket: &AsyncFd<File>) -> io::Result<Report> {
+    socket.async_io(Interest::READABLE, |socket| control::receive(socket)).await.map(|(report, _)| report)
+}
+
+/// Gives a mounted volume the free space of its disk, less a margin for the writes that are under way.
+pub fn limit_room(disk: &Path, mounted: &Path) -> io::Result<()> {
+    let disk = rustix::fs::statvfs(disk)?;
+    let room = (disk.f_bavail * disk.f_frsize).saturating_sub(reserve_bytes(disk.f_blocks * disk.f_frsize));
+    if super::served::is_mounted(mounted) { ext4::limit_room(mounted, room) } else { Ok(()) }
+}

@@ -9,6 +9,8 @@ use percent_encoding::{NON_ALPHANUMERIC, utf8_percent_encode};
 use skein_state::storage::{PRIMARY, PROMOTE, items, replicas, text};
 
 use skein_agent::admin::admin_socket::{self, AdminCommand};
+use skein_agent::bootstrap::component_config::volumes_socket;
+use skein_volumes::synchronous;
 
 use super::client::{self, Client};
 use super::trash::{Nodes, Scope};
@@ -69,6 +71,7 @@ pub enum Command {
     /// Promote a replica of a volume whose node is lost
     ///
     /// Data written since the replica's last sync is lost. If the node comes back, its data is set aside on that node.
+    /// A synchronous replica that is in sync loses nothing, and takes over without this command.
     Promote {
         /// The PersistentVolumeClaim
         claim: String,
@@ -78,6 +81,18 @@ pub enum Command {
         /// The node whose replica to promote [default: the one with the newest replica]
         #[arg(long, value_name = "NODE")]
         to: Option<String>,
+        #[command(flatten)]
+        data_dir: DataDirArgs,
+    },
+    /// Let a synchronous volume on this node go on without its replica, while no quorum can record that
+    ///
+    /// If the other nodes have a quorum, they may promote the replica. This node's later writes are then set aside.
+    GoAlone {
+        /// The PersistentVolumeClaim
+        claim: String,
+        /// The claim's namespace
+        #[arg(short, long, default_value = "default")]
+        namespace: String,
         #[command(flatten)]
         data_dir: DataDirArgs,
     },
@@ -95,7 +110,26 @@ pub(super) fn run(command: Command, dir: &dyn Fn(DataDirArgs) -> anyhow::Result<
         Command::Promote { claim, namespace, to, data_dir } => {
             promote(&dir(data_dir)?, &namespace, &claim, to.as_deref())
         }
+        Command::GoAlone { claim, namespace, data_dir } => go_alone(&dir(data_dir)?, &format!("{namespace}/{claim}")),
     }
+}
+
+fn go_alone(dir: &Path, claim: &str) -> anyhow::Result<()> {
+    let client = Client::of(&kubeconfig::read(dir)?)?;
+    let volumes = Vec::from_iter(client::wait(local(&client))?.into_iter().filter(|volume| volume.claim == claim));
+    // A released volume keeps the name of its claim.
+    let mut outcome = Err(anyhow::anyhow!("claim {claim} has no local volume"));
+    for LocalVolume { name, primary, .. } in &volumes {
+        let failed = || format!("failed to let the volume of claim {claim}, on node {primary}, go on alone");
+        outcome = outcome.or_else(|_| synchronous::go_alone(&volumes_socket(dir), name).with_context(failed));
+    }
+    outcome?;
+    println!("the volume of claim {claim} goes on without its replica");
+    eprintln!(
+        "warning: its writes are on this machine alone until the replica is back. If the other nodes promote the \
+         replica meanwhile, the app continues there without them, and they are set aside here"
+    );
+    Ok(())
 }
 
 /// Reads a NAME. Messages give kept data as an absolute path, which ends with its name.
@@ -140,7 +174,14 @@ fn promote(dir: &Path, namespace: &str, name: &str, to: Option<&str>) -> anyhow:
     };
     let (mut claim, former) = fetch()?;
     let known = replicas::from_json(&claim);
-    if !known.iter().any(|replica| replica.as_of.is_some() && to.is_none_or(|to| to == replica.node)) {
+    let mut chosen = known.iter().filter(|replica| to.is_none_or(|to| to == replica.node));
+    if !chosen.clone().any(|replica| replica.as_of.is_some()) {
+        if let Some(replica) = chosen.find(|replica| replica.is_synchronous) {
+            bail!(
+                "the replica of claim {namespace}/{name} on node {} has not caught up, so it is unusable",
+                replica.node
+            );
+        }
         bail!(
             "claim {namespace}/{name} has no replica on {}",
             to.map_or("any node".into(), |to| format!("node {to:?}"))
@@ -156,14 +197,19 @@ fn promote(dir: &Path, namespace: &str, name: &str, to: Option<&str>) -> anyhow:
     for _ in 0..150 {
         std::thread::sleep(Duration::from_millis(200));
         let (claim, primary) = fetch()?;
-        if let Some(synced_at) =
-            known.iter().find(|replica| replica.node == primary && primary != former).and_then(|replica| replica.as_of)
+        if let Some(replica) = known.iter().find(|replica| replica.node == primary && primary != former)
+            && let Some(synced_at) = replica.as_of
         {
             let volume = text(&claim["spec"]["volumeName"]).to_owned();
             if let Err(error) = admin_socket::request(dir, &AdminCommand::AwaitFence { node: former, volume }) {
                 eprintln!("warning: {error:#}. If the pod still runs, clients that reach it write to the old volume");
             }
-            println!("the volume of {namespace}/{name} is on node {primary} now, as it was at {synced_at}");
+            // Only the quorum knows whether that report was still true.
+            let state = match replica.is_synchronous && replica.is_healthy {
+                true => "whose replica was last reported as in sync".into(),
+                false => format!("as it was at {synced_at}"),
+            };
+            println!("the volume of {namespace}/{name} is on node {primary} now, {state}");
             return Ok(());
         }
         if claim["metadata"]["annotations"][PROMOTE].is_null() {

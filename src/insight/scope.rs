@@ -6,6 +6,7 @@ use skein_auth::trust::TrustState;
 use skein_base::time::Wall;
 use skein_node::partition::Partition;
 use skein_object::{Key, Kind, kinds};
+use skein_state::storage::{VolumeBinding, synchronous};
 use skein_state::store::{Entry, Snapshot};
 
 /// Decides whether the user may perform a verb on a kind, in a namespace (empty for all) and on a name (empty for all).
@@ -93,6 +94,11 @@ impl<'a> Scope<'a> {
     /// Returns whether the user may list a kind in one namespace, or (with `None`) in all.
     pub fn may_list(&self, kind: &Kind, namespace: Option<&str>) -> bool {
         (self.rights)("list", kind, namespace.unwrap_or_default(), "")
+    }
+
+    /// Returns whether the quorum has recorded that the replica on `node` has all synced writes.
+    pub(crate) fn is_in_sync(&self, binding: &VolumeBinding, node: &str) -> bool {
+        synchronous::is_in_sync(binding, node, self.trust.recovery)
     }
 
     /// Looks up an object.

@@ -13,7 +13,7 @@ use skein_io::safe_fs::ignore_not_found;
 use skein_net::firewall::{Firewall, firewalld};
 use skein_runtime::{device_plugins, docker};
 
-use super::removal;
+use super::{removal, volume_files};
 use crate::bootstrap::{component_config, node_identity};
 
 /// The files in a data directory that do not belong to the cluster. Only known names are deleted, because the directory
@@ -48,6 +48,7 @@ pub async fn clean_up(mut config: Config, force: bool) -> anyhow::Result<()> {
     let (is_member, was_member) = (has(IDENTITY), has(removal::FILE));
     if is_member || was_member {
         let dir = DataDir::open(&config.data)?;
+        volume_files::take_down(&config.volumes).await?;
         if is_member {
             node_identity::adopt(&dir.files()?, &mut config)?;
             clean_up_member(&config, &dir, force).await?;

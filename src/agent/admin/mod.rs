@@ -8,3 +8,4 @@ pub mod join_token;
 pub mod removal;
 mod token_addresses;
 pub mod upgrade;
+pub mod volume_files;

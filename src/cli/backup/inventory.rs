@@ -65,7 +65,8 @@ pub fn volumes(objects: &Objects) -> Vec<LocalVolume> {
         let namespace = objects.get(&Key::cluster(&kinds::NAMESPACE, &key.namespace))?;
         let primary = volume.label(PRIMARY).filter(|_| backups::is_included(claim, namespace))?.to_owned();
         let known = replicas::from_json(claim).into_iter().filter(|it| !it.is_missing && it.node != primary);
-        let replicas = known.filter_map(|it| Some((it.node, it.as_of?))).collect();
+        // A synchronous replica is a block device, which only a primary mounts.
+        let replicas = known.filter(|it| !it.is_synchronous).filter_map(|it| Some((it.node, it.as_of?))).collect();
         let (namespace, claim) = (key.namespace.clone(), key.name.clone());
         Some(LocalVolume {
             saved: SavedVolume { namespace, claim, volume: volume.name().into(), replica: None },

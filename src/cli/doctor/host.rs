@@ -11,6 +11,7 @@ use serde_json::Value;
 use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
 use tokio::net::UnixStream;
 
+use skein_agent::admin::volume_files;
 use skein_agent::bootstrap::preflight;
 use skein_config::Config;
 use skein_host::{clock, routes};
@@ -28,7 +29,9 @@ const DOCKER_DISK_TIMEOUT: Duration = Duration::from_secs(1);
 /// Fills in the facts about the host. The role, the agent and the user must be set already.
 pub async fn observe_into(facts: &mut Facts, config: &Config) {
     let (data, for_ports) = (config.data.clone(), config.clone());
-    let (ports, mut disks, sync, (docker, docker_disk), firewall, dns, routes) = tokio::join!(
+    let volumes = config.volumes.clone();
+    let (needs, ports, mut disks, sync, (docker, docker_disk), firewall, dns, routes) = tokio::join!(
+        blocking(HOST_TIMEOUT, move || Ok(volume_needs(&volumes))),
         blocking(HOST_TIMEOUT, move || Ok(ports(&for_ports))),
         disks(config),
         blocking(HOST_TIMEOUT, move || sync_time(&data)),
@@ -40,6 +43,9 @@ pub async fn observe_into(facts: &mut Facts, config: &Config) {
     disks.extend(docker_disk);
     let mut devices = BTreeSet::new();
     disks.retain(|disk| if let Observed::Value(space) = &disk.space { devices.insert(space.device) } else { true });
+    if let Observed::Value(needs) = needs {
+        facts.volume_needs = needs;
+    }
     if let Observed::Value(ports) = ports {
         facts.ports = ports;
     }
@@ -167,6 +173,14 @@ async fn docker_info(socket: &Path) -> io::Result<Docker> {
     let is_rootless = items(&info["SecurityOptions"]).iter().any(|option| string(option).contains("rootless"));
     let is_podman = response.contains("\r\nLibpod-Api-Version:");
     Ok(Docker { version: version.into(), root_dir: string(&info["DockerRootDir"]).into(), is_rootless, is_podman })
+}
+
+fn volume_needs(volumes: &Path) -> Option<Vec<&'static str>> {
+    const PATH: [&str; 5] = ["/usr/local/sbin", "/usr/sbin", "/sbin", "/usr/bin", "/bin"];
+    // A device's absolute path replaces the directory.
+    let is_missing = |name: &&str| !PATH.iter().any(|dir| Path::new(dir).join(name).exists());
+    let missing = ["/dev/fuse", "/dev/loop-control", "mke2fs"].into_iter().filter(is_missing);
+    (!volume_files::list(volumes).is_empty()).then(|| missing.collect())
 }
 
 fn kernel() -> Kernel {

@@ -11,11 +11,15 @@ pub use crate::model::SETTINGS_KEY as KEY;
 
 /// The settings of a claim that become its annotations of the same names.
 pub const REPLICATION: [&str; 4] = ["copies", "copies-on", "copy-every", "when-lost"];
+/// The settings of a synchronous volume. The option `imageVolumes` does not take them.
+pub const SYNCHRONOUS: [&str; 2] = ["copy-mode", "compare-every"];
 
-const OF_CLAIM: &str = "size, copies, copies-on, copy-every, when-lost, trash, backup, rollback";
+const OF_CLAIM: &str =
+    "size, copies, copies-on, copy-every, copy-mode, compare-every, when-lost, trash, backup, rollback";
 const OF_SERVICE: &str =
     "node, volumes, backup-hook, backup-hook-timeout, backup-include, backup-exclude, update, rollback-volumes";
-const OF_PROJECT: &str = "node, volumes, size, copies, copies-on, copy-every, when-lost, trash, backup, update";
+const OF_PROJECT: &str =
+    "node, volumes, size, copies, copies-on, copy-every, copy-mode, compare-every, when-lost, trash, backup, update";
 
 /// Whether `key` is a setting at any level.
 #[cfg(test)]
@@ -74,7 +78,7 @@ fn broken_rule(cx: &Context<'_>, key: &str, value: &Value, is_of_claim: bool) ->
             "wait or promote-after=DURATION",
         ),
         "copies-on" => (value.is_string(), "a node selector such as site=home"),
-        _ => return objection(key, value, is_of_claim),
+        _ => return objection(key, value, is_of_claim || SYNCHRONOUS.contains(&key)),
     };
     (!is_valid).then(|| format!("must be {expected}"))
 }

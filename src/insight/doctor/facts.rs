@@ -38,6 +38,8 @@ pub struct Facts {
     pub docker: Observed<Docker>,
     /// The kernel's settings.
     pub kernel: Kernel,
+    /// The devices and programs that synchronous volumes need and the host lacks; `None` if it has no such volume.
+    pub volume_needs: Option<Vec<&'static str>>,
     /// The host's packet filters.
     pub firewall: Firewall,
     /// Name resolution.

@@ -17,6 +17,7 @@ pub(super) fn judge(facts: &Facts) -> Vec<Check> {
     let mut checks: Vec<_> = facts.disks.iter().map(disk).collect();
     checks.extend([sync(facts), docker(facts)]);
     checks.extend((!facts.is_witness).then(|| cgroups(&facts.kernel)));
+    checks.extend(facts.volume_needs.as_deref().map(volumes));
     checks.push(host_dns(&facts.dns));
     checks.extend(facts.dns.wildcards.iter().filter(|_| !facts.is_witness).map(|domain| wildcard(domain)));
     checks.extend(cluster_dns(&facts.dns));
@@ -125,6 +126,15 @@ fn cgroups(kernel: &Kernel) -> Check {
         Some(file) => off.command(format!("sed -i '1s/$/ {FLAGS}/' {} && reboot", quote(file))),
         None => off,
     }
+}
+
+fn volumes(missing: &[&str]) -> Check {
+    if missing.is_empty() {
+        return Ok.of("volumes", "FUSE, loop devices and mke2fs are there for synchronous volumes");
+    }
+    Problem
+        .of("volumes", format!("this host has a synchronous volume or replica, but lacks {}", missing.join(" and ")))
+        .command("modprobe -a fuse loop; apt install e2fsprogs")
 }
 
 fn host_dns(dns: &Dns) -> Check {

@@ -96,6 +96,12 @@ fn a_healthy_machine_raises_no_alarm() {
 }
 
 #[test]
+fn a_synchronous_volume_needs_its_devices() {
+    assert_eq!(alarms(|facts| facts.volume_needs = Some(Vec::new())), []);
+    only(Status::Problem, "lacks /dev/fuse", |facts| facts.volume_needs = Some(vec!["/dev/fuse"]));
+}
+
+#[test]
 fn a_port_that_is_dropped_in_one_direction_names_the_hop() {
     let check = only(Status::Problem, "n2 -> n3 tcp/7443: no answer; tcp/6443 is reachable", |facts| {
         facts.answers[0] = probed("n2", vec![hop("n1"), Hop { mesh: Outcome::NoAnswer, ..hop("n3") }]);

@@ -89,14 +89,18 @@ pub fn facts(context: &Context<'_>, entry: &Entry, claim: &Value) -> Vec<(&'stat
 fn replica(replica: &ReplicaStatus) -> Markup {
     let (tone, state) = match replica {
         ReplicaStatus { is_missing: true, .. } => (Tone::Bad, "missing"),
+        ReplicaStatus { is_synchronous: true, is_healthy: true, .. } => (Tone::Ok, "in sync"),
+        ReplicaStatus { is_synchronous: true, as_of: None, .. } => (Tone::Warn, "catching up"),
+        ReplicaStatus { is_synchronous: true, .. } => (Tone::Warn, "stale"),
         ReplicaStatus { is_healthy: true, as_of: Some(_), .. } => (Tone::Ok, "synced"),
         ReplicaStatus { as_of: None, is_failing: false, .. } => (Tone::Warn, "first sync"),
         _ => (Tone::Warn, "behind"),
     };
+    let as_of = replica.as_of.filter(|_| !(replica.is_synchronous && replica.is_healthy));
     html! {
         div.replica {
             (Badge::new(tone, format!("{}: {state}", replica.node)))
-            @if replica.as_of.is_some() { " " span.muted { "as of " (ago(replica.as_of)) } }
+            @if as_of.is_some() { " " span.muted { "as of " (ago(as_of)) } }
         }
     }
 }

@@ -112,6 +112,15 @@ fn a_claim_whose_volume_was_removed_is_lost() {
 }
 
 #[test]
+fn a_synchronous_claim_without_its_replica_is_reported() {
+    let mut world = bound();
+    world.patch("pvc/data", "metadata: {annotations: {skein.dev/copy-mode: sync}}");
+    expect(&world.problems(), "NotSynchronous", &["no copies"]);
+    world.patch("pvc/data", "metadata: {annotations: {skein.dev/copies: '1'}}");
+    expect(&world.problems(), "NotSynchronous", &["would lose writes"]);
+}
+
+#[test]
 fn a_bound_claim_may_lack_room_or_replicas() {
     let mut world = bound();
     world.patch(

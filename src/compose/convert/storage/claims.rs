@@ -13,7 +13,7 @@ use crate::convert::context::{Context, Service};
 use crate::convert::conversion::{Claim, Origin};
 use crate::convert::labels::{add_labels, finish};
 use crate::convert::names::{KEEP, MAX_LABEL_BYTES, dns_label, with_digest};
-use crate::convert::settings::{REPLICATION, quantity};
+use crate::convert::settings::{REPLICATION, SYNCHRONOUS, quantity};
 use crate::convert::target::Target;
 use crate::convert::value::{entries, is_set, scalar};
 use crate::model::{Mount, Settings, Volume};
@@ -43,7 +43,8 @@ impl Claims {
         let metadata = &mut object["metadata"];
         add_labels(metadata, labels);
         finish(metadata);
-        let inherited = REPLICATION.into_iter().chain(["trash", "backup"]).filter_map(|key| Some((key, setting(key)?)));
+        let keys = REPLICATION.into_iter().chain(SYNCHRONOUS).chain(["trash", "backup"]);
+        let inherited = keys.filter_map(|key| Some((key, setting(key)?)));
         // At the top level, `rollback` is the default of services.
         for (key, value) in inherited.chain(settings.iter().find_map(|of| Some(("rollback", of.rollback()?)))) {
             metadata["annotations"][format!("skein.dev/{key}")] = scalar(value).into();

@@ -150,13 +150,14 @@ fn volumes_become_claims_or_their_drivers_sources() {
   db: {image: i, shm_size: 1g, volumes: ['data:/data/', 'plain:/plain:nocopy', /anonymous, 'nas:/nas', 'dir:/dir']}
   tool: {image: i, volumes_from: ['db:ro']}
 volumes:
-  data: {x-skein: {copies: 2}}
+  data: {x-skein: {copies: 2, copy-mode: sync}}
   plain:
   nas: {driver_opts: {type: nfs, o: 'addr=10.0.0.9,rw', device: ':/export'}}
   dir: {driver_opts: {type: none, o: bind, device: /srv/dir}}",
     );
     assert_eq!(conversion.options("db")["seed"], json!(["/data", "/anonymous"]));
     assert_eq!(conversion.all("PersistentVolumeClaim")[0]["metadata"]["annotations"]["skein.dev/copies"], "2");
+    assert_eq!(conversion.all("PersistentVolumeClaim")[0]["metadata"]["annotations"]["skein.dev/copy-mode"], "sync");
     assert_eq!(
         conversion.mount("db", "/nas").1["nfs"],
         json!({ "server": "10.0.0.9", "path": "/export", "readOnly": false })

@@ -74,6 +74,8 @@ fn bad_settings_name_their_line() {
         ("x-skein: {nod: a}", "x-skein has no key \"nod\""),
         ("x-skein: {volumes: {./typo: {}}}", "names \"./typo\", which no service mounts"),
         ("x-skein: {volumes: {/v: {copies: 9}}}", "copies must be a number from 0 to 4"),
+        ("x-skein: {volumes: {/v: {copy-mode: synch}}}", "copy-mode must be \"sync\" or \"async\""),
+        ("x-skein: {volumes: {/v: {compare-every: weekly}}}", "compare-every must be a duration"),
         ("x-skein: {node: b}, volumes: ['vol:/v']", "needs node \"b\", but shares a pod or data with \"db\""),
         ("restart: sometimes", "the restart policy \"sometimes\""),
     ] {

@@ -20,11 +20,34 @@ pub fn of_nodes(reporter: &mut Reporter<'_>, simulation: &Simulation<'_>, lost: 
             let moved =
                 VolumeBinding::of(after, &binding.volume).map(|binding| binding.primary).filter(|to| to != node);
             let finding = match drained.is_empty() {
-                true => of_lost_node(reporter, simulation, &claim, node, moved.as_deref()),
+                true => of_lost_node(reporter, simulation, &claim, &binding, moved.as_deref()),
                 false => of_drained_node(reporter, &claim, node, moved.as_deref()),
             };
             reporter.add(&claim.entry.key, finding);
         }
+    }
+    if !lost.is_empty() {
+        of_lost_replicas(reporter, simulation, lost);
+    }
+}
+
+/// Reports the volumes that would keep their primary and lose their synchronous replica.
+fn of_lost_replicas(reporter: &mut Reporter<'_>, simulation: &Simulation<'_>, lost: &[String]) {
+    let view = simulation.scope.snapshot;
+    for claim in view.list(&kinds::PERSISTENT_VOLUME_CLAIM, None) {
+        let binding = VolumeBinding::of_claim(view, claim.uid).filter(|binding| !lost.contains(&binding.primary));
+        let Some(node) = binding.and_then(|it| it.sync.in_sync).filter(|node| lost.contains(node)) else { continue };
+        let key = &claim.key;
+        let finding = if simulation.authority == Authority::Leader {
+            let summary = format!("{} would go on without its synchronous replica on {node}.", name(key));
+            Finding::info("VolumeGoesOnAlone", key, summary).evidence("Its writes would pause briefly.")
+        } else {
+            let summary = format!("Writes to {} would wait, without its replica on {node} and a leader.", name(key));
+            let command = format!("agent volume go-alone {} -n {}", quote(&key.name), quote(&key.namespace));
+            Finding::problem("VolumeWritesWait", key, summary)
+                .evidence(format!("After the loss, `{command}` on its node lets it go on."))
+        };
+        reporter.add(key, finding);
     }
 }
 
@@ -32,11 +55,13 @@ fn of_lost_node(
     reporter: &Reporter<'_>,
     simulation: &Simulation<'_>,
     claim: &Claim,
-    node: &str,
+    binding: &VolumeBinding,
     promoted: Option<&str>,
 ) -> Finding {
-    let key = &claim.entry.key;
-    let newest = replicas::known(claim).into_iter().find_map(|replica| {
+    let (key, node) = (&claim.entry.key, binding.primary.as_str());
+    let mut known = replicas::known(claim);
+    known.sort_by_key(|replica| !simulation.scope.is_in_sync(binding, &replica.node));
+    let newest = known.into_iter().find_map(|replica| {
         let is_usable = !replica.is_missing && replica.node != node && promoted.is_none_or(|to| to == replica.node);
         let is_usable = is_usable && disk::is_reachable(simulation.sandbox.view(), &replica.node);
         Some((replica.as_of.filter(|_| is_usable)?, replica.node))
@@ -46,11 +71,19 @@ fn of_lost_node(
             format!("{} has no replica on a remaining node, so its data would be lost with {node}.", name(key));
         return suggest_replica(reporter, claim, Finding::problem("VolumeWithoutReplica", key, summary));
     };
+    let is_in_sync = simulation.scope.is_in_sync(binding, &holder);
     let (holder, age) = (node_name(reporter, &holder), duration(reporter.scope.now.since(as_of)));
-    let evidence = format!("The replica is {age} old. Writes since then would be lost.");
+    let evidence = match is_in_sync {
+        true => "The replica is in sync, so no synced write would be lost.".into(),
+        false => format!("The replica is {age} old. Writes since then would be lost."),
+    };
     if promoted.is_some() {
         let summary = format!("{} would fail over to its replica on {holder}.", name(key));
-        return Finding::warning("VolumeFailsOver", key, summary).evidence(evidence);
+        let finding = match is_in_sync {
+            true => Finding::info("VolumeFailsOver", key, summary),
+            false => Finding::warning("VolumeFailsOver", key, summary),
+        };
+        return finding.evidence(evidence);
     }
     let summary = format!("{} would be unavailable until you promote its replica on {holder}.", name(key));
     let command = format!("agent volume promote {} -n {}", quote(&key.name), quote(&key.namespace));

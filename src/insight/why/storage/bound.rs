@@ -17,7 +17,7 @@ use crate::scope::Scope;
 use crate::text;
 use crate::why::support;
 
-use super::replicas;
+use super::{replicas, synchronous};
 
 /// A cache of parsed Nodes, since many volumes share one.
 #[derive(Default)]
@@ -42,6 +42,7 @@ pub fn explain(scope: &Scope<'_>, hosts: &Hosts, claim: &Claim, volume: &Volume)
             None => {
                 findings.extend(host.and_then(|host| full_disk(scope, key, &host)));
                 findings.extend(replicas::problems(scope, claim, binding));
+                findings.extend(synchronous::problem(scope, claim, binding));
             }
         }
     }
@@ -105,12 +106,19 @@ fn outage(scope: &Scope<'_>, claim: &Claim, binding: &VolumeBinding, host: Optio
 fn with_remedy(scope: &Scope<'_>, finding: Finding, claim: &Claim, binding: &VolumeBinding) -> Finding {
     let key = &claim.entry.key;
     let can_take = |node: &str| StorageNode::of(scope.snapshot, node).is_some_and(|host| host.can_take_volumes());
-    let mut usable = model::known(claim).into_iter().filter(|it| it.node != binding.primary && !it.is_missing);
-    let Some((as_of, node)) = usable.find_map(|it| Some((it.as_of.filter(|_| can_take(&it.node))?, it.node))) else {
+    let needs = if support::lacks_leader(scope) { "A promotion needs a leader, and there is none." } else { "" };
+    let mut usable = model::known(claim);
+    usable.retain(|it| it.node != binding.primary && !it.is_missing && can_take(&it.node));
+    if let Some(replica) = usable.iter().find(|it| scope.is_in_sync(binding, &it.node)) {
+        let state = format!("Node {} has a replica with every synced write, which takes over by itself.", replica.node);
+        return finding.evidence(state).evidence(needs);
+    }
+    let Some((as_of, replica)) = usable.iter().find_map(|it| Some((it.as_of?, it))) else {
         let advice = format!("No reachable node has a replica: repair node {}, or restore a backup.", binding.primary);
         return finding.evidence(advice).command(support::ask_why(&Key::cluster(&kinds::NODE, &binding.primary)));
     };
-    let automatic = claim.replica_policy(scope.snapshot).promote_after;
+    let node = &replica.node;
+    let automatic = claim.replica_policy(scope.snapshot).promote_after.filter(|_| !replica.is_synchronous);
     let automatic = automatic.map(|after| format!("The leader promotes it by itself after {}.", text::duration(after)));
     finding
         .evidence(format!(
@@ -118,7 +126,8 @@ fn with_remedy(scope: &Scope<'_>, finding: Finding, claim: &Claim, binding: &Vol
             as_of.whole_seconds()
         ))
         .evidence(automatic.unwrap_or_default())
-        .evidence(if support::lacks_leader(scope) { "A promotion needs a leader, and there is none." } else { "" })
+        .evidence(if replica.is_synchronous { "It may be stale, so only you can promote it." } else { "" })
+        .evidence(needs)
         .command(format!("kubectl annotate {} {PROMOTE}=true --overwrite", text::arguments(key)))
 }
 

@@ -4,6 +4,7 @@ mod bound;
 pub mod kept;
 mod pending;
 mod replicas;
+mod synchronous;
 mod volume;
 
 use std::sync::Arc;

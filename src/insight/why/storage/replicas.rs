@@ -27,9 +27,12 @@ pub fn problems(scope: &Scope<'_>, claim: &Claim, binding: &VolumeBinding) -> Ve
     let max_age = policy.sync_interval.saturating_mul(MAX_MISSED_SYNCS).saturating_add(MAX_LAG);
     let mut known = replicas::known(claim);
     known.retain(|replica| replica.node != binding.primary);
-    let is_stale = |it: &ReplicaStatus| it.is_failing || it.is_missing || support::is_older(scope, it.as_of, max_age);
+    let is_stale = |it: &ReplicaStatus| match it.is_synchronous {
+        true => !it.is_healthy,
+        false => it.is_failing || it.is_missing || support::is_older(scope, it.as_of, max_age),
+    };
     let is_enough = known.iter().filter(|replica| !is_stale(replica)).count() >= policy.replicas;
-    let stale = known.iter().filter(|replica| !is_enough && is_stale(replica));
+    let stale = known.iter().filter(|replica| !is_enough && !replica.is_synchronous && is_stale(replica));
     let mut findings = support::merged(stale.map(|replica| stale_replica(scope, claim, replica)));
     // A replica at the primary's own site is kept until there is a better one, but is not what the claim asks for.
     let off_site = replicas::site_shortage(scope.snapshot, claim, &binding.primary);
@@ -45,6 +48,9 @@ pub fn problems(scope: &Scope<'_>, claim: &Claim, binding: &VolumeBinding) -> Ve
 /// Describes each replica in a line.
 pub fn lines(scope: &Scope<'_>, claim: &Claim) -> Vec<String> {
     let line = |replica: ReplicaStatus| match replica.as_of {
+        _ if replica.is_synchronous && replica.is_healthy => {
+            format!("The replica on node {} is in sync: it has every write that the app has synced.", replica.node)
+        }
         Some(as_of) => {
             format!("The replica on node {} is at most {} old.", replica.node, text::duration(scope.now.since(as_of)))
         }

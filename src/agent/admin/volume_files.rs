@@ -1,0 +1,86 @@
+//! The files of synchronous volumes on this machine, for the commands that work without an agent.
+
+use std::fs::File;
+use std::io::Read as _;
+use std::path::{Path, PathBuf};
+use std::time::Duration;
+
+use anyhow::Context as _;
+use nix::errno::Errno;
+use nix::mount::{MntFlags, umount2};
+use rustix::process::{Flock, FlockType, Signal, fcntl_getlk, kill_process};
+
+/// The start of a volume file, in any version.
+const MAGIC: &[u8] = b"skein-volume-";
+/// Time for a volume's last writes. They wait for ever if its replica is gone, since no agent records that.
+const FLUSH_TIMEOUT: Duration = Duration::from_secs(20);
+
+/// Lists the volume files of the primaries and replicas in the directory `volumes`.
+pub fn list(volumes: &Path) -> Vec<PathBuf> {
+    entries(volumes, "").flat_map(|volume| files(&volume)).collect()
+}
+
+fn files(volume: &Path) -> Vec<PathBuf> {
+    let replicas = ["copy/data", "copy/next"].map(|name| volume.join(name));
+    entries(volume, "data-").chain(replicas).filter(|path| is_volume_file(path)).collect()
+}
+
+/// The directory of volumes may hold other programs' files too.
+fn is_volume_file(path: &Path) -> bool {
+    let mut start = [0; MAGIC.len()];
+    path.is_file() && File::open(path).and_then(|mut file| file.read_exact(&mut start)).is_ok() && start == MAGIC
+}
+
+fn entries(dir: &Path, prefix: &'static str) -> impl Iterator<Item = PathBuf> + use<> {
+    let all = std::fs::read_dir(dir).into_iter().flatten().flatten();
+    all.filter(move |entry| entry.file_name().to_string_lossy().starts_with(prefix)).map(|entry| entry.path())
+}
+
+/// Unmounts the synchronous volumes and ends their helpers. No agent may be running.
+pub(super) async fn take_down(volumes: &Path) -> anyhow::Result<()> {
+    for volume in entries(volumes, "").filter(|it| !files(it).is_empty() || it.join("converting").is_dir()) {
+        let mounts = Vec::from_iter(entries(&volume, "mount-").chain([volume.join("converting/mount")]));
+        let mut unmounting = tokio::task::spawn_blocking(move || mounts.iter().try_for_each(|path| unmount(path)));
+        let in_time = tokio::time::timeout(FLUSH_TIMEOUT, &mut unmounting).await;
+        // A replica's helper has no mount, and a container may still hold a primary's. Each locks its file.
+        for file in files(&volume).into_iter().filter_map(|path| File::open(path).ok()) {
+            if let Ok(Some(Flock { pid: Some(helper), .. })) = fcntl_getlk(&file, &Flock::from(FlockType::WriteLock)) {
+                kill_process(helper, Signal::KILL).ok();
+            }
+        }
+        match in_time {
+            Ok(unmounted) => unmounted??,
+            Err(_) => unmounting.await??,
+        }
+    }
+    Ok(())
+}
+
+fn unmount(path: &Path) -> anyhow::Result<()> {
+    // A container's mount would keep the unmount from writing anything out.
+    if let Ok(root) = File::open(path) {
+        rustix::fs::syncfs(root).ok();
+    }
+    match umount2(path, MntFlags::MNT_DETACH | MntFlags::UMOUNT_NOFOLLOW) {
+        Ok(()) | Err(Errno::EINVAL | Errno::ENOENT) => Ok(()),
+        Err(error) => Err(error).with_context(|| format!("failed to unmount {}", path.display())),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn only_files_in_the_place_of_data_are_listed() {
+        let dir = tempfile::tempdir().unwrap();
+        for name in ["plain/data-0/data-1", "plain/copy/data/x", "a/data-2", "a/kept-1", "b/copy/data"] {
+            std::fs::create_dir_all(dir.path().join(name).parent().unwrap()).unwrap();
+            std::fs::write(dir.path().join(name), MAGIC).unwrap();
+        }
+        std::fs::write(dir.path().join("plain/data-1"), "another program's file").unwrap();
+        let mut found = list(dir.path());
+        found.sort();
+        assert_eq!(found, ["a/data-2", "b/copy/data"].map(|name| dir.path().join(name)));
+    }
+}

@@ -1,0 +1,90 @@
+//! Volumes that ask for a synchronous replica, and could lose writes or stop all the same.
+
+use std::time::Duration;
+
+use skein_node::LEADER;
+use skein_object::kinds;
+use skein_object::typed::Metadata;
+use skein_state::storage::replicas as model;
+use skein_state::storage::synchronous::{self, MODE, SYNC};
+use skein_state::storage::{Claim, VolumeBinding, disk};
+
+use crate::finding::Finding;
+use crate::scope::Scope;
+use crate::text;
+use crate::why::support;
+
+use super::replicas;
+
+const COPIES: &str = "skein.dev/copies";
+/// The voters that keep a quorum when one is lost.
+const MIN_VOTERS: usize = 3;
+
+/// Returns the worst that is wrong with the synchronous replica of a volume whose primary node works.
+pub fn problem(scope: &Scope<'_>, claim: &Claim, binding: &VolumeBinding) -> Option<Finding> {
+    if !synchronous::is_wanted(scope.snapshot, claim) {
+        return without_copies(scope, claim);
+    }
+    let (key, name) = (&claim.entry.key, text::name(&claim.entry.key));
+    let known = model::known(claim).into_iter().filter(|it| it.is_synchronous && it.node != binding.primary);
+    let Some(replica) = known.min_by_key(|it| !it.is_healthy) else {
+        let summary = format!("{name} has no synchronous replica yet, so a failover would lose writes.");
+        // The node reports an obstacle only once.
+        let obstacle = support::recent_warning(scope, &claim.entry, "ConversionFailed", Duration::MAX);
+        let finding = Finding::warning("NotSynchronous", key, summary).evidence(obstacle.unwrap_or_default());
+        return Some(support::with_evidence(finding, replicas::lines(scope, claim)).command(support::describe(key)));
+    };
+    let node = &replica.node;
+    if replica.is_healthy {
+        return waiting(scope, claim, binding, node).or_else(|| few_voters(scope, claim, binding, node));
+    }
+    let (state, effect) = match replica.as_of {
+        Some(_) => ("is stale", "Only you can promote it, which discards the later writes."),
+        None => ("is catching up", "It cannot be promoted until it has caught up."),
+    };
+    let summary = format!("The synchronous replica of {name} on node {node} {state}, so it would not take over.");
+    let finding = Finding::warning("ReplicaNotInSync", key, summary).evidence(effect);
+    Some(finding.command(support::describe(key)).since(replica.as_of))
+}
+
+fn without_copies(scope: &Scope<'_>, claim: &Claim) -> Option<Finding> {
+    let (key, own, class) = (&claim.entry.key, Metadata::of_object(&claim.object), claim.class(scope.snapshot));
+    // With its own `copies`, a claim has opted out of its class's replica.
+    let class = class.as_ref().filter(|_| own.annotation(COPIES).is_none());
+    let mode = own.annotation(MODE).or_else(|| Metadata::of_object(&class?.0).annotation(MODE));
+    (mode == Some(SYNC)).then(|| {
+        let summary = format!("{} has the copy-mode sync but no copies, so it has no replica.", text::name(key));
+        Finding::warning("NotSynchronous", key, summary)
+            .command(format!("kubectl annotate {} {COPIES}=1 --overwrite", text::arguments(key)))
+    })
+}
+
+fn waiting(scope: &Scope<'_>, claim: &Claim, binding: &VolumeBinding, node: &str) -> Option<Finding> {
+    let key = &claim.entry.key;
+    (support::lacks_leader(scope) && !disk::is_reachable(scope.snapshot, node)).then(|| {
+        let summary = format!(
+            "Writes to {} wait, unless you have let it go on alone, because its replica on node {node} is unreachable \
+             and there is no leader.",
+            text::name(key)
+        );
+        let command = format!("agent volume go-alone {} -n {}", text::quote(&key.name), text::quote(&key.namespace));
+        Finding::problem("VolumeWritesWait", key, summary)
+            .evidence(format!("Bring that node back. If it is off, run `{command}` on node {}.", binding.primary))
+            .evidence("If it is only cut off and has a quorum, the app continues there without the writes made here.")
+    })
+}
+
+fn few_voters(scope: &Scope<'_>, claim: &Claim, binding: &VolumeBinding, node: &str) -> Option<Finding> {
+    if scope.trust.members.trusted().count() >= MIN_VOTERS || !scope.may_list(&kinds::NODE, None) {
+        return None;
+    }
+    let (key, voter) = (&claim.entry.key, support::holder(scope, LEADER)?);
+    let remedy = match &voter {
+        it if *it == binding.primary => format!("run `agent recover` and promote the replica on node {node}"),
+        it if it == node => format!("run `agent volume go-alone` on node {}", binding.primary),
+        _ => return None,
+    };
+    let summary = format!("Losing node {voter}, the only voter, would stop the writes to {}.", text::name(key));
+    let finding = Finding::warning("TooFewVoters", key, summary).evidence(format!("You would have to {remedy}."));
+    Some(finding.evidence("With three voters any one may fail. A witness is enough as the third."))
+}

@@ -122,6 +122,8 @@ impl Node {
     fn start_generation(&mut self, now: Now, recovery: &Recovery, proof: Vec<u8>) {
         let Recovery { generation: number, term, by: first, .. } = *recovery;
         self.elect(now, election::Input::Begin(Generation { number, term, first, proof }));
+        // The proof's register is written without a commit, and no synchronous replica may be promoted before it is known.
+        self.update_trust_state(now);
     }
 
     /// Handles an election message from the given generation.

@@ -96,7 +96,7 @@ GATE = {
     "e2e": modules("""
         three_nodes one_node traffic volumes tenant pods hosts access ui certificates sites sites_paths zones publishing costs
         rollback fencing volume_faults trash examples k3s backup scheduled_backups backup_paths restore recover damage aggregation
-        monitoring node_metrics doctor notifications why what_if host_access image_updates updates update_groups power drills
+        monitoring node_metrics doctor notifications why what_if host_access image_updates updates update_groups power drills synchronous
     """),
     **{name: [rust(name)] for name in ("sim", "hostile", "scenarios", "formats", "imports")},
     **{name: [rust(name, lane=Lane.REAL_TIME)] for name in ("api", "contract", "traffic")},
@@ -122,6 +122,11 @@ LONG = {
         *whole_modules("backup_paths backup_images disaster drills"),
     ],
     "faults": [*whole_modules("volume_faults fencing"), python("damage", SKEIN_DAMAGE="20"), python("slow_disk", lane=Lane.ALONE)],
+    "synchronous": [
+        python("synchronous", "Stories", SKEIN_LONG="1"),
+        # It can outlast the time limit of the other lane.
+        replace(python("synchronous", "RandomFaults", lane=Lane.ALONE, SKEIN_LONG="1", SKEIN_SEED=str(DRAWN_SEED)), name="random_faults"),
+    ],
     "upgrade": [*upgrades("mixed_builds", RELEASES), *upgrades("upgrade", RELEASES), *upgrades("upgrade_level", RELEASES[1:]),
                 *upgrades("upgrade_rollback", RELEASES[2:]), *whole_modules("hosts")],
     "sites": whole_modules("sites_faults sites_paths zones publishing sites addresses sites_sample"),

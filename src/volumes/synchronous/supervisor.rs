@@ -23,6 +23,7 @@ use skein_io::readiness;
 use skein_object::NoteType::{self, Normal, Warning};
 use skein_state::storage::replicas::{self, Synchrony};
 use skein_state::storage::{Claim, VolumeBinding, disk, synchronous};
+use skein_state::store::{Change, Snapshot};
 use skein_synchronous::Phase;
 use skein_synchronous::supervise::{self, Record, Step, Target};
 
@@ -44,6 +45,7 @@ const URGENT_POLL_INTERVAL: Duration = Duration::from_millis(100);
 const GRACE: Duration = Duration::from_secs(1);
 /// The failures in a row after which a replica is reported as failing.
 const MAX_LINK_FAILURES: u32 = 6;
+const MIN_COMMIT_TIMEOUT: Duration = Duration::from_millis(750);
 const MAX_LINK_BACKOFF: Duration = Duration::from_secs(8);
 /// Time without an answer after which the helper counts as stalled.
 const STALL_TIMEOUT: Duration = Duration::from_secs(30);
@@ -133,6 +135,7 @@ impl VolumeManager {
             report: Report::default(),
             linking: JoinSet::new(),
             background: JoinSet::new(),
+            commit_timeout: MIN_COMMIT_TIMEOUT,
             link_at: Instant::now(),
             link_failures: 0,
             link_failure: None,
@@ -158,6 +161,7 @@ struct Supervisor {
     linking: JoinSet<(String, io::Result<(OwnedFd, Key)>)>,
     /// The reports and checks that may be slow.
     background: JoinSet<()>,
+    commit_timeout: Duration,
     link_at: Instant,
     link_failures: u32,
     /// The reason why the last link could not be opened.
@@ -252,7 +256,7 @@ impl Supervisor {
         if let Some(step) = supervise::next(&status, record, target, is_overdue) {
             let change = synchronous::record(&binding, (step == Step::Record).then_some(&peer), recovery);
             if let Some(change) = change
-                && manager.commit(change).await.unwrap_or(false)
+                && self.commit(change).await
             {
                 if step == Step::Release {
                     self.ask(&Command::GoAlone, None).await?;
@@ -267,6 +271,18 @@ impl Supervisor {
         }
         self.start_background(binding, is_protected, failing);
         Ok(false)
+    }
+
+    /// Returns whether a change is known to be committed. A request that a broken connection has swallowed is given up
+    /// soon, and a slow quorum gets more time with each attempt.
+    async fn commit(&mut self, change: Change) -> bool {
+        let committed = timeout(self.commit_timeout, self.manager.commit(change)).await;
+        self.commit_timeout = match committed {
+            Ok(Ok(true)) => MIN_COMMIT_TIMEOUT,
+            Ok(_) => self.commit_timeout,
+            Err(_) => STALL_TIMEOUT.min(self.commit_timeout * 2),
+        };
+        matches!(committed, Ok(Ok(true)))
     }
 
     fn start_link(&mut self, binding: &VolumeBinding, node: String) {
@@ -373,7 +389,7 @@ impl Supervisor {
                     .await
                     .ok();
             }
-            let plan = |view: &skein_state::store::Snapshot| {
+            let plan = |view: &Snapshot| {
                 let claim = Claim::by_uid(view, binding.claim?)?;
                 // A move then goes elsewhere, and an asynchronous replica there is not taken to be current.
                 if let Some(node) = &failing {

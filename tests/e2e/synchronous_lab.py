@@ -148,6 +148,8 @@ def pull_plug(*nodes):
             sh("umount", "--lazy", "--no-canonicalize", point)
         if has_disk:
             eventually(f"the disk of {node} to be free", lambda node=node: said("umount", disk(node))[0] == 0)
+            # While another mount namespace has the stopped file system, `mount` would return that one.
+            eventually("its loop device to go", lambda node=node: not sh("losetup", "--associated", RUN / node / "disk.img"))
             sh("mount", RUN / node / "disk.img", disk(node))
 
 
@@ -179,11 +181,11 @@ class Ack(NamedTuple):
 class Writer:
     """A StatefulSet of one that runs `script`, and its claim of the same name."""
 
-    def __init__(self, name, script=RECORDS, kinds=("records",), settings=SYNC, annotations=()):
+    def __init__(self, name, script=RECORDS, kinds=("records",), settings=SYNC, annotations=(), size="100Mi"):
         self.name, self.pod, self.script, self.kinds, self.annotations = name, f"{name}-0", script, kinds, dict(annotations)
         (OUTSIDE / name).mkdir()
         (OUTSIDE / name).chmod(0o777)
-        claim(name, annotations={"skein.dev/copies-on": "kubernetes.io/hostname!=n1", **settings})
+        claim(name, size, annotations={"skein.dev/copies-on": "kubernetes.io/hostname!=n1", **settings})
         self.deploy()
 
     def deploy(self, version=1):

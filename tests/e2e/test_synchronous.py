@@ -245,7 +245,7 @@ class Stories(Case):
         writer.check_files()
 
     def test_11_a_full_disk_is_an_ordinary_error(self):
-        writer, primary, _ = self.protected("crowded")
+        writer, primary, _ = self.protected("crowded", size="1Gi")
         # The trash would give its room back.
         on("n1", "agent", "volume", "purge", "--all")
         filler, file = lab.disk(primary) / "filler", writer.data(primary)
@@ -341,7 +341,7 @@ class RandomFaults(Case):
                   "stall agent", "stall helper", "stall host")
         lab.install_tools()
         writer, *_ = self.protected("databases", script=lab.DATABASES + lab.SERVER, kinds=("commits", "rows", "files"),
-                                    settings=SYNC | {"skein.dev/compare-every": "2m"})
+                                    size="1Gi", settings=SYNC | {"skein.dev/compare-every": "2m"})
         writer.run("pgbench -i -q 2>&1")
         volume = writer.volume()
         for number in range(1, count + 1):

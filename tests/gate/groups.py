@@ -13,7 +13,7 @@ CRATES = sorted(f"skein_{manifest.parent.name}" for manifest in ROOT.glob("src/*
 # Crates whose unit tests use sockets, files or timers.
 IO_CRATES = {
     f"skein_{name}"
-    for name in "agent api backup certificates cli config disk distribution handle host http images io mesh net pki runtime volumes web".split()
+    for name in "agent api backup blockdev certificates cli config disk distribution handle host http images io mesh net pki runtime volumes web".split()
 }
 
 AGENT = "testnet/build"
@@ -93,11 +93,12 @@ GATE = {
     "clients": modules("clients/clients"),
     "compose": modules("compose container_options compose_networks images image_push compose_adopt compose_routes"),
     "differential": modules("differential/replay nginx/nginx"),
+    # `synchronous` runs alone, since another testnet's mount namespaces would keep the disks alive whose power it cuts.
     "e2e": modules("""
         three_nodes one_node traffic volumes tenant pods hosts access ui certificates sites sites_paths zones publishing costs
         rollback fencing volume_faults trash examples k3s backup scheduled_backups backup_paths restore recover damage aggregation
-        monitoring node_metrics doctor notifications why what_if host_access image_updates updates update_groups power drills synchronous
-    """),
+        monitoring node_metrics doctor notifications why what_if host_access image_updates updates update_groups power drills
+    """) + modules("synchronous", lane=Lane.ALONE),
     **{name: [rust(name)] for name in ("sim", "hostile", "scenarios", "formats", "imports")},
     **{name: [rust(name, lane=Lane.REAL_TIME)] for name in ("api", "contract", "traffic")},
     "lint": [
@@ -153,7 +154,7 @@ LONG = {
           for n in range(PROPERTY_ROUNDS)),
     ],
     "soak": long_rust("sim"),
-    "exhaustive": long_rust("skein_consensus skein_state"),
+    "exhaustive": long_rust("skein_consensus skein_state skein_synchronous"),
     "stress": [
         *long_rust("hostile scenarios skein_disk"),
         # Some of these measure the memory of their process.

@@ -78,7 +78,8 @@ class Runner(unittest.TestCase):
     def test_unit_tests_and_the_simulator_have_one_try_even_if_listed(self):
         for job in groups.select(["unit", "sim", "random", "soak", "e2e"]):
             first = Result(job, failed=1, failed_tests=["test"], slow_failures={1}, has_summary=True)
-            self.assertEqual(retries.gets_second_try(first, {str(job): {"test": "why"}}), job.group == "e2e" or "tenant" in job.name, job)
+            shares_the_machine = job.group == "e2e" and job.name != "synchronous" or "tenant" in job.name
+            self.assertEqual(retries.gets_second_try(first, {str(job): {"test": "why"}}), shares_the_machine, job)
             self.assertFalse(retries.gets_second_try(replace(first, has_summary=False), {str(job): {"test": "why"}}))
 
     def test_a_bad_setting_is_refused_with_its_value(self):
@@ -89,7 +90,7 @@ class Runner(unittest.TestCase):
 
     def test_the_jobs_of_a_part_are_listed(self):
         result = run(Job("list", ("tests/run", "--list", "long:exhaustive")))
-        self.assertEqual(result.output, ["exhaustive:skein_consensus", "exhaustive:skein_state"])
+        self.assertEqual(result.output, ["exhaustive:skein_consensus", "exhaustive:skein_state", "exhaustive:skein_synchronous"])
 
     def test_the_cpu_time_of_a_detached_process_counts(self):
         busy = "import os, time\nwhile time.process_time() < 0.5: pass\nprint(os.getpid())"

@@ -59,6 +59,13 @@ groups:
         annotations:
           summary: "Claim {{ $labels.claim }} has fewer healthy replicas than it asks for."
           description: "The claim's conditions say why."
+      - alert: SkeinVolumeWritesWait
+        expr: max by (claim) (skein_volume_writes_waiting) > 0
+        for: 1m
+        labels: {severity: critical}
+        annotations:
+          summary: "Writes to claim {{ $labels.claim }} wait."
+          description: "`agent why` says how to go on."
       - alert: SkeinReplicaOld
         expr: min by (claim) (skein_volume_replica_age_seconds) > 3600
         for: 5m

@@ -104,7 +104,10 @@ pub fn unmount_file(file: &Path, on: &Path) -> io::Result<()> {
 pub fn mount_device(device: &Path, on: &Path) -> io::Result<()> {
     let opened = File::options().read(true).write(true).custom_flags(libc::O_DIRECT).open(device);
     unmount(device)?;
-    mount(&opened?, 0, AUTOCLEAR | DIRECT_IO, on)
+    let opened = opened?;
+    // FUSE learns the file's size only from this. Older loop drivers, such as that of Linux 6.1, do not ask, and find 0.
+    opened.metadata()?;
+    mount(&opened, 0, AUTOCLEAR | DIRECT_IO, on)
 }
 
 fn mount(file: &File, offset: u64, flags: u32, on: &Path) -> io::Result<()> {
@@ -159,14 +162,16 @@ pub fn grow(mounted: &Path, length: u64) -> io::Result<()> {
 }
 
 /// Leaves a mounted file system at most `room` bytes, so that an app is refused before the disk under it is full.
-pub fn limit_room(mounted: &Path, room: u64) -> io::Result<()> {
+/// `stored` is the space that its file takes on that disk, if that is known.
+pub fn limit_room(mounted: &Path, room: u64, stored: Option<u64>) -> io::Result<()> {
     let device = fs::metadata(mounted)?.dev();
     let block = fs::read_link(format!("/sys/dev/block/{}:{}", rustix::fs::major(device), rustix::fs::minor(device)))?;
     let settings = PathBuf::from("/sys/fs/ext4").join(block.file_name().unwrap_or_default());
     let read = |name| fs::read_to_string(settings.join(name))?.trim().parse::<u64>().map_err(Error::other);
-    // Delayed blocks count as used here, and have yet to reach the disk.
-    let room = (room / BLOCK_BYTES).saturating_sub(read("delayed_allocation_blocks")?);
+    // Delayed blocks, and those of `fallocate`, count as used here, and have yet to reach the disk.
     let own = rustix::fs::statvfs(mounted)?;
+    let promised = stored.map_or(0, |stored| own.f_blocks.saturating_sub(own.f_bfree + stored / BLOCK_BYTES));
+    let room = (room / BLOCK_BYTES).saturating_sub(promised.max(read("delayed_allocation_blocks")?));
     let reserved = own.f_bfree.saturating_sub(room).max(MIN_RESERVED_BLOCKS.min(own.f_blocks / 50));
     if reserved == read("reserved_clusters")? {
         Ok(())

@@ -14,6 +14,8 @@ use rustix::process::{Flock, FlockType, Pid, Signal};
 
 use skein_synchronous::{Disk, HEADER_BYTES, Header, Regions, STATE_BYTES};
 
+use crate::reserve::Reserve;
+
 /// The largest volume: ext4's limit for the file, less the header.
 pub const MAX_LENGTH: u64 = (16 << 40) - (1 << 30);
 const BITMAP_OFFSET: u64 = 4_096;
@@ -27,8 +29,9 @@ pub struct VolumeFile {
     /// The same file, for writes that are durable without flushing the others.
     durable: File,
     saved: Header,
-    /// Whether a write waits for room on a full disk. Failing it would make the file system read-only.
-    pub waits_for_room: bool,
+    /// The room that a primary uses on a full disk. After that a write waits, since failing it would make the file
+    /// system read-only.
+    pub(crate) reserve: Option<Reserve>,
 }
 
 impl VolumeFile {
@@ -75,7 +78,7 @@ impl VolumeFile {
         header.dirty = Regions::from_bytes(&bitmap);
         // A killed helper's last header may not be durable yet.
         file.sync_data()?;
-        Ok((Self { file, durable, saved: header.clone(), waits_for_room: false }, header))
+        Ok((Self { file, durable, saved: header.clone(), reserve: None }, header))
     }
 
     /// Starts to read a region in the background, unless it is a hole, which would fill the cache with zeros.
@@ -96,11 +99,13 @@ impl VolumeFile {
 
     fn with_room(&self, mut write: impl FnMut() -> io::Result<()>) -> io::Result<()> {
         loop {
-            match write() {
-                Err(error) if self.waits_for_room && error.kind() == ErrorKind::StorageFull => {
-                    std::thread::sleep(RETRY_INTERVAL);
+            match (write(), &self.reserve) {
+                (Err(error), Some(reserve)) if error.kind() == ErrorKind::StorageFull => {
+                    if !reserve.release() {
+                        std::thread::sleep(RETRY_INTERVAL);
+                    }
                 }
-                done => return done,
+                (done, _) => return done,
             }
         }
     }

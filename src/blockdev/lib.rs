@@ -19,6 +19,11 @@ pub mod replica;
 
 mod file;
 mod fuse;
+mod reserve;
+mod stuck_agent;
+
+#[cfg(test)]
+mod guest;
 
 pub use file::{MAX_LENGTH, VolumeFile};
 

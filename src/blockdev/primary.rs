@@ -16,6 +16,8 @@ use crate::VolumeFile;
 use crate::control::{self, Command, Report};
 use crate::fuse::{Fuse, MAX_IO_BYTES, Operation};
 use crate::link::{Cipher, Decoder, Key, Sender, invalid};
+use crate::reserve::Reserve;
+use crate::stuck_agent::AgentWatch;
 
 /// Silence after which a replica that owes an answer counts as dead.
 const SILENCE_TIMEOUT: Duration = Duration::from_millis(1_500);
@@ -77,6 +79,7 @@ struct Helper {
     fuse: Fuse,
     link: Option<Link>,
     agent: Option<OwnedFd>,
+    watch: Option<AgentWatch>,
     /// The last report, and whether the agent has it.
     report: Report,
     is_reported: bool,
@@ -91,12 +94,22 @@ pub fn run(path: &Path, generation: u32, device: &Path, socket: &Path) -> io::Re
     if header.is_torn {
         return Err(io::Error::other("the file is a replica that was not complete"));
     }
-    file.waits_for_room = true;
+    file.reserve = path.parent().map(Reserve::new);
     let (primary, fuse) = (Primary::open(&mut file, header, generation)?, Fuse::mount(device)?);
     let (listener, now, report) = (control::listen(socket)?, Instant::now(), Report::default());
     let (link, agent, next_cleaning) = (None, None, now + CLEAN_INTERVAL);
-    let mut helper =
-        Helper { file, primary, fuse, link, agent, report, is_reported: true, next_cleaning, next_sweep: now };
+    let mut helper = Helper {
+        file,
+        primary,
+        fuse,
+        link,
+        agent,
+        watch: None,
+        report,
+        is_reported: true,
+        next_cleaning,
+        next_sweep: now,
+    };
     let (mut request, mut data) = (Fuse::buffer(), Vec::new());
     loop {
         match helper.step(&listener, &mut request, &mut data) {
@@ -151,6 +164,7 @@ impl Helper {
             self.link.as_ref().filter(|_| is_owed).map(|link| link.heard + SILENCE_TIMEOUT),
             (is_in_sync && !self.primary.header().dirty.is_empty()).then_some(self.next_cleaning),
             (self.has_room() && self.primary.can_sweep()).then_some(self.next_sweep),
+            self.watch.as_ref().filter(|_| self.primary.status().is_blocked).map(|watch| watch.next_check),
         ];
         let wait = timers.into_iter().flatten().min().map(|at| at.saturating_duration_since(Instant::now()));
         let entry = |fd: Option<i32>, events| libc::pollfd { fd: fd.unwrap_or(-1), events, revents: 0 };
@@ -230,6 +244,7 @@ impl Helper {
     fn serve_agent(&mut self, listener: &OwnedFd) -> io::Result<()> {
         let Some(agent) = &self.agent else {
             self.agent = rustix::net::accept_with(listener, SocketFlags::CLOEXEC | SocketFlags::NONBLOCK).ok();
+            self.watch = self.agent.as_ref().map(AgentWatch::of).or(self.watch.take());
             self.report.commands = 0;
             return Ok(());
         };
@@ -256,8 +271,13 @@ impl Helper {
 
     fn maintain(&mut self) -> io::Result<()> {
         let now = Instant::now();
+        // Exiting fails the waiting requests, which frees the agent's threads.
+        if self.primary.status().is_blocked && self.watch.as_mut().is_some_and(|watch| watch.is_stuck(now)) {
+            return Err(io::Error::other("the agent cannot exit while it waits for the volume"));
+        }
         if now >= self.next_cleaning {
             self.next_cleaning = now + CLEAN_INTERVAL;
+            self.file.reserve.iter().for_each(Reserve::refill);
             self.primary.clean(&mut self.file, &mut sender(&mut self.link))?;
         }
         if now >= self.next_sweep && self.has_room() && self.primary.can_sweep() {

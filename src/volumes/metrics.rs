@@ -35,6 +35,9 @@ impl VolumeManager {
             metrics
                 .gauge("skein_volume_replicas_desired", "The number of replicas that a claim asks for.")
                 .add(&labels, volume.claim.replica_policy(&view).replicas);
+            metrics
+                .gauge("skein_volume_writes_waiting", "1 while a synchronous volume cannot complete a sync.")
+                .add(&labels, u64::from(self.supervisors.get(&volume.name).is_some_and(|it| it.is_waiting())));
             self.collect_replicas(&volume, &mut metrics);
             collect_file_system(&volume, &mut metrics);
         }

@@ -55,7 +55,12 @@ impl VolumeManager {
         node: &str,
         index: Option<Arc<Index>>,
     ) -> io::Result<SyncReport> {
-        let _permit = self.acquire_permit(binding, node).await;
+        // The worker waits for this sync, and has to restart a helper that dies meanwhile.
+        let mut exited = std::pin::pin!(self.supervisors.exited(&binding.volume));
+        let _permit = tokio::select! {
+            permit = self.acquire_permit(binding, node) => permit,
+            () = &mut exited => return Err(Error::other("the volume's helper has exited")),
+        };
         // Yield to a pending move, which cannot start while a sync to another node is waiting or running.
         let predicate = |now: &VolumeBinding| is_unchanged(binding, now) && now.to.as_ref().is_none_or(|to| to == node);
         if !self.binding_satisfies(binding, &predicate) {
@@ -63,7 +68,10 @@ impl VolumeManager {
         }
         let stream = self.call(binding, node, VolumeOp::Receive).await?;
         let data = self.volume_dir(&binding.volume)?.files(binding.generation);
-        self.send(binding, data, index, stream, self.wait_while(binding, predicate)).await
+        let end = async {
+            tokio::select! { () = self.wait_while(binding, predicate) => {}, () = exited => {} }
+        };
+        self.send(binding, data, index, stream, end).await
     }
 
     /// Waits for a sync permit. Stops waiting once the volume is to move, because a pod is then waiting for it.

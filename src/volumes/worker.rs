@@ -27,7 +27,7 @@ use super::checkpoint::{Checkpointer, Progress};
 use super::manager::{POLL_INTERVAL, VolumeManager};
 use super::nfs::TempMount;
 use super::replicator::Replicator;
-use super::synchronous::Served;
+use super::synchronous::{Served, is_mounted};
 use super::trash::ClaimRecorder;
 use super::volume_dir::VolumeDir;
 use super::{quota, run_detached};
@@ -197,7 +197,11 @@ impl VolumeWorker {
         let generations = local.generations.clone();
         let find = move |dir: &VolumeDir| {
             let is_running = |generation: &u32| VolumeFile::helper(&dir.data(*generation)).is_some();
-            Ok(dir.mounted().into_iter().chain(generations.into_iter().filter(is_running)).next())
+            let (mounted, left): (Vec<_>, _) =
+                dir.mounted().into_iter().partition(|it| is_mounted(&dir.mount_point(*it)));
+            // On a read-only disk they stay, which must not hold up the next action.
+            left.into_iter().for_each(|generation| drop(fs::remove_dir(dir.mount_point(generation))));
+            Ok(mounted.into_iter().chain(generations.into_iter().filter(is_running)).next())
         };
         let Some(generation) = self.with_dir(find).await? else { return Ok(false) };
         // The trash should get the last writes, but must not wait for them for ever.

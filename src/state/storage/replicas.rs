@@ -22,6 +22,8 @@ use super::{Claim, VolumeBinding, items, synchronous, text, update_status};
 pub const FREEZE_FAILED: &str = "failed to freeze the pod";
 /// The condition reason of a replica whose syncs fail.
 pub const BEHIND: &str = "Behind";
+/// The condition reason of a synchronous replica that cannot be linked.
+pub const LINK_FAILED: &str = "LinkFailed";
 /// The Node label that names its site.
 pub const SITE: &str = "skein.dev/site";
 /// A label that only `copies-on` sees. A node has it if it is known to be at another site than the volume's primary.
@@ -63,9 +65,10 @@ pub fn from_json(claim: &Value) -> Vec<ReplicaStatus> {
         let node = text(&condition["type"]).strip_prefix(REPLICA_CONDITION_PREFIX)?.to_owned();
         let as_of = serde_json::from_value(condition["lastProbeTime"].clone()).ok().map(|time| Wall::of(&time));
         let reason = text(&condition["reason"]);
-        let is_failing = reason == BEHIND && !text(&condition["message"]).contains(FREEZE_FAILED);
+        let is_failing =
+            reason == LINK_FAILED || reason == BEHIND && !text(&condition["message"]).contains(FREEZE_FAILED);
         let (is_healthy, is_missing) = (reason == "Copied" || reason == IN_SYNC, reason == MISSING);
-        let is_synchronous = [IN_SYNC, STALE, CATCHING_UP].contains(&reason);
+        let is_synchronous = [IN_SYNC, STALE, CATCHING_UP, LINK_FAILED].contains(&reason);
         Some(ReplicaStatus { node, as_of, is_healthy, is_missing, is_failing, is_synchronous })
     };
     let mut all: Vec<ReplicaStatus> = items(&claim["status"]["conditions"]).filter_map(read).collect();
@@ -96,8 +99,19 @@ pub fn wanted_synchronous(view: &Snapshot, claim: &Claim, binding: &VolumeBindin
     };
     let recorded = [&binding.sync.in_sync, &binding.handed_over_by, &binding.sync.succeeds];
     let reported = known(claim).into_iter().filter(|replica| replica.is_synchronous || policy.replicas == 1);
-    let holders = recorded.into_iter().flatten().cloned().chain(reported.map(|replica| replica.node));
-    choose(view, claim, binding, now, holders.collect(), &is_eligible).next()
+    let holders = Vec::from_iter(recorded.into_iter().flatten().cloned().chain(reported.map(|replica| replica.node)));
+    // The nodes that `copies-on` selects are left for the other replicas, and one that cannot keep this one is the last
+    // choice.
+    let is_given_up = |it: &ReplicaStatus| it.is_failing && it.as_of.is_none_or(|at| now >= at + LOST_NODE_TIMEOUT);
+    let given_up = Vec::from_iter(known(claim).into_iter().filter(|it| it.is_synchronous && is_given_up(it)));
+    let is_spare = |host: &StorageNode, is_away: bool| {
+        let is_selected = policy.replicas > 1 && policy.node_selector.matches(&selectable_labels(&host.entry, is_away));
+        is_eligible(host, is_away)
+            && (!is_selected || holders.iter().any(|it| it == host.name()))
+            && given_up.iter().all(|it| it.node != host.name())
+    };
+    let first = |is_eligible| choose(view, claim, binding, now, holders.clone(), is_eligible).next();
+    first(&is_spare as &dyn Fn(&StorageNode, bool) -> bool).or_else(|| first(&is_eligible))
 }
 
 /// Lists the eligible nodes, the `holders` first. Volumes with the same namespace and primary prefer the same nodes, so

@@ -11,6 +11,7 @@
 mod convert;
 mod helper;
 mod link;
+mod room;
 mod served;
 mod supervisor;
 mod verify;
@@ -21,5 +22,5 @@ pub use supervisor::go_alone;
 
 pub(crate) use convert::is_converting;
 pub(crate) use link::PendingLinks;
-pub(crate) use served::Served;
+pub(crate) use served::{Served, is_mounted};
 pub(crate) use supervisor::{ALONE_COMMAND, Supervisors};

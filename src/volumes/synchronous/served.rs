@@ -20,7 +20,8 @@ use crate::manager::VolumeManager;
 use crate::run_detached;
 use crate::volume_dir::{self, VolumeDir};
 
-use super::supervisor::{Supervised, limit_room};
+use super::room::limit_room;
+use super::supervisor::Supervised;
 use super::{convert, helper};
 
 const START_TIMEOUT: Duration = Duration::from_secs(30);
@@ -135,10 +136,11 @@ impl Served {
             if !seen.borrow().report.status.can_flush() {
                 return Ok(false);
             }
-            let ([device, _], disk) = (helper::paths(&self.manager.config, &binding.volume), self.dir.0.clone());
+            let [device, _] = helper::paths(&self.manager.config, &binding.volume);
+            let (dir, generation) = (self.dir.clone(), binding.generation);
             let mounted = run_detached(move || {
                 ext4::mount_device(&device, &mount_point)?;
-                limit_room(&disk, &mount_point)
+                limit_room(&dir, generation)
                     .inspect_err(|error| tracing::warn!(%error, "failed to limit a thin volume"))
                     .ok();
                 Ok(())

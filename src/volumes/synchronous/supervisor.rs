@@ -16,9 +16,9 @@ use tokio::sync::{mpsc, oneshot, watch};
 use tokio::task::JoinSet;
 use tokio::time::{Instant, sleep, timeout};
 
+use skein_blockdev::VolumeFile;
 use skein_blockdev::control::{self, Command, Report};
 use skein_blockdev::link::Key;
-use skein_blockdev::{VolumeFile, ext4};
 use skein_io::readiness;
 use skein_object::NoteType::{self, Normal, Warning};
 use skein_state::storage::replicas::{self, Synchrony};
@@ -28,13 +28,13 @@ use skein_synchronous::Phase;
 use skein_synchronous::supervise::{self, Record, Step, Target};
 
 use crate::manager::VolumeManager;
-use crate::replication::reserve_bytes;
 use crate::replicator::report_resynced;
 use crate::run_detached;
 use crate::transfer::answer;
 
 use super::helper;
 use super::link::Offer;
+use super::room::limit_room;
 
 /// The start of the line with which a client of the volume socket lets a volume go on alone. Its name follows.
 pub const ALONE_COMMAND: &str = "alone ";
@@ -72,6 +72,12 @@ pub struct Supervised {
 }
 
 impl Supervised {
+    /// Returns whether an app's `fsync` would wait.
+    pub fn is_waiting(&self) -> bool {
+        let seen = self.seen.borrow();
+        seen.is_stalled || !seen.report.status.can_flush()
+    }
+
     /// Gives the helper a command, between two of the supervisor's own steps.
     pub async fn ask(&self, command: Command) -> io::Result<()> {
         let (done, answer) = oneshot::channel();
@@ -87,6 +93,14 @@ pub struct Supervisors(Mutex<BTreeMap<String, Supervised>>);
 impl Supervisors {
     pub fn get(&self, volume: &str) -> Option<Supervised> {
         self.lock().get(volume).filter(|it| !it.requests.is_closed()).cloned()
+    }
+
+    /// Waits until the helper that serves a volume now has exited, and for ever if there is none.
+    pub async fn exited(&self, volume: &str) {
+        match self.get(volume) {
+            Some(supervised) => supervised.requests.closed().await,
+            None => std::future::pending().await,
+        }
     }
 
     /// Ends a supervisor. It writes nothing more once this returns.
@@ -230,7 +244,10 @@ impl Supervisor {
         let (view, recovery) = (manager.handle.snapshot(), manager.handle.trust_state().recovery);
         let claim = binding.claim.and_then(|uid| Claim::by_uid(&view, uid));
         let wanted = || replicas::wanted_synchronous(&view, claim.as_ref()?, &binding, (manager.clock)());
-        let node = binding.to.clone().or_else(wanted).filter(|node| disk::is_reachable(&view, node));
+        // While only its agent is away, as in an upgrade, the replica is better than any other.
+        let is_working = status.phase == Phase::InSync && synchronous::is_in_sync(&binding, &peer, recovery);
+        let stays = (is_working && !disk::is_reachable(&view, &peer)).then(|| peer.clone());
+        let node = binding.to.clone().or(stays).or_else(wanted).filter(|node| disk::is_reachable(&view, node));
         drop(view);
         let target = node.as_ref().map_or(Target::None, |it| if *it == peer { Target::Linked } else { Target::Other });
         let record = match &binding.sync.in_sync {
@@ -266,7 +283,7 @@ impl Supervisor {
             }
         }
         if let Some(claim) = claim {
-            self.warn(&claim, waited, is_protected, record == Record::None);
+            self.warn(&claim, waited, is_protected, record == Record::None, failing.as_deref());
             self.compare(&claim, is_protected).await?;
         }
         self.start_background(binding, is_protected, failing);
@@ -316,7 +333,7 @@ impl Supervisor {
     }
 
     /// Reports each change between having a replica, going on without one, and waiting.
-    fn warn(&mut self, claim: &Claim, waited: Duration, is_protected: bool, is_released: bool) {
+    fn warn(&mut self, claim: &Claim, waited: Duration, is_protected: bool, is_released: bool, failing: Option<&str>) {
         let (Report { peer, failure, status, .. }, key) = (&self.report, &claim.entry.key);
         let (kind, reason, message) = if is_protected {
             self.link_failures = 0;
@@ -333,6 +350,8 @@ impl Supervisor {
                 self.binding.primary, key.namespace, key.name
             );
             (Warning, "WritesWaiting", message)
+        } else if let Some(node) = failing {
+            (Warning, "CopyFailed", format!("Node {node} cannot keep the synchronous replica: {}", self.link_problem()))
         } else if status.is_alone && is_released && !failure.is_empty() && self.report.header.epoch > 0 {
             (Warning, "CopyStale", format!("The volume goes on without its replica on node {peer}: {failure}"))
         } else {
@@ -341,6 +360,10 @@ impl Supervisor {
         if self.warned.replace(reason) != Some(reason) {
             self.emit(kind, reason, message);
         }
+    }
+
+    fn link_problem(&self) -> String {
+        self.link_failure.clone().unwrap_or_else(|| format!("its link fails: {}", self.report.failure))
     }
 
     /// Starts a full comparison when one is due, and reports what the last has found.
@@ -379,21 +402,19 @@ impl Supervisor {
             _ if is_protected && node == peer => Some(Synchrony::InSync),
             Phase::Sweeping | Phase::Settling if status.is_alone && node == peer => Some(Synchrony::CatchingUp),
             Phase::InSync if node == peer => None,
-            _ => (in_sync != Some(node)).then_some(Synchrony::Stale),
+            _ => (in_sync != Some(node) || status.is_alone).then_some(Synchrony::Stale),
         };
         let linked = Some(self.report.peer.clone()).filter(|_| status.phase >= Phase::Sweeping);
-        let why = self.link_failure.clone().unwrap_or_else(|| format!("its link fails: {}", self.report.failure));
+        let why = self.link_problem();
         self.background.spawn(async move {
             if let Ok(dir) = manager.volume_dir(&binding.volume) {
-                tokio::task::spawn_blocking(move || limit_room(&dir.0, &dir.mount_point(binding.generation)))
-                    .await
-                    .ok();
+                tokio::task::spawn_blocking(move || limit_room(&dir, binding.generation)).await.ok();
             }
             let plan = |view: &Snapshot| {
                 let claim = Claim::by_uid(view, binding.claim?)?;
                 // A move then goes elsewhere, and an asynchronous replica there is not taken to be current.
                 if let Some(node) = &failing {
-                    return replicas::behind(&claim, node, replicas::BEHIND, &why, (manager.clock)());
+                    return replicas::behind(&claim, node, replicas::LINK_FAILED, &why, (manager.clock)());
                 }
                 let known = replicas::known(&claim).into_iter().filter(|it| it.is_synchronous).map(|it| it.node);
                 known.chain(linked.clone()).filter(|node| *node != binding.primary).find_map(|node| {
@@ -417,11 +438,4 @@ impl Supervisor {
 
 async fn receive(socket: &AsyncFd<File>) -> io::Result<Report> {
     socket.async_io(Interest::READABLE, |socket| control::receive(socket)).await.map(|(report, _)| report)
-}
-
-/// Gives a mounted volume the free space of its disk, less a margin for the writes that are under way.
-pub fn limit_room(disk: &Path, mounted: &Path) -> io::Result<()> {
-    let disk = rustix::fs::statvfs(disk)?;
-    let room = (disk.f_bavail * disk.f_frsize).saturating_sub(reserve_bytes(disk.f_blocks * disk.f_frsize));
-    if super::served::is_mounted(mounted) { ext4::limit_room(mounted, room) } else { Ok(()) }
 }

@@ -90,6 +90,7 @@ fn replica(replica: &ReplicaStatus) -> Markup {
     let (tone, state) = match replica {
         ReplicaStatus { is_missing: true, .. } => (Tone::Bad, "missing"),
         ReplicaStatus { is_synchronous: true, is_healthy: true, .. } => (Tone::Ok, "in sync"),
+        ReplicaStatus { is_synchronous: true, is_failing: true, .. } => (Tone::Bad, "failing"),
         ReplicaStatus { is_synchronous: true, as_of: None, .. } => (Tone::Warn, "catching up"),
         ReplicaStatus { is_synchronous: true, .. } => (Tone::Warn, "stale"),
         ReplicaStatus { is_healthy: true, as_of: Some(_), .. } => (Tone::Ok, "synced"),

@@ -4,6 +4,7 @@
 //! VOLUME/converting/data     the new form; after the exchange, the old one, until the new one is mounted
 //! VOLUME/converting/mount/   a new volume file, mounted without a helper
 //! VOLUME/converting/busy     present while no container may start
+//! VOLUME/converting/undo-N   present while `data` may be the whole directory of generation N
 //! ```
 //!
 //! The copy is made and verified while the app runs, and completed while it is stopped. One rename then exchanges the
@@ -53,6 +54,16 @@ fn scratch(dir: &VolumeDir) -> PathBuf {
     dir.0.join("converting")
 }
 
+fn undo_marker(dir: &VolumeDir, generation: u32) -> PathBuf {
+    scratch(dir).join(format!("undo-{generation}"))
+}
+
+/// Returns whether the directory that a volume file was made from can take its place again. A conversion in the other
+/// direction has a directory there too, which is only a part of the data.
+fn can_undo(dir: &VolumeDir, generation: u32) -> bool {
+    is_converting(dir) && undo_marker(dir, generation).exists() && scratch(dir).join("data").is_dir()
+}
+
 /// Returns whether containers must wait for a conversion.
 pub fn is_converting(dir: &VolumeDir) -> bool {
     scratch(dir).join("busy").exists()
@@ -65,6 +76,8 @@ pub fn has_remains(dir: &VolumeDir) -> bool {
 pub fn remove_remains(dir: &VolumeDir) -> io::Result<()> {
     let scratch = scratch(dir);
     safe_fs::ignore_not_found(fs::remove_file(scratch.join("busy")))?;
+    // The app writes to the new form from here on, so no power cut may bring the undo back.
+    safe_fs::ignore_not_found(File::open(&scratch).and_then(|it| it.sync_all()))?;
     ext4::unmount(&scratch.join("mount"))?;
     safe_fs::delete(&scratch, &dir.0.join("heap"))
 }
@@ -149,12 +162,13 @@ impl Served {
         if manager.writers.stop(source, Duration::ZERO).await.map_err(Error::other)? {
             return Err(Error::other("a container started during the copy"));
         }
+        to_file.then(|| File::create(undo_marker(&self.dir, binding.generation))).transpose()?;
         self.exchange(binding).await
     }
 
     /// Goes back to the directory if the file that it was converted to has never been mounted.
     pub(super) async fn undo_conversion(&mut self, binding: &VolumeBinding) -> io::Result<()> {
-        if !is_converting(&self.dir) || !scratch(&self.dir).join("data").is_dir() {
+        if !can_undo(&self.dir, binding.generation) {
             return Ok(());
         }
         self.convert_at = Instant::now() + UNDONE_RETRY_INTERVAL;
@@ -233,4 +247,22 @@ fn create_directory(dir: &VolumeDir) -> io::Result<PathBuf> {
     fs::create_dir(&data)?;
     quota::create_project(&data).ok();
     Ok(data)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn only_the_whole_directory_of_this_generation_can_come_back() {
+        let top = tempfile::tempdir().unwrap();
+        let dir = VolumeDir::of(top.path(), "pvc-1").unwrap();
+        fs::create_dir_all(scratch(&dir).join("data")).unwrap();
+        File::create(scratch(&dir).join("busy")).unwrap();
+        assert!(!can_undo(&dir, 0), "this is the start of a copy into a directory");
+        File::create(undo_marker(&dir, 0)).unwrap();
+        assert_eq!([0, 2].map(|generation| can_undo(&dir, generation)), [true, false]);
+        remove_remains(&dir).unwrap();
+        assert!(!can_undo(&dir, 0));
+    }
 }

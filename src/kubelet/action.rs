@@ -559,6 +559,8 @@ pub enum PodEvent {
         /// The container ID.
         id: String,
     },
+    /// A persistent volume is about to be mounted again, so the pod's containers are stopped through no fault of theirs.
+    Remounting,
     /// The volume files were written.
     VolumesWritten,
     /// A probe completed.

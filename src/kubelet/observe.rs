@@ -80,6 +80,10 @@ impl Worker {
             PodEvent::ContainerExited { name, id, exit } => self.container_exited(cx, &name, &id, exit),
             PodEvent::ContainerResized(result) => self.on_resized(cx, result),
             PodEvent::ContainerRemoved { id } => self.container_removed(cx, &id),
+            PodEvent::Remounting => {
+                let policy = self.policy();
+                self.slots.iter_mut().for_each(|slot| slot.interrupt(policy, cx.now.mono));
+            }
             PodEvent::VolumesWritten => {
                 if let Some(PendingStep::Volumes(volumes)) =
                     self.complete_step(|d| matches!(d, PendingStep::Volumes(_)))

@@ -133,6 +133,9 @@ pub(super) struct Kill {
     pub restart: RestartMode,
 }
 
+/// Time between a volume's failure and its remount within which a container's failure is put down to the volume.
+const VOLUME_FAILURE_WINDOW: Duration = Duration::from_secs(10);
+
 /// The restart behavior of a container that the kubelet stopped.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub(super) enum RestartMode {
@@ -338,9 +341,19 @@ impl ContainerSlot {
         self.puller.reset();
     }
 
+    /// Restarts a long-running container at once, whatever its backoff and its option `restart` say. It is about to be
+    /// stopped for its volume, or has just failed without it.
+    pub fn interrupt(&mut self, pod: Policy, now: Mono) {
+        let has_just_failed = |end: &RunEnd| end.state.exit_code != 0 && now.since(end.at) <= VOLUME_FAILURE_WINDOW;
+        let is_affected = self.running().is_some() || self.ended().is_some_and(has_just_failed);
+        if is_affected && self.policy(pod) == Policy::Always {
+            self.restart = RestartMode::Immediate;
+        }
+    }
+
     /// Records the exit of the latest run.
     pub fn end(&mut self, state: ContainerStateTerminated, at: Mono) {
-        let restart = self.kill.take().map(|kill| kill.restart).unwrap_or_default();
+        let restart = self.kill.take().map_or(self.restart, |kill| kill.restart);
         let failed_early = self.early_attempt.filter(|_| state.exit_code != 0);
         if let Some(run) = self.running_mut() {
             // It may have failed for want of the dependency, so it waits for that as if it had not run.

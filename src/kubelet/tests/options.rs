@@ -4,7 +4,7 @@ use std::time::Duration;
 
 use serde_json::{Value, json};
 
-use crate::action::{Healthcheck, PodStep, ProbeHandler};
+use crate::action::{Healthcheck, Observation, PodEvent, PodStep, ProbeHandler};
 use crate::fake::{Image, Life};
 
 use super::harness::{Harness, web};
@@ -134,5 +134,40 @@ fn an_images_volumes_last_as_long_as_a_pod_that_can_have_no_claims() {
         let Some(PodStep::StartContainer(spec)) = harness.steps().pop() else { panic!("no start") };
         assert_eq!(spec.mounts.iter().map(|mount| &mount.path).collect::<Vec<_>>(), paths);
         assert_eq!(harness.count("web", "ImageVolumeNotKept"), paths.len());
+    }
+}
+
+#[test]
+fn a_remount_restarts_a_container_at_once_whatever_its_policy() {
+    for (options, fails_first) in
+        [(json!({}), false), (json!({"restart": "no"}), false), (json!({"restart": "no"}), true)]
+    {
+        let mut harness = run(Image::default(), web(), &options);
+        harness.secs(5);
+        for starts in 2..=5 {
+            let (pod, id) = (harness.fake.listed().remove(0).pod, harness.id("web"));
+            if fails_first {
+                harness.fake.kill(harness.now(), &id);
+                harness.secs(2);
+            }
+            harness.inject(Observation::Pod { pod, event: PodEvent::Remounting });
+            if !fails_first {
+                harness.fake.kill(harness.now(), &id);
+            }
+            harness.secs(3);
+            assert_eq!(harness.starts().len(), starts, "{options}");
+        }
+    }
+}
+
+#[test]
+fn a_remount_leaves_a_container_exited_that_had_ended_by_itself() {
+    for (code, secs) in [(0, 3), (1, 60)] {
+        let mut harness = run(exiting(code), web(), &json!({"restart": "no"}));
+        harness.secs(secs);
+        let pod = harness.fake.listed().remove(0).pod;
+        harness.inject(Observation::Pod { pod, event: PodEvent::Remounting });
+        harness.secs(30);
+        assert_eq!(harness.starts().len(), 1, "{code}");
     }
 }

@@ -3,6 +3,7 @@
 //! Docker's `pause` is not used. If it races with a starting exec, such as a probe, containerd's shim waits for the
 //! frozen `runc`, and the container can no longer be thawed or inspected.
 
+use std::collections::BTreeSet;
 use std::fs;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
@@ -15,15 +16,16 @@ use tokio::sync::oneshot;
 use tokio::time::{sleep, timeout};
 
 use skein_base::ids::Uid;
-use skein_kubelet::action::labels;
+use skein_kubelet::action::{PodEvent, labels};
 
 use crate::{Frozen, Users, Writers};
 
 use super::cgroup::{FreezerFile, ThawGuard};
 use super::container::state_of;
 use super::error::Error;
+use super::listing::pod_from;
 use super::paths::failed;
-use super::sandbox::{is_listed_running, is_sandbox};
+use super::sandbox::{is_listed_running, is_sandbox, label};
 use super::{Docker, Engine, body, lock, worker};
 
 /// Maximum duration of a freeze, however slow the disk is.
@@ -41,8 +43,12 @@ impl Writers for Docker {
     fn stop(&self, dir: PathBuf, grace: Duration) -> BoxFuture<'_, Result<bool, String>> {
         let stopped = async move {
             drop(self.engine.start_lock.write().await);
-            let running = self.engine.running(Users::Of(dir)).await?;
-            let ids = Vec::from_iter(running.into_iter().filter(|it| !is_sandbox(it)).filter_map(|it| it.id));
+            let all = self.engine.containers_of(Users::Of(dir)).await?;
+            for pod in BTreeSet::from_iter(all.iter().filter_map(|it| pod_from(|name| label(it, name)))) {
+                self.engine.report(&pod, PodEvent::Remounting).await;
+            }
+            let running = all.into_iter().filter(|it| is_listed_running(it) && !is_sandbox(it));
+            let ids = Vec::from_iter(running.filter_map(|it| it.id));
             for id in &ids {
                 self.engine.client()?.stop(id, grace).await?;
             }
@@ -139,6 +145,11 @@ impl Engine {
 
     /// Lists the running containers and sandboxes of some pods.
     async fn running(&self, users: Users) -> Result<Vec<ContainerSummary>, Error> {
+        Ok(self.containers_of(users).await?.into_iter().filter(is_listed_running).collect())
+    }
+
+    /// Lists the containers and sandboxes of some pods, also those that have exited.
+    async fn containers_of(&self, users: Users) -> Result<Vec<ContainerSummary>, Error> {
         let entries = |dir: PathBuf| fs::read_dir(dir).into_iter().flatten().flatten();
         let pods = entries(self.config.dir.join("pods")).filter_map(|pod| pod.file_name().to_str()?.parse().ok());
         let is_user = |pod: &Uid| match &users {
@@ -147,14 +158,14 @@ impl Engine {
             }
             Users::Pods(uids) => uids.contains(pod),
         };
-        let mut running = Vec::new();
+        let mut all = Vec::new();
         // Killed pods need no Docker call, so their volumes can move while it is down.
         let is_killed = |pod: &Uid| lock(&self.pods).get(pod).is_some_and(|known| known.is_killed);
         for pod in pods.filter(is_user).filter(|pod| !is_killed(pod)).collect::<Vec<_>>() {
             let labels = [body::node_label(&self.config.node), format!("{}={pod}", labels::POD_UID)];
-            running.extend(self.client()?.list(&labels).await?.into_iter().filter(is_listed_running));
+            all.extend(self.client()?.list(&labels).await?);
         }
-        Ok(running)
+        Ok(all)
     }
 
     /// Thaws the containers that a crashed agent left frozen.

@@ -117,7 +117,7 @@ impl VolumeFilter {
     }
 
     /// Keeps the best nodes for the moving volumes: those with no failing sync and, among them, those with the most
-    /// replicas, since only recent changes have to be transferred there.
+    /// replicas, since only recent changes have to be transferred there, and none to a synchronous one.
     pub fn keep_best_for_move(&self, nodes: &mut Vec<&NodeView>) {
         let rank = |node: &NodeView| {
             let on_node = || self.replicas.iter().filter(|replica| replica.node == node.name);
@@ -125,7 +125,8 @@ impl VolumeFilter {
                 // All failing nodes rank the same, so that each gets a chance when the pod is rescheduled.
                 return None;
             }
-            Some(on_node().filter(|replica| replica.as_of.is_some() && !replica.is_missing).count())
+            let in_sync = on_node().filter(|replica| replica.is_synchronous && replica.is_healthy).count();
+            Some((on_node().filter(|replica| replica.as_of.is_some() && !replica.is_missing).count(), in_sync))
         };
         let best = nodes.iter().map(|node| rank(node)).max();
         nodes.retain(|node| Some(rank(node)) == best);

@@ -21,6 +21,7 @@ pub mod disk;
 pub mod drivers;
 pub mod kept;
 pub mod kept_directories;
+pub mod pins;
 pub mod replicas;
 pub mod snapshots;
 pub mod synchronous;

@@ -42,8 +42,16 @@ pub struct SyncRecord {
 /// Returns whether a claim asks for a synchronous replica. Without its class it stays as it is, since a class is changed
 /// by deleting and recreating it.
 pub fn is_wanted(view: &Snapshot, claim: &Claim) -> bool {
-    let is_present = || claim.class(view).is_none() && replicas::known(claim).iter().any(|it| it.is_synchronous);
-    setting(view, claim, MODE).map_or_else(is_present, |mode| mode == SYNC) && claim.replica_policy(view).replicas > 0
+    let stays = || claim.class(view).is_none() && is_present(view, claim);
+    setting(view, claim, MODE).map_or_else(stays, |mode| mode == SYNC) && claim.replica_policy(view).replicas > 0
+}
+
+fn is_present(view: &Snapshot, claim: &Claim) -> bool {
+    let known = replicas::known(claim);
+    // After a failover no replica is reported until the former primary is back.
+    let is_away = |node: String| known.iter().all(|it| it.node != node);
+    known.iter().any(|it| it.is_synchronous)
+        || VolumeBinding::of_claim(view, claim.entry.uid).and_then(|it| it.sync.succeeds).is_some_and(is_away)
 }
 
 /// Returns the time between two comparisons.

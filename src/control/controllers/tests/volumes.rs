@@ -283,6 +283,97 @@ fn a_synchronous_replica_is_promoted_without_a_person_only_while_it_is_in_sync()
     }
 }
 
+/// Gives the claim a synchronous replica on n2 that is in sync.
+fn protect(c: &mut Cluster, key: &Key, name: &str, mut annotations: Value) {
+    annotations["skein.dev/copies"] = "1".into();
+    c.edit(key, |claim| json_patch::merge(&mut claim["metadata"]["annotations"], &annotations));
+    c.apply(replicas::synchronous(&data(c), "n2", replicas::Synchrony::InSync, c.now.wall).unwrap()).unwrap();
+    let binding = VolumeBinding::of(&c.view, name).unwrap();
+    c.apply(storage::synchronous::record(&binding, Some("n2"), None).unwrap()).unwrap();
+}
+
+#[test]
+fn a_synchronous_replica_takes_over_only_where_the_pods_can_follow() {
+    let (mut c, key, name) = with_local();
+    protect(&mut c, &key, &name, json!({storage::synchronous::MODE: "sync"}));
+    // Without a pod, as while that of the lost node is replaced.
+    let pod = json!({"nodeSelector": {"usb": "zigbee"}, "volumes": [{"name": "v", "persistentVolumeClaim": {"claimName": "data"}}]});
+    c.create(merged(stateful_set("hub", 0), json!({"spec": {"template": {"spec": pod}}})));
+    let lost = json!([{"key": UNREACHABLE, "effect": "NoExecute", "timeAdded": c.now.wall.to_string()}]);
+    c.edit(&Key::cluster(&kinds::NODE, "n1"), |node| node["spec"]["taints"] = lost);
+    c.wait(20);
+    assert!(!VolumeBinding::of(&c.view, &name).unwrap().forced);
+    let plan = reconcile(Controller::Volume, &c.view, &Key::cluster(&kinds::PERSISTENT_VOLUME, &name), c.now);
+    assert!(plan.notes[0].message.ends_with("takes over once StatefulSet hub may run there"), "{:?}", plan.notes);
+    c.edit(&Key::cluster(&kinds::NODE, "n2"), |node| node["metadata"]["labels"]["usb"] = "zigbee".into());
+    c.wait(10);
+    assert!(VolumeBinding::of(&c.view, &name).unwrap().forced);
+}
+
+#[test]
+fn the_volumes_of_a_pod_fail_over_together_or_not_at_all() {
+    let (mut c, key, name) = with_local();
+    protect(&mut c, &key, &name, json!({storage::synchronous::MODE: "sync"}));
+    let logs = claim(&mut c, "logs", "1Gi", json!({"storageClassName": "local"}));
+    let volumes = ["data", "logs"].map(|name| json!({"name": name, "persistentVolumeClaim": {"claimName": name}}));
+    c.create(json!({"apiVersion": "v1", "kind": "Pod", "metadata": {"name": "both", "namespace": "shop"},
+        "spec": {"nodeName": "n1", "restartPolicy": "Always", "containers": [], "volumes": volumes}}));
+    c.settle();
+    let pin = |c: &Cluster| storage::pins::on(&c.view, &data(c), &disk::StorageNode::of(&c.view, "n2").unwrap());
+    assert_eq!(pin(&c), Some(storage::pins::Pin::Claim(logs.clone())));
+    let binding = VolumeBinding::of_claim(&c.view, c.view.get(&logs).unwrap().uid).unwrap();
+    c.apply(storage::synchronous::record(&binding, Some("n2"), None).unwrap()).unwrap();
+    assert_eq!(pin(&c), None);
+}
+
+#[test]
+fn a_synchronous_replica_that_cannot_be_linked_is_never_promoted_by_time() {
+    let (mut c, key, name) = with_local();
+    protect(
+        &mut c,
+        &key,
+        &name,
+        json!({storage::synchronous::MODE: "sync", "skein.dev/when-lost": "promote-after=1s"}),
+    );
+    c.apply(storage::synchronous::record(&VolumeBinding::of(&c.view, &name).unwrap(), None, None).unwrap()).unwrap();
+    c.apply(replicas::behind(&data(&c), "n2", replicas::LINK_FAILED, "its disk is full", c.now.wall).unwrap()).unwrap();
+    let lost = json!([{"key": UNREACHABLE, "effect": "NoExecute", "timeAdded": c.now.wall.to_string()}]);
+    c.edit(&Key::cluster(&kinds::NODE, "n1"), |node| node["spec"]["taints"] = lost);
+    c.wait(5);
+    assert!(!VolumeBinding::of(&c.view, &name).unwrap().forced);
+}
+
+#[test]
+fn a_volume_stays_synchronous_through_a_failover_without_its_class() {
+    use skein_state::storage::synchronous::{self, MODE, Succession};
+    let mut c = with_disks();
+    let class = class(&mut c, "safe", "local.skein.dev", json!({}));
+    c.edit(&class, |class| class["metadata"]["annotations"] = json!({MODE: "sync"}));
+    let (mut c, key, name) = with_provisioned(c, "safe");
+    protect(&mut c, &key, &name, json!({}));
+    c.delete(&class, Background);
+    let binding = VolumeBinding::of(&c.view, &name).unwrap();
+    let Succession::Lossless(change) = synchronous::succeed(&binding, Some(&data(&c)), "n2", None) else { panic!() };
+    c.apply(change).unwrap();
+    c.apply(replicas::dropped(&data(&c), "n2").unwrap()).unwrap();
+    assert!(synchronous::is_wanted(&c.view, &data(&c)));
+}
+
+#[test]
+fn a_synchronous_replica_leaves_the_nodes_of_copies_on_to_the_others() {
+    let (mut c, key, name) = with_local();
+    let mut third = c.value(&Key::cluster(&kinds::NODE, "n2"));
+    third["metadata"] = json!({"name": "n3", "annotations": {disk::CAPACITY: "10Gi"}});
+    c.create(third);
+    for (nas, expected) in [("n2", ["n3", "n2"]), ("n3", ["n2", "n3"])] {
+        c.edit(&Key::cluster(&kinds::NODE, nas), |node| node["metadata"]["labels"] = json!({"nas": nas}));
+        let annotations = json!({"skein.dev/copies": "2", "skein.dev/copy-mode": "sync", "skein.dev/copies-on": format!("nas={nas}")});
+        c.edit(&key, |claim| json_patch::merge(&mut claim["metadata"]["annotations"], &annotations));
+        let binding = VolumeBinding::of(&c.view, &name).unwrap();
+        assert_eq!(replicas::wanted(&c.view, &data(&c), &binding, c.now.wall), expected);
+    }
+}
+
 #[test]
 fn stateful_set_claims_follow_retention_policy() {
     for (scaled, deleted, left) in [

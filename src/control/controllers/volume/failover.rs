@@ -1,9 +1,9 @@
 //! Failover of a local volume: detects that its primary node cannot serve it, and promotes a replica.
 //!
-//! A synchronous replica that is recorded as in sync is promoted at once. Any other promotion loses writes, so it
-//! happens only on the user's request or, for an asynchronous replica, after the claim's `promote-after` delay. The
-//! leader names the replica in the volume binding, and that node then takes over. Until then, an Event on the claim
-//! explains the options.
+//! A synchronous replica that is recorded as in sync is promoted at once, if the pods can follow. Any other
+//! promotion loses writes, so it happens only on the user's request or, for an asynchronous replica, after the claim's
+//! `promote-after` delay. The leader names the replica in the volume binding, and that node then takes over. Until
+//! then, an Event on the claim explains the options.
 
 use std::time::Duration;
 
@@ -11,6 +11,7 @@ use skein_base::time::Wall;
 use skein_object::NoteType::Warning;
 use skein_state::storage::damage::{self, Cause};
 use skein_state::storage::disk::{self, StorageNode};
+use skein_state::storage::pins::{self, Pin};
 use skein_state::storage::replicas::{self, ReplicaStatus};
 use skein_state::storage::{Claim, PROMOTE, VolumeBinding};
 use skein_state::store::Snapshot;
@@ -18,6 +19,9 @@ use skein_updates::checkpoint::replicas::is_outdated;
 
 use super::super::volumes::{plan_changes, plan_event};
 use super::super::{Plan, edit};
+
+/// Interval at which a pinned workload is looked at again. An edit of its template need not change any pod.
+const PIN_POLL_INTERVAL: Duration = Duration::from_secs(5);
 
 /// A state in which the primary node cannot serve a volume.
 #[derive(Default)]
@@ -88,6 +92,12 @@ pub fn promote(view: &Snapshot, binding: &VolumeBinding, claim: &Claim, outage: 
         let is_allowed = request(claim).is_none_or(|request| request == "true" || request == node);
         is_allowed && !is_missing && StorageNode::of(view, node).is_some_and(can_run)
     };
+    // The pod would wait for good, also once its own node is back.
+    if request(claim).is_none() && pinned(view, binding, claim).is_some() {
+        return binding
+            .forced
+            .then(|| plan_changes([VolumeBinding { forced: false, to: None, ..binding.clone() }.write()]));
+    }
     let lossless = binding.sync.in_sync.clone().filter(|node| (outage.is_certain || is_wanted) && is_fit(node));
     let best = || best_replica(view, binding, claim, request(claim).is_some()).map(|(node, _)| node);
     let to = lossless.or_else(|| is_wanted.then(best).flatten());
@@ -99,9 +109,17 @@ pub fn promote(view: &Snapshot, binding: &VolumeBinding, claim: &Claim, outage: 
 
 /// Plans an Event that lists the user's options, and a requeue for the next change of the outage.
 pub fn warn(view: &Snapshot, binding: &VolumeBinding, claim: &Claim, outage: &Outage, now: Wall) -> Plan {
+    let pinned = pinned(view, binding, claim);
     let mut plan = outage.state.map_or_else(Plan::default, |state| {
         let key = &claim.entry.key;
         let remedy = match (best_replica(view, binding, claim, true), request(claim).filter(|node| *node != "true")) {
+            _ if let Some((node, Pin::Placement(user))) = &pinned => format!(
+                "Node {node} has every synced write, and takes over once {} {} may run there",
+                user.kind.kind, user.name
+            ),
+            _ if let Some((node, Pin::Claim(other))) = &pinned => {
+                format!("Node {node} has every synced write, and takes over once claim {} is there too", other.name)
+            }
             (Some((node, of)), _) => format!(
                 "Node {node} has a copy of {of}. To promote it and discard later writes: kubectl annotate -n {} \
                  pvc {} {PROMOTE}=true",
@@ -119,10 +137,20 @@ pub fn warn(view: &Snapshot, binding: &VolumeBinding, claim: &Claim, outage: &Ou
         let message = format!("The volume is on node {}, which {state}. {remedy}{drain}", binding.primary);
         plan_event(&claim.entry, Warning, "VolumeUnavailable", message)
     });
+    if pinned.is_some() {
+        plan.requeue_after(PIN_POLL_INTERVAL);
+    }
     for at in [outage.due, outage.changes_at].into_iter().flatten().filter(|at| *at > now) {
         plan.requeue_after(Duration::from_micros(at.0.abs_diff(now.0)));
     }
     plan
+}
+
+/// Returns the node of the replica that is in sync, and what keeps the claim's pods from it.
+fn pinned<'a>(view: &Snapshot, binding: &'a VolumeBinding, claim: &Claim) -> Option<(&'a str, Pin)> {
+    let node = binding.sync.in_sync.as_deref()?;
+    let host = StorageNode::of(view, node).filter(StorageNode::can_take_volumes)?;
+    Some((node, pins::on(view, claim, &host)?))
 }
 
 /// Returns the user's promotion request: `true` or a node name.

@@ -1,7 +1,8 @@
 //! Findings about the data of local volumes.
 
 use skein_object::{Key, kinds};
-use skein_state::storage::{Claim, VolumeBinding, VolumeKind, disk, replicas};
+use skein_state::storage::disk::StorageNode;
+use skein_state::storage::{Claim, VolumeBinding, VolumeKind, disk, pins, replicas};
 
 use crate::Finding;
 use crate::text::{arguments, duration, name, quote};
@@ -72,6 +73,12 @@ fn of_lost_node(
         return suggest_replica(reporter, claim, Finding::problem("VolumeWithoutReplica", key, summary));
     };
     let is_in_sync = simulation.scope.is_in_sync(binding, &holder);
+    let host = StorageNode::of(simulation.scope.snapshot, &holder).filter(|_| is_in_sync && promoted.is_none());
+    if host.is_some_and(|host| pins::on(simulation.scope.snapshot, claim, &host).is_some()) {
+        let holder = node_name(reporter, &holder);
+        let summary = format!("{} would wait for {node}, because its pods cannot run on {holder}.", name(key));
+        return Finding::problem("ReplicaUnusable", key, summary).evidence("The replica there has every synced write.");
+    }
     let (holder, age) = (node_name(reporter, &holder), duration(reporter.scope.now.since(as_of)));
     let evidence = match is_in_sync {
         true => "The replica is in sync, so no synced write would be lost.".into(),

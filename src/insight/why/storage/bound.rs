@@ -110,8 +110,10 @@ fn with_remedy(scope: &Scope<'_>, finding: Finding, claim: &Claim, binding: &Vol
     let mut usable = model::known(claim);
     usable.retain(|it| it.node != binding.primary && !it.is_missing && can_take(&it.node));
     if let Some(replica) = usable.iter().find(|it| scope.is_in_sync(binding, &it.node)) {
-        let state = format!("Node {} has a replica with every synced write, which takes over by itself.", replica.node);
-        return finding.evidence(state).evidence(needs);
+        let pin = synchronous::pin(scope, claim, &replica.node);
+        let effect = if pin.is_some() { "once the pods may run there" } else { "by itself" };
+        let state = format!("Node {} has a replica with every synced write, which takes over {effect}.", replica.node);
+        return finding.evidence(state).evidence(pin.unwrap_or_default()).evidence(needs);
     }
     let Some((as_of, replica)) = usable.iter().find_map(|it| Some((it.as_of?, it))) else {
         let advice = format!("No reachable node has a replica: repair node {}, or restore a backup.", binding.primary);

@@ -4,7 +4,9 @@ use std::time::Duration;
 
 use skein_node::LEADER;
 use skein_object::kinds;
-use skein_object::typed::Metadata;
+use skein_object::typed::{Condition, Metadata, Object};
+use skein_state::storage::disk::StorageNode;
+use skein_state::storage::pins::{self, Pin};
 use skein_state::storage::replicas as model;
 use skein_state::storage::synchronous::{self, MODE, SYNC};
 use skein_state::storage::{Claim, VolumeBinding, disk};
@@ -36,15 +38,40 @@ pub fn problem(scope: &Scope<'_>, claim: &Claim, binding: &VolumeBinding) -> Opt
     };
     let node = &replica.node;
     if replica.is_healthy {
-        return waiting(scope, claim, binding, node).or_else(|| few_voters(scope, claim, binding, node));
+        let cannot_follow = || {
+            let summary = format!("{name} would not fail over to its synchronous replica on node {node}.");
+            Some(Finding::warning("ReplicaUnusable", key, summary).evidence(pin(scope, claim, node)?))
+        };
+        return waiting(scope, claim, binding, node)
+            .or_else(cannot_follow)
+            .or_else(|| few_voters(scope, claim, binding, node));
     }
     let (state, effect) = match replica.as_of {
+        _ if replica.is_failing => {
+            let condition = Object::of(&claim.object).condition(&format!("CopyOn-{node}"));
+            ("cannot be kept", condition.map_or("", Condition::message))
+        }
         Some(_) => ("is stale", "Only you can promote it, which discards the later writes."),
         None => ("is catching up", "It cannot be promoted until it has caught up."),
     };
     let summary = format!("The synchronous replica of {name} on node {node} {state}, so it would not take over.");
     let finding = Finding::warning("ReplicaNotInSync", key, summary).evidence(effect);
     Some(finding.command(support::describe(key)).since(replica.as_of))
+}
+
+/// Explains why the replica on `node` does not take over although it is in sync.
+pub fn pin(scope: &Scope<'_>, claim: &Claim, node: &str) -> Option<String> {
+    let named = |key, otherwise: &str| if scope.may_get(key) { text::name(key) } else { otherwise.into() };
+    Some(match &pins::on(scope.snapshot, claim, &StorageNode::of(scope.snapshot, node)?)? {
+        Pin::Placement(user) => format!(
+            "{} cannot run on node {node}: a node selector, an affinity or a Compose bind mount keeps it elsewhere.",
+            named(user, "A pod")
+        ),
+        Pin::Claim(other) => format!(
+            "Its pods also need {}, which has no synchronous replica in sync on node {node}.",
+            named(other, "another claim")
+        ),
+    })
 }
 
 fn without_copies(scope: &Scope<'_>, claim: &Claim) -> Option<Finding> {

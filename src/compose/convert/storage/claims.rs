@@ -49,6 +49,10 @@ impl Claims {
         for (key, value) in inherited.chain(settings.iter().find_map(|of| Some(("rollback", of.rollback()?)))) {
             metadata["annotations"][format!("skein.dev/{key}")] = scalar(value).into();
         }
+        // The mode alone would leave the volume without any replica.
+        if setting("copy-mode").is_some_and(|mode| mode == "sync") && setting("copies").is_none() {
+            metadata["annotations"]["skein.dev/copies"] = "1".into();
+        }
         match &origin {
             Origin::Volume { name, .. } => metadata["annotations"][Target::VOLUME_NAME] = name.as_str().into(),
             Origin::Anonymous { service, .. } => {

@@ -144,6 +144,27 @@ fn a_laptop_cannot_replicate_data_that_is_on_a_node() {
 }
 
 #[test]
+fn a_pinned_service_is_told_that_its_synchronous_volume_cannot_fail_over() {
+    for (mode, more, is_told) in
+        [("sync", ", '/srv/media:/media'", true), ("sync", "", false), ("async", ", '/srv/media:/media'", false)]
+    {
+        let conversion = converted(&format!(
+            "services: {{db: {{image: i, volumes: ['data:/data'{more}]}}}}\n\
+             volumes: {{data: {{x-skein: {{copies: 1, copy-mode: {mode}}}}}}}"
+        ));
+        let told = conversion.warnings.iter().find(|it| it.message.contains("cannot fail over"));
+        assert_eq!(told.is_some_and(|it| it.message.contains("/srv/media")), is_told, "{:?}", conversion.warnings);
+    }
+}
+
+#[test]
+fn the_synchronous_mode_implies_a_replica() {
+    let conversion =
+        converted("services: {db: {image: i, volumes: ['data:/data']}}\nvolumes: {data: {x-skein: {copy-mode: sync}}}");
+    assert_eq!(conversion.all("PersistentVolumeClaim")[0]["metadata"]["annotations"]["skein.dev/copies"], "1");
+}
+
+#[test]
 fn volumes_become_claims_or_their_drivers_sources() {
     let conversion = converted(
         "services:

@@ -6,9 +6,8 @@ use std::path::{Path, PathBuf};
 use std::time::Duration;
 
 use anyhow::Context as _;
-use nix::errno::Errno;
-use nix::mount::{MntFlags, umount2};
-use rustix::process::{Flock, FlockType, Signal, fcntl_getlk, kill_process};
+
+use skein_blockdev::{VolumeFile, ext4};
 
 /// The start of a volume file, in any version.
 const MAGIC: &[u8] = b"skein-volume-";
@@ -36,18 +35,15 @@ fn entries(dir: &Path, prefix: &'static str) -> impl Iterator<Item = PathBuf> + 
     all.filter(move |entry| entry.file_name().to_string_lossy().starts_with(prefix)).map(|entry| entry.path())
 }
 
-/// Unmounts the synchronous volumes and ends their helpers. No agent may be running.
-pub(super) async fn take_down(volumes: &Path) -> anyhow::Result<()> {
+/// Unmounts the synchronous volumes and ends their helpers. No volume manager may be running.
+pub(crate) async fn take_down(volumes: &Path) -> anyhow::Result<()> {
     for volume in entries(volumes, "").filter(|it| !files(it).is_empty() || it.join("converting").is_dir()) {
         let mounts = Vec::from_iter(entries(&volume, "mount-").chain([volume.join("converting/mount")]));
         let mut unmounting = tokio::task::spawn_blocking(move || mounts.iter().try_for_each(|path| unmount(path)));
         let in_time = tokio::time::timeout(FLUSH_TIMEOUT, &mut unmounting).await;
-        // A replica's helper has no mount, and a container may still hold a primary's. Each locks its file.
-        for file in files(&volume).into_iter().filter_map(|path| File::open(path).ok()) {
-            if let Ok(Some(Flock { pid: Some(helper), .. })) = fcntl_getlk(&file, &Flock::from(FlockType::WriteLock)) {
-                kill_process(helper, Signal::KILL).ok();
-            }
-        }
+        // A replica's helper has no mount, and a container may still hold a primary's.
+        let files = files(&volume);
+        tokio::task::spawn_blocking(move || files.iter().try_for_each(|file| VolumeFile::stop_helper(file))).await??;
         match in_time {
             Ok(unmounted) => unmounted??,
             Err(_) => unmounting.await??,
@@ -61,10 +57,7 @@ fn unmount(path: &Path) -> anyhow::Result<()> {
     if let Ok(root) = File::open(path) {
         rustix::fs::syncfs(root).ok();
     }
-    match umount2(path, MntFlags::MNT_DETACH | MntFlags::UMOUNT_NOFOLLOW) {
-        Ok(()) | Err(Errno::EINVAL | Errno::ENOENT) => Ok(()),
-        Err(error) => Err(error).with_context(|| format!("failed to unmount {}", path.display())),
-    }
+    ext4::unmount(path).with_context(|| format!("failed to unmount {}", path.display()))
 }
 
 #[cfg(test)]

@@ -410,6 +410,7 @@ impl ContainerSlot {
             self.run = Some(run_of(listed, self, in_sandbox, now));
             self.wait = None;
             self.kill = None;
+            self.restart = RestartMode::ByPolicy;
         }
         if let (ContainerState::Exited(exit), true) = (&listed.state, self.running().is_some()) {
             self.end(terminated(exit, &listed.id), mono_of(exit.finished, now));

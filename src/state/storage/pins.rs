@@ -8,8 +8,10 @@ use std::sync::Arc;
 use k8s_openapi::api::core::v1::PodSpec;
 use serde::Deserialize as _;
 
+use skein_object::claims::IMAGE_VOLUME;
+use skein_object::container_options::{self, image_volumes};
 use skein_object::typed::{self, Pod, Workload};
-use skein_object::{Key, fit, kinds};
+use skein_object::{Key, Selector, fit, kinds};
 
 use crate::store::{Entry, Snapshot};
 
@@ -29,6 +31,7 @@ pub enum Pin {
 struct User<'a> {
     entry: &'a Arc<Entry>,
     is_excluded: bool,
+    is_stopped: bool,
     claims: Vec<String>,
 }
 
@@ -37,7 +40,7 @@ pub fn on(view: &Snapshot, claim: &Claim, host: &StorageNode) -> Option<Pin> {
     let Key { namespace, name, .. } = &claim.entry.key;
     let (mut seen, mut pending) = (BTreeSet::from([name.clone()]), vec![name.clone()]);
     while let Some(name) = pending.pop() {
-        for user in workloads(view, namespace, &name, host).into_iter().chain(pods(view, namespace, &name, host)) {
+        for user in users(view, namespace, &name, host) {
             if user.is_excluded {
                 return Some(Pin::Placement(user.entry.key.clone()));
             }
@@ -56,6 +59,32 @@ pub fn on(view: &Snapshot, claim: &Claim, host: &StorageNode) -> Option<Pin> {
     None
 }
 
+/// Lists the users of a claim. A workload without replicas counts only if nothing else needs the claim.
+fn users<'a>(view: &'a Snapshot, namespace: &'a str, claim: &'a str, host: &StorageNode) -> Vec<User<'a>> {
+    let (mut all, pods) = (workloads(view, namespace, claim, host), pods(view, namespace, claim, host));
+    if pods.is_empty() {
+        all.iter_mut().for_each(|user| user.claims.extend(image_claims(view, user.entry)));
+    }
+    all.extend(pods);
+    let is_needed = all.iter().any(|user| !user.is_stopped);
+    all.retain(|user| !(is_needed && user.is_stopped));
+    all
+}
+
+/// Lists the claims that a workload's pods may get for the `VOLUME`s of their images, which no template names.
+fn image_claims(view: &Snapshot, workload: &Entry) -> Vec<String> {
+    let object = workload.value();
+    let options = Workload::of(&object).spec().template().metadata().annotation(container_options::ANNOTATION);
+    let mut names = Vec::new();
+    for (_, options) in options.and_then(|text| container_options::parse(text).ok()).unwrap_or_default() {
+        let Some(label) = options.get(image_volumes::OPTION)["claim"].as_str() else { continue };
+        let selector = Selector::of_labels([(IMAGE_VOLUME, label)]);
+        let claims = view.selected(&kinds::PERSISTENT_VOLUME_CLAIM, Some(&workload.key.namespace), &selector);
+        names.extend(claims.into_iter().map(|claim| claim.key.name.clone()));
+    }
+    names
+}
+
 fn workloads<'a>(view: &'a Snapshot, namespace: &'a str, claim: &str, host: &StorageNode) -> Vec<User<'a>> {
     let user = |entry: &'a Arc<Entry>| {
         let object = entry.value();
@@ -66,10 +95,11 @@ fn workloads<'a>(view: &'a Snapshot, namespace: &'a str, claim: &str, host: &Sto
         let numbered = ordinal.iter().flat_map(|n| prefixes.iter().map(move |prefix| format!("{prefix}{n}")));
         let claims = Vec::from_iter(spec.claims().map(|it| it.claim_name().to_owned()).chain(numbered));
         let is_excluded = excludes(spec, host) || spec.node_name().is_some_and(|node| node != host.name());
-        claims.iter().any(|it| it == claim).then_some(User { entry, is_excluded, claims })
+        let is_stopped = workload.spec().replicas() == Some(0);
+        claims.iter().any(|it| it == claim).then_some(User { entry, is_excluded, is_stopped, claims })
     };
     let all = view.list(&kinds::DEPLOYMENT, Some(namespace)).chain(view.list(&kinds::STATEFUL_SET, Some(namespace)));
-    all.filter(|it| claim.contains(&it.key.name) || it.mentions(claim)).filter_map(user).collect()
+    all.filter(|it| !it.terminating && (claim.contains(&it.key.name) || it.mentions(claim))).filter_map(user).collect()
 }
 
 fn pods<'a>(view: &'a Snapshot, namespace: &'a str, claim: &'a str, host: &StorageNode) -> Vec<User<'a>> {
@@ -80,6 +110,7 @@ fn pods<'a>(view: &'a Snapshot, namespace: &'a str, claim: &'a str, host: &Stora
         (spec.restart_policy() == "Always").then(|| User {
             entry,
             is_excluded: excludes(spec, host),
+            is_stopped: false,
             claims: entry.ties.to_vec(),
         })
     };

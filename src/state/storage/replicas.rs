@@ -104,14 +104,14 @@ pub fn wanted_synchronous(view: &Snapshot, claim: &Claim, binding: &VolumeBindin
     // choice.
     let is_given_up = |it: &ReplicaStatus| it.is_failing && it.as_of.is_none_or(|at| now >= at + LOST_NODE_TIMEOUT);
     let given_up = Vec::from_iter(known(claim).into_iter().filter(|it| it.is_synchronous && is_given_up(it)));
-    let is_spare = |host: &StorageNode, is_away: bool| {
+    let is_able =
+        |host: &StorageNode, is_away| is_eligible(host, is_away) && given_up.iter().all(|it| it.node != host.name());
+    let is_spare = |host: &StorageNode, is_away| {
         let is_selected = policy.replicas > 1 && policy.node_selector.matches(&selectable_labels(&host.entry, is_away));
-        is_eligible(host, is_away)
-            && (!is_selected || holders.iter().any(|it| it == host.name()))
-            && given_up.iter().all(|it| it.node != host.name())
+        is_able(host, is_away) && (!is_selected || holders.iter().any(|it| it == host.name()))
     };
-    let first = |is_eligible| choose(view, claim, binding, now, holders.clone(), is_eligible).next();
-    first(&is_spare as &dyn Fn(&StorageNode, bool) -> bool).or_else(|| first(&is_eligible))
+    let choices = [&is_spare as &dyn Fn(&StorageNode, bool) -> bool, &is_able, &is_eligible];
+    choices.into_iter().find_map(|is_eligible| choose(view, claim, binding, now, holders.clone(), is_eligible).next())
 }
 
 /// Lists the eligible nodes, the `holders` first. Volumes with the same namespace and primary prefer the same nodes, so

@@ -49,7 +49,8 @@ pub fn is_wanted(view: &Snapshot, claim: &Claim) -> bool {
 fn is_present(view: &Snapshot, claim: &Claim) -> bool {
     let known = replicas::known(claim);
     // After a failover no replica is reported until the former primary is back.
-    let is_away = |node: String| known.iter().all(|it| it.node != node);
+    let is_away =
+        |node: String| known.iter().all(|it| it.node != node) && known.len() < claim.replica_policy(view).replicas;
     known.iter().any(|it| it.is_synchronous)
         || VolumeBinding::of_claim(view, claim.entry.uid).and_then(|it| it.sync.succeeds).is_some_and(is_away)
 }

@@ -316,7 +316,7 @@ fn the_volumes_of_a_pod_fail_over_together_or_not_at_all() {
     protect(&mut c, &key, &name, json!({storage::synchronous::MODE: "sync"}));
     let logs = claim(&mut c, "logs", "1Gi", json!({"storageClassName": "local"}));
     let volumes = ["data", "logs"].map(|name| json!({"name": name, "persistentVolumeClaim": {"claimName": name}}));
-    c.create(json!({"apiVersion": "v1", "kind": "Pod", "metadata": {"name": "both", "namespace": "shop"},
+    let both = c.create(json!({"apiVersion": "v1", "kind": "Pod", "metadata": {"name": "both", "namespace": "shop"},
         "spec": {"nodeName": "n1", "restartPolicy": "Always", "containers": [], "volumes": volumes}}));
     c.settle();
     let pin = |c: &Cluster| storage::pins::on(&c.view, &data(c), &disk::StorageNode::of(&c.view, "n2").unwrap());
@@ -324,6 +324,19 @@ fn the_volumes_of_a_pod_fail_over_together_or_not_at_all() {
     let binding = VolumeBinding::of_claim(&c.view, c.view.get(&logs).unwrap().uid).unwrap();
     c.apply(storage::synchronous::record(&binding, Some("n2"), None).unwrap()).unwrap();
     assert_eq!(pin(&c), None);
+
+    // Neither a stopped tool nor a claim that the pods do not mount holds back an app that runs.
+    let option = json!({"c": {"imageVolumes": {"claim": "tool", "version": "1"}}}).to_string();
+    let template = json!({"metadata": {"annotations": {skein_object::container_options::ANNOTATION: option}},
+        "spec": {"volumes": [volumes[0]]}});
+    c.create(merged(stateful_set("tool", 0), json!({"spec": {"template": template}})));
+    c.edit(&logs, |claim| claim["metadata"]["labels"][skein_object::claims::IMAGE_VOLUME] = "tool".into());
+    c.apply(storage::synchronous::record(&VolumeBinding::of(&c.view, &binding.volume).unwrap(), None, None).unwrap())
+        .unwrap();
+    c.edit(&both, |pod| pod["spec"]["volumes"] = json!([volumes[0]]));
+    assert_eq!(pin(&c), None);
+    c.edit(&both, |pod| pod["spec"]["volumes"] = json!([]));
+    assert_eq!(pin(&c), Some(storage::pins::Pin::Claim(logs)));
 }
 
 #[test]

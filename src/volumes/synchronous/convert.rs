@@ -107,6 +107,14 @@ impl Served {
             Ok(()) => {
                 let seconds = started.elapsed().as_secs_f32();
                 self.emit(binding, Normal, "Converted", format!("The volume is {form}, after {seconds:.1} s"));
+                let file = self.dir.data(binding.generation);
+                if claim.is_size_enforced(&self.manager.handle.snapshot())
+                    && run_detached(move || VolumeFile::header(&file)).await.is_ok_and(|header| header.is_unlimited)
+                {
+                    let message =
+                        "The volume can grow beyond its claim, since its data comes from a directory without a limit";
+                    self.emit(binding, Normal, "SizeNotEnforced", message.into());
+                }
             }
             Err(error) if error.kind() == ErrorKind::Interrupted => {}
             Err(error) => {

@@ -191,7 +191,9 @@ impl Served {
                 .await
         };
         if let Err(error) = grown.await {
-            let message = format!("Failed to grow the file system on node {}: {error}", binding.primary);
+            let hint =
+                if error.kind() == ErrorKind::PermissionDenied { ". The agent needs CAP_SYS_RESOURCE" } else { "" };
+            let message = format!("Failed to grow the file system on node {}: {error}{hint}", binding.primary);
             self.emit(binding, Warning, "FileSystemResizeFailed", message);
         }
     }

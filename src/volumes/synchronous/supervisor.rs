@@ -150,6 +150,7 @@ impl VolumeManager {
             linking: JoinSet::new(),
             background: JoinSet::new(),
             commit_timeout: MIN_COMMIT_TIMEOUT,
+            link_target: None,
             link_at: Instant::now(),
             link_failures: 0,
             link_failure: None,
@@ -176,6 +177,8 @@ struct Supervisor {
     /// The reports and checks that may be slow.
     background: JoinSet<()>,
     commit_timeout: Duration,
+    /// The node that the next three fields are about.
+    link_target: Option<String>,
     link_at: Instant,
     link_failures: u32,
     /// The reason why the last link could not be opened.
@@ -256,6 +259,10 @@ impl Supervisor {
             Some(_) if synchronous::is_in_sync(&binding, &peer, recovery) => Record::Linked,
             Some(_) => Record::Other,
         };
+        if node.is_some() && node != self.link_target {
+            self.link_target.clone_from(&node);
+            (self.link_at, self.link_failures, self.link_failure) = (Instant::now(), 0, None);
+        }
         self.waiting_since = (!status.can_flush()).then(|| self.waiting_since.unwrap_or_else(Instant::now));
         let waited = self.waiting_since.map_or(Duration::ZERO, |since| since.elapsed());
         let is_overdue = waited >= GRACE || self.report.header.pair == 0;
@@ -416,8 +423,9 @@ impl Supervisor {
                 if let Some(node) = &failing {
                     return replicas::behind(&claim, node, replicas::LINK_FAILED, &why, (manager.clock)());
                 }
-                let known = replicas::known(&claim).into_iter().filter(|it| it.is_synchronous).map(|it| it.node);
-                known.chain(linked.clone()).filter(|node| *node != binding.primary).find_map(|node| {
+                // One that has failed keeps its reason until it is linked, so that it is not chosen again.
+                let known = replicas::known(&claim).into_iter().filter(|it| it.is_synchronous && !it.is_failing);
+                known.map(|it| it.node).chain(linked.clone()).filter(|node| *node != binding.primary).find_map(|node| {
                     let state = state_of(&node, binding.sync.in_sync.as_deref())?;
                     replicas::synchronous(&claim, &node, state, (manager.clock)())
                 })

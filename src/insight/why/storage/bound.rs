@@ -3,6 +3,7 @@
 use std::cell::RefCell;
 use std::collections::BTreeMap;
 use std::rc::Rc;
+use std::time::Duration;
 
 use skein_base::time::Now;
 use skein_control::controllers::{self, Controller};
@@ -149,8 +150,16 @@ fn full_disk(scope: &Scope<'_>, key: &Key, host: &StorageNode) -> Option<Finding
 
 fn resize(scope: &Scope<'_>, claim: &Claim, volume: &Volume) -> Option<Finding> {
     let key = &claim.entry.key;
-    if claim.size() <= volume.size() || !support::may_read_events(scope, key) {
+    if !support::may_read_events(scope, key) {
         return None;
+    }
+    if claim.size() <= volume.size() {
+        let is_synchronous = model::known(claim).iter().any(|it| it.is_synchronous);
+        let failure = is_synchronous
+            .then(|| support::recent_warning(scope, &claim.entry, "FileSystemResizeFailed", Duration::MAX))??;
+        let summary =
+            format!("The file system of {} has not grown to {}.", text::name(key), Quantity::binary(claim.size()));
+        return Some(Finding::warning("VolumeResizeFailed", key, summary).evidence(failure));
     }
     let plan =
         controllers::reconcile(Controller::Claim, scope.snapshot, key, Now { wall: scope.now, ..Now::default() });

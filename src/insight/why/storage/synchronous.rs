@@ -33,12 +33,26 @@ pub fn problem(scope: &Scope<'_>, claim: &Claim, binding: &VolumeBinding) -> Opt
         let summary = format!("{name} has no synchronous replica yet, so a failover would lose writes.");
         // The node reports an obstacle only once.
         let obstacle = support::recent_warning(scope, &claim.entry, "ConversionFailed", Duration::MAX);
-        let finding = Finding::warning("NotSynchronous", key, summary).evidence(obstacle.unwrap_or_default());
+        let failover = binding
+            .sync
+            .succeeds
+            .as_ref()
+            .map(|node| format!("It has failed over from node {node}, which is its replica once it is back."));
+        let finding =
+            Finding::warning("NotSynchronous", key, summary).evidence(obstacle.or(failover).unwrap_or_default());
         return Some(support::with_evidence(finding, replicas::lines(scope, claim)).command(support::describe(key)));
     };
     let node = &replica.node;
     if replica.is_healthy {
         let cannot_follow = || {
+            // That one fails over by itself, and this one then follows.
+            if let Pin::Claim(other) = pins::on(scope.snapshot, claim, &StorageNode::of(scope.snapshot, node)?)?
+                && let Some(other) = Claim::named(scope.snapshot, &other.namespace, &other.name)
+                && other.replica_policy(scope.snapshot).promote_after.is_some()
+                && model::known(&other).iter().any(|it| it.node == *node && it.is_healthy)
+            {
+                return None;
+            }
             let summary = format!("{name} would not fail over to its synchronous replica on node {node}.");
             Some(Finding::warning("ReplicaUnusable", key, summary).evidence(pin(scope, claim, node)?))
         };

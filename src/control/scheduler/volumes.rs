@@ -10,7 +10,7 @@ use k8s_openapi::api::core::v1::Pod;
 use skein_object::Selector;
 use skein_state::storage::class::Class;
 use skein_state::storage::disk::{self, StorageNode};
-use skein_state::storage::{Claim, Volume, VolumeBinding, VolumeKind, replicas};
+use skein_state::storage::{Claim, Volume, VolumeBinding, VolumeKind, replicas, synchronous};
 use skein_state::store::Snapshot;
 
 use super::Reason;
@@ -29,6 +29,8 @@ pub(super) struct VolumeFilter {
     is_in_use: bool,
     /// Node names that the chosen node must all equal.
     required_nodes: Vec<String>,
+    /// The local volumes that could follow the pod but need not, each with its primary node.
+    movable: Vec<(Claim, StorageNode)>,
     /// Bound volumes, which must be accessible from the node.
     bound: Vec<Volume>,
     unbound: Vec<Unbound>,
@@ -64,7 +66,22 @@ impl VolumeFilter {
                 all.blocker.get_or_insert(why);
             }
         }
+        all.gather(view.cluster());
         all
+    }
+
+    /// Pins the pod to one node of its volumes, to which the others move. Failovers can leave them on different nodes.
+    fn gather(&mut self, cluster: &Snapshot) {
+        let movable = std::mem::take(&mut self.movable);
+        if self.required_nodes.is_empty() {
+            let cost = |(claim, host): &&(Claim, StorageNode)| {
+                (host.damaged_volumes().is_none(), synchronous::is_wanted(cluster, claim), claim.size())
+            };
+            self.required_nodes.extend(movable.iter().max_by_key(cost).map(|(_, host)| host.name().to_owned()));
+        }
+        for (claim, _) in movable.iter().filter(|(_, host)| host.name() != self.required_nodes[0]) {
+            self.moving = self.moving.saturating_add(claim.size());
+        }
     }
 
     fn add(&mut self, view: &View, claim: Claim) -> Result<(), Reason> {
@@ -105,14 +122,15 @@ impl VolumeFilter {
     /// being drained.
     fn add_local(&mut self, view: &View, claim: &Claim, binding: VolumeBinding) {
         let cluster = view.cluster();
-        let is_drained = StorageNode::of(cluster, &binding.primary)
-            .is_some_and(|primary| primary.is_cordoned() && primary.is_reachable());
-        let is_idle = claim.users(cluster).next().is_none();
-        if is_drained && is_idle && !view.is_cautious() && claim.replica_policy(cluster).replicas > 0 {
-            self.moving = self.moving.saturating_add(claim.size());
-            self.replicas.extend(replicas::known(claim));
-        } else {
-            self.required_nodes.push(binding.primary);
+        let can_move =
+            !view.is_cautious() && claim.users(cluster).next().is_none() && claim.replica_policy(cluster).replicas > 0;
+        match StorageNode::of(cluster, &binding.primary).filter(|primary| can_move && primary.is_reachable()) {
+            Some(primary) if primary.is_cordoned() => {
+                self.moving = self.moving.saturating_add(claim.size());
+                self.replicas.extend(replicas::known(claim));
+            }
+            Some(primary) => self.movable.push((claim.clone(), primary)),
+            None => self.required_nodes.push(binding.primary),
         }
     }
 

@@ -1,6 +1,7 @@
 //! Tests of the volume filter.
 
-use skein_state::storage::{class, disk};
+use skein_state::storage::{VolumeBinding, VolumeKind, class, disk};
+use skein_state::store::Change;
 
 use super::*;
 
@@ -38,6 +39,33 @@ fn space_is_not_overcommitted_and_pods_of_one_claim_are_colocated() {
     cluster.bound("first", "n1", with("a"));
     assert_eq!(cluster.place(with("a")), Ok("n1".into()));
     assert_eq!(cluster.place(with("b")), nowhere("2 node(s) did not have enough free storage"));
+}
+
+#[test]
+fn volumes_on_different_nodes_move_together_if_they_have_replicas() {
+    let conflict = nowhere("2 node(s) had volume node affinity conflict");
+    for (modes, expected) in
+        [(["async", "sync"], Ok("n2".into())), (["", "sync"], Ok("n1".into())), (["", ""], conflict)]
+    {
+        let mut cluster = cluster("local", "ReadWriteOnce");
+        for ((name, node), mode) in [("a", "n1"), ("b", "n2")].into_iter().zip(modes) {
+            let mut host = cluster.snapshot.get(&Key::cluster(&kinds::NODE, node)).unwrap().value();
+            host["metadata"]["annotations"][disk::CAPACITY] = "20Gi".into();
+            cluster.publish(host);
+            let key = Key::new(&kinds::PERSISTENT_VOLUME_CLAIM, "shop", name);
+            let mut claim = cluster.snapshot.get(&key).unwrap().value();
+            if !mode.is_empty() {
+                claim["metadata"]["annotations"] = json!({"skein.dev/copies": "1", "skein.dev/copy-mode": mode});
+            }
+            cluster.publish(claim);
+            let uid = cluster.snapshot.get(&key).unwrap().uid;
+            let binding = VolumeBinding::new(&format!("pvc-{uid}"), VolumeKind::Local, Some(uid), node);
+            let Change::Create { object, .. } = binding.write() else { panic!("the binding is new") };
+            cluster.publish(object);
+        }
+        let volumes = ["a", "b"].map(|name| json!({"name": name, "persistentVolumeClaim": {"claimName": name}}));
+        assert_eq!(cluster.place(json!({"spec": {"volumes": volumes}})), expected, "{modes:?}");
+    }
 }
 
 #[test]

@@ -7,6 +7,7 @@ mod assemble;
 mod constraints;
 pub mod context;
 mod conversion;
+mod failover;
 mod keys;
 mod labels;
 pub mod names;

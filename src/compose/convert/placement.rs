@@ -5,10 +5,9 @@ use std::path::Path;
 
 use serde_json::{Value, json};
 
-use skein_object::typed::Object;
-
 use super::constraints::{self, HOSTNAME};
 use super::context::{Context, Pod, Service};
+use super::failover;
 use super::names::{GROUP, is_subdomain};
 use super::report::{error, note, warn};
 use super::settings::{chosen_node, host_node};
@@ -50,10 +49,8 @@ pub fn place<'a>(cx: &mut Context<'a>, storage: &Storage<'a>, pods: &mut [Pod<'a
             if let Some(resource) = &resources[index] {
                 explain(cx, resource, node.as_deref());
             }
-            if let Some(node) = node.as_deref().filter(|_| pod.replicas.is_some()) {
-                let cause = group.iter().find_map(|&index| resources[index].as_ref());
-                warn_of_no_failover(cx, storage, pod, node, cause.map(|it| it.name.as_str()));
-            }
+            let cause = group.iter().find_map(|&index| resources[index].as_ref());
+            failover::warn_of_obstacles(cx, storage, pod, cause.map(|it| it.name.as_str()));
         }
     }
     Ok(resources.iter().map(Option::is_some).collect())
@@ -184,34 +181,6 @@ fn node_affinity<'a>(cx: &mut Context<'a>, pod: &mut Pod<'a>) {
     }
     if !term.is_null() {
         pod.spec["affinity"]["nodeAffinity"][REQUIRED]["nodeSelectorTerms"] = json!([term]);
-    }
-}
-
-/// Warns of each synchronous volume of a pinned pod. `cause` is the host path or device that pins it.
-fn warn_of_no_failover<'a>(
-    cx: &mut Context<'a>,
-    storage: &Storage<'a>,
-    pod: &Pod<'a>,
-    node: &str,
-    cause: Option<&str>,
-) {
-    for &service in &pod.members {
-        for mount in storage.mounts(service) {
-            let Source::Claim { name, .. } = &mount.source else { continue };
-            let is_synchronous = |object: Object<'_>| {
-                (object.kind(), object.metadata().name()) == ("PersistentVolumeClaim", name)
-                    && object.metadata().annotation("skein.dev/copy-mode") == Some("sync")
-            };
-            if cx.objects.iter().map(Object::of).any(is_synchronous) {
-                let (cause, remedy) = cause.map_or((String::new(), ""), |cause| {
-                    (format!(" by {cause}"), "; a path that is listed under x-skein.volumes can move")
-                });
-                let message = format!(
-                    "this synchronous volume cannot fail over: the service is pinned to node {node}{cause}{remedy}"
-                );
-                warn(cx, service, &mount.key, &message);
-            }
-        }
     }
 }
 

@@ -31,6 +31,9 @@ pub fn option(cx: &mut Context<'_>, service: &Service<'_>, pod: &Pod<'_>, kind: 
     for key in REPLICATION.into_iter().filter(|key| !scalar(&defaults.json()[key]).is_empty()) {
         option["replication"][key] = scalar(&defaults.json()[key]).into();
     }
+    if defaults.json()["copy-mode"] == "sync" && defaults.copies().is_null() {
+        option["replication"]["copies"] = "1".into();
+    }
     if let Some(size) = quantity(defaults.size()) {
         option["size"] = size.into();
     }

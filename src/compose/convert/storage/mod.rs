@@ -14,6 +14,6 @@ mod volumes;
 pub use bundle::key as data_key;
 pub use claims::object_name;
 pub use history::{Remembered, RememberedPath};
-pub use mount::Source;
+pub use mount::{Mount, Source};
 pub use plan::Storage;
 pub use volumes::Volumes;

@@ -158,6 +158,20 @@ fn a_pinned_service_is_told_that_its_synchronous_volume_cannot_fail_over() {
 }
 
 #[test]
+fn data_that_the_synchronous_mode_does_not_reach_is_named() {
+    for (text, expected) in [
+        (
+            "services: {db: {image: i, volumes: ['a:/a', 'b:/b']}}\nvolumes: {a: {x-skein: {copy-mode: sync}}, b: {}}",
+            "not synchronous",
+        ),
+        ("services: {db: {image: i, volumes: ['/srv/db:/a']}}\nx-skein: {copy-mode: sync}", "does not reach"),
+    ] {
+        let warnings = converted(text).warnings;
+        assert_eq!(warnings.iter().filter(|it| it.message.contains(expected)).count(), 1, "{warnings:?}");
+    }
+}
+
+#[test]
 fn the_synchronous_mode_implies_a_replica() {
     let conversion =
         converted("services: {db: {image: i, volumes: ['data:/data']}}\nvolumes: {data: {x-skein: {copy-mode: sync}}}");

@@ -181,11 +181,12 @@ class Ack(NamedTuple):
 class Writer:
     """A StatefulSet of one that runs `script`, and its claim of the same name."""
 
-    def __init__(self, name, script=RECORDS, kinds=("records",), settings=SYNC, annotations=(), size="100Mi"):
+    def __init__(self, name, script=RECORDS, kinds=("records",), settings=SYNC, annotations=(), size="100Mi", nodes=STORAGE_NODES):
         self.name, self.pod, self.script, self.kinds, self.annotations = name, f"{name}-0", script, kinds, dict(annotations)
+        self.nodes = nodes
         (OUTSIDE / name).mkdir()
         (OUTSIDE / name).chmod(0o777)
-        claim(name, size, annotations={"skein.dev/copies-on": "kubernetes.io/hostname!=n1", **settings})
+        claim(name, size, annotations={"skein.dev/copies-on": f"kubernetes.io/hostname in ({','.join(nodes)})", **settings})
         self.deploy()
 
     def deploy(self, version=1):
@@ -194,7 +195,7 @@ class Writer:
         # Kubernetes expands $(NAME) and $$.
         container = {"name": "c", "image": "databases:1", "command": ["sh", "-c", (PRELUDE + self.script).replace("$", "$$")], "env": env,
                      "volumeMounts": [{"name": it, "mountPath": f"/{it}"} for it in ("data", "outside")]}
-        term = {"matchExpressions": [{"key": "kubernetes.io/hostname", "operator": "In", "values": STORAGE_NODES}]}
+        term = {"matchExpressions": [{"key": "kubernetes.io/hostname", "operator": "In", "values": self.nodes}]}
         pod = {"containers": [container], "terminationGracePeriodSeconds": 2, "securityContext": {"runAsUser": 999},
                "volumes": [{"name": "data", **of(self.name)}, {"name": "outside", "hostPath": {"path": str(OUTSIDE)}}],
                "affinity": {"nodeAffinity": {"requiredDuringSchedulingIgnoredDuringExecution": {"nodeSelectorTerms": [term]}}}}
@@ -261,7 +262,7 @@ class Writer:
         """Waits until the replica is in sync. Returns the nodes of the primary and the replica."""
         def look():
             primary = self.primary()
-            [replica] = set(STORAGE_NODES) - {primary}
+            [replica] = set(self.nodes) - {primary}
             return copies(self.name)[replica]["reason"] == "InSync" and helpers(replica, self.volume()) and (primary, replica)
 
         return self.wait("a replica in sync", look, seconds)
@@ -278,7 +279,7 @@ class Writer:
         return shelf(self.name, node) / "copy/data"
 
     def kept(self):
-        return [path for node in STORAGE_NODES for path in shelf(self.name, node).glob("kept-*")]
+        return [path for node in self.nodes for path in shelf(self.name, node).glob("kept-*")]
 
     def run(self, script):
         return inside(self.pod, script)

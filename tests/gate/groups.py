@@ -124,7 +124,8 @@ LONG = {
     ],
     "faults": [*whole_modules("volume_faults fencing"), python("damage", SKEIN_DAMAGE="20"), python("slow_disk", lane=Lane.ALONE)],
     "synchronous": [
-        python("synchronous", "Stories", SKEIN_LONG="1"),
+        *(python(name, *tests, lane=Lane.ALONE, SKEIN_LONG="1") for name, *tests in (("synchronous", "Stories"), ("synchronous_setups",))),
+        python("kernel/power_cuts", builds=()),
         # It can outlast the time limit of the other lane.
         replace(python("synchronous", "RandomFaults", lane=Lane.ALONE, SKEIN_LONG="1", SKEIN_SEED=str(DRAWN_SEED)), name="random_faults"),
     ],

@@ -122,6 +122,7 @@ class Setups(test_synchronous.Case):
         writer.writes(on=primary)
         self.assert_whole(writer)
         pull_plug(primary)
+        writer.wait("the node to be lost", lambda: get("pod", writer.pod)["status"].get("reason") == "NodeLost")
         writer.deploy()
         writer.writes(on=replica, seconds=120)
         self.assertEqual(writer.lost(), [])

@@ -106,8 +106,11 @@ fn pods<'a>(view: &'a Snapshot, namespace: &'a str, claim: &'a str, host: &Stora
     let user = |entry: &'a Arc<Entry>| {
         let object = entry.value();
         let spec = Pod::of(&object).spec();
+        // A StatefulSet keeps the pod of a lost node, whatever its template says by now.
+        let owner = entry.controller.and_then(|uid| view.by_uid(uid));
+        let is_replaced = owner.is_some_and(|owner| *owner.key.kind == kinds::STATEFUL_SET);
         // A Job's pod must not keep the app down.
-        (spec.restart_policy() == "Always").then(|| User {
+        (spec.restart_policy() == "Always" && !is_replaced).then(|| User {
             entry,
             is_excluded: excludes(spec, host),
             is_stopped: false,

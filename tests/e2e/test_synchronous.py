@@ -202,7 +202,8 @@ class Stories(Case):
 
     def test_08_a_rollback_returns_the_data_on_both_nodes(self):
         watched = {"skein.dev/rollback": "true", "skein.dev/rollback-watch": "5s"}
-        writer, primary, replica = self.protected("undone", script="echo $VERSION >>/data/versions" + lab.RECORDS, annotations=watched)
+        note = "echo $VERSION | dd of=/data/versions oflag=append conv=notrunc,fsync status=none"
+        writer, primary, replica = self.protected("undone", script=note + lab.RECORDS, annotations=watched)
         old = writer.acks()
         writer.deploy(2)
         writer.wait("version 2", lambda: writer.run("cat /data/versions").split() == ["1", "2"], 120)

@@ -161,7 +161,7 @@ fn a_pinned_service_is_told_that_its_synchronous_volume_cannot_fail_over() {
 fn data_that_the_synchronous_mode_does_not_reach_is_named() {
     for (text, expected) in [
         (
-            "services: {db: {image: i, volumes: ['a:/a', 'b:/b']}}\nvolumes: {a: {x-skein: {copy-mode: sync}}, b: {}}",
+            "services: {db: {image: i, volumes: ['db:/a', 'log:/b']}}\nvolumes: {db: {x-skein: {copy-mode: sync}}, log: {}}",
             "not synchronous",
         ),
         ("services: {db: {image: i, volumes: ['/srv/db:/a']}}\nx-skein: {copy-mode: sync}", "does not reach"),
@@ -176,6 +176,7 @@ fn the_synchronous_mode_implies_a_replica() {
     let conversion =
         converted("services: {db: {image: i, volumes: ['data:/data']}}\nvolumes: {data: {x-skein: {copy-mode: sync}}}");
     assert_eq!(conversion.all("PersistentVolumeClaim")[0]["metadata"]["annotations"]["skein.dev/copies"], "1");
+    assert_eq!(conversion.all("PersistentVolumeClaim")[0]["metadata"]["annotations"]["skein.dev/copy-mode"], "sync");
 }
 
 #[test]
@@ -185,14 +186,13 @@ fn volumes_become_claims_or_their_drivers_sources() {
   db: {image: i, shm_size: 1g, volumes: ['data:/data/', 'plain:/plain:nocopy', /anonymous, 'nas:/nas', 'dir:/dir']}
   tool: {image: i, volumes_from: ['db:ro']}
 volumes:
-  data: {x-skein: {copies: 2, copy-mode: sync}}
+  data: {x-skein: {copies: 2}}
   plain:
   nas: {driver_opts: {type: nfs, o: 'addr=10.0.0.9,rw', device: ':/export'}}
   dir: {driver_opts: {type: none, o: bind, device: /srv/dir}}",
     );
     assert_eq!(conversion.options("db")["seed"], json!(["/data", "/anonymous"]));
     assert_eq!(conversion.all("PersistentVolumeClaim")[0]["metadata"]["annotations"]["skein.dev/copies"], "2");
-    assert_eq!(conversion.all("PersistentVolumeClaim")[0]["metadata"]["annotations"]["skein.dev/copy-mode"], "sync");
     assert_eq!(
         conversion.mount("db", "/nas").1["nfs"],
         json!({ "server": "10.0.0.9", "path": "/export", "readOnly": false })

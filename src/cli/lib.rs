@@ -3,6 +3,7 @@
 #![allow(clippy::disallowed_methods, clippy::disallowed_types)]
 
 mod access;
+mod apps;
 mod backup;
 mod client;
 mod client_config;
@@ -17,6 +18,7 @@ mod install;
 mod kubeconfig;
 mod logs;
 mod notify;
+mod plans;
 mod progress;
 mod prompt;
 mod recover;
@@ -168,6 +170,12 @@ enum Command {
     /// Each answer is one sentence, then the evidence, then the command that helps. Works on any machine with a
     /// kubeconfig, within the rights of its user.
     Why(why::Args),
+    /// List the apps, and whether each is safe
+    ///
+    /// An app is a Compose project, a Helm release, or else a namespace. Says whether it survives the loss of any one
+    /// node, whether all its data is backed up, and whether an update can be undone. Works on any machine with a
+    /// kubeconfig.
+    Apps(apps::Args),
     /// Return a workload to its previous version, and optionally its volumes too
     ///
     /// Says which writes that gives up, asks, and waits for the result. Works on any machine with a kubeconfig.
@@ -397,6 +405,7 @@ pub fn main() -> ExitCode {
         },
         Command::Image(args) => image::run(&args, cli.config),
         Command::Rollback(args) => rollback::run(&args, cli.config),
+        Command::Apps(args) => apps::run(&args, cli.config),
         Command::Why(args) => why::run(&args, cli.config),
         Command::WhatIf(args) => match what_if::run(args, cli.config) {
             Ok(code) => return code,

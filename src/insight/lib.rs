@@ -3,6 +3,9 @@
 //! `why` and `what_if` run in the API server on a `Scope`: a Snapshot with the rights of the user who asks. `what_if`
 //! runs the real controllers and scheduler on a copy.
 
+pub mod addresses;
+pub mod apps;
+mod coverage;
 pub mod doctor;
 pub mod finding;
 pub mod notify;

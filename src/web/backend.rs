@@ -8,7 +8,6 @@ use futures_util::future::BoxFuture;
 use http_body_util::BodyExt as _;
 use hyper::http::request::Builder;
 use hyper::{Method, Request, Response, StatusCode, header};
-use percent_encoding::{AsciiSet, NON_ALPHANUMERIC, utf8_percent_encode};
 use serde_json::Value;
 use tokio::sync::{Semaphore, watch};
 use tokio::time::Instant;
@@ -17,6 +16,7 @@ use skein_api::{Api, Body, Caller};
 use skein_base::time::Wall;
 use skein_handle::Handle;
 use skein_insight::doctor::facts::Link;
+pub use skein_insight::reference::path as object_path;
 use skein_io::{Containers, PodFilter, Usage};
 use skein_object::Key;
 use skein_state::store::Entry;
@@ -36,8 +36,6 @@ const HISTORY_REST_FACTOR: u32 = 20;
 const MAX_HISTORY_REST: Duration = Duration::from_secs(10);
 /// Maximum number of attempts at an undo while the object keeps changing.
 const MAX_UNDO_ATTEMPTS: usize = 5;
-/// The characters that are escaped in a segment of a path.
-const SEGMENT: &AsciiSet = &NON_ALPHANUMERIC.remove(b'-').remove(b'.').remove(b'_');
 
 /// A refused or failed read or action.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
@@ -282,14 +280,6 @@ type HistoryWork = Box<dyn FnOnce(&dyn Histories) -> Result<Value, String> + Sen
 async fn document(response: Response<Body>) -> Result<Value, Failure> {
     let bytes = response.into_body().collect().await.map_err(Failure::internal)?.to_bytes();
     serde_json::from_slice(&bytes).map_err(Failure::internal)
-}
-
-/// Returns an object's API path.
-pub fn object_path(key: &Key) -> String {
-    let root = if key.kind.group.is_empty() { "/api" } else { "/apis" };
-    let (namespace, name) = (utf8_percent_encode(&key.namespace, SEGMENT), utf8_percent_encode(&key.name, SEGMENT));
-    let scope = if key.kind.namespaced { format!("/namespaces/{namespace}") } else { String::new() };
-    format!("{root}/{}{scope}/{}/{name}", key.kind.api_version(), key.kind.plural)
 }
 
 /// Returns the first value of a field in a query or a form; empty if there is none.

@@ -32,7 +32,7 @@ const QUEUE_TIMEOUT: Duration = Duration::from_secs(8);
 static QUESTIONS: Semaphore = Semaphore::const_new(2);
 
 /// Everything that a [`Scope`] borrows, so that it can be used on another thread.
-struct Capture {
+pub(super) struct Capture {
     user: User,
     /// `None` for an administrator.
     rules: Option<Arc<CachedRules>>,
@@ -43,7 +43,7 @@ struct Capture {
 }
 
 impl Capture {
-    fn with_scope<T>(&self, work: impl FnOnce(&Scope<'_>) -> T) -> T {
+    pub(super) fn with_scope<T>(&self, work: impl FnOnce(&Scope<'_>) -> T) -> T {
         let Self { user, rules, snapshot, node, trust, partitions } = self;
         let rights = |verb: &str, kind: &Kind, namespace: &str, name: &str| {
             let (group, resource) = (kind.group, kind.plural);
@@ -60,7 +60,7 @@ impl Api {
         self.capture(user).with_scope(work)
     }
 
-    fn capture(&self, user: &User) -> Capture {
+    pub(super) fn capture(&self, user: &User) -> Capture {
         let trust = self.handle.trust_state();
         let own = self.tokens.as_ref().and_then(|tokens| trust.members.get(&tokens.issuer.id()));
         Capture {
@@ -130,7 +130,7 @@ pub async fn rollback(api: &Api, user: &User, params: &Params) -> Result<Respons
 type Question = Box<dyn FnOnce(&Scope<'_>, &User) -> Result<Value, Status> + Send>;
 
 /// Answers a question on another thread, when it is its turn.
-async fn answer(api: &Api, user: &User, question: Question) -> Result<Response<Body>, Status> {
+pub(super) async fn answer(api: &Api, user: &User, question: Question) -> Result<Response<Body>, Status> {
     let busy = |_| Status::new(429, "TooManyRequests", "this node is busy with other questions; try again later");
     let permit = tokio::time::timeout(QUEUE_TIMEOUT, QUESTIONS.acquire()).await.map_err(busy)?;
     let capture = api.capture(user);

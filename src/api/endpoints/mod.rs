@@ -1,5 +1,6 @@
 //! Skein's own endpoints below `/skein.dev`.
 
+pub mod apps;
 pub mod images;
 pub mod images_store;
 pub mod insight;

@@ -49,22 +49,33 @@ static SIMULATIONS: Semaphore = Semaphore::const_new(2);
 /// 429 while other simulations run, 504 if it takes too long.
 pub async fn predict(api: &Api, call: Call) -> Result<Response<Body>, Status> {
     let bytes = body::read(&call.head.headers, call.body).await?;
+    let prediction = simulate(api, &call.identity, move |scope, server| {
+        let scenario = serde_json::from_slice(&bytes);
+        let scenario =
+            scenario.map_err(|error| Status::bad_request(format!("the scenario is not understood: {error}")))?;
+        server.predict(scope, scenario)
+    });
+    Ok(respond::value(&serde_json::to_value(prediction.await?).map_err(Status::internal)?))
+}
+
+/// Runs `work` with a sandbox's API server on another thread, when it is its turn.
+pub(super) async fn simulate<T: Send + 'static>(
+    api: &Api,
+    user: &User,
+    work: impl FnOnce(&Scope<'_>, &mut SandboxServer) -> Result<T, Status> + Send + 'static,
+) -> Result<T, Status> {
     let busy = "this node is busy with other predictions; try again later";
     let permit = tokio::time::timeout(QUEUE_TIMEOUT, SIMULATIONS.acquire()).await;
     let permit = permit.map_err(|_| Status::new(429, "TooManyRequests", busy))?.map_err(Status::internal)?;
     let abandoned = CancellationToken::new();
     let _cancel_on_drop = abandoned.clone().drop_guard();
-    let mut server = SandboxServer::new(api, call.identity.clone(), abandoned);
-    let real = api.detached(api.handle.clone());
-    let simulate = move || {
+    let mut server = SandboxServer::new(api, user.clone(), abandoned);
+    let real = api.capture(user);
+    let run = move || {
         let _permit = permit;
-        let scenario = serde_json::from_slice(&bytes);
-        let scenario =
-            scenario.map_err(|error| Status::bad_request(format!("the scenario is not understood: {error}")))?;
-        real.with_scope(&call.identity, |scope| server.predict(scope, scenario))
+        real.with_scope(|scope| work(scope, &mut server))
     };
-    let prediction = tokio::task::spawn_blocking(simulate).await.map_err(Status::internal)??;
-    Ok(respond::value(&serde_json::to_value(prediction).map_err(Status::internal)?))
+    tokio::task::spawn_blocking(run).await.map_err(Status::internal)?
 }
 
 impl Api {
@@ -81,7 +92,7 @@ impl Api {
 }
 
 /// The API server of one simulation.
-struct SandboxServer {
+pub(super) struct SandboxServer {
     api: Api,
     /// The other end of the API's handle, in place of the node's event loop.
     inbox: Inbox,

@@ -83,6 +83,8 @@ impl RequestInfo {
                 | Route::Why
                 | Route::Rollback
                 | Route::WhatIf
+                | Route::Apps
+                | Route::AppPlan
                 | Route::Images
                 | Route::ImageBlob
                 | Route::UiLogin

@@ -31,6 +31,10 @@ pub enum Route {
     Rollback,
     /// `/skein.dev/what-if`: predicts the effects of a scenario.
     WhatIf,
+    /// `/skein.dev/apps`: the apps, and whether they are safe.
+    Apps,
+    /// `/skein.dev/apps/plan`: the plan of an action on an app.
+    AppPlan,
     /// `/skein.dev/import/NAMESPACE/CLAIM`: fills a new claim with data.
     Import(Key),
     /// `/skein.dev/images`: the catalog of pushed images.
@@ -87,7 +91,7 @@ pub enum Route {
 impl Route {
     /// Returns whether the handler answers within the user's rights, so that every authenticated user may call it.
     pub fn checks_rights_itself(&self) -> bool {
-        matches!(self, Self::UiLogin | Self::Why | Self::Rollback | Self::WhatIf)
+        matches!(self, Self::UiLogin | Self::Why | Self::Rollback | Self::WhatIf | Self::Apps | Self::AppPlan)
     }
 
     /// Returns the kind of the targeted objects.
@@ -125,6 +129,8 @@ pub fn parse(path: &str) -> Option<Route> {
         ["skein.dev", "images", "blobs"] => Some(Route::ImageBlob),
         ["skein.dev", "partitions"] => Some(Route::Partitions),
         ["skein.dev", "ui-login"] => Some(Route::UiLogin),
+        ["skein.dev", "apps"] => Some(Route::Apps),
+        ["skein.dev", "apps", "plan"] => Some(Route::AppPlan),
         ["skein.dev", "why"] => Some(Route::Why),
         ["skein.dev", "rollback"] => Some(Route::Rollback),
         ["skein.dev", "what-if"] => Some(Route::WhatIf),

@@ -7,6 +7,7 @@ use futures_util::future::try_join_all;
 use serde_json::{Value, json};
 
 use skein_compose::Project;
+use skein_insight::apps::{resume_patch, stop_patch};
 use skein_object::typed::{Metadata, Node, Object, Pod, Workload};
 use skein_updates::images::updated_images;
 
@@ -120,13 +121,7 @@ pub async fn request_stop(namespace: &Namespace<'_>, workloads: &[&Value]) -> an
     for workload in
         workloads.iter().filter(|workload| !objects::is_stopped(workload) && !Workload::of(workload).is_finished())
     {
-        let replicas = Workload::of(workload).spec().replicas().unwrap_or(1).to_string();
-        let spec = match objects::kind(workload) {
-            "Job" => json!({"suspend": true}),
-            "DaemonSet" => json!({"template": {"spec": {"nodeSelector": {STOPPED: "true"}}}}),
-            _ => json!({"replicas": 0}),
-        };
-        namespace.patch(workload, &json!({"metadata": {"annotations": {STOPPED: replicas}}, "spec": spec})).await?;
+        namespace.patch(workload, &stop_patch(Workload::of(workload))).await?;
     }
     Ok(())
 }
@@ -170,13 +165,7 @@ pub async fn restart(namespace: &Namespace<'_>, workload: &Value) -> anyhow::Res
 
 /// Undoes [`stop`] for a Deployment or a DaemonSet. Without `replicas`, their number stays as it is.
 pub async fn resume(namespace: &Namespace<'_>, workload: &Value, replicas: Option<u32>) -> anyhow::Result<()> {
-    let mut patch = json!({"metadata": {"annotations": {STOPPED: null}}});
-    if objects::kind(workload) == "DaemonSet" {
-        patch["spec"]["template"]["spec"]["nodeSelector"][STOPPED] = Value::Null;
-    } else if let Some(replicas) = replicas {
-        patch["spec"]["replicas"] = replicas.into();
-    }
-    namespace.patch(workload, &patch).await
+    namespace.patch(workload, &resume_patch(Workload::of(workload), replicas)).await
 }
 
 /// Deletes an object, waits for its pods to go, and creates its successor.

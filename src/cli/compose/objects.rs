@@ -3,6 +3,7 @@
 use serde_json::Value;
 
 use skein_compose::convert::names;
+pub use skein_insight::apps::STOPPED;
 use skein_object::typed::{Container, Metadata, Object, Pod, PodVolume, Workload};
 
 use super::views::{Options, WaitFor};
@@ -41,9 +42,6 @@ pub const POD: Kind = ("v1", "Pod", "pods");
 pub const REPLICA_SET: Kind = ("apps/v1", "ReplicaSet", "replicasets");
 /// The revisions of DaemonSets.
 pub const REVISION: Kind = ("apps/v1", "ControllerRevision", "controllerrevisions");
-
-/// The annotation of a workload that `stop` has stopped. It holds the earlier number of replicas.
-pub const STOPPED: &str = "skein.dev/compose-stopped";
 
 /// Returns the API path of a collection. An empty `namespace` stands for a kind that has none.
 pub fn collection(api_version: &str, namespace: &str, resource: &str) -> String {

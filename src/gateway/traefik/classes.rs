@@ -5,6 +5,7 @@ use std::collections::BTreeSet;
 use serde_json::{Value, json};
 
 use skein_object::kinds::INGRESS_CLASS;
+use skein_object::typed::Metadata;
 use skein_state::reader::{Object, Reader, items, text};
 
 use crate::guards::{self, NGINX};
@@ -63,4 +64,9 @@ fn request_certificate(ingress: &mut Object) {
 /// Returns the name of the Secret for an object that names a certificate resolver.
 pub fn resolver_secret(name: &str) -> String {
     format!("{}-certresolver", name.get(..MAX_NAME_BYTES).unwrap_or(name).trim_end_matches(['.', '-']))
+}
+
+/// Returns the name of that Secret for an Ingress, if it names a resolver.
+pub fn resolved_secret(ingress: &Value) -> Option<String> {
+    annotation(ingress, "router.tls.certresolver").map(|_| resolver_secret(Metadata::of_object(ingress).name()))
 }

@@ -20,7 +20,9 @@ pub use super::traefik_index::{GROUP, LEGACY_GROUP};
 pub use super::traefik_middleware::{
     AllowList, ChangedPath, CorsHeaders, Expression, ForwardAuth, Middleware, PathChange, UrlChange,
 };
+pub use classes::resolved_secret;
 pub use fields::check_fields;
+pub use router::wants_https;
 
 pub(super) use classes::{adapt, is_implied};
 pub(super) use references::{Extensions, of_ingress_route, of_route};

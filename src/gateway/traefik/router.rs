@@ -12,7 +12,7 @@ use crate::encoding::canonical;
 use crate::matching::{Matcher, Pattern};
 use crate::path;
 
-use super::classes::{PREFIX, annotation, has_implied_class};
+use super::classes::{PREFIX, annotation, has_implied_class, resolved_secret};
 use super::rule::PathKind;
 use super::{references, service};
 
@@ -107,12 +107,20 @@ fn literal_pattern(literal: &str, is_exact: bool) -> Result<Pattern, String> {
     format!("^{}{}", regex::escape(literal), if is_exact { "$" } else { "" }).try_into()
 }
 
-fn read_entry_points(parser: &mut Parser, router: &mut Router) {
-    let ingress = &parser.ingress.value;
+/// Returns whether an Ingress's annotations keep it off port 80, or ask for a certificate.
+pub fn wants_https(ingress: &Value) -> bool {
+    entry_points(ingress).is_some_and(|it| !it.skips_https && (it.skips_http || resolved_secret(ingress).is_some()))
+}
+
+fn entry_points(ingress: &Value) -> Option<Router> {
     let names = annotation(ingress, "router.entrypoints").map(|names| Vec::from_iter(list(names)));
     let wants_tls = annotation(ingress, "router.tls").is_some_and(|on| !on.eq_ignore_ascii_case("false"))
         || annotation(ingress, "router.tls.certresolver").is_some();
-    if let Some(ports) = Router::on_entry_points(names.as_deref(), wants_tls) {
+    Router::on_entry_points(names.as_deref(), wants_tls)
+}
+
+fn read_entry_points(parser: &mut Parser, router: &mut Router) {
+    if let Some(ports) = entry_points(&parser.ingress.value) {
         mark_applied(parser, "router.entrypoints");
         (router.skips_http, router.skips_https) = (ports.skips_http, ports.skips_https);
     }

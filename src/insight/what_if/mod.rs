@@ -8,6 +8,7 @@
 mod apply;
 mod drain;
 mod lose;
+mod outage;
 mod pod;
 mod prediction;
 mod quorum;
@@ -27,6 +28,7 @@ use quorum::Quorum;
 use report::Reporter;
 use simulation::Simulation;
 
+pub(crate) use outage::Outage;
 pub use prediction::{ObjectAction, ObjectChange, PodAction, PodChange, Prediction, Verdict};
 pub use sandbox::Sandbox;
 pub use scenario::{MAX_NEW_PODS, MAX_OBJECTS, Scenario, ScenarioError};

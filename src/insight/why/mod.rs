@@ -10,7 +10,7 @@ mod notes;
 mod other;
 mod storage;
 mod support;
-mod traffic;
+pub(crate) mod traffic;
 mod workloads;
 
 use skein_gateway::traefik::{GROUP, LEGACY_GROUP};

@@ -3,17 +3,14 @@
 use skein_object::typed::Node;
 use skein_object::{Key, kinds};
 use skein_recovery::backups::paths::HOW_TO_CHOOSE;
-use skein_recovery::backups::{self, Schedule, Status, Uncovered, survey};
-use skein_recovery::restore::Objects;
+use skein_recovery::backups::{self, Schedule, Uncovered};
 use skein_state::store::Entry;
 
+use crate::coverage::Coverage;
 use crate::finding::Finding;
 use crate::scope::Scope;
 use crate::text;
 use crate::why::support::{edit, with_evidence};
-
-/// The words of which an object has one if a survey needs it, so that the others need not be parsed.
-const MARKS: [&str; 6] = ["hostPath", "\"nfs\"", "claimName", "volumeName", "skein.dev/backup", survey::HOST_PATHS];
 
 /// Explains the schedules whose Secrets the user may read.
 pub fn problems(scope: &Scope<'_>, namespace: Option<&str>) -> Vec<Finding> {
@@ -22,27 +19,9 @@ pub fn problems(scope: &Scope<'_>, namespace: Option<&str>) -> Vec<Finding> {
     secrets.flat_map(|secret| explain(scope, secret)).chain(uncovered(scope, namespace)).collect()
 }
 
-/// Names the writable data that backups leave out, for each namespace. Without a schedule nobody expects a backup.
+/// Names the writable data that backups leave out, for each namespace.
 fn uncovered(scope: &Scope<'_>, namespace: Option<&str>) -> Vec<Finding> {
-    let secrets = backups::secrets(scope.snapshot);
-    if secrets.is_empty() {
-        return Vec::new();
-    }
-    let mut objects = Objects::new();
-    for kind in survey::KINDS.into_iter().chain([&kinds::CONFIG_MAP]) {
-        let all = scope.snapshot.list(kind, namespace.filter(|_| kind.namespaced));
-        let mentions_data = |it: &Entry| !kind.namespaced || MARKS.iter().any(|mark| it.mentions(mark));
-        objects.extend(all.filter(|it| mentions_data(it)).map(|it| (it.key.clone(), it.value())));
-    }
-    // The choices are read afresh, so that the finding ends with them. Only a run knows the other reasons.
-    let mut found = survey::survey(&objects);
-    survey::nest(&mut found, None);
-    let mut all = Vec::from_iter(found.iter().filter_map(|it| Uncovered::of(&it.directory)));
-    let wanted = Vec::from_iter(found.iter().filter(|it| it.is_wanted()).map(|it| it.directory.to_string()));
-    for last in secrets.iter().filter_map(|secret| Status::of(&secret.value()).last) {
-        let stays = |it: &Uncovered| !it.is_undecided && wanted.contains(&it.data) && !all.contains(it);
-        all.extend(Vec::from_iter(last.outcome.uncovered.into_iter().filter(stays)));
-    }
+    let mut all = Coverage::of(scope, namespace).uncovered;
     all.retain(|it| scope.may_list(&kinds::POD, Some(&it.namespace)));
     all.sort_by(|a, b| a.namespace.cmp(&b.namespace));
     let finding = |own: &[Uncovered]| {

@@ -13,7 +13,7 @@ mod route;
 mod selector;
 mod service;
 mod spec;
-mod views;
+pub(crate) mod views;
 
 use skein_object::kinds::{INGRESS, SECRET, SERVICE};
 use skein_object::{Key, gateway as api};

@@ -100,6 +100,9 @@ skein_object::views! {
     }
 
     pub struct Listener {
+        "name" => name: &'a str,
+        "protocol" => protocol: &'a str,
+        "port" => port: u64,
         "hostname" => hostname: Option<&'a str>,
         "tls" => tls: ListenerTls<'a>,
     }

@@ -1,0 +1,116 @@
+//! `agent apps`.
+
+use std::collections::BTreeSet;
+use std::fmt::Write as _;
+use std::path::PathBuf;
+use std::time::Duration;
+
+use anyhow::Context as _;
+use hyper::Method;
+use serde_json::Value;
+
+use skein_insight::apps::{Answer, Listing, Safety, ServiceSummary, Summary, VolumeSummary};
+use skein_insight::text::printable;
+
+use super::client::Client;
+use super::connection::ConnectionArgs;
+use super::findings;
+use super::status::Format;
+use super::what_if::table;
+
+/// Timeout for the answer, which exceeds the server's for the queue and the simulations.
+const ANSWER_TIMEOUT: Duration = Duration::from_secs(60);
+
+/// The arguments of `agent apps`.
+#[derive(clap::Args)]
+pub struct Args {
+    /// Show this app with its services, its volumes and every cause
+    app: Option<String>,
+    /// Look only in this namespace [default: everywhere]
+    #[arg(short, long)]
+    namespace: Option<String>,
+    /// Output format
+    #[arg(short, long, value_enum, default_value_t)]
+    output: Format,
+    #[command(flatten)]
+    connection: ConnectionArgs,
+}
+
+/// Asks the API server, and prints its answer.
+pub fn run(args: &Args, settings_file: Option<PathBuf>) -> anyhow::Result<()> {
+    let client = args.connection.client(settings_file)?;
+    let [name, namespace] = [&args.app, &args.namespace].map(|it| it.as_deref().unwrap_or_default());
+    let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build()?;
+    let listing = runtime.block_on(fetch(&client, &[("name", name), ("namespace", namespace)]))?;
+    let text = match (args.output, listing.apps.as_slice()) {
+        (Format::Json, _) => serde_json::to_string_pretty(&listing)? + "\n",
+        (Format::Text, []) => "No apps. `agent compose up -d` deploys the project in this directory.\n".into(),
+        (Format::Text, [app]) if args.app.is_some() => details(app),
+        (Format::Text, all) => Vec::from_iter(all.iter().map(|app| paragraph(app, false))).join("\n"),
+    };
+    Ok(findings::print(&text)?)
+}
+
+/// Reads the apps that the `parameters` `name` and `namespace` select. `safety=false` leaves out the three answers.
+pub async fn fetch(client: &Client, parameters: &[(&str, &str)]) -> anyhow::Result<Listing> {
+    let query = url::form_urlencoded::Serializer::new(String::new()).extend_pairs(parameters).finish();
+    let path = format!("/skein.dev/apps?{query}");
+    let answer = tokio::time::timeout(ANSWER_TIMEOUT, client.send(Method::GET, &path, &Value::Null)).await;
+    let answer = answer.with_context(|| format!("the agent did not answer within {ANSWER_TIMEOUT:?}"))??;
+    serde_json::from_value(answer).context("the server's answer is not understood")
+}
+
+fn paragraph(Summary { app, state, urls, nodes, safety, .. }: &Summary, is_whole: bool) -> String {
+    let place = if app.namespace == app.name { String::new() } else { format!(" in {}", app.namespace) };
+    let nodes = if nodes.is_empty() { String::new() } else { format!(" on {}", nodes.join(", ")) };
+    let mut lines = vec![format!("{} ({}{place}): {state:?}{nodes}", app.name, app.source)];
+    lines.extend(urls.iter().map(|it| format!("  {}", it.url)));
+    for (question, answer) in Safety::QUESTIONS.into_iter().zip(safety.iter().flat_map(Safety::answers)) {
+        lines.push(format!("  {:29}{}", format!("{question}:"), verdict(answer, is_whole)));
+        if is_whole {
+            lines.extend(
+                answer.causes.iter().map(|it| &it.summary).chain(&answer.notes).map(|it| format!("    - {it}")),
+            );
+            let commands = BTreeSet::from_iter(answer.causes.iter().flat_map(|it| &it.command));
+            lines.extend(commands.iter().map(|command| format!("    Try: {command}")));
+        }
+    }
+    lines.iter().map(|line| printable(line) + "\n").collect()
+}
+
+fn verdict(answer: &Answer, is_whole: bool) -> String {
+    match answer.causes.as_slice() {
+        [] => format!("{} ({})", answer.word(), answer.terms),
+        _ if is_whole => "no".into(),
+        [only] => format!("no. {}", only.summary),
+        [first, rest @ ..] => format!("no. {} And {} more.", first.summary, rest.len()),
+    }
+}
+
+fn details(app: &Summary) -> String {
+    let service = |it: &ServiceSummary| {
+        let lists = [&it.nodes, &it.images, &it.paths].map(|list| list.join(","));
+        [it.name.clone(), format!("{:?}", it.state), format!("{}/{}", it.ready, it.wanted)]
+            .into_iter()
+            .chain(lists)
+            .collect()
+    };
+    let volume = |it: &VolumeSummary| {
+        let replica =
+            |node: &String| format!("{node}{}", if it.synchronous.as_ref() == Some(node) { " (in sync)" } else { "" });
+        let replicas = Vec::from_iter(it.replicas.iter().map(replica)).join(",");
+        vec![it.name.clone(), it.node.clone().unwrap_or_default(), replicas, it.claim.clone()]
+    };
+    let tables = [
+        table(
+            &["SERVICE", "STATE", "READY", "NODES", "IMAGES", "HOST PATHS"],
+            app.services.iter().map(service).collect(),
+        ),
+        table(&["VOLUME", "NODE", "REPLICAS", "CLAIM"], app.volumes.iter().map(volume).collect()),
+    ];
+    let mut text = paragraph(app, true);
+    for table in tables.iter().filter(|it| !it.is_empty()) {
+        write!(text, "\n{table}").ok();
+    }
+    text
+}

@@ -1,0 +1,64 @@
+//! The answer to one question about an app's safety.
+
+use serde::{Deserialize, Serialize};
+
+use crate::Finding;
+
+/// Maximum number of causes in an answer.
+const MAX_CAUSES: usize = 20;
+
+/// A yes with its terms, or a no with its causes.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(default, rename_all = "camelCase")]
+pub struct Answer {
+    /// `None` if it is not known.
+    pub yes: Option<bool>,
+    /// The terms of a yes in a few words, or the reason why it is not known.
+    pub terms: String,
+    /// The causes of a no.
+    pub causes: Vec<Finding>,
+    /// Further sentences that the user should know.
+    pub notes: Vec<String>,
+    /// The time from a node's loss until the last container starts elsewhere, in the worst case.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub delay_seconds: Option<u64>,
+    /// The span of writes that a node's loss costs, in the worst case.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub loss_seconds: Option<u64>,
+    /// The start of the last complete backup, in RFC 3339.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub last_backup: Option<String>,
+    /// The last time that a drill started the app from a backup, in RFC 3339.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub last_restore: Option<String>,
+}
+
+impl Answer {
+    pub(super) fn unknown(reason: &str) -> Self {
+        Self { terms: reason.into(), ..Self::default() }
+    }
+
+    /// Adds a cause, unless the same is said already.
+    pub(super) fn deny(&mut self, cause: Finding) {
+        if self.causes.len() < MAX_CAUSES && self.causes.iter().all(|it| it.summary != cause.summary) {
+            self.causes.push(cause);
+        }
+    }
+
+    pub(super) fn note(&mut self, sentence: String) {
+        if self.notes.len() < MAX_CAUSES && !self.notes.contains(&sentence) {
+            self.notes.push(sentence);
+        }
+    }
+
+    /// Makes it a yes on `terms`, unless there is a cause.
+    pub(super) fn conclude(self, terms: impl Into<String>) -> Self {
+        let is_yes = self.causes.is_empty();
+        Self { yes: Some(is_yes), terms: if is_yes { terms.into() } else { String::new() }, ..self }
+    }
+
+    /// Returns `yes`, `no` or `unknown`.
+    pub fn word(&self) -> &'static str {
+        self.yes.map_or("unknown", |is_yes| if is_yes { "yes" } else { "no" })
+    }
+}

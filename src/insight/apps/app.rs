@@ -1,0 +1,213 @@
+//! Finds the apps, and the objects that belong to each.
+
+use std::collections::BTreeSet;
+use std::fmt;
+use std::sync::Arc;
+
+use serde::{Deserialize, Serialize};
+
+use skein_object::typed::{Data, Metadata, Workload};
+use skein_object::{Key, Kind, kinds};
+use skein_recovery::backups::survey::RECORD;
+use skein_state::store::Entry;
+
+use crate::Scope;
+
+const MANAGED_BY: &str = "app.kubernetes.io/managed-by";
+const COMPOSE_MANAGER: &str = "skein-compose";
+/// The Namespace's annotation with a Compose project's exact name.
+const PROJECT: &str = "skein.dev/compose-project";
+const HELM_RELEASE: &str = "meta.helm.sh/release-name";
+
+/// The kinds that run containers. One that another of these controls is a part of that.
+static WORKLOADS: [&Kind; 8] = [
+    &kinds::DEPLOYMENT,
+    &kinds::STATEFUL_SET,
+    &kinds::DAEMON_SET,
+    &kinds::CRON_JOB,
+    &kinds::JOB,
+    &kinds::REPLICA_SET,
+    &kinds::REPLICATION_CONTROLLER,
+    &kinds::POD,
+];
+
+/// A Helm release, or the rest of a namespace.
+#[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
+pub struct App {
+    /// The name of the project, the release or the namespace.
+    pub name: String,
+    /// The namespace of its objects.
+    pub namespace: String,
+    /// The tool that made it.
+    pub source: Source,
+}
+
+/// The tool that made an app.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
+#[serde(rename_all = "lowercase")]
+pub enum Source {
+    /// `agent compose up`.
+    Compose,
+    /// Helm. A release with the name of its namespace also has what no other release there has.
+    Helm,
+    /// Anything else.
+    Namespace,
+}
+
+/// A name that stands for no single app.
+#[derive(Debug, PartialEq, Eq, thiserror::Error)]
+pub enum UnknownApp {
+    /// The user sees no app of this name.
+    #[error("there is no app {0:?} that you may see; `agent apps` lists them")]
+    Missing(String),
+    /// The name, and the namespaces that have such an app.
+    #[error("there is an app {:?} in each of the namespaces {}: choose one with -n", .0, .1.join(", "))]
+    Ambiguous(String, Vec<String>),
+}
+
+/// Lists the apps in the namespaces whose pods the user may list, by name.
+pub fn list(scope: &Scope<'_>) -> Vec<App> {
+    let namespaces = scope.snapshot.list(&kinds::NAMESPACE, None);
+    let mut all = Vec::from_iter(namespaces.flat_map(|it| of_namespace(scope, &it.key.name)));
+    all.sort();
+    all
+}
+
+/// Finds an app by its name. A Compose project also goes by the name of its namespace.
+///
+/// # Errors
+/// Fails unless exactly one app that the user may see has the name.
+pub fn find(scope: &Scope<'_>, name: &str, namespace: Option<&str>) -> Result<App, UnknownApp> {
+    let mut found = namespace.map_or_else(|| list(scope), |namespace| of_namespace(scope, namespace));
+    found.retain(|app| app.name == name || app.source == Source::Compose && app.namespace == name);
+    match found.len() {
+        0 => Err(UnknownApp::Missing(name.into())),
+        1 => Ok(found.remove(0)),
+        _ => Err(UnknownApp::Ambiguous(name.into(), found.into_iter().map(|app| app.namespace).collect())),
+    }
+}
+
+fn of_namespace(scope: &Scope<'_>, namespace: &str) -> Vec<App> {
+    if !scope.may_list(&kinds::POD, Some(namespace)) {
+        return Vec::new();
+    }
+    let workloads = top_workloads(scope, namespace);
+    let claims = scope.list(&kinds::PERSISTENT_VOLUME_CLAIM, Some(namespace));
+    let mut owners = BTreeSet::from_iter(workloads.iter().map(|it| release_of(it)));
+    owners.extend(claims.iter().map(|claim| release_of_claim(claim, &workloads)));
+    let is_composed = workloads.iter().chain(&claims).any(|it| is_managed_by(it, COMPOSE_MANAGER));
+    let project = project_name(scope, namespace).or_else(|| is_composed.then(|| namespace.to_owned()));
+    let app = |name: &str, source| App { name: name.into(), namespace: namespace.into(), source };
+    let mut all = Vec::from_iter(owners.iter().flatten().map(|release| app(release, Source::Helm)));
+    match project {
+        _ if owners.contains(&Some(namespace.to_owned())) => {}
+        Some(project) => all.push(app(&project, Source::Compose)),
+        None => all.extend(owners.contains(&None).then(|| app(namespace, Source::Namespace))),
+    }
+    all
+}
+
+/// Returns a project's name. It has to resemble the namespace, or a tenant could pose as another's app.
+fn project_name(scope: &Scope<'_>, namespace: &str) -> Option<String> {
+    let annotated = scope.get(&Key::cluster(&kinds::NAMESPACE, namespace)).found().filter(|it| it.mentions(PROJECT));
+    let name = annotated.and_then(|it| Metadata::of_object(&it.value()).annotation(PROJECT).map(str::to_owned));
+    let name = name.or_else(|| {
+        let record = scope.get(&Key::new(&kinds::CONFIG_MAP, namespace, RECORD)).found()?.value();
+        Data::of(&record).data().get("project").map(str::to_owned)
+    })?;
+    Some(if name.replace('_', "-").trim_matches('-') == namespace { name } else { namespace.to_owned() })
+}
+
+fn top_workloads<'a>(scope: &Scope<'a>, namespace: &str) -> Vec<&'a Arc<Entry>> {
+    // An object whose controller is gone is about to go too.
+    let is_foreign = |uid| scope.snapshot.by_uid(uid).is_some_and(|owner| !WORKLOADS.contains(&owner.key.kind));
+    let all = WORKLOADS.into_iter().flat_map(|kind| scope.list(kind, Some(namespace)));
+    all.filter(|it| it.controller.is_none_or(is_foreign)).collect()
+}
+
+fn is_managed_by(entry: &Entry, manager: &str) -> bool {
+    entry.labels.get(MANAGED_BY).is_some_and(|it| it == manager)
+}
+
+fn release_of(entry: &Entry) -> Option<String> {
+    let object = is_managed_by(entry, "Helm").then(|| entry.value())?;
+    Metadata::of_object(&object).annotation(HELM_RELEASE).map(str::to_owned)
+}
+
+/// A claim that Helm has not created, such as a StatefulSet's, goes with the release that mounts it.
+fn release_of_claim(claim: &Entry, workloads: &[&Arc<Entry>]) -> Option<String> {
+    let name = claim.key.name.as_str();
+    let mounts = |entry: &Entry| {
+        let object = entry.value();
+        let workload = Workload::of(&object);
+        let mut stems =
+            workload.spec().volume_claim_templates().map(|it| format!("{}-{}", it.metadata().name(), entry.key.name));
+        workload.pod_spec().claims().any(|it| it.claim_name() == name)
+            || name.rsplit_once('-').is_some_and(|(stem, _)| stems.any(|it| it == stem))
+    };
+    let mut candidates =
+        workloads.iter().filter(|it| is_managed_by(it, "Helm") && (name.contains(&it.key.name) || it.mentions(name)));
+    release_of(claim).or_else(|| release_of(candidates.find(|it| mounts(it))?))
+}
+
+impl App {
+    /// Lists the Deployments, StatefulSets, DaemonSets and CronJobs, and the Jobs and pods that are no part of one.
+    pub fn workloads<'a>(&self, scope: &Scope<'a>) -> Vec<&'a Arc<Entry>> {
+        top_workloads(scope, &self.namespace).into_iter().filter(|it| self.owns(it)).collect()
+    }
+
+    /// Lists the pods of [`Self::workloads`].
+    pub fn pods<'a>(&self, scope: &Scope<'a>) -> Vec<&'a Arc<Entry>> {
+        self.workloads(scope).into_iter().flat_map(|workload| pods_of(scope, workload)).collect()
+    }
+
+    /// Lists the claims, whether or not a pod mounts them now.
+    pub fn claims<'a>(&self, scope: &Scope<'a>) -> Vec<&'a Arc<Entry>> {
+        let mut claims = scope.list(&kinds::PERSISTENT_VOLUME_CLAIM, Some(&self.namespace));
+        if !claims.is_empty() {
+            let (workloads, pods) = (top_workloads(scope, &self.namespace), self.pods(scope));
+            let mounted = BTreeSet::from_iter(pods.iter().flat_map(|pod| pod.ties.iter()));
+            claims.retain(|it| {
+                mounted.contains(&it.key.name) || self.has_release(release_of_claim(it, &workloads).as_deref())
+            });
+        }
+        claims
+    }
+
+    /// Returns whether an object that a user or a tool has applied, such as a Service, is the app's.
+    pub fn owns(&self, entry: &Entry) -> bool {
+        entry.key.namespace == self.namespace && self.has_release(release_of(entry).as_deref())
+    }
+
+    /// Returns the words that name the app in a command.
+    pub fn arguments(&self) -> String {
+        let name = crate::text::operand(&self.name);
+        if self.source == Source::Helm && self.name != self.namespace {
+            format!("{name} -n {}", self.namespace)
+        } else {
+            name
+        }
+    }
+
+    fn has_release(&self, release: Option<&str>) -> bool {
+        match self.source {
+            Source::Helm => release.unwrap_or(&self.namespace) == self.name,
+            Source::Compose | Source::Namespace => release.is_none(),
+        }
+    }
+}
+
+/// Lists the pods of one of [`App::workloads`], which may be a pod itself.
+pub(super) fn pods_of<'a>(scope: &Scope<'a>, workload: &'a Arc<Entry>) -> Vec<&'a Arc<Entry>> {
+    if *workload.key.kind == kinds::POD { vec![workload] } else { scope.pods_of(workload) }
+}
+
+impl fmt::Display for Source {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.write_str(match self {
+            Self::Compose => "Compose project",
+            Self::Helm => "Helm release",
+            Self::Namespace => "namespace",
+        })
+    }
+}

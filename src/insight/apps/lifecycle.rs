@@ -1,0 +1,74 @@
+//! Stops and starts an app, with the same marks as `agent compose stop` and `start`.
+
+use serde_json::{Value, json};
+
+use skein_object::kinds;
+use skein_object::typed::Workload;
+
+use super::parts::Service;
+use super::{App, Plan};
+use crate::Scope;
+
+/// The annotation of a workload that was stopped. It holds the earlier number of replicas.
+pub const STOPPED: &str = "skein.dev/compose-stopped";
+
+/// Returns the merge patch that stops a workload.
+pub fn stop_patch(workload: Workload<'_>) -> Value {
+    let spec = match workload.kind() {
+        "Job" | "CronJob" => json!({"suspend": true}),
+        "DaemonSet" => json!({"template": {"spec": {"nodeSelector": {STOPPED: "true"}}}}),
+        _ => json!({"replicas": 0}),
+    };
+    let replicas = workload.spec().replicas().unwrap_or(1).to_string();
+    json!({"metadata": {"annotations": {STOPPED: replicas}}, "spec": spec})
+}
+
+/// Returns the merge patch that undoes [`stop_patch`]. Without `replicas`, their number stays as it is.
+pub fn resume_patch(workload: Workload<'_>, replicas: Option<u32>) -> Value {
+    let mut patch = json!({"metadata": {"annotations": {STOPPED: null}}});
+    match (workload.kind(), replicas) {
+        ("Job" | "CronJob", _) => patch["spec"]["suspend"] = false.into(),
+        ("DaemonSet", _) => patch["spec"]["template"]["spec"]["nodeSelector"][STOPPED] = Value::Null,
+        (_, Some(replicas)) => patch["spec"]["replicas"] = replicas.into(),
+        (_, None) => {}
+    }
+    patch
+}
+
+pub(super) fn stop(scope: &Scope<'_>, app: &App) -> Plan {
+    let (mut plan, mut names) = (Plan::default(), Vec::new());
+    for service in Service::all(scope, app).into_iter().filter(|it| !it.is_stopped() && !it.is_finished()) {
+        if service.entry.controller.is_some() {
+            plan.warnings.push(format!("{} keeps running, since its operator would start it again.", service.name));
+        } else if *service.entry.key.kind == kinds::POD {
+            plan.warnings.push(format!("The pod {} keeps running, since nothing could start it again.", service.name));
+        } else {
+            plan.patch(service.entry, stop_patch(service.workload()));
+            names.push(service.name);
+        }
+    }
+    if names.is_empty() {
+        plan.effects.push(format!("{} has nothing to stop.", app.name));
+    } else {
+        plan.effects.push(format!("Stops {} at once. The volumes stay.", names.join(", ")));
+        plan.warnings.push("Files that the containers wrote outside volumes are lost.".into());
+    }
+    plan
+}
+
+pub(super) fn start(scope: &Scope<'_>, app: &App) -> Plan {
+    let (mut plan, mut names) = (Plan::default(), Vec::new());
+    for service in Service::all(scope, app).into_iter().filter(Service::is_stopped) {
+        let Some(replicas) = service.workload().metadata().annotation(STOPPED) else {
+            plan.warnings.push(format!("{} stays off, since its own spec says so.", service.name));
+            continue;
+        };
+        plan.patch(service.entry, resume_patch(service.workload(), Some(replicas.parse().unwrap_or(1))));
+        names.push(service.name);
+    }
+    plan.effects.push(match names.is_empty() {
+        true => format!("{} has nothing to start.", app.name),
+        false => format!("Starts {}.", names.join(", ")),
+    });
+    plan
+}

@@ -1,0 +1,23 @@
+//! Apps: Compose projects, Helm releases and namespaces, as a view over the objects that exist.
+//!
+//! A [`Summary`] answers whether an app is safe, and a [`Plan`] says what an [`Action`] on it would do.
+
+mod action;
+mod answer;
+mod app;
+mod backups;
+mod lifecycle;
+mod names;
+mod parts;
+mod plan;
+mod summary;
+mod survival;
+mod undo;
+
+pub use action::Action;
+pub use answer::Answer;
+pub use app::{App, Source, UnknownApp, find, list};
+pub use lifecycle::{STOPPED, resume_patch, stop_patch};
+pub use names::{service_name, volume_name};
+pub use plan::{Patch, Plan};
+pub use summary::{Listing, Safety, ServiceSummary, State, Summary, VolumeSummary, summarize};

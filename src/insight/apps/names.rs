@@ -1,0 +1,40 @@
+//! The names that users gave to services and volumes, where the objects have others.
+
+use std::collections::BTreeMap;
+
+use skein_object::claims::IMAGE_VOLUME;
+use skein_object::typed::Metadata;
+use skein_recovery::restore::as_claims::{COMPOSE_PATH, COMPOSE_VOLUME};
+use skein_state::store::Entry;
+
+const COMPOSE_SERVICES: &str = "skein.dev/compose-services";
+const IMAGE_VOLUME_PATH: &str = "skein.dev/image-volume-path";
+
+/// Returns the name of a workload's Compose service, or else its own.
+pub fn service_name(workload: &Entry) -> String {
+    service_name_of(Metadata::of_object(&workload.value()))
+}
+
+pub(super) fn service_name_of(workload: Metadata<'_>) -> String {
+    let names =
+        workload.annotation(COMPOSE_SERVICES).and_then(|it| serde_json::from_str::<BTreeMap<String, String>>(it).ok());
+    names.and_then(|mut it| it.remove(workload.name())).unwrap_or_else(|| workload.name().to_owned())
+}
+
+/// Returns a claim's name in its Compose file, such as `db_data`, `./config` or `web:/var/cache`, or else its own.
+pub fn volume_name(claim: &Entry) -> String {
+    volume_name_of(Metadata::of_object(&claim.value()))
+}
+
+pub(super) fn volume_name_of(claim: Metadata<'_>) -> String {
+    if let Some((service, path)) = claim.label(IMAGE_VOLUME).zip(claim.annotation(IMAGE_VOLUME_PATH)) {
+        return format!("{service}:{path}");
+    }
+    // Docker's name of a volume starts with that of its project.
+    let key = claim.annotation(COMPOSE_VOLUME).map(|name| {
+        let parts = name.split_at_checked(claim.namespace().len());
+        let parts = parts.filter(|(project, _)| project.replace('_', "-") == claim.namespace());
+        parts.and_then(|(_, rest)| rest.strip_prefix('_')).unwrap_or(name)
+    });
+    claim.annotation(COMPOSE_PATH).or(key).unwrap_or(claim.name()).to_owned()
+}

@@ -1,0 +1,126 @@
+//! An app's services and volumes, parsed once for all questions about it.
+
+use std::sync::Arc;
+
+use serde_json::Value;
+
+use skein_object::typed::{self, Data, Entries, FromJson as _, Metadata, Pod, Workload};
+use skein_object::{Key, kinds};
+use skein_recovery::backups::directories::Place;
+use skein_recovery::backups::survey::{HOST_PATHS, RECORD, Remembered};
+use skein_recovery::restore::template_pointer;
+use skein_state::storage::{Claim, VolumeBinding, VolumeKind};
+use skein_state::store::Entry;
+use skein_updates::views::is_written;
+
+use super::app::pods_of;
+use super::names::{service_name_of, volume_name_of};
+use super::{App, STOPPED};
+use crate::Scope;
+
+/// An app with its services and volumes.
+pub(super) struct Parts<'a> {
+    pub app: &'a App,
+    pub services: Vec<Service<'a>>,
+    pub volumes: Vec<Volume>,
+    /// The host paths that a Compose project remembers, also while it is down.
+    remembered: Value,
+}
+
+/// One of [`App::workloads`].
+pub(super) struct Service<'a> {
+    pub name: String,
+    pub entry: &'a Arc<Entry>,
+    pub object: Value,
+    /// The pods that run or are going to.
+    pub pods: Vec<&'a Arc<Entry>>,
+}
+
+/// One of [`App::claims`].
+pub(super) struct Volume {
+    pub name: String,
+    pub claim: Claim,
+    /// The binding, if it has a local volume.
+    pub local: Option<VolumeBinding>,
+}
+
+impl<'a> Parts<'a> {
+    pub fn of(scope: &Scope<'a>, app: &'a App) -> Self {
+        let volume = |entry: &Arc<Entry>| {
+            let claim = Claim::by_uid(scope.snapshot, entry.uid)?;
+            let local = VolumeBinding::of_claim(scope.snapshot, entry.uid).filter(|it| it.kind == VolumeKind::Local);
+            Some(Volume { name: volume_name_of(Metadata::of_object(&claim.object)), claim, local })
+        };
+        let volumes = app.claims(scope).into_iter().filter_map(volume).collect();
+        let record = scope.get(&Key::new(&kinds::CONFIG_MAP, app.namespace.as_str(), RECORD)).found();
+        let record = record.filter(|it| app.owns(it)).map(|it| it.value()).unwrap_or_default();
+        let remembered = Data::of(&record).data().get(HOST_PATHS).and_then(|it| serde_json::from_str(it).ok());
+        Self { app, services: Service::all(scope, app), volumes, remembered: remembered.unwrap_or_default() }
+    }
+
+    /// Lists the remembered host paths, each as it is on its node and as the Compose file has it.
+    pub fn remembered_paths(&self) -> impl Iterator<Item = (&str, &str)> {
+        let services = Entries::<Remembered<'_>>::from_json(&self.remembered).iter();
+        services.flat_map(|(_, it)| it.mounts().iter()).filter_map(|(_, it)| Some((it.path()?, it.written())))
+    }
+
+    /// Names a place as the user wrote it.
+    pub fn name_of(&self, place: &Place) -> String {
+        let known =
+            self.remembered_paths().find(|(path, written)| place.host_path() == Some(*path) && !written.is_empty());
+        known.map_or_else(|| place.to_string(), |(_, written)| written.to_owned())
+    }
+}
+
+impl<'a> Service<'a> {
+    pub fn all(scope: &Scope<'a>, app: &App) -> Vec<Self> {
+        let service = |entry: &'a Arc<Entry>| {
+            let (object, mut pods) = (entry.value(), pods_of(scope, entry));
+            pods.retain(|pod| !pod.terminating && !pod.is_finished());
+            Self { name: service_name_of(Metadata::of_object(&object)), entry, object, pods }
+        };
+        app.workloads(scope).into_iter().map(service).collect()
+    }
+
+    pub fn workload(&self) -> Workload<'_> {
+        Workload::of(&self.object)
+    }
+
+    pub fn template(&self) -> Pod<'_> {
+        let pointed = template_pointer(&self.entry.key).and_then(|pointer| self.object.pointer(pointer));
+        pointed.map_or_else(|| self.workload().spec().template(), Pod::of)
+    }
+
+    /// Returns whether it is meant to end.
+    pub fn is_task(&self) -> bool {
+        self.template().spec().restart_policy() != "Always"
+    }
+
+    pub fn is_finished(&self) -> bool {
+        self.entry.is_finished() || self.workload().is_finished()
+    }
+
+    pub fn is_stopped(&self) -> bool {
+        let spec = self.workload().spec();
+        spec.replicas() == Some(0) || spec.suspend() || self.template().spec().node_selector().contains(STOPPED)
+    }
+
+    /// Lists the host paths and shares that it mounts without a claim, each with whether it may write there.
+    pub fn places(&self) -> impl Iterator<Item = (Place, bool)> {
+        let spec = self.template().spec();
+        spec.volumes().filter_map(move |volume| Some((Place::of_pod_volume(volume)?, is_written(spec, volume))))
+    }
+}
+
+impl Volume {
+    /// Returns the PersistentVolume, whatever the user's rights.
+    pub fn persistent<'a>(&self, scope: &Scope<'a>) -> Option<&'a Arc<Entry>> {
+        scope.snapshot.get(&Key::cluster(&kinds::PERSISTENT_VOLUME, self.claim.volume_name()?))
+    }
+
+    /// Returns whether it is a directory of one node that Skein does not manage.
+    pub fn is_host_path(&self, scope: &Scope<'_>) -> bool {
+        let volume = self.persistent(scope).filter(|_| self.local.is_none());
+        volume.is_some_and(|it| matches!(Place::of_volume(typed::Volume::of(&it.value())), Some(Place::Host { .. })))
+    }
+}

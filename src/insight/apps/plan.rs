@@ -1,0 +1,43 @@
+//! The effects of an action, and the writes that start it.
+
+use serde::{Deserialize, Serialize};
+use serde_json::Value;
+
+use skein_state::store::Entry;
+
+/// An action's effects, for the user to confirm, and its writes. The caller sends those with the user's rights.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(default, rename_all = "camelCase")]
+pub struct Plan {
+    /// One sentence for each thing that happens. Without patches, the reason why nothing needs to.
+    pub effects: Vec<String>,
+    /// One sentence for each cost or limit.
+    pub warnings: Vec<String>,
+    /// The reason why the action is impossible. Nothing may be sent then.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub refusal: Option<String>,
+    /// The writes, in order. They depend on the state alone, so that a confirmed plan can be compared with a later one.
+    pub patches: Vec<Patch>,
+}
+
+/// A JSON merge patch.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Patch {
+    /// The object's API path.
+    pub path: String,
+    /// The patch.
+    pub body: Value,
+}
+
+impl Plan {
+    /// Creates the plan of an impossible action.
+    pub fn refused(reason: impl Into<String>) -> Self {
+        Self { refusal: Some(reason.into()), ..Self::default() }
+    }
+
+    /// Adds a write. The server refuses it if another object has taken the name meanwhile.
+    pub fn patch(&mut self, entry: &Entry, mut body: Value) {
+        body["metadata"]["uid"] = entry.uid.to_string().into();
+        self.patches.push(Patch { path: crate::reference::path(&entry.key), body });
+    }
+}

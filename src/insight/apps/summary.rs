@@ -1,0 +1,239 @@
+//! An app's state, addresses and nodes, and the three answers about its safety.
+
+use std::collections::BTreeSet;
+
+use serde::{Deserialize, Serialize};
+
+use skein_object::typed::{ContainerStatus, Pod};
+use skein_object::{Kind, kinds};
+use skein_state::storage::replicas;
+
+use super::backups::Backups;
+use super::parts::{Parts, Service, Volume};
+use super::{Answer, App, survival, undo};
+use crate::addresses::{self, Address};
+use crate::what_if::ApiServer;
+use crate::{ObjectRef, Scope};
+
+/// Maximum number of addresses of an app.
+const MAX_URLS: usize = 50;
+/// The kinds that a user must be allowed to list, or a yes could overlook something.
+static JUDGED: [&Kind; 6] = [
+    &kinds::PERSISTENT_VOLUME_CLAIM,
+    &kinds::DEPLOYMENT,
+    &kinds::STATEFUL_SET,
+    &kinds::DAEMON_SET,
+    &kinds::CRON_JOB,
+    &kinds::JOB,
+];
+
+/// The answer of `/skein.dev/apps`.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Listing {
+    /// The apps, by name.
+    pub apps: Vec<Summary>,
+}
+
+/// One app as its user thinks of it.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Summary {
+    /// Its name, namespace and source.
+    #[serde(flatten)]
+    pub app: App,
+    /// The state of its services together.
+    pub state: State,
+    /// The addresses at which it is published, those first that do not depend on a node.
+    pub urls: Vec<Address>,
+    /// The nodes of its pods and volumes.
+    pub nodes: Vec<String>,
+    /// Its workloads.
+    pub services: Vec<ServiceSummary>,
+    /// Its claims.
+    pub volumes: Vec<VolumeSummary>,
+    /// The three answers, unless they were not asked for.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub safety: Option<Safety>,
+}
+
+/// The three answers.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "camelCase")]
+pub struct Safety {
+    /// Whether it serves again without a person after the loss of any one node.
+    pub survives: Answer,
+    /// Whether a backup has all its data.
+    pub backed_up: Answer,
+    /// Whether an update can be undone, with what it did to the data.
+    pub undoable: Answer,
+}
+
+/// The state of an app or a service.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
+pub enum State {
+    /// Nothing is ready, and something has failed.
+    Down,
+    /// A part has failed.
+    Degraded,
+    /// Not everything is ready, and nothing has failed.
+    Starting,
+    /// Everything that should run is ready.
+    Running,
+    /// Nothing should run.
+    Stopped,
+    /// It runs to an end, and has nothing to do now.
+    Idle,
+}
+
+/// A workload of an app.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct ServiceSummary {
+    /// The user's name for it.
+    pub name: String,
+    /// The object.
+    pub object: ObjectRef,
+    /// Its state.
+    pub state: State,
+    /// The number of ready pods.
+    pub ready: u64,
+    /// The number of pods that it should have.
+    pub wanted: u64,
+    /// The images of its containers.
+    pub images: Vec<String>,
+    /// The nodes of its pods.
+    pub nodes: Vec<String>,
+    /// The host paths and shares that it mounts without a claim.
+    pub paths: Vec<String>,
+}
+
+/// A claim of an app.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct VolumeSummary {
+    /// The user's name for it.
+    pub name: String,
+    /// The claim's name.
+    pub claim: String,
+    /// The primary node of a local volume.
+    pub node: Option<String>,
+    /// The nodes with a complete replica.
+    pub replicas: Vec<String>,
+    /// The one of those that has every synced write.
+    pub synchronous: Option<String>,
+}
+
+/// Describes `apps`. The three answers need `server`, on which the loss of each node is played.
+pub fn summarize(scope: &Scope<'_>, apps: &[App], server: Option<&mut dyn ApiServer>) -> Listing {
+    let all = Vec::from_iter(apps.iter().map(|app| Parts::of(scope, app)));
+    let mut summaries = Vec::from_iter(all.iter().map(|parts| Summary::of(scope, parts)));
+    if let Some(server) = server.filter(|_| !apps.is_empty()) {
+        let backups = Backups::of(scope, if let [only] = apps { Some(&only.namespace) } else { None });
+        for ((summary, parts), survives) in summaries.iter_mut().zip(&all).zip(survival::answers(scope, &all, server)) {
+            summary.safety = Some(match JUDGED.iter().find(|kind| !scope.may_list(kind, Some(&parts.app.namespace))) {
+                Some(kind) => Safety::unknown(&format!("you may not list {kind}")),
+                None => {
+                    Safety { survives, backed_up: backups.answer(scope, parts), undoable: undo::answer(scope, parts) }
+                }
+            });
+        }
+    }
+    Listing { apps: summaries }
+}
+
+impl Safety {
+    /// The questions, in the order of [`Self::answers`].
+    pub const QUESTIONS: [&str; 3] = ["Survives the loss of a node", "Backed up", "Updates can be undone"];
+
+    /// Lists the answers.
+    pub fn answers(&self) -> [&Answer; 3] {
+        [&self.survives, &self.backed_up, &self.undoable]
+    }
+
+    fn unknown(reason: &str) -> Self {
+        let [survives, backed_up, undoable] = [reason; 3].map(Answer::unknown);
+        Self { survives, backed_up, undoable }
+    }
+}
+
+impl Summary {
+    fn of(scope: &Scope<'_>, parts: &Parts<'_>) -> Self {
+        let services = Vec::from_iter(parts.services.iter().map(|it| ServiceSummary::of(parts, it)));
+        let volumes = Vec::from_iter(parts.volumes.iter().map(|it| VolumeSummary::of(scope, it)));
+        let nodes = services.iter().flat_map(|it| &it.nodes).chain(volumes.iter().flat_map(|it| &it.node));
+        let nodes = BTreeSet::from_iter(nodes).into_iter().cloned().collect();
+        let state = match services.iter().map(|it| it.state).min() {
+            Some(State::Down) if services.iter().any(|it| it.ready > 0) => State::Degraded,
+            worst => worst.unwrap_or(State::Stopped),
+        };
+        Self { app: parts.app.clone(), state, urls: urls(scope, parts), nodes, services, volumes, safety: None }
+    }
+}
+
+fn urls(scope: &Scope<'_>, parts: &Parts<'_>) -> Vec<Address> {
+    let routes = addresses::kinds().into_iter().flat_map(|kind| scope.list(kind, Some(&parts.app.namespace)));
+    let routes = routes.filter(|it| addresses::may_publish(it) && parts.app.owns(it));
+    let pods = parts.services.iter().flat_map(|it| it.pods.first().copied()).filter(|it| it.mentions("hostPort"));
+    let mut seen = BTreeSet::new();
+    let all = routes.chain(pods).flat_map(|it| addresses::of(scope, it)).filter(|it| seen.insert(it.url.clone()));
+    let mut all = Vec::from_iter(all.take(MAX_URLS));
+    all.sort_by_key(|it| it.is_of_node);
+    all
+}
+
+impl ServiceSummary {
+    fn of(parts: &Parts<'_>, service: &Service<'_>) -> Self {
+        let (workload, objects) = (service.workload(), Vec::from_iter(service.pods.iter().map(|it| it.value())));
+        let ready = objects.iter().filter(|it| Pod::of(it).is_ready()).count() as u64;
+        let wanted = match service.is_task() {
+            true => objects.len() as u64,
+            false => workload.spec().replicas().or(workload.status().desired_number_scheduled()).unwrap_or(1),
+        };
+        let has_failed = objects.iter().any(|it| has_failed(Pod::of(it)))
+            || workload.status().conditions().is_true("ReplicaFailure")
+            || workload.condition("Progressing").is_some_and(|it| it.is_false());
+        let state = match () {
+            () if service.is_stopped() => State::Stopped,
+            () if workload.status().conditions().is_true("Failed") => State::Down,
+            () if wanted == 0 => State::Idle,
+            () if ready >= wanted => State::Running,
+            () if !has_failed => State::Starting,
+            () if ready > 0 => State::Degraded,
+            () => State::Down,
+        };
+        let nodes = BTreeSet::from_iter(service.pods.iter().filter_map(|pod| pod.node.clone()));
+        Self {
+            name: service.name.clone(),
+            object: (&service.entry.key).into(),
+            state,
+            ready,
+            wanted,
+            images: service.template().spec().containers().map(|it| it.image().to_owned()).collect(),
+            nodes: nodes.into_iter().collect(),
+            paths: service.places().map(|(place, _)| parts.name_of(&place)).collect(),
+        }
+    }
+}
+
+/// Returns whether a pod is unready for another reason than that it is new.
+fn has_failed(pod: Pod<'_>) -> bool {
+    let is_failing = |it: ContainerStatus<'_>| {
+        !it.ready()
+            && (it.last_exit().is_some()
+                || !["", "ContainerCreating", "PodInitializing"].contains(&it.waiting_reason()))
+    };
+    let is_unhealthy = pod.condition("Ready").is_some_and(|it| it.reason() == skein_updates::rollback::UNHEALTHY);
+    !pod.is_ready()
+        && (is_unhealthy
+            || !pod.status().reason().is_empty()
+            || pod.condition("PodScheduled").is_some_and(|it| it.is_false())
+            || pod.status().all_containers().any(is_failing))
+}
+
+impl VolumeSummary {
+    fn of(scope: &Scope<'_>, Volume { name, claim, local }: &Volume) -> Self {
+        let node = local.as_ref().map(|it| it.primary.clone());
+        let complete = replicas::known(claim).into_iter().filter(|it| it.as_of.is_some() && !it.is_missing);
+        let replicas = Vec::from_iter(complete.map(|it| it.node).filter(|it| Some(it) != node.as_ref()));
+        let synchronous =
+            replicas.iter().find(|node| local.as_ref().is_some_and(|it| scope.is_in_sync(it, node))).cloned();
+        Self { name: name.clone(), claim: claim.entry.key.name.clone(), node, replicas, synchronous }
+    }
+}

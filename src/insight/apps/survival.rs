@@ -1,0 +1,220 @@
+//! Answers whether an app survives the loss of any one node, from a simulation of each loss.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use skein_object::kinds;
+use skein_recovery::restore::pins;
+use skein_state::storage::{VolumeBinding, disk, replicas};
+use skein_state::store::Entry;
+
+use super::Answer;
+use super::parts::{Parts, Service, Volume};
+use crate::text::duration;
+use crate::what_if::{ApiServer, Outage};
+use crate::{Finding, ObjectRef, Scope};
+
+/// The time on a LAN until a silent node counts as lost, with an election if it was the leader.
+const DETECTION_TIME: Duration = Duration::from_secs(10);
+
+/// The worst that has happened to one app so far.
+struct Tally<'a> {
+    scope: &'a Scope<'a>,
+    parts: &'a Parts<'a>,
+    answer: Answer,
+    delay: Duration,
+    loss: Duration,
+}
+
+/// Returns one answer for each app. All share the simulations, and so compete for the room that is left.
+pub(super) fn answers<'a>(scope: &'a Scope<'a>, apps: &'a [Parts<'a>], server: &mut dyn ApiServer) -> Vec<Answer> {
+    let mut tallies = Vec::from_iter(apps.iter().map(|parts| Tally::new(scope, parts)));
+    let played = Outage::for_each(scope, server, &mut |outage| tallies.iter_mut().for_each(|it| it.add(outage)));
+    let finish = |tally: Tally<'_>| match played {
+        Err(_) if tally.answer.causes.is_empty() => Answer::unknown("the cluster is too large to simulate"),
+        _ => tally.finish(),
+    };
+    tallies.into_iter().map(finish).collect()
+}
+
+impl<'a> Tally<'a> {
+    /// Starts with the causes that a simulation would miss: it knows no files, and sees only what a loss changes.
+    fn new(scope: &'a Scope<'a>, parts: &'a Parts<'a>) -> Self {
+        let mut tally = Self { scope, parts, answer: Answer::default(), delay: Duration::ZERO, loss: Duration::ZERO };
+        for service in parts.services.iter().filter(|it| *it.entry.key.kind != kinds::DAEMON_SET && !it.is_finished()) {
+            tally.add_pins(service);
+        }
+        if let Some((_, path)) = parts.remembered_paths().next().filter(|_| parts.services.is_empty()) {
+            tally.answer.deny(Finding::problem(
+                "HostPath",
+                ObjectRef::cluster(),
+                format!("{path} is on one node's disk only."),
+            ));
+        }
+        for volume in &parts.volumes {
+            let (name, key) = (&volume.name, &volume.claim.entry.key);
+            if volume.is_host_path(scope) {
+                tally.answer.deny(Finding::problem(
+                    "HostPath",
+                    key,
+                    format!("Volume {name} is a directory of one node."),
+                ));
+            } else if let Some(binding) =
+                volume.local.as_ref().filter(|it| !disk::is_reachable(scope.snapshot, &it.primary))
+            {
+                let summary = format!("Volume {name} is on {}, which is unreachable now.", binding.primary);
+                tally.deny(Finding::problem("NodeLost", key, summary), "why");
+            }
+        }
+        tally
+    }
+
+    fn add_pins(&mut self, service: &Service<'_>) {
+        let (name, key, node) = (&service.name, &service.entry.key, pins::node_of(service.template().json()));
+        let node = node.filter(|_| *key.kind != kinds::POD);
+        let places = service
+            .places()
+            .filter(|(place, is_written)| place.host_path().is_some() && (*is_written || node.is_some()));
+        let paths = Vec::from_iter(places.map(|(place, _)| self.parts.name_of(&place))).join(", ");
+        let is_placed = service.pods.iter().any(|pod| self.is_up(pod));
+        match node {
+            Some(node) if paths.is_empty() => {
+                self.answer.deny(Finding::problem("Pinned", key, format!("{name} may run only on {node}.")))
+            }
+            Some(node) => {
+                self.deny(Finding::problem("Pinned", key, format!("{name} is pinned to {node} by {paths}.")), "protect")
+            }
+            None if !paths.is_empty() => {
+                let summary = format!("{name} would start on another node without its files in {paths}.");
+                self.answer.deny(Finding::problem("HostPath", key, summary));
+            }
+            None if !is_placed && !service.is_stopped() && !service.is_task() => {
+                self.deny(Finding::problem("NotRunning", key, format!("{name} runs on no node now.")), "why");
+            }
+            None => {}
+        }
+    }
+
+    fn is_up(&self, pod: &Entry) -> bool {
+        pod.node.as_ref().is_some_and(|node| disk::is_reachable(self.scope.snapshot, node))
+    }
+
+    fn deny(&mut self, cause: Finding, command: &str) {
+        self.answer.deny(cause.command(format!("agent {command} {}", self.parts.app.arguments())));
+    }
+
+    fn add(&mut self, outage: &Outage<'_>) {
+        let parts = self.parts;
+        if !outage.has_survivors() {
+            let summary = "The cluster has no second node that could take over.";
+            self.answer.causes.clear();
+            return self.answer.deny(Finding::problem("NoNodeLeft", ObjectRef::cluster(), summary));
+        }
+        let mut stuck = Vec::new();
+        for volume in &parts.volumes {
+            if volume.local.as_ref().is_some_and(|binding| !self.add_volume(outage, volume, binding)) {
+                stuck.push(&volume.claim.entry.key.name);
+            }
+        }
+        for service in parts.services.iter().filter(|it| !it.is_task()) {
+            let object = ObjectRef::from(&service.entry.key);
+            let is_explained = self.answer.causes.iter().any(|it| it.object == object)
+                || service.pods.iter().flat_map(|pod| pod.ties.iter()).any(|claim| stuck.contains(&claim));
+            if !is_explained {
+                self.add_service(outage, service);
+            }
+        }
+    }
+
+    /// Returns whether the volume is usable after the outage.
+    fn add_volume(&mut self, outage: &Outage<'_>, volume: &Volume, binding: &VolumeBinding) -> bool {
+        let (name, key, node) = (&volume.name, &volume.claim.entry.key, outage.node);
+        let no_quorum = || {
+            let summary = format!(
+                "Without {node} there would be no leader, which volumes need to go on: that takes three voters."
+            );
+            Finding::problem("QuorumLost", ObjectRef::cluster(), summary)
+        };
+        if binding.primary != node {
+            let waits = !outage.has_leader() && binding.sync.in_sync.as_deref() == Some(node);
+            if waits {
+                self.answer.deny(no_quorum());
+            }
+            return !waits;
+        }
+        let (policy, mut usable) = (volume.claim.replica_policy(self.scope.snapshot), replicas::known(&volume.claim));
+        usable.retain(|it| it.as_of.is_some() && !it.is_missing && disk::is_reachable(outage.view(), &it.node));
+        let primary = VolumeBinding::of(outage.view(), &binding.volume).map(|it| it.primary);
+        if let Some(promoted) = usable.iter().find(|it| Some(&it.node) == primary.as_ref()) {
+            // An idle replica's time is refreshed seldom, so it says nothing while the syncs succeed.
+            self.loss = self.loss.max(match promoted.as_of {
+                _ if self.scope.is_in_sync(binding, &promoted.node) => Duration::ZERO,
+                Some(as_of) if !promoted.is_healthy => self.scope.now.since(as_of),
+                _ => policy.sync_interval.max(Duration::from_secs(1)),
+            });
+            return true;
+        }
+        let problem =
+            |cause, predicate: &str| Finding::problem(cause, key, format!("Volume {name} on {node} {predicate}."));
+        match () {
+            () if policy.replicas == 0 => self.deny(problem("VolumeWithoutReplica", "has no replica"), "protect"),
+            () if usable.is_empty() => {
+                self.deny(problem("VolumeWithoutReplica", "has no complete replica on a working node"), "why")
+            }
+            () if !outage.has_leader() => self.answer.deny(no_quorum()),
+            () if policy.promote_after.is_some()
+                || usable.iter().any(|it| self.scope.is_in_sync(binding, &it.node)) =>
+            {
+                self.deny(problem("ReplicaUnusable", "would not fail over, since its pods could not follow it"), "why");
+            }
+            () => {
+                let predicate = "has a replica that lags, so it would wait for you to run `agent failover`";
+                self.answer.deny(problem("VolumeNeedsPromotion", predicate));
+            }
+        }
+        false
+    }
+
+    fn add_service(&mut self, outage: &Outage<'_>, service: &Service<'_>) {
+        let goes_on =
+            |pod: &&Arc<Entry>| !outage.has_stopped(pod) && pod.phase.as_deref() == Some("Running") && self.is_up(pod);
+        if !service.pods.iter().any(|pod| outage.has_stopped(pod)) || service.pods.iter().any(goes_on) {
+            return;
+        }
+        let pods = self.scope.with_snapshot(outage.view()).pods_of(service.entry);
+        if let Some(start) = pods.iter().filter_map(|pod| outage.start_of(pod)).min() {
+            self.delay = self.delay.max(DETECTION_TIME + start);
+            return;
+        }
+        let (name, key) = (&service.name, &service.entry.key);
+        let is_own = service.pods.iter().any(|pod| pod.node.as_deref() == Some(outage.node));
+        let node = if is_own || self.scope.may_list(&kinds::NODE, None) { outage.node } else { "one of the nodes" };
+        let (cause, reason) = match pods.iter().find_map(|pod| outage.obstacle(pod)) {
+            Some(obstacle) => ("CannotStart", obstacle.trim_end_matches('.')),
+            None if !outage.has_leader() => ("QuorumLost", "there would be no leader"),
+            None if service.entry.controller.is_some() => {
+                ("NotSimulated", "it depends on its operator, which is not simulated")
+            }
+            None if *key.kind == kinds::POD => ("PodLost", "no controller would replace this pod"),
+            None => ("NotReplaced", "its pod would not be replaced while that node might still run it"),
+        };
+        self.answer.deny(Finding::problem(cause, key, format!("{name} would stay down without {node}: {reason}.")));
+    }
+
+    fn finish(mut self) -> Answer {
+        if self.answer.causes.is_empty() {
+            self.answer.delay_seconds = Some(self.delay.as_secs());
+            self.answer.loss_seconds = Some(self.loss.as_secs());
+        }
+        let delay = match self.delay {
+            _ if self.parts.services.iter().all(|it| it.pods.is_empty()) => "nothing runs".to_owned(),
+            Duration::ZERO => "keeps running".to_owned(),
+            delay => format!("restarts after {}", duration(delay)),
+        };
+        self.answer.conclude(match self.loss {
+            _ if self.parts.volumes.is_empty() => delay,
+            Duration::ZERO => format!("{delay}, loses no synced write"),
+            loss => format!("{delay}, loses about {} of writes", duration(loss)),
+        })
+    }
+}

@@ -1,0 +1,114 @@
+//! Answers whether an update of an app can be undone, together with what it did to the data.
+
+use skein_object::typed::has_rollouts;
+use skein_updates::rollback::{Policy, ROLLBACK, SavedClaim, claims, dependencies};
+
+use super::parts::{Parts, Service};
+use super::{Answer, Source};
+use crate::{Finding, Scope};
+
+/// A service with its rollback settings.
+struct Member<'a> {
+    service: &'a Service<'a>,
+    policy: Option<Policy>,
+    /// The claims that a checkpoint of it would have.
+    saved: Vec<SavedClaim>,
+}
+
+pub(super) fn answer(scope: &Scope<'_>, parts: &Parts<'_>) -> Answer {
+    let (mut answer, mut members) = (Answer::default(), Vec::new());
+    for service in parts.services.iter().filter(|it| !it.is_task()) {
+        let (name, key) = (&service.name, &service.entry.key);
+        let policy = Policy::of(&service.object).ok().flatten();
+        let shared = policy.as_ref().map_or(&[][..], |it| &it.claims);
+        match claims::of(scope.snapshot, service.entry, service.template().json(), shared) {
+            _ if !has_rollouts(key.kind) => {
+                answer.deny(Finding::problem(
+                    "NoHistory",
+                    key,
+                    format!("{name} is a {}, which keeps no earlier version.", key.kind.kind),
+                ));
+            }
+            Ok(saved) => members.push(Member { service, policy, saved }),
+            Err(reason) => {
+                answer.deny(Finding::problem("UpdateBlocked", key, format!("{name} cannot be updated: {reason}.")))
+            }
+        }
+    }
+    if members.is_empty() && answer.causes.is_empty() {
+        return Answer::unknown("it has no service");
+    }
+    let has_data = members.iter().any(|it| !it.saved.is_empty());
+    // A service without a volume can still migrate another's data.
+    let unguarded =
+        Vec::from_iter(members.iter().filter(|it| it.policy.as_ref().is_none_or(|it| has_data && !it.with_data)));
+    if let Some(first) = unguarded.first() {
+        let names = Vec::from_iter(unguarded.iter().map(|it| it.service.name.as_str())).join(", ");
+        let setting = match parts.app.source {
+            Source::Compose => "`x-skein: {rollback: true}`".to_owned(),
+            Source::Helm | Source::Namespace => format!("the annotation {ROLLBACK}=true"),
+        };
+        let kept = if has_data { "no checkpoint of the data" } else { "no known good version" };
+        let summary = format!("An update of {names} keeps {kept}: set {setting}.");
+        answer.deny(Finding::problem("NoRollback", &first.service.entry.key, summary));
+    }
+    for member in &members {
+        add_unsaved(parts, member, &mut answer);
+        if unguarded.is_empty() {
+            add_shared(scope, parts, member, &members, &mut answer);
+        }
+    }
+    answer.conclude(if has_data { "with its data" } else { "it has no data" })
+}
+
+/// Adds the data that a service writes and no checkpoint has.
+fn add_unsaved(parts: &Parts<'_>, Member { service, saved, .. }: &Member<'_>, answer: &mut Answer) {
+    let spec = service.template().spec();
+    let read = spec.volumes().filter(|it| !skein_updates::views::is_written(spec, *it));
+    let read = Vec::from_iter(read.filter_map(|it| Some(it.persistent_volume_claim()?.claim_name())));
+    let is_written = |claim: &String| {
+        let is_mounted =
+            spec.claims().any(|it| it.claim_name() == claim) || service.pods.iter().any(|pod| pod.ties.contains(claim));
+        is_mounted && !read.contains(&claim.as_str())
+    };
+    let volumes =
+        parts.volumes.iter().filter(|it| it.claim.volume_name().is_some() && is_written(&it.claim.entry.key.name));
+    let volumes = volumes.filter(|it| saved.iter().all(|saved| saved.uid != it.claim.entry.uid));
+    let volumes =
+        volumes.map(|it| (it.name.clone(), if it.local.is_some() { "has opted out" } else { "is not a local volume" }));
+    let places = service.places().filter(|(_, is_written)| *is_written);
+    for (name, reason) in volumes.chain(places.map(|(place, _)| (parts.name_of(&place), "is not a volume"))) {
+        let summary = format!("{name} would not be rolled back, since it {reason}.");
+        answer.deny(Finding::problem("DataNotRolledBack", &service.entry.key, summary));
+    }
+}
+
+/// Adds the obstacles that come from other services which use a member's volumes, directly or as their database.
+fn add_shared(scope: &Scope<'_>, parts: &Parts<'_>, member: &Member<'_>, all: &[Member<'_>], answer: &mut Answer) {
+    let (Service { name, entry, .. }, namespace) = (member.service, &parts.app.namespace);
+    if let Some(conflict) = claims::conflict(scope.snapshot, namespace, &[entry.uid], &member.saved) {
+        answer.deny(Finding::problem(
+            "UpdateBlocked",
+            &entry.key,
+            format!("An update of {name} alone would wait: {conflict}."),
+        ));
+    }
+    let covers = |other: &&Member<'_>| {
+        dependencies::leaves(scope.snapshot, namespace, other.service.template().json())
+            .iter()
+            .any(|it| it.uid == entry.uid)
+            || member.saved.iter().all(|claim| other.saved.iter().any(|it| it.uid == claim.uid))
+    };
+    if member.saved.is_empty() || !dependencies::is_database(entry) {
+        return;
+    }
+    let clients = Vec::from_iter(all.iter().filter(|it| !dependencies::is_database(it.service.entry)));
+    if !clients.is_empty() && !clients.iter().any(covers) {
+        let remedy = match parts.app.source {
+            Source::Compose => "name it in their `depends_on`",
+            Source::Helm | Source::Namespace => "name its claims in their annotation skein.dev/rollback-claims",
+        };
+        let summary = format!("The database {name} would stay migrated when its clients are rolled back: {remedy}.");
+        answer.deny(Finding::problem("DataNotRolledBack", &entry.key, summary));
+    }
+}

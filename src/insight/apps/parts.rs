@@ -93,7 +93,7 @@ impl<'a> Service<'a> {
 
     /// Returns whether it is meant to end.
     pub fn is_task(&self) -> bool {
-        self.template().spec().restart_policy() != "Always"
+        matches!(self.template().spec().restart_policy(), "Never" | "OnFailure")
     }
 
     pub fn is_finished(&self) -> bool {

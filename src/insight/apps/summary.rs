@@ -17,6 +17,8 @@ use crate::{ObjectRef, Scope};
 
 /// Maximum number of addresses of an app.
 const MAX_URLS: usize = 50;
+/// Maximum number of pods of one service that are read for its state.
+const MAX_PARSED_PODS: usize = 10;
 /// The kinds that a user must be allowed to list, or a yes could overlook something.
 static JUDGED: [&Kind; 6] = [
     &kinds::PERSISTENT_VOLUME_CLAIM,
@@ -180,8 +182,13 @@ fn urls(scope: &Scope<'_>, parts: &Parts<'_>) -> Vec<Address> {
 
 impl ServiceSummary {
     fn of(parts: &Parts<'_>, service: &Service<'_>) -> Self {
-        let (workload, objects) = (service.workload(), Vec::from_iter(service.pods.iter().map(|it| it.value())));
-        let ready = objects.iter().filter(|it| Pod::of(it).is_ready()).count() as u64;
+        let workload = service.workload();
+        // The pods know best, since nobody writes a workload's status without a leader.
+        let objects = Vec::from_iter(service.pods.iter().take(MAX_PARSED_PODS).map(|it| it.value()));
+        let ready = match objects.len() == service.pods.len() || service.is_task() {
+            true => objects.iter().filter(|it| Pod::of(it).is_ready()).count() as u64,
+            false => workload.status().ready_replicas().or(workload.status().number_ready()).unwrap_or(0),
+        };
         let wanted = match service.is_task() {
             true => objects.len() as u64,
             false => workload.spec().replicas().or(workload.status().desired_number_scheduled()).unwrap_or(1),

@@ -17,20 +17,19 @@ use hyper::upgrade::Upgraded;
 use hyper::{Method, Request, Response, StatusCode};
 use hyper_util::rt::TokioIo;
 use rustls::pki_types::pem::PemObject;
-use rustls::pki_types::{CertificateDer, PrivateKeyDer, ServerName};
+use rustls::pki_types::{CertificateDer, PrivateKeyDer};
 use serde_json::Value;
-use tokio::net::TcpStream;
 use tokio_rustls::TlsConnector;
 use tokio_tungstenite::WebSocketStream;
 use tokio_tungstenite::tungstenite::handshake::client::generate_key;
 use tokio_tungstenite::tungstenite::protocol::Role;
-use url::{Position, Url};
 
 use skein_insight::text::printable;
 use skein_object::cause::Cause;
 use skein_object::typed::{Outcome, OutcomeCause};
 
-use super::client_config::ClientConfig;
+use super::client_config::{ClientConfig, Endpoint};
+use super::servers::Servers;
 
 /// Timeout for API requests.
 const REQUEST_TIMEOUT: Duration = Duration::from_secs(10);
@@ -87,22 +86,17 @@ impl Refusal {
 
 /// An API client that authenticates as the kubeconfig's user.
 pub struct Client {
-    /// The API server's URL.
-    pub server: String,
+    /// The API server, and those that stand in for it.
+    pub server: Arc<Servers>,
     /// The namespace of the kubeconfig's context.
     pub namespace: Option<String>,
-    /// The API server's host name or address.
-    pub host: String,
-    url: Url,
-    server_name: ServerName<'static>,
     headers: Vec<(&'static str, String)>,
-    connector: TlsConnector,
     /// The connections between requests, each with the time of its last use.
     idle: Mutex<Vec<(SendRequest<Body>, Instant)>>,
 }
 
 impl Client {
-    /// Creates a client for the current context of a kubeconfig's text.
+    /// Creates a client for the current context of a kubeconfig's text. It asks no other node.
     ///
     /// # Errors
     /// Fails if the kubeconfig is malformed.
@@ -117,12 +111,9 @@ impl Client {
     pub fn new(config: ClientConfig) -> anyhow::Result<Self> {
         let connector =
             TlsConnector::from(Arc::new(tls(&config).context("the kubeconfig's certificates are invalid")?));
-        let ClientConfig { server, server_name, headers, namespace, .. } = config;
-        let url = Url::parse(&server).ok().filter(|url| url.scheme() == "https");
-        let url = url.ok_or_else(|| anyhow!("the kubeconfig's server {server:?} is not an https:// URL"))?;
-        let host = url.host_str().unwrap_or_default().trim_matches(['[', ']']).to_owned();
-        let server_name = ServerName::try_from(server_name.unwrap_or_else(|| host.clone()))?;
-        Ok(Self { server, namespace, host, url, server_name, headers, connector, idle: Mutex::default() })
+        let ClientConfig { server, server_name, others, headers, namespace, .. } = config;
+        let server = Arc::new(Servers::new(Endpoint { server, server_name }, others, connector)?);
+        Ok(Self { server, namespace, headers, idle: Mutex::default() })
     }
 
     /// Sends a JSON document, unless it is null, to one of Skein's own paths and returns the response.
@@ -214,8 +205,7 @@ impl Client {
         loop {
             let request =
                 self.head(method.clone(), path).header("Content-Type", content_type).body(full(body.clone()))?;
-            let mut sender = self.connection().await?;
-            let response = sender.send_request(request).await.with_context(|| self.unreachable())?;
+            let (sender, response) = self.transmit(request).await?;
             let (status, delay) = (response.status(), retry_delay(&response));
             let answer = response.into_body().collect().await.with_context(|| self.unreachable())?.to_bytes();
             self.idle.lock().unwrap_or_else(PoisonError::into_inner).push((sender, Instant::now()));
@@ -286,17 +276,22 @@ impl Client {
         request: Request<Body>,
         is_expected: fn(StatusCode) -> bool,
     ) -> anyhow::Result<Response<Incoming>> {
-        let response = self.connection().await?.send_request(request).await.with_context(|| self.unreachable())?;
+        let response = self.transmit(request).await?.1;
         match response.status() {
             status if is_expected(status) => Ok(response),
             status => Err(self.refusal(status, &response.into_body().collect().await?.to_bytes()).into()),
         }
     }
 
+    async fn transmit(&self, mut request: Request<Body>) -> anyhow::Result<(SendRequest<Body>, Response<Incoming>)> {
+        let mut sender = self.connection().await?;
+        request.headers_mut().insert(hyper::header::HOST, self.server.authority().parse()?);
+        let response = sender.send_request(request).await.with_context(|| self.unreachable())?;
+        Ok((sender, response))
+    }
+
     fn head(&self, method: Method, path: &str) -> Builder {
-        let uri = format!("{}{path}", self.url.path().trim_end_matches('/'));
-        let host = &self.url[Position::BeforeHost..Position::AfterPort];
-        let request = Request::builder().method(method).uri(uri).header("Host", host);
+        let request = Request::builder().method(method).uri(format!("{}{path}", self.server.base_path()));
         self.headers.iter().fold(request, |request, (name, value)| request.header(*name, value))
     }
 
@@ -312,10 +307,7 @@ impl Client {
     }
 
     async fn connect(&self) -> anyhow::Result<SendRequest<Body>> {
-        let address = (self.host.as_str(), self.url.port_or_known_default().unwrap_or_default());
-        let stream = TcpStream::connect(address).await?;
-        stream.set_nodelay(true)?;
-        let stream = self.connector.connect(self.server_name.clone(), stream).await?;
+        let stream = self.server.connect().await?;
         let (sender, connection) = hyper::client::conn::http1::handshake(TokioIo::new(stream)).await?;
         tokio::spawn(connection.with_upgrades());
         Ok(sender)

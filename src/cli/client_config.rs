@@ -7,6 +7,7 @@ use anyhow::{Context as _, anyhow, bail, ensure};
 use base64::Engine as _;
 use serde_json::{Value, json};
 
+use skein_auth::trust::Credential;
 use skein_object::go_base64::STANDARD;
 
 /// The server and credentials of one context.
@@ -24,6 +25,17 @@ pub struct ClientConfig {
     pub headers: Vec<(&'static str, String)>,
     /// The context's namespace.
     pub namespace: Option<String>,
+    /// The servers of the same cluster, to try with the same credentials if `server` does not answer.
+    pub others: Vec<Endpoint>,
+}
+
+/// The address of an API server.
+#[derive(Debug, PartialEq, Eq)]
+pub struct Endpoint {
+    /// The server's URL.
+    pub server: String,
+    /// The name that the server's certificate must have, if it is not the URL's host.
+    pub server_name: Option<String>,
 }
 
 /// A cluster, user or context, and the directory that its relative paths start from.
@@ -44,7 +56,13 @@ impl ClientConfig {
             let document = parse(&text).with_context(|| file.display().to_string())?;
             Ok((document, file.parent().unwrap_or(Path::new("")).to_owned()))
         };
-        Self::select(&files.iter().map(read).collect::<anyhow::Result<Vec<_>>>()?, context)
+        let documents = files.iter().map(read).collect::<anyhow::Result<Vec<_>>>()?;
+        let mut config = Self::select(&documents, context)?;
+        // Whoever names a context wants that node's view, as on one side of a partition.
+        if let Some(ca) = config.ca.as_deref().filter(|ca| context.is_none() && is_cluster_ca(ca)) {
+            config.others = servers_with_ca(&documents, ca);
+        }
+        Ok(config)
     }
 
     /// Reads the current context of a kubeconfig's text.
@@ -124,6 +142,22 @@ impl<'a> Section<'a> {
     }
 }
 
+/// Returns whether Skein made a CA, which then identifies one cluster. Any other may sign for the proxies of several.
+fn is_cluster_ca(pem: &[u8]) -> bool {
+    Credential::of_pem(&String::from_utf8_lossy(pem)).is_some_and(|ca| ca.user.starts_with("skein-"))
+}
+
+fn servers_with_ca(documents: &[(Value, PathBuf)], ca: &[u8]) -> Vec<Endpoint> {
+    let entries = documents.iter().flat_map(|(document, _)| document["clusters"].as_array().into_iter().flatten());
+    let endpoint = |entry: &Value| {
+        let cluster = section(documents, "cluster", entry["name"].as_str()?).ok()?;
+        let is_usable = cluster.content("certificate-authority").ok()?? == ca && cluster.text("proxy-url").is_none();
+        let server_name = cluster.text("tls-server-name").map(str::to_owned);
+        is_usable.then_some(Endpoint { server: cluster.text("server")?.to_owned(), server_name })
+    };
+    entries.filter_map(endpoint).collect()
+}
+
 fn parse(text: &str) -> anyhow::Result<Value> {
     serde_yaml_ng::from_str(text.trim_start_matches('\u{feff}')).context("failed to parse the kubeconfig")
 }
@@ -192,6 +226,7 @@ users:
             certificate: None,
             headers: headers.map(|(name, value)| (name, value.to_owned())).into(),
             namespace: Some("shop".into()),
+            others: Vec::new(),
         };
         assert_eq!(load(None).unwrap(), expected);
         assert_eq!(load(Some("second")).unwrap().headers, [("Authorization", "Bearer fresh".to_owned())]);

@@ -26,6 +26,7 @@ mod releases;
 mod repository;
 mod restore;
 mod rollback;
+mod servers;
 mod settings;
 mod status;
 mod token;

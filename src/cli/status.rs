@@ -198,7 +198,7 @@ async fn report(dir: &Path, kubeconfig: &str, cluster: String, level: u32) -> an
         leader: holder(skein_agent::LEADER),
         caretaker: holder(skein_agent::CARETAKER),
         cluster,
-        server: client.server,
+        server: client.server.to_string(),
         version: text(&version["gitVersion"]),
         level,
         nodes: items(&nodes).map(node_status).collect(),

@@ -132,7 +132,7 @@ async fn describe(client: &Client, image: &Image, request: &Value) -> anyhow::Re
     let limit = STALL_TIMEOUT + Duration::from_secs(bytes / MIN_COPY_RATE);
     let _progress = Progress::start("waiting for the cluster's nodes");
     // Only an address of this machine can be bound.
-    let path = format!("{PATH}?local={}", std::net::UdpSocket::bind((client.host.as_str(), 0)).is_ok());
+    let path = format!("{PATH}?local={}", std::net::UdpSocket::bind((client.server.host(), 0)).is_ok());
     let answer = tokio::time::timeout(limit, client.send(Method::POST, &path, request)).await;
     answer.ok().with_context(|| format!("{} did not answer within {limit:?}", client.server))?
 }

@@ -11,6 +11,7 @@ mod compose;
 mod connection;
 mod doctor;
 mod findings;
+mod help;
 mod hints;
 mod history;
 mod image;
@@ -43,7 +44,7 @@ use std::io::{IsTerminal, Write as _};
 use std::path::PathBuf;
 use std::process::ExitCode;
 
-use clap::{Args as _, CommandFactory as _, Parser, Subcommand};
+use clap::{Args as _, CommandFactory as _, FromArgMatches as _, Parser, Subcommand};
 use tracing_subscriber::EnvFilter;
 
 use skein_agent as agent;
@@ -357,7 +358,8 @@ struct DataDirArgs {
 pub fn main() -> ExitCode {
     #[cfg(all(target_env = "gnu", target_feature = "crt-static"))]
     skein_host::nss::use_builtin_resolvers();
-    let cli = Cli::try_parse_from(backup::command::arguments());
+    let matches = help::grouped(Cli::command()).try_get_matches_from(backup::command::arguments());
+    let cli = matches.and_then(|matches| Cli::from_arg_matches(&matches));
     let cli = cli.unwrap_or_else(|error| hints::exit_with_error(error, &Cli::command()));
     let result = match cli.command {
         Command::Up { witness, settings, log_json } => up(settings, None, witness, log_json, cli.config),

@@ -5,7 +5,7 @@ use std::path::Path;
 
 use anyhow::{Context as _, anyhow, bail};
 use ed25519_dalek::SigningKey;
-use serde::Serialize;
+use serde::{Deserialize, Serialize};
 use serde_json::Value;
 
 use skein_auth::trust::Members;
@@ -29,7 +29,7 @@ pub const HIDDEN: &str = "(hidden)";
 const PUBLIC_SECRET_FIELDS: [&str; 4] = ["metadata.labels", "metadata.finalizers", "type", "immutable"];
 
 /// An object's history.
-#[derive(Debug, Serialize)]
+#[derive(Debug, Serialize, Deserialize)]
 pub struct History {
     /// The object, as `deployments.apps/default/web`.
     pub object: String,
@@ -40,7 +40,7 @@ pub struct History {
 }
 
 /// One change to an object.
-#[derive(Debug, Serialize)]
+#[derive(Debug, Serialize, Deserialize)]
 pub struct Change {
     /// The change's id, as accepted by `agent undo`.
     pub change: String,
@@ -57,7 +57,7 @@ pub struct Change {
 }
 
 /// The change of a single field.
-#[derive(Debug, Serialize)]
+#[derive(Debug, Serialize, Deserialize)]
 pub struct Field {
     /// The field's path.
     pub field: String,

@@ -6,6 +6,7 @@ pub mod cleanup;
 pub mod history;
 pub mod join_token;
 pub mod removal;
+pub mod request;
 mod token_addresses;
 pub mod upgrade;
 pub mod volume_files;

@@ -46,6 +46,7 @@ impl StartupContext<'_> {
         let ui = self.start_ui(handle, &api, containers, Arc::clone(calls), watched)?;
         self.until_shutdown(links::share(mesh.clone(), Arc::clone(&traffic.feed), ui.clone(), node));
         api.enable_imports(Arc::new(LocalFirst { manager: pods.volume_manager.clone(), calls: Arc::clone(calls) }));
+        api.enable_administration(crate::admin::request::executor(self.config.data.clone()));
         Ok(Servers { api, ui, relays: api::Relays::default() })
     }
 

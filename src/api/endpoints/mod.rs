@@ -1,5 +1,6 @@
 //! Skein's own endpoints below `/skein.dev`.
 
+pub mod admin;
 pub mod apps;
 pub mod images;
 pub mod images_store;

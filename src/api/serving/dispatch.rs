@@ -163,6 +163,7 @@ impl Api {
                 bind::bind(self, &namespace, None, call).await
             }
             Route::Review(..) | Route::Bindings(_) => Err(Status::method_not_allowed()),
+            Route::Admin(operation) => crate::endpoints::admin::serve(self, operation, call).await,
             Route::Images => crate::endpoints::images::serve(self, call).await,
             Route::ImageBlob => crate::endpoints::images::serve_blob(self, call).await,
             Route::UiLogin => crate::auth::ui_login::issue(&call),

@@ -78,6 +78,7 @@ impl RequestInfo {
                 | Route::Kubelet(_)
                 | Route::Version
                 | Route::Recover
+                | Route::Admin(_)
                 | Route::TestNotification
                 | Route::Partitions
                 | Route::Why

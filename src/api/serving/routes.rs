@@ -21,6 +21,8 @@ pub enum Route {
     Version,
     /// `/skein.dev/recover`: starts a new generation of the cluster with this node as its first voter.
     Recover,
+    /// `/skein.dev/admin/OPERATION`: an administrator's request to this node's agent.
+    Admin(String),
     /// `/skein.dev/notifications/test`: sends a test message to the cluster's webhook.
     TestNotification,
     /// `/skein.dev/partitions`: this node's partition history.
@@ -121,6 +123,7 @@ pub fn parse(path: &str) -> Option<Route> {
         ["metrics", "probes"] => Some(Route::Kubelet(Page::Probes)),
         ["stats", "summary"] => Some(Route::Kubelet(Page::Summary)),
         ["skein.dev", "notifications", "test"] => Some(Route::TestNotification),
+        ["skein.dev", "admin", operation] => Some(Route::Admin((*operation).to_owned())),
         ["skein.dev", "recover"] => Some(Route::Recover),
         ["skein.dev", "import", namespace, claim] => {
             Some(Route::Import(Key::new(&kinds::PERSISTENT_VOLUME_CLAIM, *namespace, *claim)))

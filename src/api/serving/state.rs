@@ -78,6 +78,8 @@ pub struct Api {
     pub(crate) collector: std::sync::OnceLock<Collector>,
     /// The way to the nodes' volume managers, for imports.
     pub(crate) volume_calls: std::sync::OnceLock<Arc<dyn skein_io::Calls>>,
+    /// The agent's side of `/skein.dev/admin`.
+    pub(crate) administration: std::sync::OnceLock<Administration>,
     /// The directory for pushed images.
     pub(crate) images: std::sync::OnceLock<crate::endpoints::images_store::ImageStore>,
     /// This node's name.
@@ -87,6 +89,9 @@ pub struct Api {
     /// Set only in a `what-if` simulation, which calls no webhook: the names of those that it would have called.
     pub(crate) skipped_webhooks: Option<std::sync::Mutex<std::collections::BTreeSet<String>>>,
 }
+
+/// Runs the named operation of an administrator, with its arguments. It may block.
+pub type Administration = Arc<dyn Fn(&str, serde_json::Value) -> Result<serde_json::Value, String> + Send + Sync>;
 
 /// The RBAC rules and the versions they were built from.
 pub(crate) type CachedRules = (Versions, Rules);
@@ -144,6 +149,7 @@ impl Api {
             requests: Requests::default(),
             collector: std::sync::OnceLock::new(),
             volume_calls: std::sync::OnceLock::new(),
+            administration: std::sync::OnceLock::new(),
             images: std::sync::OnceLock::new(),
             node: String::new(),
             rules: ArcSwapOption::empty(),

@@ -6,8 +6,10 @@ use std::time::{Duration, Instant};
 use clap::Subcommand;
 
 use skein_agent::admin::admin_socket::{self, AdminCommand};
+use skein_agent::admin::request::Request;
 use skein_agent::admin::{join_token, removal};
 
+use super::agent::Agent;
 use super::token;
 
 /// Maximum time for a leaving machine to learn of its removal and stop its pods.
@@ -64,6 +66,18 @@ impl From<Command> for AdminCommand {
 pub fn run(dir: &Path, command: &AdminCommand) -> anyhow::Result<()> {
     join_token::ensure_trusted(dir)?;
     println!("{}", admin_socket::request(dir, command)?);
+    Ok(())
+}
+
+/// Prints the certificates and keys.
+pub fn list(agent: &Agent) -> anyhow::Result<()> {
+    println!("{}", agent.ask::<String>(Request::Certificates {})?);
+    Ok(())
+}
+
+/// Sets or prints the pace.
+pub fn pace(agent: &Agent, pace: Option<Pace>) -> anyhow::Result<()> {
+    println!("{}", agent.ask::<String>(Request::Pace { slow: pace.map(|pace| pace == Pace::Slow) })?);
     Ok(())
 }
 

@@ -84,6 +84,11 @@ impl Refusal {
     }
 }
 
+/// Returns the status with which the server refused a request, if that is the `error`.
+pub fn refused_with(error: &anyhow::Error) -> Option<StatusCode> {
+    error.downcast_ref::<Refusal>().map(|refusal| refusal.status)
+}
+
 /// An API client that authenticates as the kubeconfig's user.
 pub struct Client {
     /// The API server, and those that stand in for it.
@@ -114,6 +119,12 @@ impl Client {
         let ClientConfig { server, server_name, others, headers, namespace, .. } = config;
         let server = Arc::new(Servers::new(Endpoint { server, server_name }, others, connector)?);
         Ok(Self { server, namespace, headers, idle: Mutex::default() })
+    }
+
+    /// Returns a client of the same servers without the idle connections, for another runtime.
+    pub fn detached(&self) -> Self {
+        let (namespace, headers) = (self.namespace.clone(), self.headers.clone());
+        Self { server: Arc::clone(&self.server), namespace, headers, idle: Mutex::default() }
     }
 
     /// Sends a JSON document, unless it is null, to one of Skein's own paths and returns the response.

@@ -6,9 +6,12 @@ use anyhow::Context as _;
 
 use skein_config::{self as config, Settings};
 
+use super::agent::Agent;
 use super::client::Client;
 use super::client_config::ClientConfig;
 use super::kubeconfig;
+
+const NEEDS_NODE: &str = "this command does not work through a kubeconfig: run it as root on a node";
 
 /// The arguments that select a cluster and a user.
 #[derive(clap::Args)]
@@ -19,7 +22,7 @@ pub struct ConnectionArgs {
     /// The kubeconfig context to use
     #[arg(long, global = true, value_name = "NAME")]
     context: Option<String>,
-    /// Use the kubeconfig of the agent with this data directory
+    /// Use the agent with this data directory [default: $SKEIN_DATA, then /var/lib/skein]
     #[arg(long, global = true, value_name = "DIR", conflicts_with = "kubeconfig")]
     data: Option<PathBuf>,
 }
@@ -31,6 +34,34 @@ impl ConnectionArgs {
     /// Fails if there is no usable kubeconfig.
     pub fn client(&self, settings_file: Option<PathBuf>) -> anyhow::Result<Client> {
         Client::new(ClientConfig::load(&self.files(settings_file)?, self.context.as_deref())?)
+    }
+
+    /// Chooses the agent of a command that administers. On a node that is its own, whatever `$KUBECONFIG` says.
+    ///
+    /// # Errors
+    /// Fails if the settings or the kubeconfig are unusable.
+    pub fn agent(&self, settings_file: Option<PathBuf>) -> anyhow::Result<Agent> {
+        let dir = self.checked_data_dir(settings_file.clone())?;
+        let is_remote = self.names_kubeconfig() || (self.data.is_none() && is_away(&dir));
+        Ok(if is_remote { Agent::Remote(self.client(settings_file)?) } else { Agent::Local(dir) })
+    }
+
+    /// Returns the data directory, for a command that works only on a node.
+    ///
+    /// # Errors
+    /// Fails if the user means the cluster of a kubeconfig.
+    pub fn node_dir(&self, settings_file: Option<PathBuf>) -> anyhow::Result<PathBuf> {
+        anyhow::ensure!(!self.names_kubeconfig(), "{NEEDS_NODE}, without --kubeconfig and --context");
+        require_node(self.checked_data_dir(settings_file)?)
+    }
+
+    fn names_kubeconfig(&self) -> bool {
+        self.kubeconfig.is_some() || self.context.is_some()
+    }
+
+    /// Fails on malformed settings, which could make a node look like a machine that is none.
+    fn checked_data_dir(&self, settings_file: Option<PathBuf>) -> anyhow::Result<PathBuf> {
+        self.data_dir(settings_file.or_else(|| std::fs::File::open(config::FILE).ok().map(|_| config::FILE.into())))
     }
 
     /// Returns the data directory of this machine's agent, whether or not there is one.
@@ -59,11 +90,33 @@ impl ConnectionArgs {
             anyhow::ensure!(!files.is_empty(), "KUBECONFIG names no file that exists: {}", list.display());
             return Ok(files);
         }
-        let home = std::env::home_dir().map(|home| home.join(".kube/config")).filter(|file| file.exists());
         of_node(&data_dir(settings_file)?).or_else(|error| {
-            home.map(|file| vec![file]).ok_or(error).context("found no kubeconfig; pass one with --kubeconfig")
+            in_home().map(|file| vec![file]).ok_or(error).context("found no kubeconfig; pass one with --kubeconfig")
         })
     }
+}
+
+/// Passes a data directory on, unless the user has a kubeconfig in its place.
+///
+/// # Errors
+/// Says where to run the command. Advice to start an agent here would lead to a second cluster.
+pub fn require_node(dir: PathBuf) -> anyhow::Result<PathBuf> {
+    anyhow::ensure!(!is_away(&dir), "{NEEDS_NODE} (found no agent's data in {})", dir.display());
+    Ok(dir)
+}
+
+/// Returns whether the user has a kubeconfig, and can see no agent's data in `dir`.
+fn is_away(dir: &Path) -> bool {
+    let has_kubeconfig = match std::env::var_os("KUBECONFIG").filter(|list| !list.is_empty()) {
+        // A node's own is missing until its agent has started.
+        Some(list) => std::env::split_paths(&list).any(|file| !file.starts_with(dir)),
+        None => in_home().is_some(),
+    };
+    has_kubeconfig && !std::fs::read_dir(dir).is_ok_and(|mut entries| entries.next().is_some())
+}
+
+fn in_home() -> Option<PathBuf> {
+    std::env::home_dir().map(|home| home.join(".kube/config")).filter(|file| file.exists())
 }
 
 fn of_node(dir: &Path) -> anyhow::Result<Vec<PathBuf>> {

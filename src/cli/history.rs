@@ -1,11 +1,10 @@
 //! `agent history` and `agent undo`.
 
-use std::path::Path;
-
 use anyhow::{Context as _, bail};
 use serde_json::Value;
 
 use skein_agent::admin::history::{self, Change, History};
+use skein_agent::admin::request::Request;
 use skein_base::ids::Revision;
 use skein_insight::text::printable;
 use skein_object::Key;
@@ -13,10 +12,11 @@ use skein_object::typed::{Metadata, has_rollouts};
 use skein_state::store::Entry;
 use skein_updates::rollback::{Policy, Record, loss, template_of, version};
 
+use super::agent::Agent;
 use super::client::{self, Client};
+use super::prompt;
 use super::rollback::{self, Subject};
 use super::status::Format;
-use super::{kubeconfig, prompt};
 
 /// Maximum number of characters printed of a value.
 const MAX_CELL_CHARS: usize = 40;
@@ -32,8 +32,8 @@ pub struct NamespaceArgs {
 }
 
 /// Prints an object's history.
-pub fn show(dir: &Path, object: &str, scope: &NamespaceArgs, format: Format) -> anyhow::Result<()> {
-    let history = history::read(dir, &history::target(object, &scope.namespace)?)?;
+pub fn show(agent: &Agent, object: &str, scope: &NamespaceArgs, format: Format) -> anyhow::Result<()> {
+    let history: History = agent.ask(Request::History { object: object.into(), namespace: scope.namespace.clone() })?;
     match format {
         Format::Json => println!("{}", serde_json::to_string_pretty(&history)?),
         Format::Text => print!("{}", table(&history)),
@@ -56,14 +56,20 @@ pub struct UndoArgs {
 }
 
 /// Reverts a change.
-pub fn undo(dir: &Path, object: &str, scope: &NamespaceArgs, change: &str, args: UndoArgs) -> anyhow::Result<()> {
+pub fn undo(agent: &Agent, object: &str, scope: &NamespaceArgs, change: &str, args: UndoArgs) -> anyhow::Result<()> {
     let UndoArgs { force, yes, dry_run } = args;
     let key = history::target(object, &scope.namespace)?;
-    let (client, path) = (Client::of(&kubeconfig::read(dir)?)?, history::path(&key));
+    let (client, path) = (agent.client()?, history::path(&key));
     let (runtime, mut accepted) = (client::Blocking::new()?, Vec::new());
     for _ in 0..MAX_ATTEMPTS {
         let current = runtime.wait(client.get(&path))?;
-        let reverted = history::revert(dir, &key, &current, change, force)?;
+        let reverted: Value = agent.ask(Request::Revert {
+            object: object.into(),
+            namespace: scope.namespace.clone(),
+            current: current.clone(),
+            change: change.into(),
+            force,
+        })?;
         let question = runtime.wait(warn(&client, &key, &current, template_of(&reverted)))?;
         if dry_run {
             println!("change {change} of {key} can be undone (dry run)");

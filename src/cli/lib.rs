@@ -3,6 +3,7 @@
 #![allow(clippy::disallowed_methods, clippy::disallowed_types)]
 
 mod access;
+mod agent;
 mod apps;
 mod backup;
 mod client;
@@ -47,9 +48,10 @@ use std::process::ExitCode;
 use clap::{Args as _, CommandFactory as _, FromArgMatches as _, Parser, Subcommand};
 use tracing_subscriber::EnvFilter;
 
-use skein_agent as agent;
 use skein_agent::admin::admin_socket::AdminCommand;
 use skein_config::{Config, Settings};
+
+use connection::ConnectionArgs;
 
 const ABOUT: &str = "A peer-to-peer, masterless container orchestrator that speaks Kubernetes";
 
@@ -152,7 +154,7 @@ enum Command {
         /// The directory to write the manual pages to
         dir: PathBuf,
     },
-    #[command(hide = true, name = agent::admin::upgrade::LEVEL_COMMAND)]
+    #[command(hide = true, name = skein_agent::admin::upgrade::LEVEL_COMMAND)]
     Level,
     /// Manage tokens for joining machines to the cluster
     Token {
@@ -162,7 +164,7 @@ enum Command {
     /// Show the status of this agent and its cluster
     Status {
         #[command(flatten)]
-        data_dir: DataDirArgs,
+        connection: ConnectionArgs,
         /// Output format
         #[arg(short, long, value_enum, default_value_t)]
         output: status::Format,
@@ -246,7 +248,7 @@ enum Command {
         #[arg(short, long, value_enum, default_value_t)]
         output: status::Format,
         #[command(flatten)]
-        data_dir: DataDirArgs,
+        connection: ConnectionArgs,
     },
     #[command(hide = true, name = skein_host::pod_fencer::COMMAND)]
     PodFencer {
@@ -271,7 +273,7 @@ enum Command {
         #[command(flatten)]
         scope: history::NamespaceArgs,
         #[command(flatten)]
-        data_dir: DataDirArgs,
+        connection: ConnectionArgs,
     },
     /// Run a Docker Compose project on the cluster
     ///
@@ -286,6 +288,8 @@ enum Command {
     Volume {
         #[command(subcommand)]
         command: volume::Command,
+        #[command(flatten)]
+        connection: ConnectionArgs,
     },
     /// Remove a drained or permanently lost machine from the cluster
     ///
@@ -309,16 +313,15 @@ enum Command {
     Access {
         #[command(subcommand)]
         command: access::Command,
-        /// The agent's data directory [default: /var/lib/skein]
-        #[arg(long, global = true, env = "SKEIN_DATA", value_name = "DIR")]
-        data: Option<PathBuf>,
+        #[command(flatten)]
+        connection: ConnectionArgs,
     },
     /// Show or set how often members probe each other
     Pace {
         /// The new pace; omit it to show the current one
         pace: Option<access::Pace>,
         #[command(flatten)]
-        data_dir: DataDirArgs,
+        connection: ConnectionArgs,
     },
     /// Show or change cluster-wide settings
     ///
@@ -327,9 +330,8 @@ enum Command {
     Settings {
         #[command(subcommand)]
         command: settings::Command,
-        /// The agent's data directory [default: /var/lib/skein]
-        #[arg(long, global = true, env = "SKEIN_DATA", value_name = "DIR")]
-        data: Option<PathBuf>,
+        #[command(flatten)]
+        connection: ConnectionArgs,
     },
     /// Recover from the permanent loss of a majority of voters
     ///
@@ -364,7 +366,7 @@ pub fn main() -> ExitCode {
     let result = match cli.command {
         Command::Up { witness, settings, log_json } => up(settings, None, witness, log_json, cli.config),
         Command::Join { token, witness, settings, log_json } => {
-            up(settings, Some(agent::JoinOptions { token, witness }), false, log_json, cli.config)
+            up(settings, Some(skein_agent::JoinOptions { token, witness }), false, log_json, cli.config)
         }
         Command::Install { .. } if cli.config.as_ref().is_some_and(|file| file != skein_config::FILE) => {
             Err(anyhow::anyhow!(
@@ -377,7 +379,7 @@ pub fn main() -> ExitCode {
             install::install(
                 &Config { witness, ..config },
                 &install_flags(),
-                token.map(|token| agent::JoinOptions { token, witness }).as_ref(),
+                token.map(|token| skein_agent::JoinOptions { token, witness }).as_ref(),
             )
         }),
         Command::Uninstall { delete_volumes, force, settings } => {
@@ -394,12 +396,11 @@ pub fn main() -> ExitCode {
         }
         Command::Manual { dir } => clap_mangen::generate_to(Cli::command(), dir).map_err(Into::into),
         Command::Level => writeln!(std::io::stdout(), "{}", skein_base::features::LEVEL).map_err(Into::into),
-        Command::Token { command: token::Command::Create { ttl, role, from, name, data_dir } } => {
-            resolve_data_dir(data_dir, cli.config)
-                .and_then(|path| token::create(&path, ttl, role, from, name.as_deref()))
+        Command::Token { command: token::Command::Create { ttl, role, from, name, connection } } => {
+            connection.agent(cli.config).and_then(|agent| token::create(&agent, ttl, role, from, name))
         }
-        Command::Status { data_dir, output } => {
-            resolve_data_dir(data_dir, cli.config).and_then(|path| status::run(&path, output))
+        Command::Status { connection, output } => {
+            connection.agent(cli.config).and_then(|agent| status::run(&agent, output))
         }
         Command::Ui(args) => ui::run(&args, cli.config),
         Command::Compose(args) => match compose::run(&args, cli.config) {
@@ -424,21 +425,23 @@ pub fn main() -> ExitCode {
         }
         Command::Backup(args) => backup::command::run(args, cli.config),
         Command::BackupRunner { dir } => backup::runner::run(&dir),
-        Command::Volume { command } => volume::run(command, &|args| resolve_data_dir(args, cli.config.clone())),
+        Command::Volume { command, connection } => volume::run(command, &connection, cli.config),
         Command::Restore(args) => restore::run(*args, cli.config),
         Command::Remove { node, lost, data_dir } => resolve_data_dir(data_dir, cli.config)
             .and_then(|path| access::run(&path, &AdminCommand::Remove { node: Some(node), lost })),
         Command::Leave { data_dir } => resolve_data_dir(data_dir, cli.config).and_then(|path| access::leave(&path)),
-        Command::Access { command, data } => {
-            resolve_data_dir(DataDirArgs { data }, cli.config).and_then(|path| access::run(&path, &command.into()))
+        Command::Access { command: access::Command::Ls, connection } => {
+            connection.agent(cli.config).and_then(|agent| access::list(&agent))
         }
-        Command::Settings { command, data } => {
-            resolve_data_dir(DataDirArgs { data }, cli.config).and_then(|path| settings::run(&path, &command))
+        Command::Access { command, connection } => {
+            connection.node_dir(cli.config).and_then(|path| access::run(&path, &command.into()))
         }
-        Command::Pace { pace, data_dir } => resolve_data_dir(data_dir, cli.config)
-            .and_then(|path| access::run(&path, &AdminCommand::Pace(pace.map(|pace| pace == access::Pace::Slow)))),
-        Command::History { object, scope, output, data_dir } => {
-            resolve_data_dir(data_dir, cli.config).and_then(|path| history::show(&path, &object, &scope, output))
+        Command::Settings { command, connection } => {
+            connection.agent(cli.config).and_then(|agent| settings::run(&agent, &command))
+        }
+        Command::Pace { pace, connection } => connection.agent(cli.config).and_then(|agent| access::pace(&agent, pace)),
+        Command::History { object, scope, output, connection } => {
+            connection.agent(cli.config).and_then(|agent| history::show(&agent, &object, &scope, output))
         }
         Command::PodFencer { dir } => {
             skein_host::open_files::restore_default();
@@ -452,10 +455,10 @@ pub fn main() -> ExitCode {
         Command::Traffic => {
             #[cfg(target_env = "gnu")]
             skein_host::heap::start_trimming();
-            agent::traffic::run_data_path(|reporter, json| log_to(move || reporter.clone(), json))
+            skein_agent::traffic::run_data_path(|reporter, json| log_to(move || reporter.clone(), json))
         }
-        Command::Undo { object, change, args, scope, data_dir } => {
-            resolve_data_dir(data_dir, cli.config).and_then(|path| history::undo(&path, &object, &scope, &change, args))
+        Command::Undo { object, change, args, scope, connection } => {
+            connection.agent(cli.config).and_then(|agent| history::undo(&agent, &object, &scope, &change, args))
         }
         Command::Recover { force, data_dir } => {
             resolve_data_dir(data_dir, cli.config).and_then(|path| recover::run(&path, force))
@@ -465,14 +468,14 @@ pub fn main() -> ExitCode {
         Ok(()) => ExitCode::SUCCESS,
         Err(error) => {
             eprintln!("agent: {error:#}");
-            if error.is::<agent::Removed>() { ExitCode::from(3) } else { ExitCode::FAILURE }
+            if error.is::<skein_agent::Removed>() { ExitCode::from(3) } else { ExitCode::FAILURE }
         }
     }
 }
 
 fn up(
     settings: Settings,
-    join_options: Option<agent::JoinOptions>,
+    join_options: Option<skein_agent::JoinOptions>,
     witness: bool,
     log_json: bool,
     file: Option<PathBuf>,
@@ -486,7 +489,7 @@ fn up(
     let config = Config { log_json, witness, ..complete(settings, file)? };
     skein_host::open_files::raise();
     let runtime = tokio::runtime::Builder::new_multi_thread().worker_threads(WORKER_THREADS).enable_all().build()?;
-    runtime.block_on(agent::run(config, join_options))
+    runtime.block_on(skein_agent::run(config, join_options))
 }
 
 /// Returns the settings passed to `agent install` as they were typed, with paths made absolute.
@@ -531,7 +534,8 @@ fn from_file(file: Option<PathBuf>) -> anyhow::Result<Settings> {
     Ok(file.map(|path| Settings::read(&path)).transpose()?.unwrap_or_default())
 }
 
+/// Returns the data directory, for a command that works only on a node.
 fn resolve_data_dir(args: DataDirArgs, file: Option<PathBuf>) -> anyhow::Result<PathBuf> {
     let configured = from_file(file)?.data;
-    Ok(args.data.or(configured).unwrap_or_else(|| skein_config::DATA.into()))
+    connection::require_node(args.data.or(configured).unwrap_or_else(|| skein_config::DATA.into()))
 }

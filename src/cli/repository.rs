@@ -14,6 +14,7 @@ use skein_kubelet::persistent::NfsShare;
 use skein_recovery::backups::{self, Access, LABEL, Location, set_setting, setting};
 use skein_volumes::TempMount;
 
+use super::agent::Agent;
 use super::client::{self, Client};
 use super::{kubeconfig, progress};
 
@@ -70,10 +71,10 @@ impl RepositoryArgs {
     }
 
     /// Opens the repository. Blocks, so it must not be called in async code.
-    pub fn open(&self, data_dir: &Path) -> anyhow::Result<Opened> {
+    pub fn open(&self, agent: &Agent) -> anyhow::Result<Opened> {
         let Some(location) = &self.repo else {
             self.check_unused_credentials()?;
-            return Opened::of_schedule(&schedule(data_dir, self.schedule.as_deref())?, data_dir);
+            return Opened::of_schedule(&schedule(agent, self.schedule.as_deref())?, agent);
         };
         let mut secret = Value::Null;
         set_location(&mut secret, location)?;
@@ -175,8 +176,8 @@ impl CredentialArgs {
 
 impl Opened {
     /// Opens the repository of a schedule's Secret.
-    pub fn of_schedule(secret: &Value, data_dir: &Path) -> anyhow::Result<Self> {
-        if let Some(node) = other_node(secret, data_dir)? {
+    pub fn of_schedule(secret: &Value, agent: &Agent) -> anyhow::Result<Self> {
+        if let Some(node) = other_node(secret, agent)? {
             bail!("the directory {} is on node {node}: run this command there", Access::of(secret)?.location);
         }
         Self::existing(&Access::of(secret)?)
@@ -200,10 +201,10 @@ impl Opened {
 }
 
 /// Returns the node of a schedule's directory, unless that is this machine.
-pub fn other_node(secret: &Value, data_dir: &Path) -> anyhow::Result<Option<String>> {
+pub fn other_node(secret: &Value, agent: &Agent) -> anyhow::Result<Option<String>> {
     let is_directory = matches!(Access::of(secret)?.location, Location::Directory(_));
-    let me = join_token::identity(data_dir)?.name;
-    Ok(setting(secret, "node")?.filter(|node| is_directory && *node != me))
+    let me = agent.dir().map(join_token::identity).transpose()?.map(|identity| identity.name);
+    Ok(setting(secret, "node")?.filter(|node| is_directory && Some(node) != me.as_ref()))
 }
 
 /// Stores a location as the user typed it, making a relative path absolute.
@@ -227,14 +228,14 @@ pub fn local_client(data_dir: &Path) -> anyhow::Result<Client> {
 }
 
 /// Lists the Secrets of all schedules.
-pub fn schedules(data_dir: &Path) -> anyhow::Result<Vec<Value>> {
-    let list = client::wait(local_client(data_dir)?.get(&format!("{SECRETS}?labelSelector={LABEL}")))?;
+pub fn schedules(agent: &Agent) -> anyhow::Result<Vec<Value>> {
+    let list = client::wait(agent.client()?.get(&format!("{SECRETS}?labelSelector={LABEL}")))?;
     Ok(items(&list["items"]).iter().filter(|secret| backups::name_of(secret).is_some()).cloned().collect())
 }
 
 /// Returns the Secret of the named schedule, or of the only one.
-pub fn schedule(data_dir: &Path, name: Option<&str>) -> anyhow::Result<Value> {
-    let mut all = schedules(data_dir)?;
+pub fn schedule(agent: &Agent, name: Option<&str>) -> anyhow::Result<Value> {
+    let mut all = schedules(agent)?;
     ensure!(!all.is_empty(), "there is no backup schedule: create one with `agent backup schedule`");
     let names = all.iter().filter_map(backups::name_of).collect::<Vec<_>>().join(", ");
     all.retain(|secret| name.is_none() || backups::name_of(secret) == name);

@@ -1,18 +1,15 @@
 //! `agent settings`: shows and changes the settings that are stored in the cluster.
 
-use std::path::Path;
-
 use anyhow::{anyhow, ensure};
 use clap::builder::{PossibleValuesParser, TypedValueParser};
 
-use skein_agent::admin::admin_socket::{self, AdminCommand};
-use skein_agent::admin::join_token;
+use skein_agent::admin::request::{NodeFacts, Request};
 use skein_base::features::Feature;
 use skein_topology::pool::Pool;
 use skein_topology::settings::{NAMESPACE, Setting};
 
-use super::client::{self, Client};
-use super::kubeconfig;
+use super::agent::Agent;
+use super::client;
 
 #[derive(clap::Subcommand)]
 pub enum Command {
@@ -44,11 +41,11 @@ fn setting() -> impl TypedValueParser<Value = Setting> {
         .try_map(|name| Setting::ALL.into_iter().find(|setting| setting.name() == name).ok_or("no such setting"))
 }
 
-/// Runs the command against the agent of a data directory.
-pub fn run(dir: &Path, command: &Command) -> anyhow::Result<()> {
-    let client = Client::of(&kubeconfig::read(dir)?)?;
+/// Runs the command.
+pub fn run(agent: &Agent, command: &Command) -> anyhow::Result<()> {
+    let client = agent.client()?;
     ensure!(
-        are_stored(dir)?,
+        Feature::ClusterSettings.is_enabled(agent.level()?),
         "settings are stored in the cluster once all nodes are upgraded; until then the flags of `agent up` apply"
     );
     let path = format!("/api/v1/namespaces/{NAMESPACE}");
@@ -64,7 +61,7 @@ pub fn run(dir: &Path, command: &Command) -> anyhow::Result<()> {
         Command::Set { name, value } => (*name, name.parse(value).map_err(|error| anyhow!(error))?),
         Command::Unset { name } => (*name, String::new()),
     };
-    check_ranges(dir, setting, &value)?;
+    check_ranges(agent, setting, &value)?;
     client::wait_for_write(async {
         loop {
             let mut namespace = client.get(&path).await?;
@@ -78,20 +75,14 @@ pub fn run(dir: &Path, command: &Command) -> anyhow::Result<()> {
     Ok(())
 }
 
-/// Returns whether all members of the data directory's cluster support stored settings.
-fn are_stored(dir: &Path) -> anyhow::Result<bool> {
-    Ok(Feature::ClusterSettings.is_enabled(admin_socket::request(dir, &AdminCommand::Level)?.parse()?))
-}
-
 /// Checks that LAN addresses lie outside the cluster's own ranges.
-fn check_ranges(dir: &Path, setting: Setting, value: &str) -> anyhow::Result<()> {
+fn check_ranges(agent: &Agent, setting: Setting, value: &str) -> anyhow::Result<()> {
     if setting != Setting::LanAddresses || value.is_empty() {
         return Ok(());
     }
-    let (identity, pool) = (join_token::identity(dir)?, value.parse::<Pool>().map_err(|why| anyhow!(why))?);
-    let pods = identity.pods.map_or_else(|| skein_config::PODS.parse(), Ok)?;
+    let (facts, pool) = (agent.ask::<NodeFacts>(Request::Node {})?, value.parse::<Pool>().map_err(|why| anyhow!(why))?);
     ensure!(
-        !pool.iter().any(|address| pods.contains(&address) || identity.service_range.contains(&address)),
+        !pool.iter().any(|address| facts.ranges.iter().any(|range| range.contains(&address))),
         "lan-addresses {value:?}: a range overlaps that of the pods or Services"
     );
     Ok(())

@@ -1,4 +1,4 @@
-//! `agent status`: queries the local agent's API for the state of the cluster.
+//! `agent status`: queries an agent's API for the state of the cluster.
 
 use std::io::IsTerminal;
 use std::path::Path;
@@ -9,10 +9,11 @@ use serde::Serialize;
 use serde_json::Value;
 
 use skein_agent::admin::admin_socket::{self, AdminCommand};
+use skein_agent::admin::request::{NodeFacts, Request};
 use skein_agent::{CLOCK_SKEWED, DATA_LOST, Partition};
-use skein_host::address_book::AddressBook;
 use skein_mesh::LinkStatus;
 
+use super::agent::Agent;
 use super::client::{self, Client};
 use super::kubeconfig;
 
@@ -91,12 +92,11 @@ struct PodCounts {
 }
 
 /// Prints the report. Fails if the agent does not respond or a node is not ready.
-pub fn run(dir: &Path, format: Format) -> anyhow::Result<()> {
-    let config = kubeconfig::read(dir)?;
-    let cluster = skein_agent::admin::join_token::cluster(dir)?;
-    let level = skein_agent::admin::join_token::level(dir)?;
-    let mut report = client::wait(report(dir, &config, cluster, level))?;
-    report.displaced = displaced(dir);
+pub fn run(agent: &Agent, format: Format) -> anyhow::Result<()> {
+    let report = match agent.dir() {
+        Some(dir) => client::wait(local_report(dir))?,
+        None => remote_report(agent)?,
+    };
     match format {
         Format::Json => println!("{}", serde_json::to_string_pretty(&report)?),
         Format::Text => print(&report),
@@ -109,9 +109,23 @@ pub fn run(dir: &Path, format: Format) -> anyhow::Result<()> {
 
 /// Returns the report in its JSON form.
 pub async fn document(dir: &Path) -> anyhow::Result<Value> {
-    use skein_agent::admin::join_token::{cluster, level};
-    let report = report(dir, &kubeconfig::read(dir)?, cluster(dir)?, level(dir)?).await?;
-    Ok(serde_json::to_value(Report { displaced: displaced(dir), ..report })?)
+    Ok(serde_json::to_value(local_report(dir).await?)?)
+}
+
+async fn local_report(dir: &Path) -> anyhow::Result<Report> {
+    let report = report(&Client::of(&kubeconfig::read(dir)?)?, NodeFacts::read(dir)?).await?;
+    Ok(Report { links: links(dir).await.unwrap_or_default(), ..report })
+}
+
+fn remote_report(agent: &Agent) -> anyhow::Result<Report> {
+    let level = agent.level()?;
+    let facts = match agent.ask(Request::Node {}) {
+        // Only an administrator learns these, and not from an older build.
+        Err(error) if client::refused_with(&error).is_some() => NodeFacts { level, ..NodeFacts::default() },
+        facts => facts?,
+    };
+    let report = client::wait(report(&agent.client()?, facts))?;
+    Ok(Report { links: agent.ask(Request::Links {}).unwrap_or_default(), ..report })
 }
 
 fn print(report: &Report) {
@@ -173,17 +187,8 @@ fn heading(partition: &Partition) -> String {
     }
 }
 
-/// Lists the displaced files in the data directory; see docs/compaction.md.
-fn displaced(dir: &Path) -> Vec<String> {
-    let entries = std::fs::read_dir(dir).into_iter().flatten().flatten();
-    let names = entries.map(|entry| entry.file_name().to_string_lossy().into_owned());
-    let mut names: Vec<String> = names.filter(|name| name.starts_with("displaced-")).collect();
-    names.sort();
-    names
-}
-
-async fn report(dir: &Path, kubeconfig: &str, cluster: String, level: u32) -> anyhow::Result<Report> {
-    let client = Client::of(kubeconfig)?;
+async fn report(client: &Client, facts: NodeFacts) -> anyhow::Result<Report> {
+    let NodeFacts { cluster, level, mapping, displaced, .. } = facts;
     let version = client.get("/version").await?;
     let nodes = client.get("/api/v1/nodes").await?;
     let pods = client.get("/api/v1/pods").await?;
@@ -202,11 +207,11 @@ async fn report(dir: &Path, kubeconfig: &str, cluster: String, level: u32) -> an
         version: text(&version["gitVersion"]),
         level,
         nodes: items(&nodes).map(node_status).collect(),
-        links: links(dir).await.unwrap_or_default(),
-        mapping: AddressBook::read(dir).map(|book| book.port_mapping).unwrap_or_default(),
+        links: Vec::new(),
+        mapping,
         pods: count(items(&pods)),
         refused: items(&refusals).map(|event| event["count"].as_u64().unwrap_or(1)).sum(),
-        displaced: Vec::new(),
+        displaced,
         partitions: serde_json::from_value(partitions["partitions"].clone()).unwrap_or_default(),
     })
 }

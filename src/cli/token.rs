@@ -1,7 +1,6 @@
 //! `agent token create`.
 
 use std::io::IsTerminal as _;
-use std::path::Path;
 use std::time::Duration;
 
 use clap::Subcommand;
@@ -10,12 +9,10 @@ use ipnet::IpNet;
 use skein_auth::trust;
 use skein_base::duration::DurationSyntax;
 
-use skein_agent::admin::join_token;
+use skein_agent::admin::request::{MAX_TOKEN_TTL, Request};
 
-use super::DataDirArgs;
-
-/// Maximum lifetime of a token.
-const MAX_TTL: Duration = Duration::from_secs(30 * 24 * 3600);
+use super::agent::Agent;
+use super::connection::ConnectionArgs;
 
 /// The subcommands of `agent token`.
 #[derive(Subcommand)]
@@ -37,7 +34,7 @@ pub enum Command {
         #[arg(long)]
         name: Option<String>,
         #[command(flatten)]
-        data_dir: DataDirArgs,
+        connection: ConnectionArgs,
     },
 }
 
@@ -54,13 +51,19 @@ pub enum Role {
 }
 
 /// Prints only the token on standard output, for scripts, and a usage hint on standard error.
-pub fn create(dir: &Path, ttl: Duration, role: Role, from: Option<IpNet>, name: Option<&str>) -> anyhow::Result<()> {
+pub fn create(
+    agent: &Agent,
+    ttl: Duration,
+    role: Role,
+    from: Option<IpNet>,
+    name: Option<String>,
+) -> anyhow::Result<()> {
     let role = match role {
         Role::Voter => trust::Role::Voter,
         Role::Witness => trust::Role::Witness,
         Role::Worker => trust::Role::Worker,
     };
-    let token = join_token::create(dir, ttl, role, from, name)?;
+    let token: String = agent.ask(Request::Token { ttl_seconds: ttl.as_secs(), role, from, name })?;
     println!("{token}");
     if std::io::stderr().is_terminal() {
         eprintln!("This token lets one machine join within {}: agent join TOKEN", format_duration(ttl));
@@ -76,8 +79,8 @@ fn range(text: &str) -> Result<IpNet, String> {
 
 fn ttl(text: &str) -> Result<Duration, String> {
     let time = parse_duration(text)?;
-    if time.as_secs() == 0 || time > MAX_TTL {
-        return Err(format!("{text:?} is not between 1s and {}", format_duration(MAX_TTL)));
+    if time.as_secs() == 0 || time > MAX_TOKEN_TTL {
+        return Err(format!("{text:?} is not between 1s and {}", format_duration(MAX_TOKEN_TTL)));
     }
     Ok(time)
 }

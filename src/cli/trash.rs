@@ -1,7 +1,6 @@
 //! `agent volume ls`, `undelete`, `acknowledge` and `purge`: the volume data on all nodes.
 
 use std::collections::BTreeMap;
-use std::path::{Path, PathBuf};
 use std::time::{Duration, Instant};
 
 use anyhow::{Context as _, anyhow, bail, ensure};
@@ -14,13 +13,14 @@ use skein_insight::text::{duration, items, printable, string};
 use skein_object::replication::LOCAL;
 use skein_object::typed::Metadata;
 use skein_state::storage::{IMPORT, class};
-use skein_volumes::trash::{self, Item, Request, State};
+use skein_volumes::trash::{Item, Request, State};
 
-use skein_agent::bootstrap::component_config::volumes_socket;
+use skein_agent::admin::request::Request as AdminRequest;
 
+use super::agent::Agent;
 use super::client::{Client, wait, wait_for_write};
+use super::progress;
 use super::what_if::table;
-use super::{kubeconfig, progress};
 
 /// Number of nodes that are asked at once.
 const MAX_CONCURRENT_NODES: usize = 12;
@@ -51,17 +51,17 @@ struct Held {
 /// The nodes that a command asks.
 pub struct Nodes {
     client: Client,
-    socket: PathBuf,
+    agent: Agent,
     names: Vec<String>,
     namespace: Option<String>,
 }
 
 impl Nodes {
-    pub fn open(dir: &Path, Scope { namespace, node }: Scope) -> anyhow::Result<Self> {
-        let client = Client::of(&kubeconfig::read(dir)?)?;
+    pub fn open(agent: Agent, Scope { namespace, node }: Scope) -> anyhow::Result<Self> {
+        let client = agent.client()?;
         let list = wait(client.get("/api/v1/nodes"))?;
         let names = nodes_to_ask(items(&list["items"]), node.as_deref())?;
-        Ok(Self { client, socket: volumes_socket(dir), names, namespace })
+        Ok(Self { client, agent, names, namespace })
     }
 
     /// Prints all volume data.
@@ -270,7 +270,8 @@ impl Nodes {
     }
 
     fn ask(&self, node: &str, request: &Request) -> anyhow::Result<Vec<Item>> {
-        trash::request(&self.socket, node, request).map_err(|error| anyhow!(printable(&error.to_string())))
+        let answer = self.agent.ask(AdminRequest::Volumes { node: node.into(), request: request.clone() });
+        answer.map_err(|error| anyhow!(printable(&format!("{error:#}"))))
     }
 }
 

@@ -8,13 +8,15 @@ use percent_encoding::{NON_ALPHANUMERIC, utf8_percent_encode};
 
 use skein_state::storage::{PRIMARY, PROMOTE, items, replicas, text};
 
-use skein_agent::admin::admin_socket::{self, AdminCommand};
+use skein_agent::admin::request::Request;
 use skein_agent::bootstrap::component_config::volumes_socket;
 use skein_volumes::synchronous;
 
+use super::agent::Agent;
 use super::client::{self, Client};
+use super::connection::ConnectionArgs;
+use super::kubeconfig;
 use super::trash::{Nodes, Scope};
-use super::{DataDirArgs, kubeconfig};
 
 #[derive(clap::Subcommand)]
 pub enum Command {
@@ -26,8 +28,6 @@ pub enum Command {
         /// The output format [default: a table]
         #[arg(short, long, value_parser = ["json"])]
         output: Option<String>,
-        #[command(flatten)]
-        data_dir: DataDirArgs,
     },
     /// Bring a deleted volume back, with its claim and namespace, or give kept data a claim of its own
     Undelete {
@@ -42,8 +42,6 @@ pub enum Command {
         /// Create the claim in this namespace
         #[arg(long, value_name = "NAMESPACE")]
         to_namespace: Option<String>,
-        #[command(flatten)]
-        data_dir: DataDirArgs,
     },
     /// Stop `agent why` from reporting kept data, and leave the data where it is
     Acknowledge {
@@ -52,8 +50,6 @@ pub enum Command {
         names: Vec<String>,
         #[command(flatten)]
         scope: Scope,
-        #[command(flatten)]
-        data_dir: DataDirArgs,
     },
     /// Erase deleted volumes or kept data permanently
     Purge {
@@ -65,8 +61,6 @@ pub enum Command {
         all: bool,
         #[command(flatten)]
         scope: Scope,
-        #[command(flatten)]
-        data_dir: DataDirArgs,
     },
     /// Promote a replica of a volume whose node is lost
     ///
@@ -81,8 +75,6 @@ pub enum Command {
         /// The node whose replica to promote [default: the one with the newest replica]
         #[arg(long, value_name = "NODE")]
         to: Option<String>,
-        #[command(flatten)]
-        data_dir: DataDirArgs,
     },
     /// Let a synchronous volume on this node go on without its replica, while no quorum can record that
     ///
@@ -93,24 +85,23 @@ pub enum Command {
         /// The claim's namespace
         #[arg(short, long, default_value = "default")]
         namespace: String,
-        #[command(flatten)]
-        data_dir: DataDirArgs,
     },
 }
 
-/// Runs a command, given a function that finds the data directory.
-pub(super) fn run(command: Command, dir: &dyn Fn(DataDirArgs) -> anyhow::Result<PathBuf>) -> anyhow::Result<()> {
+/// Runs a command.
+pub(super) fn run(command: Command, connection: &ConnectionArgs, settings_file: Option<PathBuf>) -> anyhow::Result<()> {
+    let agent = || connection.agent(settings_file.clone());
     match command {
-        Command::Ls { scope, output, data_dir } => Nodes::open(&dir(data_dir)?, scope)?.list(output.is_some()),
-        Command::Undelete { name, scope, new_name, to_namespace, data_dir } => {
-            Nodes::open(&dir(data_dir)?, scope)?.undelete(&name, new_name.as_deref(), to_namespace.as_deref())
+        Command::Ls { scope, output } => Nodes::open(agent()?, scope)?.list(output.is_some()),
+        Command::Undelete { name, scope, new_name, to_namespace } => {
+            Nodes::open(agent()?, scope)?.undelete(&name, new_name.as_deref(), to_namespace.as_deref())
         }
-        Command::Acknowledge { names, scope, data_dir } => Nodes::open(&dir(data_dir)?, scope)?.acknowledge(&names),
-        Command::Purge { names, scope, data_dir, .. } => Nodes::open(&dir(data_dir)?, scope)?.purge(&names),
-        Command::Promote { claim, namespace, to, data_dir } => {
-            promote(&dir(data_dir)?, &namespace, &claim, to.as_deref())
+        Command::Acknowledge { names, scope } => Nodes::open(agent()?, scope)?.acknowledge(&names),
+        Command::Purge { names, scope, .. } => Nodes::open(agent()?, scope)?.purge(&names),
+        Command::Promote { claim, namespace, to } => promote(&agent()?, &namespace, &claim, to.as_deref()),
+        Command::GoAlone { claim, namespace } => {
+            go_alone(&connection.node_dir(settings_file)?, &format!("{namespace}/{claim}"))
         }
-        Command::GoAlone { claim, namespace, data_dir } => go_alone(&dir(data_dir)?, &format!("{namespace}/{claim}")),
     }
 }
 
@@ -161,8 +152,8 @@ pub async fn local(client: &Client) -> anyhow::Result<Vec<LocalVolume>> {
 }
 
 /// Requests the promotion by annotating the claim, and waits for the outcome.
-fn promote(dir: &Path, namespace: &str, name: &str, to: Option<&str>) -> anyhow::Result<()> {
-    let client = Client::of(&kubeconfig::read(dir)?)?;
+fn promote(agent: &Agent, namespace: &str, name: &str, to: Option<&str>) -> anyhow::Result<()> {
+    let client = agent.client()?;
     let [encoded_namespace, encoded_name] = [namespace, name].map(|part| utf8_percent_encode(part, NON_ALPHANUMERIC));
     let path = format!("/api/v1/namespaces/{encoded_namespace}/persistentvolumeclaims/{encoded_name}");
     let fetch = || {
@@ -201,7 +192,7 @@ fn promote(dir: &Path, namespace: &str, name: &str, to: Option<&str>) -> anyhow:
             && let Some(synced_at) = replica.as_of
         {
             let volume = text(&claim["spec"]["volumeName"]).to_owned();
-            if let Err(error) = admin_socket::request(dir, &AdminCommand::AwaitFence { node: former, volume }) {
+            if let Err(error) = agent.ask::<String>(Request::AwaitFence { node: former, volume }) {
                 eprintln!("warning: {error:#}. If the pod still runs, clients that reach it write to the old volume");
             }
             // Only the quorum knows whether that report was still true.

@@ -6,10 +6,12 @@ use std::path::{Path, PathBuf};
 
 use clap::{Parser as _, Subcommand as _};
 
+use crate::agent::Agent;
+use crate::connection::ConnectionArgs;
 use crate::repository::RepositoryArgs;
 use crate::restore::drill;
 use crate::status::Format;
-use crate::{Cli, DataDirArgs, hints};
+use crate::{Cli, hints};
 
 use super::{generations, schedule};
 
@@ -29,9 +31,8 @@ pub struct Args {
     /// Encrypt the backup's Secrets with this key file, which is created if missing. Store it apart from the backup
     #[arg(long, value_name = "FILE")]
     key: Option<PathBuf>,
-    /// The agent's data directory [default: /var/lib/skein]
-    #[arg(long, global = true, env = "SKEIN_DATA", value_name = "DIR")]
-    data: Option<PathBuf>,
+    #[command(flatten)]
+    connection: ConnectionArgs,
 }
 
 #[derive(clap::Subcommand)]
@@ -85,22 +86,31 @@ enum Command {
 
 /// Runs the command.
 pub fn run(args: Args, settings_file: Option<PathBuf>) -> anyhow::Result<()> {
-    let Args { command, file, volumes, key, data } = args;
-    let dir = crate::resolve_data_dir(DataDirArgs { data }, settings_file)?;
+    let Args { command, file, volumes, key, connection } = args;
+    let dir = || connection.node_dir(settings_file.clone());
+    let agent = || connection.agent(settings_file.clone());
+    // With --repo no agent is asked, and the kubeconfig of a lost cluster must not get in the way.
+    let agent_for = |repository: &RepositoryArgs| match repository.repo {
+        Some(_) => connection.data_dir(settings_file.clone()).map(Agent::Local),
+        None => agent(),
+    };
     match command {
         None => {
+            let dir = dir()?;
             file.map_or(Ok(()), |file| super::create(&dir, &file, key.as_deref()))?;
             volumes.map_or(Ok(()), |to| super::create_with_volumes(&dir, &to, key.as_deref()))
         }
         Some(_) if file.or(volumes).or(key).is_some() => hints::exit("FILE, --volumes and --key take no subcommand"),
-        Some(Command::Schedule(args)) => schedule::set(&dir, &args),
+        Some(Command::Schedule(args)) => schedule::set(&dir()?, &args),
         Some(Command::Unschedule { name, password_file, discard_password }) => {
-            schedule::remove(&dir, &name, password_file.as_deref(), discard_password)
+            schedule::remove(&agent()?, &name, password_file.as_deref(), discard_password)
         }
-        Some(Command::Run { name }) => schedule::run_now(&dir, name.as_deref()),
-        Some(Command::Ls { repository, output }) => generations::list(&dir, &repository, output),
-        Some(Command::Verify { repository, quick }) => generations::verify(&dir, &repository, quick),
-        Some(Command::Drill(args)) => drill::run(&dir, &args),
+        Some(Command::Run { name }) => schedule::run_now(&agent()?, name.as_deref()),
+        Some(Command::Ls { repository, output }) => generations::list(&agent_for(&repository)?, &repository, output),
+        Some(Command::Verify { repository, quick }) => {
+            generations::verify(&agent_for(&repository)?, &repository, quick)
+        }
+        Some(Command::Drill(args)) => drill::run(&dir()?, &args),
     }
 }
 

@@ -1,7 +1,6 @@
 //! `agent backup ls` and `verify`.
 
 use std::io::Write as _;
-use std::path::Path;
 
 use anyhow::ensure;
 use indicatif::HumanBytes;
@@ -13,6 +12,7 @@ use skein_insight::text::{count, printable};
 use skein_recovery::backups::{self, Schedule};
 
 use super::{meter, uncovered};
+use crate::agent::Agent;
 use crate::progress;
 use crate::repository::{self, Opened, RepositoryArgs};
 use crate::restore::drill;
@@ -28,15 +28,15 @@ struct Listing {
 }
 
 /// Lists one repository, or all schedules. One that cannot be read does not hide the others.
-pub fn list(dir: &Path, args: &RepositoryArgs, format: Format) -> anyhow::Result<()> {
+pub fn list(agent: &Agent, args: &RepositoryArgs, format: Format) -> anyhow::Result<()> {
     args.check_unused_credentials()?;
     let listings = if !args.is_given() {
-        repository::schedules(dir)?.iter().map(|secret| Listing::of_schedule(dir, secret)).collect()
+        repository::schedules(agent)?.iter().map(|secret| Listing::of_schedule(agent, secret)).collect()
     } else if let Some(name) = &args.schedule {
-        vec![Listing::of_schedule(dir, &repository::schedule(dir, Some(name))?)]
+        vec![Listing::of_schedule(agent, &repository::schedule(agent, Some(name))?)]
     } else {
         let mut listing = Listing::default();
-        listing.add_generations(&args.open(dir)?)?;
+        listing.add_generations(&args.open(agent)?)?;
         vec![listing]
     };
     let text = match format {
@@ -51,18 +51,18 @@ pub fn list(dir: &Path, args: &RepositoryArgs, format: Format) -> anyhow::Result
 }
 
 impl Listing {
-    fn of_schedule(dir: &Path, secret: &Value) -> Self {
+    fn of_schedule(agent: &Agent, secret: &Value) -> Self {
         let name = backups::name_of(secret).unwrap_or_default();
         let mut listing =
             Self { lines: vec![format!("Schedule  {name}")], json: json!({"schedule": name}), apps: vec![] };
-        if let Err(error) = listing.add_schedule(dir, secret) {
+        if let Err(error) = listing.add_schedule(agent, secret) {
             listing.field("Error", &format!("{error:#}"));
             listing.json["error"] = format!("{error:#}").into();
         }
         listing
     }
 
-    fn add_schedule(&mut self, dir: &Path, secret: &Value) -> anyhow::Result<()> {
+    fn add_schedule(&mut self, agent: &Agent, secret: &Value) -> anyhow::Result<()> {
         let (schedule, now) = (Schedule::of(secret)?, clock::now().wall);
         self.json["to"] = schedule.settings.access.location.to_string().into();
         self.json["status"] = json!(schedule.status);
@@ -87,11 +87,11 @@ impl Listing {
             self.field("", &meter::describe(progress));
         }
         let above_generations = self.lines.len();
-        match repository::other_node(secret, dir)? {
+        match repository::other_node(secret, agent)? {
             Some(node) => self.lines.push(format!("Run this command on node {node} to list the generations.")),
-            None => self.add_generations(&Opened::of_schedule(secret, dir)?)?,
+            None => self.add_generations(&Opened::of_schedule(secret, agent)?)?,
         }
-        let (lines, records) = drill::describe(dir, &schedule, &self.apps)?;
+        let (lines, records) = drill::describe(agent, &schedule, &self.apps)?;
         self.lines.splice(above_generations..above_generations, lines);
         self.json["drills"] = records;
         Ok(())
@@ -144,8 +144,8 @@ fn state(generation: &Generation) -> String {
 }
 
 /// Checks a repository, and fails if it is damaged.
-pub fn verify(dir: &Path, args: &RepositoryArgs, quick: bool) -> anyhow::Result<()> {
-    let opened = args.open(dir)?;
+pub fn verify(agent: &Agent, args: &RepositoryArgs, quick: bool) -> anyhow::Result<()> {
+    let opened = args.open(agent)?;
     let verified = progress::during("Verifying the repository", || opened.repository.verify(!quick))?;
     for damage in &verified.damage {
         println!("{}", printable(&damage.to_string()));

@@ -17,7 +17,8 @@ use skein_insight::text::printable;
 use skein_recovery::backups::{self, LABEL, PREFIX, REQUEST, Schedule, Settings, set_setting, setting};
 
 use super::{meter, uncovered};
-use crate::repository::{self, CredentialArgs, Opened, SECRETS, local_client};
+use crate::agent::Agent;
+use crate::repository::{self, CredentialArgs, Opened, SECRETS};
 use crate::{client, progress};
 
 /// Poll interval while waiting for a run.
@@ -63,13 +64,13 @@ pub struct Args {
 
 /// Creates or changes a schedule. Nothing is stored unless its target works.
 pub fn set(dir: &Path, args: &Args) -> anyhow::Result<()> {
-    let name = &args.name;
+    let (name, agent) = (&args.name, &Agent::Local(dir.into()));
     check_name(name)?;
-    let stored = client::wait(local_client(dir)?.find(&path(name)))?;
+    let stored = client::wait(agent.client()?.find(&path(name)))?;
     let is_foreign = stored.as_ref().is_some_and(|secret| secret["metadata"]["labels"][LABEL].is_null());
     ensure!(!is_foreign, "the Secret kube-system/{PREFIX}{name} exists and is not a schedule: choose another name");
     ensure!(stored.is_some() || args.to.is_some(), "there is no backup schedule {name:?} yet: pass --to");
-    check_level(dir)?;
+    check_level(agent)?;
     let metadata = json!({"name": format!("{PREFIX}{name}"), "labels": {LABEL: "true"}});
     let mut secret = json!({"metadata": metadata, "data": stored.as_ref().map(|secret| &secret["data"])});
     args.apply(&mut secret, &join_token::identity(dir)?.name)?;
@@ -84,9 +85,9 @@ pub fn set(dir: &Path, args: &Args) -> anyhow::Result<()> {
     );
     let location = &settings.access.location;
     if let Some(node) = &settings.node {
-        runner_node(dir, node)?;
+        runner_node(agent, node)?;
     }
-    if let Some(node) = repository::other_node(&secret, dir)? {
+    if let Some(node) = repository::other_node(&secret, agent)? {
         bail!("only node {node} can test its directory {location}: run this command there");
     }
     let known = stored.as_ref().and_then(|secret| backups::known_repository(secret, location));
@@ -118,8 +119,8 @@ pub fn set(dir: &Path, args: &Args) -> anyhow::Result<()> {
     }
     backups::set_known_repository(&mut secret, location, &opened.repository.id());
     match stored {
-        Some(_) => patch(dir, name, &secret)?,
-        None => drop(client::wait_for_write(local_client(dir)?.send(Method::POST, SECRETS, &secret))?),
+        Some(_) => patch(agent, name, &secret)?,
+        None => drop(client::wait_for_write(agent.client()?.send(Method::POST, SECRETS, &secret))?),
     }
     println!("Schedule {name} backs up {settings}.");
     println!("Its next time is {}. To back up now: agent backup run {name}", settings.next(clock::now().wall));
@@ -165,8 +166,8 @@ impl Args {
 }
 
 /// Removes a schedule, if the user has a `copy` of its password or gives it up.
-pub fn remove(dir: &Path, name: &str, copy: Option<&Path>, discards_password: bool) -> anyhow::Result<()> {
-    if let Some(stored) = password(&repository::schedule(dir, Some(name))?).filter(|_| !discards_password) {
+pub fn remove(agent: &Agent, name: &str, copy: Option<&Path>, discards_password: bool) -> anyhow::Result<()> {
+    if let Some(stored) = password(&repository::schedule(agent, Some(name))?).filter(|_| !discards_password) {
         let Some(copy) = copy else {
             bail!(
                 "this would delete the password, without which the backups of {name} cannot be read: pass your copy with \
@@ -179,21 +180,21 @@ pub fn remove(dir: &Path, name: &str, copy: Option<&Path>, discards_password: bo
         set_setting(&mut given, "password", &bytes);
         ensure!(password(&given) == Some(stored), "{} does not hold the password of schedule {name}", copy.display());
     }
-    client::wait(local_client(dir)?.send(Method::DELETE, &path(name), &Value::Null))?;
+    client::wait(agent.client()?.send(Method::DELETE, &path(name), &Value::Null))?;
     println!("Schedule {name} is removed. Its generations stay: read them with --repo and your copy of the password.");
     Ok(())
 }
 
 /// Requests a run and waits for it. The run goes on if this command is interrupted.
-pub fn run_now(dir: &Path, name: Option<&str>) -> anyhow::Result<()> {
-    let name = Schedule::of(&repository::schedule(dir, name)?)?.name;
-    check_level(dir)?;
-    patch(dir, &name, &json!({"metadata": {"annotations": {REQUEST: hex::encode(rand::random::<[u8; 8]>())}}}))?;
+pub fn run_now(agent: &Agent, name: Option<&str>) -> anyhow::Result<()> {
+    let name = Schedule::of(&repository::schedule(agent, name)?)?.name;
+    check_level(agent)?;
+    patch(agent, &name, &json!({"metadata": {"annotations": {REQUEST: hex::encode(rand::random::<[u8; 8]>())}}}))?;
     let progress = progress::Progress::start(&format!("Waiting for backup {name}"));
     let (started, mut shown) = (std::time::Instant::now(), None);
     let last = loop {
         // The backup itself may keep the agent from answering in time.
-        let read = || repository::schedule(dir, Some(&name));
+        let read = || repository::schedule(agent, Some(&name));
         let schedule = Schedule::of(&read().or_else(|_| read()).or_else(|_| read())?)?;
         if !schedule.is_requested() {
             break schedule.status.last.filter(|_| schedule.request.is_some()).context("the request was withdrawn")?;
@@ -203,7 +204,7 @@ pub fn run_now(dir: &Path, name: Option<&str>) -> anyhow::Result<()> {
         }
         if let Some(node) = &schedule.settings.node {
             ensure!(
-                is_reachable(&runner_node(dir, node)?),
+                is_reachable(&runner_node(agent, node)?),
                 "node {node} is unreachable: the backup runs when it is back"
             );
         }
@@ -233,24 +234,26 @@ fn check_name(name: &str) -> anyhow::Result<()> {
     Ok(())
 }
 
-fn check_level(dir: &Path) -> anyhow::Result<()> {
-    ensure!(Feature::Updates.is_enabled(join_token::level(dir)?), "scheduled backups need all nodes upgraded first");
+fn check_level(agent: &Agent) -> anyhow::Result<()> {
+    ensure!(Feature::Updates.is_enabled(agent.level()?), "scheduled backups need all nodes upgraded first");
     Ok(())
 }
 
 /// Returns a Node, if it may run backups.
-fn runner_node(dir: &Path, name: &str) -> anyhow::Result<Value> {
-    let role = join_token::members(dir)?.iter().find(|member| member.name == name).map(|member| member.role);
-    let role = role.with_context(|| format!("there is no node {name:?}"))?;
-    ensure!(role != Role::Worker, "node {name} is a worker, which must not hold the cluster's Secrets");
-    let node = client::wait(local_client(dir)?.get(&format!("/api/v1/nodes/{name}")))?;
+fn runner_node(agent: &Agent, name: &str) -> anyhow::Result<Value> {
+    if let Some(dir) = agent.dir() {
+        let role = join_token::members(dir)?.iter().find(|member| member.name == name).map(|member| member.role);
+        let role = role.with_context(|| format!("there is no node {name:?}"))?;
+        ensure!(role != Role::Worker, "node {name} is a worker, which must not hold the cluster's Secrets");
+    }
+    let node = client::wait(agent.client()?.get(&format!("/api/v1/nodes/{name}")))?;
     ensure!(node["metadata"]["labels"][WITNESS_ROLE].is_null(), "node {name} is a witness, which cannot read volumes");
     Ok(node)
 }
 
 /// Patches a schedule's Secret, which leaves its status to the runner.
-fn patch(dir: &Path, name: &str, patch: &Value) -> anyhow::Result<()> {
-    let (client, body) = (local_client(dir)?, patch.to_string().into());
+fn patch(agent: &Agent, name: &str, patch: &Value) -> anyhow::Result<()> {
+    let (client, body) = (agent.client()?, patch.to_string().into());
     let (status, body) = client::wait(client.raw(Method::PATCH, &path(name), "application/merge-patch+json", body))?;
     if status.is_success() { Ok(()) } else { Err(client.refusal(status, &body).into()) }
 }

@@ -24,6 +24,7 @@ use skein_config::{Config, Settings};
 use skein_insight::text::printable;
 use skein_recovery::restore::{self, Request, parse_target};
 
+use super::agent::Agent;
 use super::client::Client;
 use super::repository::RepositoryArgs;
 use super::{DataDirArgs, backup, kubeconfig, progress};
@@ -134,7 +135,7 @@ fn create_cluster(args: &Args, config: Config) -> anyhow::Result<()> {
     if let Some(file) = &args.file {
         return backup::restore(config, file, args.key.as_deref(), args.allow_missing_data);
     }
-    let (opened, data) = (args.repository.open(&config.data)?, config.data.clone());
+    let (opened, data) = (args.repository.open(&Agent::Local(config.data.clone()))?, config.data.clone());
     let (reader, listed) = opened.repository.reader_and_generations()?;
     let generation = source::candidates(listed, args.generation.as_deref(), None)?.swap_remove(0);
     let saved = SavedGeneration { reader, generation };
@@ -159,7 +160,7 @@ fn restore_object(args: &Args, request: &Request, dir: &Path) -> anyhow::Result<
     let mut source = match &args.file {
         Some(file) => Source::of_path(file, args.key.as_deref(), request)?,
         None => {
-            opened = args.repository.open(dir)?;
+            opened = args.repository.open(&Agent::Local(dir.into()))?;
             Source::of_repository(
                 &opened.repository,
                 args.generation.as_deref(),

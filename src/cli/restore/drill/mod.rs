@@ -24,6 +24,7 @@ use skein_recovery::drill::{self, Verdict, record};
 
 use super::cluster::Cluster;
 use super::source::{self, Lineage};
+use crate::agent::Agent;
 use crate::repository::{self, RepositoryArgs};
 
 use app::Driller;
@@ -99,7 +100,7 @@ fn drill_all(dir: &Path, args: &Args) -> anyhow::Result<i32> {
         return cleaned.map(|()| 0);
     }
     cleaned.unwrap_or_else(|error| eprintln!("warning: {}", printable(&format!("{error:#}"))));
-    let (opened, lineage) = (args.repository.open(dir)?, Lineage::of(dir, &cluster)?);
+    let (opened, lineage) = (args.repository.open(&Agent::Local(dir.into()))?, Lineage::of(dir, &cluster)?);
     let (generation, is_newest) = choose_generation(dir, args, &opened.repository, &lineage)?;
     let (schedule, mut apps) = (&generation.owner.schedule, apps_of(&generation));
     if let Some(app) = &args.namespace {
@@ -150,7 +151,7 @@ fn choose_generation(
     let mut all = source::candidates(repository.generations()?, args.generation.as_deref(), Some(lineage))?;
     if args.repository.repo.is_none() && args.generation.is_none() {
         // Schedules may share a repository.
-        let secret = repository::schedule(dir, args.repository.schedule.as_deref())?;
+        let secret = repository::schedule(&Agent::Local(dir.into()), args.repository.schedule.as_deref())?;
         all.retain(|it| Some(it.owner.schedule.as_str()) == backups::name_of(&secret));
     }
     let chosen = all.into_iter().max_by_key(|it| it.time).context("the schedule has no generation yet")?;

@@ -1,7 +1,6 @@
 //! Reads and writes the [records](record) of drills.
 
 use std::collections::BTreeMap;
-use std::path::Path;
 
 use serde_json::{Map, Value, json};
 
@@ -12,7 +11,7 @@ use skein_object::{Key, kinds};
 use skein_recovery::backups::Schedule;
 use skein_recovery::drill::{Drill, Record, Verdict, record};
 
-use crate::repository::local_client;
+use crate::agent::Agent;
 use crate::restore::cluster::Cluster;
 
 /// Returns the records of a schedule, by app.
@@ -39,8 +38,8 @@ pub fn add(cluster: &Cluster, schedule: &str, app: &str, result: &anyhow::Result
 
 /// Returns the lines and the JSON of `agent backup ls` about the drills of a schedule's `apps`. A schedule that has
 /// nothing to do with drills has no lines.
-pub fn describe(dir: &Path, schedule: &Schedule, apps: &[String]) -> anyhow::Result<(Vec<String>, Value)> {
-    let mut records = read(&Cluster::new(local_client(dir)?)?, &schedule.name)?;
+pub fn describe(agent: &Agent, schedule: &Schedule, apps: &[String]) -> anyhow::Result<(Vec<String>, Value)> {
+    let mut records = read(&Cluster::new(agent.client()?)?, &schedule.name)?;
     let is_shown = schedule.settings.drills || !records.is_empty();
     for app in apps {
         records.entry(app.clone()).or_default();

@@ -1,0 +1,72 @@
+//! The agent that a command asks: this machine's, or any node's through a kubeconfig.
+
+use std::path::{Path, PathBuf};
+
+use anyhow::Context as _;
+use hyper::Method;
+use serde::Deserialize;
+use serde::de::DeserializeOwned;
+use serde_json::Value;
+
+use skein_agent::admin::admin_socket::{self, AdminCommand};
+use skein_agent::admin::request::Request;
+
+use super::client::{self, Client};
+use super::kubeconfig;
+
+/// The way to an agent. Its methods block, so they must not be called in async code.
+pub enum Agent {
+    /// The data directory of this machine's agent.
+    Local(PathBuf),
+    /// The cluster of a kubeconfig.
+    Remote(Client),
+}
+
+impl Agent {
+    /// Returns the data directory, on a node.
+    pub fn dir(&self) -> Option<&Path> {
+        match self {
+            Self::Local(dir) => Some(dir),
+            Self::Remote(_) => None,
+        }
+    }
+
+    /// Creates a client of the API.
+    pub fn client(&self) -> anyhow::Result<Client> {
+        match self {
+            Self::Local(dir) => Client::of(&kubeconfig::read(dir)?),
+            Self::Remote(client) => Ok(client.detached()),
+        }
+    }
+
+    /// Runs a request, which needs root on a node and an administrator's kubeconfig elsewhere.
+    pub fn ask<T: DeserializeOwned>(&self, request: Request) -> anyhow::Result<T> {
+        let answer = match self {
+            Self::Local(dir) => request.execute(dir)?,
+            Self::Remote(client) => {
+                let tagged = serde_json::to_value(request)?;
+                let entry = tagged.as_object().and_then(|entries| entries.iter().next());
+                let (operation, arguments) = entry.expect("every request has fields");
+                let path = format!("/skein.dev/admin/{operation}");
+                client::wait_for_write(client.detached().send(Method::POST, &path, arguments))?
+            }
+        };
+        serde_json::from_value(answer).context("the server's answer is not understood")
+    }
+
+    /// Returns the cluster's feature level, which every user may know.
+    pub fn level(&self) -> anyhow::Result<u32> {
+        #[derive(Deserialize)]
+        #[serde(rename_all = "camelCase")]
+        struct Version {
+            feature_level: u32,
+        }
+        if let Self::Local(dir) = self {
+            return Ok(admin_socket::request(dir, &AdminCommand::Level)?.parse()?);
+        }
+        let client = self.client()?;
+        let answer = client::wait(client.send(Method::GET, "/version?featureLevel", &Value::Null))?;
+        let version = serde_json::from_value::<Version>(answer).ok();
+        Ok(version.with_context(|| format!("{} is not Skein, or needs a newer one", client.server))?.feature_level)
+    }
+}

@@ -1,16 +1,27 @@
 //! `agent why`.
 
 use std::path::PathBuf;
+use std::time::Duration;
 
 use anyhow::Context as _;
 
-use skein_insight::text::count;
+use skein_insight::finding::{LOG_PREFIX, LogRef};
+use skein_insight::text::{count, shorten};
 use skein_insight::{Finding, Report, Severity};
 
-use super::client;
+use super::client::{self, Client, JSON};
 use super::connection::ConnectionArgs;
 use super::findings;
 use super::status::Format;
+
+/// Maximum number of crashes whose logs are quoted.
+const MAX_LOGS: usize = 10;
+/// The part of a log that is read.
+const LOG_TAIL: &str = "tailLines=8&limitBytes=65536";
+/// Maximum length of a quoted line.
+const MAX_LINE_CHARS: usize = 300;
+/// Timeout for a log, whose node may have died.
+const LOG_TIMEOUT: Duration = Duration::from_secs(4);
 
 /// The arguments of `agent why`.
 #[derive(clap::Args)]
@@ -24,6 +35,9 @@ pub struct Args {
     /// Look in all namespaces, as without this flag
     #[arg(short = 'A', long, hide = true, conflicts_with_all = ["namespace", "object"])]
     all_namespaces: bool,
+    /// Also list each consequence of a dead node, as JSON does
+    #[arg(long)]
+    all: bool,
     /// Output format
     #[arg(short, long, value_enum, default_value_t)]
     output: Format,
@@ -46,12 +60,35 @@ pub fn run(args: &Args, settings_file: Option<PathBuf>) -> anyhow::Result<()> {
         &format!("/skein.dev/why?{}", query.finish()),
         &serde_json::Value::Null,
     ))?;
-    let report: Report = serde_json::from_value(answer).context("the server's answer is not understood")?;
+    let mut report: Report = serde_json::from_value(answer).context("the server's answer is not understood")?;
+    client::wait(quote_logs(&client, &mut report))?;
     let text = match args.output {
         Format::Json => serde_json::to_string_pretty(&report)? + "\n",
-        Format::Text => render(&report),
+        Format::Text if args.all => render(&report),
+        Format::Text => render(&report.folded()),
     };
     Ok(findings::print(&text)?)
+}
+
+/// Adds the last lines of crashed containers, as far as the API lets the user read them.
+async fn quote_logs(client: &Client, report: &mut Report) -> anyhow::Result<()> {
+    let crashes = report.findings.iter_mut().filter(|finding| finding.log.is_some()).take(MAX_LOGS);
+    futures_util::future::join_all(crashes.map(|finding| async move {
+        let log = read_log(client, finding).await.unwrap_or_default();
+        let lines = log.lines().filter(|line| !line.trim().is_empty());
+        finding.evidence.extend(lines.map(|line| format!("{LOG_PREFIX}{}", shorten(line, MAX_LINE_CHARS))));
+    }))
+    .await;
+    Ok(())
+}
+
+async fn read_log(client: &Client, finding: &Finding) -> Option<String> {
+    let (LogRef { pod, container, previous }, namespace) = (finding.log.as_deref()?, &finding.object.namespace);
+    let path =
+        format!("/api/v1/namespaces/{namespace}/pods/{pod}/log?container={container}&previous={previous}&{LOG_TAIL}");
+    let request = client.raw(hyper::Method::GET, &path, JSON, bytes::Bytes::new());
+    let (status, body) = tokio::time::timeout(LOG_TIMEOUT, request).await.ok()?.ok()?;
+    status.is_success().then(|| String::from_utf8_lossy(&body).into_owned())
 }
 
 fn render(report: &Report) -> String {

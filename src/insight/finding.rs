@@ -4,6 +4,7 @@ use serde::{Deserialize, Serialize};
 
 use skein_base::time::Wall;
 use skein_object::Key;
+use skein_object::kinds::KINDS;
 
 use crate::text;
 
@@ -11,7 +12,7 @@ use crate::text;
 const MAX_LINE_CHARS: usize = 1_000;
 
 /// The start of a line of evidence that quotes a container's log.
-pub(crate) const LOG_PREFIX: &str = "Log: ";
+pub const LOG_PREFIX: &str = "Log: ";
 
 /// The answer to one question.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
@@ -49,6 +50,23 @@ pub struct Finding {
     /// The time since which this has been so, in RFC 3339.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub since: Option<String>,
+    /// The object of another finding in the report, of which this one is a consequence.
+    #[serde(default, rename = "causedBy", skip_serializing_if = "Option::is_none")]
+    pub caused_by: Option<Box<ObjectRef>>,
+    /// The log that tells more. Clients read it with their user's rights, so its text reaches no one else.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub log: Option<Box<LogRef>>,
+}
+
+/// Identifies one run of a container, in the namespace of a finding's object.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct LogRef {
+    /// The pod's name.
+    pub pod: String,
+    /// The container's name.
+    pub container: String,
+    /// Whether another run has started since.
+    pub previous: bool,
 }
 
 /// The importance of a finding, from most to least.
@@ -79,7 +97,22 @@ pub struct ObjectRef {
     pub name: String,
 }
 
+impl Report {
+    /// Returns the report for people: without the consequences that the finding of their cause sums up.
+    #[must_use]
+    pub fn folded(mut self) -> Self {
+        self.findings.retain(|finding| finding.caused_by.is_none());
+        self
+    }
+}
+
 impl ObjectRef {
+    /// Returns the key of an object of a built-in kind.
+    pub fn key(&self) -> Option<Key> {
+        let kind = KINDS.iter().find(|kind| kind.kind == self.kind && kind.to_string() == self.resource)?;
+        Some(Key::new(kind.stored(), &self.namespace, &self.name))
+    }
+
     /// Refers to the cluster as a whole.
     pub fn cluster() -> Self {
         Self { kind: "Cluster".into(), ..Self::default() }
@@ -111,7 +144,18 @@ impl Finding {
 
     fn new(cause: &str, severity: Severity, object: ObjectRef, summary: String) -> Self {
         let cause = cause.to_owned();
-        Self { cause, severity, object, summary, evidence: Vec::new(), command: None, hop: None, since: None }
+        Self {
+            cause,
+            severity,
+            object,
+            summary,
+            evidence: Vec::new(),
+            command: None,
+            hop: None,
+            since: None,
+            caused_by: None,
+            log: None,
+        }
     }
 
     /// Bounds the finding's size: keeps `evidence_lines` lines of evidence, and cuts long lines.

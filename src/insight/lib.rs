@@ -9,6 +9,7 @@ mod coverage;
 pub mod doctor;
 pub mod finding;
 pub mod notify;
+mod origin;
 pub mod reference;
 pub mod rollback;
 pub mod scope;

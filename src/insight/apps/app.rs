@@ -129,7 +129,8 @@ fn is_managed_by(entry: &Entry, manager: &str) -> bool {
     entry.labels.get(MANAGED_BY).is_some_and(|it| it == manager)
 }
 
-fn release_of(entry: &Entry) -> Option<String> {
+/// Returns the Helm release that has created an object.
+pub(crate) fn release_of(entry: &Entry) -> Option<String> {
     let object = is_managed_by(entry, "Helm").then(|| entry.value())?;
     Metadata::of_object(&object).annotation(HELM_RELEASE).map(str::to_owned)
 }

@@ -15,7 +15,8 @@ pub fn service_name(workload: &Entry) -> String {
     service_name_of(Metadata::of_object(&workload.value()))
 }
 
-pub(super) fn service_name_of(workload: Metadata<'_>) -> String {
+/// Like [`service_name`], for an object outside the store.
+pub fn service_name_of(workload: Metadata<'_>) -> String {
     let names =
         workload.annotation(COMPOSE_SERVICES).and_then(|it| serde_json::from_str::<BTreeMap<String, String>>(it).ok());
     names.and_then(|mut it| it.remove(workload.name())).unwrap_or_else(|| workload.name().to_owned())
@@ -26,7 +27,8 @@ pub fn volume_name(claim: &Entry) -> String {
     volume_name_of(Metadata::of_object(&claim.value()))
 }
 
-pub(super) fn volume_name_of(claim: Metadata<'_>) -> String {
+/// Like [`volume_name`], for an object outside the store.
+pub fn volume_name_of(claim: Metadata<'_>) -> String {
     if let Some((service, path)) = claim.label(IMAGE_VOLUME).zip(claim.annotation(IMAGE_VOLUME_PATH)) {
         return format!("{service}:{path}");
     }

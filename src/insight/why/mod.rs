@@ -3,11 +3,13 @@
 //! Each area has `explain`, for an object of one of its kinds, and `problems`. An area may use those before it:
 //! `storage`, `workloads`, `traffic`, `cluster`.
 
+mod advice;
 mod cluster;
 mod image_updates;
 mod locks;
 mod notes;
 mod other;
+mod outage;
 mod storage;
 mod support;
 pub(crate) mod traffic;
@@ -18,6 +20,7 @@ use skein_object::{Key, kinds};
 use skein_recovery::drill;
 use skein_state::store::Entry;
 
+use crate::apps::App;
 use crate::finding::{Finding, Report, Severity};
 use crate::scope::{Lookup, Scope};
 
@@ -49,6 +52,10 @@ pub fn explain(scope: &Scope<'_>, key: &Key) -> Option<Report> {
         findings.retain(|finding| *finding != found && !(finding.cause == "Healthy" && finding.object == found.object));
         findings.push(found);
     }
+    advice::adapt(scope, &mut findings);
+    if *key.kind == kinds::NAMESPACE {
+        outage::attribute(scope, &mut findings);
+    }
     let notes = if *key.kind == kinds::NAMESPACE { notes::list(scope, Some(&key.name)) } else { Vec::new() };
     Some(Report { notes, ..report(findings) })
 }
@@ -71,7 +78,21 @@ fn with_deletion(scope: &Scope<'_>, entry: &Entry, mut findings: Vec<Finding>) -
 
 /// Lists what is wrong now in one namespace, or (with `None`) in the whole cluster, as far as the user may see.
 pub fn problems(scope: &Scope<'_>, namespace: Option<&str>) -> Report {
-    report(all_problems(scope, namespace))
+    let mut findings = all_problems(scope, namespace);
+    outage::attribute(scope, &mut findings);
+    report(findings)
+}
+
+/// Lists what is wrong with one app, and with its namespace as a whole.
+pub fn of_app(scope: &Scope<'_>, app: &App) -> Report {
+    let (mut findings, claims) = (all_problems(scope, Some(&app.namespace)), app.claims(scope));
+    findings.retain(|finding| match advice::subject(scope, finding) {
+        Some(entry) if *entry.key.kind == kinds::PERSISTENT_VOLUME_CLAIM => claims.iter().any(|it| it.uid == entry.uid),
+        Some(entry) if entry.key.kind.namespaced && *entry.key.kind != kinds::RESOURCE_QUOTA => app.owns(entry),
+        _ => true,
+    });
+    outage::attribute(scope, &mut findings);
+    Report { notes: notes::list(scope, Some(&app.namespace)), ..report(findings) }
 }
 
 /// Like [`problems`], with [`Report::notes`].
@@ -94,7 +115,9 @@ pub fn all_problems(scope: &Scope<'_>, namespace: Option<&str>) -> Vec<Finding> 
     let findings = areas.iter().flat_map(|problems| problems(scope, namespace));
     // The verdict of a drill stands for the troubles of its copy.
     let is_of_copy = |it: &Finding| namespace.is_none() && drill::is_scratch_name(scope.snapshot, &it.object.namespace);
-    findings.filter(|finding| finding.severity != Severity::Info && !is_of_copy(finding)).collect()
+    let mut findings = Vec::from_iter(findings.filter(|it| it.severity != Severity::Info && !is_of_copy(it)));
+    advice::adapt(scope, &mut findings);
+    findings
 }
 
 /// Lists what notifications are about: all problems, and recent rollbacks that another update has followed.

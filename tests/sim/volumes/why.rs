@@ -27,7 +27,7 @@ fn an_unreachable_primary_offers_a_promotion_and_blocks_erasure() {
     let volume = Key::cluster(&kinds::PERSISTENT_VOLUME, volume.volume_name().expect("it is bound"));
     scenario.world.isolate(primary);
     scenario.pass(60, Some(primary));
-    expect(&problems(&scenario.world, other), "VolumeNodeUnreachable", &[NODES[primary], "skein.dev/promote=true"]);
+    expect(&problems(&scenario.world, other), "VolumeNodeUnreachable", &[NODES[primary], "agent volume promote"]);
     for key in [Key::new(&kinds::STATEFUL_SET, "default", "db"), Key::new(&kinds::POD, "default", "db-0"), claim()] {
         let options = DeleteOptions { grace_seconds: Some(0), ..DeleteOptions::default() };
         submit_change(&mut scenario.world, other, Change::Delete { key, options });
@@ -46,7 +46,7 @@ fn a_failed_disk_or_docker_is_named_on_the_claim() {
     expect(&explain(&scenario.world, other, &claim()), "VolumeRuntimeDown", &["intact"]);
     scenario.volumes.disks[primary] = DiskState::Failed;
     scenario.pass(10, None);
-    expect(&explain(&scenario.world, other, &claim()), "VolumeDamaged", &["skein.dev/promote=true"]);
+    expect(&explain(&scenario.world, other, &claim()), "VolumeDamaged", &["agent volume promote"]);
 }
 
 #[test]

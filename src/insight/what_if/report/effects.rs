@@ -12,9 +12,11 @@ use crate::what_if::prediction::ObjectAction;
 use crate::what_if::server::Refusal;
 use crate::what_if::services::has_endpoint;
 use crate::what_if::simulation::Simulation;
-use crate::{Finding, ObjectRef, Severity};
+use crate::{Finding, ObjectRef, Severity, origin};
 
 use super::reporter::Reporter;
+
+const COMPOSE_SERVICE: &str = "skein.dev/compose-service";
 
 /// Reports the objects that controllers would fail to create.
 pub fn refusals(reporter: &mut Reporter<'_>, simulation: &Simulation<'_>) {
@@ -35,6 +37,9 @@ pub fn refusals(reporter: &mut Reporter<'_>, simulation: &Simulation<'_>) {
 
 /// Reports the Services that would be without an endpoint, for a while or for good.
 pub fn services(reporter: &mut Reporter<'_>, simulation: &Simulation<'_>) {
+    let problems = reporter.findings.iter().filter(|finding| finding.severity == Severity::Problem);
+    let troubled = BTreeSet::from_iter(problems.map(|finding| finding.object.namespace.clone()));
+    let mut reported = BTreeSet::new();
     for key in &simulation.services.affected {
         let warning = |cause, outcome: &str| Finding::warning(cause, key, format!("{} {outcome}.", name(key)));
         let finding = match (has_endpoint(simulation.scope.snapshot, key), has_endpoint(simulation.sandbox.view(), key))
@@ -50,6 +55,13 @@ pub fn services(reporter: &mut Reporter<'_>, simulation: &Simulation<'_>) {
             }
             _ => continue,
         };
+        // Compose generates several Services for each service, which only repeat the fate of its pods.
+        if let Some(service) = simulation.scope.snapshot.get(key).filter(|it| origin::is_composed(it)) {
+            let is_explained = finding.severity == Severity::Problem && troubled.contains(&key.namespace);
+            if is_explained || !reported.insert((&key.namespace, service.labels.get(COMPOSE_SERVICE))) {
+                continue;
+            }
+        }
         let may_list = |kind| reporter.scope.may_list(kind, Some(&key.namespace));
         if may_list(&kinds::POD) || may_list(&kinds::ENDPOINT_SLICE) {
             reporter.add(key, finding);

@@ -216,6 +216,13 @@ fn describe(
     };
     let finding = Finding::problem(cause, subject, format!("{pods} {outcome}."));
     let finding = Finding { severity: issue.severity(), ..finding };
+    let workload = reporter.scope.get(subject).found().filter(|_| matches!(issue, Issue::Unschedulable));
+    let finding = match workload.and_then(|workload| crate::origin::pin(workload)) {
+        Some((node, paths)) => {
+            finding.evidence(format!("The bind mount of {} pins it to node {node}.", paths.join(", ")))
+        }
+        None => finding,
+    };
     // The evidence is what the pods' status and spec would tell.
     match reporter.scope.may_get(&fate.any.key) {
         true => finding.evidence(evidence(reporter, simulation, issue, fate).unwrap_or_default()),

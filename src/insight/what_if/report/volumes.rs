@@ -4,10 +4,10 @@ use skein_object::{Key, kinds};
 use skein_state::storage::disk::StorageNode;
 use skein_state::storage::{Claim, VolumeBinding, VolumeKind, disk, pins, replicas};
 
-use crate::Finding;
 use crate::text::{arguments, duration, name, quote};
 use crate::what_if::quorum::Authority;
 use crate::what_if::simulation::Simulation;
+use crate::{Finding, origin};
 
 use super::reporter::Reporter;
 
@@ -97,7 +97,7 @@ fn of_lost_node(
     let needs = if simulation.authority == Authority::Leader { "" } else { "A promotion needs a leader." };
     let finding = Finding::problem("VolumeNeedsPromotion", key, summary).evidence(evidence).evidence(needs);
     // A suggested command is one to run now, and this one is not.
-    finding.evidence(format!("After the loss, `{command}` promotes it."))
+    finding.evidence(format!("After the loss, `{command}` promotes it, and `agent failover --node {node}` all."))
 }
 
 fn of_drained_node(reporter: &Reporter<'_>, claim: &Claim, node: &str, moved: Option<&str>) -> Finding {
@@ -121,6 +121,9 @@ fn of_drained_node(reporter: &Reporter<'_>, claim: &Claim, node: &str, moved: Op
 fn suggest_replica(reporter: &Reporter<'_>, claim: &Claim, finding: Finding) -> Finding {
     if claim.replica_policy(reporter.scope.snapshot).replicas > 0 {
         return finding.evidence("Its replicas are incomplete, or on nodes that would be unreachable too.");
+    }
+    if origin::is_composed(&claim.entry) {
+        return finding.command(format!("agent protect {}", quote(&claim.entry.key.namespace)));
     }
     finding.command(format!("kubectl annotate --overwrite {} skein.dev/copies=1", arguments(&claim.entry.key)))
 }

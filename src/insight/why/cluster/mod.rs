@@ -13,6 +13,7 @@ use skein_object::kinds::{
     API_SERVICE, MUTATING_WEBHOOK_CONFIGURATION, NAMESPACE, NODE, POD_DISRUPTION_BUDGET, RESOURCE_QUOTA,
     VALIDATING_WEBHOOK_CONFIGURATION,
 };
+use skein_object::typed::Node;
 use skein_object::{Key, Kind};
 use skein_state::store::Entry;
 
@@ -63,6 +64,11 @@ pub fn problems(scope: &Scope<'_>, namespace: Option<&str>) -> Vec<Finding> {
     // An exhausted budget follows from unready pods, and an unused one harms nothing.
     findings.extend(budgets.filter(|finding| finding.cause == "BudgetAllowsNothing"));
     findings
+}
+
+/// Returns the finding of a node that does not respond.
+pub fn unreachable(scope: &Scope<'_>, entry: &Entry) -> Option<Finding> {
+    node::unreachable(scope, &entry.key, Node::of(&entry.value()))
 }
 
 /// Lists the problems within a namespace.

@@ -6,12 +6,13 @@ use skein_kubelet::node_status::{CLOCK_SKEWED, DATA_LOST};
 use skein_object::typed::{Node, Taint};
 use skein_object::{Key, kinds};
 use skein_state::storage::disk::{StorageNode, WAL_UNWRITABLE};
+use skein_state::storage::{Claim, VolumeBinding};
 use skein_state::store::{Entry, UNREACHABLE};
 
 use crate::finding::Finding;
 use crate::scope::Scope;
 use crate::text;
-use crate::why::support;
+use crate::why::{storage, support};
 
 use super::{drain, members};
 
@@ -121,7 +122,8 @@ fn on_machine(finding: Finding, node: &Key, command: &str) -> Finding {
     finding.evidence(format!("Run the command on {}.", node.name)).command(command)
 }
 
-fn unreachable(scope: &Scope<'_>, key: &Key, node: Node<'_>) -> Option<Finding> {
+/// Explains a node that does not respond.
+pub fn unreachable(scope: &Scope<'_>, key: &Key, node: Node<'_>) -> Option<Finding> {
     let since = node.taint(UNREACHABLE)?.time_added();
     let summary =
         format!("{} does not respond: its machine or agent is down, or the network is partitioned.", text::name(key));
@@ -138,7 +140,17 @@ fn unreachable(scope: &Scope<'_>, key: &Key, node: Node<'_>) -> Option<Finding> 
         .evidence(if scope.may_list(&kinds::POD, None) { fate } else { String::new() })
         .evidence(sides.unwrap_or_default())
         .evidence(format!("If it is gone for good, run `agent remove {} --lost` on another node.", key.name));
-    Some(on_machine(finding, key, "sudo agent doctor").since(since))
+    if support::lacks_leader(scope) || !has_replicated_volume(scope, &key.name) {
+        return Some(on_machine(finding, key, "sudo agent doctor").since(since));
+    }
+    let cost = "Bring it back, or fail over: that gives up the writes that its replicas lack, and says which first.";
+    Some(finding.evidence(cost).command(format!("agent failover --node {}", text::quote(&key.name))).since(since))
+}
+
+fn has_replicated_volume(scope: &Scope<'_>, node: &str) -> bool {
+    let bindings = VolumeBinding::of_node(scope.snapshot, node).filter(|binding| binding.primary == node);
+    let mut claims = bindings.filter_map(|binding| Claim::by_uid(scope.snapshot, binding.claim?));
+    claims.any(|claim| scope.may_get(&claim.entry.key) && storage::has_usable_replica(scope, &claim))
 }
 
 fn not_ready(scope: &Scope<'_>, key: &Key, node: Node<'_>) -> Option<Finding> {

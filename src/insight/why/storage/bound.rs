@@ -11,7 +11,7 @@ use skein_object::typed::{self, Condition, Object};
 use skein_object::{Key, Quantity, kinds};
 use skein_state::storage::damage::{self, Cause};
 use skein_state::storage::disk::StorageNode;
-use skein_state::storage::{Claim, PROMOTE, Volume, VolumeBinding, VolumeKind, replicas as model};
+use skein_state::storage::{Claim, Volume, VolumeBinding, VolumeKind, replicas as model};
 
 use crate::finding::Finding;
 use crate::scope::Scope;
@@ -103,13 +103,21 @@ fn outage(scope: &Scope<'_>, claim: &Claim, binding: &VolumeBinding, host: Optio
     Some(finding.since(Some(found.since)))
 }
 
+/// Returns whether a node that can take volumes has a complete replica of a claim.
+pub fn has_usable_replica(scope: &Scope<'_>, claim: &Claim) -> bool {
+    model::known(claim).iter().any(|it| it.as_of.is_some() && !it.is_missing && can_take(scope, &it.node))
+}
+
+fn can_take(scope: &Scope<'_>, node: &str) -> bool {
+    StorageNode::of(scope.snapshot, node).is_some_and(|host| host.can_take_volumes())
+}
+
 /// Adds the way out of an outage: promoting a replica, if there is one.
 fn with_remedy(scope: &Scope<'_>, finding: Finding, claim: &Claim, binding: &VolumeBinding) -> Finding {
     let key = &claim.entry.key;
-    let can_take = |node: &str| StorageNode::of(scope.snapshot, node).is_some_and(|host| host.can_take_volumes());
     let needs = if support::lacks_leader(scope) { "A promotion needs a leader, and there is none." } else { "" };
     let mut usable = model::known(claim);
-    usable.retain(|it| it.node != binding.primary && !it.is_missing && can_take(&it.node));
+    usable.retain(|it| it.node != binding.primary && !it.is_missing && can_take(scope, &it.node));
     if let Some(replica) = usable.iter().find(|it| scope.is_in_sync(binding, &it.node)) {
         let pin = synchronous::pin(scope, claim, &replica.node);
         let effect = if pin.is_some() { "once the pods may run there" } else { "by itself" };
@@ -131,7 +139,7 @@ fn with_remedy(scope: &Scope<'_>, finding: Finding, claim: &Claim, binding: &Vol
         .evidence(automatic.unwrap_or_default())
         .evidence(if replica.is_synchronous { "It may be stale, so only you can promote it." } else { "" })
         .evidence(needs)
-        .command(format!("kubectl annotate {} {PROMOTE}=true --overwrite", text::arguments(key)))
+        .command(format!("agent volume promote {} -n {}", text::quote(&key.name), text::quote(&key.namespace)))
 }
 
 fn full_disk(scope: &Scope<'_>, key: &Key, host: &StorageNode) -> Option<Finding> {

@@ -20,6 +20,7 @@ use crate::text;
 use crate::why::support;
 
 use bound::Hosts;
+pub use bound::has_usable_replica;
 
 /// Explains an object with at least one finding. Returns `None` if its kind belongs to another area.
 pub fn explain(scope: &Scope<'_>, entry: &Entry) -> Option<Vec<Finding>> {

@@ -10,8 +10,8 @@ use skein_state::store::Entry;
 
 use crate::finding::{Finding, Severity};
 use crate::scope::Scope;
-use crate::text;
 use crate::why::{support, workloads};
+use crate::{origin, text};
 
 use super::context::Context;
 use super::policy::Restriction;
@@ -53,6 +53,8 @@ pub fn explain(context: &Context<'_>, service: &Entry) -> Vec<Finding> {
 /// Services to kube-system for components that Skein does not run as pods, and operators fill theirs on demand.
 fn is_placeholder(service: &Entry, spec: &ServiceSpec, cause: &str) -> bool {
     match cause {
+        // A Compose service that has finished keeps its names.
+        "SelectorMatchesNothing" if origin::is_composed(service) => true,
         "SelectorMatchesNothing" => spec.is_headless() && service.key.namespace == "kube-system",
         "NoEndpoints" => spec.is_headless() || service.controller.is_some(),
         _ => false,
@@ -82,7 +84,7 @@ fn by_pods(context: &Context<'_>, service: &Entry, spec: &ServiceSpec, labels: &
     };
     let limit = if context.is_full() { usize::MAX } else { MAX_SAMPLES };
     let (ready, unready): (Vec<_>, Vec<_>) = pods.iter().copied().take(limit).partition(is_ready);
-    let (mut findings, lines) = check_ports(context, key, spec, if ready.is_empty() { &unready } else { &ready });
+    let (mut findings, lines) = check_ports(context, service, spec, if ready.is_empty() { &unready } else { &ready });
     if !context.is_full() {
         return findings;
     }
@@ -99,10 +101,12 @@ fn by_pods(context: &Context<'_>, service: &Entry, spec: &ServiceSpec, labels: &
 /// Checks each port against one pod of each owner. Also describes the ports that work.
 fn check_ports(
     context: &Context<'_>,
-    key: &Key,
+    service: &Entry,
     spec: &ServiceSpec,
     pods: &[&Arc<Entry>],
 ) -> (Vec<Finding>, Vec<String>) {
+    // Clients of a headless Service connect to the pods directly, on any port. Compose files need not declare ports.
+    let (key, needs_declared) = (&service.key, !spec.is_headless() && !origin::is_composed(service));
     let mut samples = pods.to_vec();
     samples.dedup_by_key(|pod| pod.controller.unwrap_or(pod.uid));
     let samples: Vec<_> = samples.into_iter().take(MAX_SAMPLES).map(|pod| (pod, PodPorts::of(pod))).collect();
@@ -110,8 +114,7 @@ fn check_ports(
     for (index, port) in spec.ports.iter().enumerate() {
         let restrict = |(pod, ports): &(&Arc<Entry>, PodPorts)| Restriction::of(context, key, port, (pod, ports));
         let check = |sample: &(&Arc<Entry>, PodPorts)| {
-            // Clients of a headless Service connect to the pods directly, on any port.
-            let fault = ports::check(key, index, port, &sample.1).filter(|_| !spec.is_headless());
+            let fault = ports::check(key, index, port, &sample.1).filter(|_| needs_declared);
             fault.or_else(|| restrict(sample)?.denial(context))
         };
         let faults: Option<Vec<_>> = samples.iter().map(check).collect();

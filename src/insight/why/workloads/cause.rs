@@ -5,7 +5,7 @@ use std::time::Duration;
 use skein_base::time::Wall;
 use skein_object::Key;
 
-use crate::finding::{Finding, Severity};
+use crate::finding::{Finding, LogRef, Severity};
 use crate::text;
 
 /// A state of pods, as the predicate of a sentence in the singular and in the plural.
@@ -52,6 +52,8 @@ pub struct Cause {
     pub since: Option<Wall>,
     /// Whether the list of problems already has this cause, for a claim.
     pub is_listed_elsewhere: bool,
+    /// The log of the run that ended.
+    pub log: Option<Box<LogRef>>,
 }
 
 impl Cause {
@@ -66,6 +68,7 @@ impl Cause {
             command: None,
             since: None,
             is_listed_elsewhere: false,
+            log: None,
         }
     }
 
@@ -117,7 +120,7 @@ impl Cause {
         let because = if self.reason.is_empty() { "" } else { " because " };
         let summary = format!("{subject}{because}{}.", self.reason);
         let finding = Finding::problem(&self.name, key, summary).since(self.since);
-        Finding { severity: self.severity, evidence: self.evidence, command: self.command, ..finding }
+        Finding { severity: self.severity, evidence: self.evidence, command: self.command, log: self.log, ..finding }
     }
 }
 

@@ -7,7 +7,7 @@ pub(super) mod events;
 pub(super) mod gone;
 mod groups;
 mod jobs;
-mod owners;
+pub(super) mod owners;
 mod pod;
 mod refusal;
 mod rollbacks;

@@ -15,7 +15,7 @@ use skein_object::typed::Terminated;
 use super::docker::StartError;
 use super::start::runtime_error;
 use super::subject::{Container, Pod, probe_action, probe_timing};
-use crate::finding::Severity;
+use crate::finding::{LogRef, Severity};
 use crate::text;
 use crate::why::workloads::cause::{BLOCKED, Cause, RESTARTED, RESTARTING, State, UNREADY, kubectl};
 use crate::why::workloads::events::Event;
@@ -134,7 +134,7 @@ fn killed_by_kubelet(pod: &Pod<'_>, container: &Container<'_>, exit: Terminated<
         let reason = format!("{} fails its {} probe ({})", container.title(), name.to_lowercase(), probe_action(probe));
         let cause = Cause::new(&format!("{name}ProbeFailed"), state, reason);
         let failure = pod.cite(pod.probe_event(container, kind, &[ProbeResult::Failed]));
-        Some(cause.evidence(failure).evidence(probe_timing(probe)).command(last_logs(pod, container)))
+        Some(with_log(cause.evidence(failure).evidence(probe_timing(probe)), pod, container))
     })
 }
 
@@ -152,7 +152,7 @@ fn by_code(pod: &Pod<'_>, container: &Container<'_>, exit: Terminated<'_>, state
             (name, format!("{title} exits with code {code}{}", signal(code)), hint)
         }
     };
-    Cause::new(name, state, reason).evidence(hint).command(last_logs(pod, container))
+    with_log(Cause::new(name, state, reason).evidence(hint), pod, container)
 }
 
 const RUN_ONCE: &str = "A server must stay in the foreground. Work that ends belongs in a Job.";
@@ -169,8 +169,10 @@ fn signal(code: i64) -> &'static str {
     }
 }
 
-/// Builds the command that shows the log of the run that ended.
-fn last_logs(pod: &Pod<'_>, container: &Container<'_>) -> String {
-    let is_previous = container.running_since().is_some();
-    format!("{}{}", pod.logs(container), if is_previous { " --previous" } else { "" })
+/// Points to the log of the run that ended.
+fn with_log(cause: Cause, pod: &Pod<'_>, container: &Container<'_>) -> Cause {
+    let previous = container.running_since().is_some();
+    let log = LogRef { pod: pod.entry.key.name.clone(), container: container.name.to_owned(), previous };
+    let command = format!("{}{}", pod.logs(container), if previous { " --previous" } else { "" });
+    Cause { log: Some(Box::new(log)), ..cause.command(command) }
 }

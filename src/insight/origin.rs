@@ -1,0 +1,29 @@
+//! The tool that made an object, and would undo a change that bypasses it.
+
+use skein_object::typed::{Metadata, Workload};
+use skein_recovery::restore::pins::COMPOSE_NODE;
+use skein_state::store::Entry;
+
+use crate::Scope;
+use crate::apps::{self, App, Source};
+
+const MANAGED_BY: &str = "app.kubernetes.io/managed-by";
+
+/// Returns whether `agent compose` has generated an object.
+pub fn is_composed(entry: &Entry) -> bool {
+    entry.labels.get(MANAGED_BY).is_some_and(|manager| manager == "skein-compose")
+}
+
+/// Returns the Compose project of a namespace.
+pub fn project(scope: &Scope<'_>, namespace: &str) -> Option<App> {
+    apps::find(scope, namespace, Some(namespace)).ok().filter(|app| app.source == Source::Compose)
+}
+
+/// Returns the node that a Compose service is pinned to, and the host paths that it mounts there.
+pub fn pin(workload: &Entry) -> Option<(String, Vec<String>)> {
+    let object = is_composed(workload).then(|| workload.value())?;
+    let node = Metadata::of_object(&object).annotation(COMPOSE_NODE)?.to_owned();
+    let volumes = Workload::of(&object).pod_spec().volumes();
+    let paths = Vec::from_iter(volumes.filter_map(|volume| Some(volume.host_path()?.path().to_owned())));
+    (!paths.is_empty()).then_some((node, paths))
+}

@@ -19,6 +19,7 @@ mod image;
 mod install;
 mod kubeconfig;
 mod logs;
+mod naming;
 mod notify;
 mod plans;
 mod progress;
@@ -169,7 +170,7 @@ enum Command {
         #[arg(short, long, value_enum, default_value_t)]
         output: status::Format,
     },
-    /// Explain an object's state, or list everything that is wrong
+    /// Explain the state of an app or an object, or list everything that is wrong
     ///
     /// Each answer is one sentence, then the evidence, then the command that helps. Works on any machine with a
     /// kubeconfig, within the rights of its user.
@@ -180,7 +181,7 @@ enum Command {
     /// node, whether all its data is backed up, and whether an update can be undone. Works on any machine with a
     /// kubeconfig.
     Apps(apps::Args),
-    /// Return a workload to its previous version, and optionally its volumes too
+    /// Return an app or a service to its previous version, and optionally its volumes too
     ///
     /// Says which writes that gives up, asks, and waits for the result. Works on any machine with a kubeconfig.
     Rollback(rollback::Args),
@@ -229,9 +230,9 @@ enum Command {
         /// The agent's data directory
         dir: PathBuf,
     },
-    /// Restore a namespace, workload or claim from a backup, or create a new cluster from one
+    /// Restore an app, a service or a volume from a backup, or create a new cluster from one
     ///
-    /// With KIND/NAME, restores that object and what belongs to it into the running cluster, from its scheduled backups
+    /// With APP, APP/NAME or KIND/NAME, restores that and what belongs to it into the running cluster, from its scheduled backups
     /// unless you name another backup. Prints its plan, asks before it changes what exists, and keeps replaced data.
     ///
     /// Otherwise creates a new cluster on this machine, which requires an empty data directory. Afterwards, start the

@@ -7,13 +7,16 @@ use anyhow::{Context as _, bail, ensure};
 use hyper::{Method, StatusCode};
 use serde_json::Value;
 
+use skein_insight::ObjectRef;
+use skein_insight::apps::Source;
+use skein_insight::naming::{Named, Part};
 use skein_insight::rollback::{Progress, Proposal};
 use skein_insight::text::{self, printable};
 use skein_updates::rollback::{Failure, Phase, version};
 
-use super::client::Client;
+use super::client::{Client, refused_with};
 use super::connection::ConnectionArgs;
-use super::{findings, prompt, token};
+use super::{findings, naming, prompt, token};
 
 /// Interval between two questions about an update.
 pub const POLL_INTERVAL: Duration = Duration::from_millis(250);
@@ -27,7 +30,7 @@ const REQUEST_TIMEOUT: Duration = Duration::from_secs(15);
 /// The arguments of `agent rollback`.
 #[derive(clap::Args)]
 pub struct Args {
-    /// The workload as KIND/NAME or KIND NAME; a name alone is a Deployment's
+    /// APP for its last update, APP/SERVICE or KIND/NAME; a name alone is first a Deployment's
     #[arg(num_args = 1..=2, required = true, value_name = "WORKLOAD")]
     workload: Vec<String>,
     /// The workload's namespace [default: the context's]
@@ -91,30 +94,79 @@ impl Subject<'_> {
 /// Runs the command.
 pub fn run(args: &Args, settings_file: Option<PathBuf>) -> anyhow::Result<()> {
     let client = args.connection.client(settings_file)?;
-    let namespace = args.namespace.as_deref().or(client.namespace.as_deref()).unwrap_or("default");
-    let named = args.workload.join("/");
-    let object = if named.contains('/') { named } else { format!("deployment/{named}") };
-    let subject = Subject { client: &client, object, namespace };
+    let text = args.workload.join("/");
+    let named = naming::resolve(&client, &text, args.namespace.as_deref(), Part::Service)?;
     let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build()?;
-    let action = match args {
-        Args { retry: true, .. } => "retry",
-        Args { keep: true, .. } => "keep",
-        Args { with_data: true, .. } => "data",
-        _ => "spec",
-    };
-    let proposal: Proposal = serde_json::from_value(runtime.block_on(subject.ask(action))?)?;
-    proposal.effects.iter().try_for_each(|line| say(&printable(line)))?;
+    let steps = runtime.block_on(plan(args, &client, &text, &named))?;
+    steps.iter().flat_map(|(_, proposal)| &proposal.effects).try_for_each(|line| say(&printable(line)))?;
+    if named.app.as_ref().is_some_and(|app| app.source == Source::Compose) && !args.keep && !args.retry {
+        say("Other services stay as they are. Change the Compose file too, since the next `up` applies it.")?;
+    }
     if args.dry_run {
         return Ok(());
     }
     if !args.yes {
         prompt::confirm("Go ahead?", "nothing was changed: pass --yes to go ahead without a terminal")?;
     }
-    runtime.block_on(start(&subject, &proposal))?;
-    if args.keep {
-        return runtime.block_on(await_answer(&subject, &proposal, args.timeout));
+    runtime.block_on(async {
+        for (subject, proposal) in &steps {
+            check_unchanged(subject, proposal).await?;
+        }
+        // One may wait for another's old version, so all start before any is awaited.
+        for (subject, proposal) in &steps {
+            start(subject, proposal).await?;
+        }
+        for (subject, proposal) in &steps {
+            match args.keep {
+                true => await_answer(subject, proposal, args.timeout).await?,
+                false => follow(subject, proposal, args.timeout).await?,
+            }
+        }
+        Ok(())
+    })
+}
+
+/// Gets a proposal for the named workload, or for those of an app's last update.
+async fn plan<'a>(
+    args: &'a Args,
+    client: &'a Client,
+    text: &str,
+    named: &'a Named,
+) -> anyhow::Result<Vec<(Subject<'a>, Proposal)>> {
+    let action = match args {
+        Args { retry: true, .. } => "retry",
+        Args { keep: true, .. } => "keep",
+        Args { with_data: true, .. } => "data",
+        _ => "spec",
+    };
+    let of =
+        |object: &'a ObjectRef| Subject { client, object: naming::reference(object), namespace: &object.namespace };
+    let is_of_several = named.app.is_some() && named.objects.len() > 1;
+    // These two apply to whichever service has a watched or a failed version.
+    let is_search = is_of_several && (args.keep || args.retry);
+    let subjects = if is_of_several {
+        Vec::from_iter(if is_search { &named.objects } else { &named.last_updated }.iter().map(of))
+    } else {
+        let namespace = args.namespace.as_deref().or(client.namespace.as_deref()).unwrap_or("default");
+        let object = if text.contains('/') { text.to_owned() } else { format!("deployment/{text}") };
+        vec![naming::single(text, named)?.map_or(Subject { client, object, namespace }, of)]
+    };
+    let mut steps = Vec::<(Subject<'a>, Proposal)>::new();
+    for subject in subjects {
+        if steps.iter().any(|(_, earlier)| earlier.others.contains(&subject.object)) {
+            continue;
+        }
+        match subject.ask(action).await {
+            Err(error)
+                if is_search
+                    && matches!(refused_with(&error), Some(StatusCode::CONFLICT | StatusCode::BAD_REQUEST)) => {}
+            answer => steps.push((subject, serde_json::from_value(answer?)?)),
+        }
     }
-    runtime.block_on(follow(&subject, &proposal, args.timeout))
+    let choices = naming::choices(&named.objects);
+    ensure!(!is_search || !steps.is_empty(), "app {text:?} has no version to {action}");
+    ensure!(!steps.is_empty(), "app {text:?} has no update that is clearly its last: name one of {choices}");
+    Ok(steps)
 }
 
 /// Prints what a write of `template` costs if it takes a watched update back. Returns whether it gives up writes.
@@ -147,10 +199,14 @@ pub fn describe(failure: &Failure) -> String {
     failure.message().lines().map(printable).collect::<Vec<_>>().join("\n  ")
 }
 
-async fn start(subject: &Subject<'_>, proposal: &Proposal) -> anyhow::Result<()> {
+async fn check_unchanged(subject: &Subject<'_>, proposal: &Proposal) -> anyhow::Result<()> {
     let (now, before) = (subject.progress().await?, &proposal.before);
     let is_unchanged = (now.serial, &now.wanted) == (before.serial, &before.wanted);
     ensure!(is_unchanged, "nothing was changed: {} was updated meanwhile; run the command again", subject.object);
+    Ok(())
+}
+
+async fn start(subject: &Subject<'_>, proposal: &Proposal) -> anyhow::Result<()> {
     let (path, patch) = (format!("{}?fieldManager=skein-rollback", proposal.path), proposal.patch.to_string());
     let request = subject.client.raw(Method::PATCH, &path, "application/json-patch+json", patch.into());
     match tokio::time::timeout(REQUEST_TIMEOUT, request).await.context("the agent did not answer")?? {

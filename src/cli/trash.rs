@@ -9,6 +9,9 @@ use percent_encoding::{NON_ALPHANUMERIC, utf8_percent_encode};
 use serde_json::{Value, json};
 
 use skein_backup::scheduler::WITNESS_ROLE;
+use skein_compose::convert::names;
+use skein_insight::apps;
+use skein_insight::naming::Part;
 use skein_insight::text::{duration, items, printable, string};
 use skein_object::replication::LOCAL;
 use skein_object::typed::Metadata;
@@ -19,8 +22,8 @@ use skein_agent::admin::request::Request as AdminRequest;
 
 use super::agent::Agent;
 use super::client::{Client, wait, wait_for_write};
-use super::progress;
 use super::what_if::table;
+use super::{naming, progress};
 
 /// Number of nodes that are asked at once.
 const MAX_CONCURRENT_NODES: usize = 12;
@@ -64,12 +67,22 @@ impl Nodes {
         Ok(Self { client, agent, names, namespace })
     }
 
+    /// Narrows the scope to the namespace of an app. A deleted app is known only by that.
+    pub fn of_app(mut self, name: Option<&str>) -> Self {
+        if let Some(name) = name.filter(|_| self.namespace.is_none()) {
+            let app = naming::resolve(&self.client, name, None, Part::Any).ok().and_then(|named| named.app);
+            self.namespace = Some(app.map_or_else(|| names::namespace(name), |app| app.namespace));
+        }
+        self
+    }
+
     /// Prints all volume data.
     pub fn list(&self, as_json: bool) -> anyhow::Result<()> {
         let (all, _) = self.survey(&Request::Measure)?;
         if as_json {
             let describe = |Held { node, item }: &Held| {
-                json!({"namespace": item.claim.namespace, "claim": item.claim.name, "name": item.name, "node": node,
+                json!({"namespace": item.claim.namespace, "claim": item.claim.name, "volume": volume_name(item),
+                    "name": item.name, "node": node,
                     "state": item.state, "replica": item.synced.is_some(), "bytes": item.bytes,
                     "since": item.since.map(timestamp), "secondsLeft": item.seconds_left, "acknowledged": item.acknowledged})
             };
@@ -210,7 +223,14 @@ impl Nodes {
 
     /// Returns whether `name` means this item. Kept data must be named exactly, and live data is never meant.
     fn selects(&self, name: &str, item: &Item) -> bool {
-        let is_claim = !name.is_empty() && item.claim.name == name && item.claim.namespace == self.namespace();
+        let is_in = |namespace: &str, word: &str| {
+            !word.is_empty()
+                && item.claim.namespace == namespace
+                && (item.claim.name == word || volume_name(item) == word)
+        };
+        let qualified = name.split_once('/').filter(|(app, _)| !app.ends_with(['.', ':']));
+        let is_claim =
+            is_in(self.namespace(), name) || qualified.is_some_and(|(app, word)| is_in(&names::namespace(app), word));
         match item.state {
             State::Deleted | State::Deleting => is_claim || item.name == name || item.volume() == name,
             State::Kept => item.name == name,
@@ -300,12 +320,18 @@ fn choose<'a>(found: &[&'a Held]) -> anyhow::Result<&'a Held> {
     })
 }
 
+/// Returns the name that an item's claim has in its Compose file, or else its own.
+fn volume_name(Item { claim, .. }: &Item) -> String {
+    apps::volume_name_of(Metadata::of_object(&claim.manifest(&claim.namespace, &claim.name)))
+}
+
 fn render(all: &[&Held]) -> String {
     let row = |Held { node, item }: &Held| {
         let detail = if item.acknowledged { ", acknowledged" } else { item.synced.map_or("", |_| " replica") };
         vec![
             item.claim.namespace.clone(),
             item.claim.name.clone(),
+            Some(volume_name(item)).filter(|name| *name != item.claim.name).unwrap_or_default(),
             format!("{}{detail}", string(&json!(item.state))),
             node.clone(),
             item.bytes.map(size).unwrap_or_default(),
@@ -314,7 +340,7 @@ fn render(all: &[&Held]) -> String {
             item.name.clone(),
         ]
     };
-    let headers = ["NAMESPACE", "CLAIM", "STATE", "NODE", "USED", "SINCE", "PURGED IN", "NAME"];
+    let headers = ["NAMESPACE", "CLAIM", "IN COMPOSE", "STATE", "NODE", "USED", "SINCE", "PURGED IN", "NAME"];
     table(&headers, all.iter().map(|held| row(held)).collect())
 }
 

@@ -6,6 +6,7 @@ use std::time::Duration;
 use anyhow::{Context as _, bail};
 use percent_encoding::{NON_ALPHANUMERIC, utf8_percent_encode};
 
+use skein_insight::naming::Part;
 use skein_state::storage::{PRIMARY, PROMOTE, items, replicas, text};
 
 use skein_agent::admin::request::Request;
@@ -15,14 +16,16 @@ use skein_volumes::synchronous;
 use super::agent::Agent;
 use super::client::{self, Client};
 use super::connection::ConnectionArgs;
-use super::kubeconfig;
 use super::trash::{Nodes, Scope};
+use super::{kubeconfig, naming};
 
 #[derive(clap::Subcommand)]
 pub enum Command {
     /// List the volumes, replicas, checkpoints, kept data and deleted volumes on all nodes
     #[command(alias = "list")]
     Ls {
+        /// List only this app's namespace, even if it is deleted
+        app: Option<String>,
         #[command(flatten)]
         scope: Scope,
         /// The output format [default: a table]
@@ -31,7 +34,7 @@ pub enum Command {
     },
     /// Bring a deleted volume back, with its claim and namespace, or give kept data a claim of its own
     Undelete {
-        /// The deleted claim, or a NAME from `agent volume ls`
+        /// APP/VOLUME, the deleted claim, or a NAME from `agent volume ls`
         #[arg(value_parser = data_name)]
         name: String,
         #[command(flatten)]
@@ -53,7 +56,7 @@ pub enum Command {
     },
     /// Erase deleted volumes or kept data permanently
     Purge {
-        /// Deleted claims, or NAMEs from `agent volume ls`
+        /// Deleted volumes as APP/VOLUME, their claims, or NAMEs from `agent volume ls`
         #[arg(required_unless_present = "all", value_parser = data_name)]
         names: Vec<String>,
         /// Erase all deleted volumes, but no kept data
@@ -67,11 +70,11 @@ pub enum Command {
     /// Data written since the replica's last sync is lost. If the node comes back, its data is set aside on that node.
     /// A synchronous replica that is in sync loses nothing, and takes over without this command.
     Promote {
-        /// The PersistentVolumeClaim
+        /// The volume as APP/VOLUME, or its PersistentVolumeClaim
         claim: String,
-        /// The claim's namespace
-        #[arg(short, long, default_value = "default")]
-        namespace: String,
+        /// The claim's namespace [default: the context's]
+        #[arg(short, long)]
+        namespace: Option<String>,
         /// The node whose replica to promote [default: the one with the newest replica]
         #[arg(long, value_name = "NODE")]
         to: Option<String>,
@@ -80,11 +83,11 @@ pub enum Command {
     ///
     /// If the other nodes have a quorum, they may promote the replica. This node's later writes are then set aside.
     GoAlone {
-        /// The PersistentVolumeClaim
+        /// The volume as APP/VOLUME, or its PersistentVolumeClaim
         claim: String,
-        /// The claim's namespace
-        #[arg(short, long, default_value = "default")]
-        namespace: String,
+        /// The claim's namespace [default: the context's]
+        #[arg(short, long)]
+        namespace: Option<String>,
     },
 }
 
@@ -92,17 +95,42 @@ pub enum Command {
 pub(super) fn run(command: Command, connection: &ConnectionArgs, settings_file: Option<PathBuf>) -> anyhow::Result<()> {
     let agent = || connection.agent(settings_file.clone());
     match command {
-        Command::Ls { scope, output } => Nodes::open(agent()?, scope)?.list(output.is_some()),
+        Command::Ls { app, scope, output } => {
+            Nodes::open(agent()?, scope)?.of_app(app.as_deref()).list(output.is_some())
+        }
         Command::Undelete { name, scope, new_name, to_namespace } => {
             Nodes::open(agent()?, scope)?.undelete(&name, new_name.as_deref(), to_namespace.as_deref())
         }
         Command::Acknowledge { names, scope } => Nodes::open(agent()?, scope)?.acknowledge(&names),
         Command::Purge { names, scope, .. } => Nodes::open(agent()?, scope)?.purge(&names),
-        Command::Promote { claim, namespace, to } => promote(&agent()?, &namespace, &claim, to.as_deref()),
+        Command::Promote { claim, namespace, to } => {
+            let agent = agent()?;
+            let (namespace, claim) = find_claim(&agent, &claim, namespace.as_deref())?;
+            promote(&agent, &namespace, &claim, to.as_deref())
+        }
         Command::GoAlone { claim, namespace } => {
-            go_alone(&connection.node_dir(settings_file)?, &format!("{namespace}/{claim}"))
+            let dir = connection.node_dir(settings_file)?;
+            let (namespace, claim) = find_claim(&Agent::Local(dir.clone()), &claim, namespace.as_deref())?;
+            go_alone(&dir, &format!("{namespace}/{claim}"))
         }
     }
+}
+
+/// Returns the namespace and the name of the claim that `text` means.
+fn find_claim(agent: &Agent, text: &str, namespace: Option<&str>) -> anyhow::Result<(String, String)> {
+    let client = agent.client()?;
+    let named = naming::resolve(&client, text, namespace, Part::Volume)?;
+    if let Some(app) = named.app.as_ref().filter(|_| named.objects.len() > 1) {
+        bail!(
+            "app {text:?} has several volumes: write {text}/VOLUME, or promote all with `agent failover {}`",
+            app.arguments()
+        );
+    }
+    let namespace = namespace.or(client.namespace.as_deref()).unwrap_or("default");
+    Ok(match naming::single(text, &named)? {
+        Some(claim) => (claim.namespace.clone(), claim.name.clone()),
+        None => (namespace.into(), text.strip_prefix("pvc/").unwrap_or(text).into()),
+    })
 }
 
 fn go_alone(dir: &Path, claim: &str) -> anyhow::Result<()> {
@@ -158,7 +186,8 @@ fn promote(agent: &Agent, namespace: &str, name: &str, to: Option<&str>) -> anyh
     let path = format!("/api/v1/namespaces/{encoded_namespace}/persistentvolumeclaims/{encoded_name}");
     let fetch = || {
         client::wait(async {
-            let claim = client.get(&path).await?;
+            let missing = || format!("there is no volume {name:?} in namespace {namespace:?}: see `agent volume ls`");
+            let claim = client.find(&path).await?.with_context(missing)?;
             let volume = local(&client).await?.into_iter().find(|volume| claim["spec"]["volumeName"] == volume.name);
             Ok((claim, volume.with_context(|| format!("claim {namespace}/{name} has no local volume"))?.primary))
         })

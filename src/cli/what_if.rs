@@ -9,15 +9,17 @@ use anyhow::{Context as _, ensure};
 use serde_json::Value;
 
 use skein_api::{MAX_BODY, REQUEST_TIMEOUT};
-use skein_insight::text::{duration, printable};
+use skein_insight::apps::Source;
+use skein_insight::naming::{Named, Part};
+use skein_insight::text::{count, duration, printable};
 use skein_insight::what_if::{ObjectAction, PodChange, Prediction, Scenario, Verdict};
 use skein_insight::{Finding, ObjectRef, Severity};
 use skein_object::raw::Raw;
 
 use super::client::Client;
 use super::connection::ConnectionArgs;
-use super::findings;
 use super::status::Format;
+use super::{findings, naming};
 
 /// The exit code for a prediction with a problem.
 const PROBLEM_EXIT_CODE: u8 = 4;
@@ -32,6 +34,9 @@ pub struct Args {
     /// The namespace of the workload, or of the objects that name none [default: the context's]
     #[arg(short, long, global = true)]
     namespace: Option<String>,
+    /// Show only what happens to this app, and to the cluster as a whole
+    #[arg(long, global = true)]
+    app: Option<String>,
     /// Output format
     #[arg(short, long, global = true, value_enum, default_value_t)]
     output: Format,
@@ -64,7 +69,7 @@ enum Command {
     },
     /// Predict the result of `kubectl scale`
     Scale {
-        /// The workload as KIND/NAME or KIND NAME, such as deployment/web
+        /// The workload as APP/SERVICE or KIND/NAME, such as deployment/web
         #[arg(required = true, num_args = 1..=2, value_name = "OBJECT")]
         object: Vec<String>,
         /// The new number of replicas
@@ -77,10 +82,21 @@ enum Command {
 pub fn run(args: Args, settings_file: Option<PathBuf>) -> anyhow::Result<std::process::ExitCode> {
     let client = args.connection.client(settings_file)?;
     let namespace = args.namespace.as_ref().or(client.namespace.as_ref()).map_or("default", String::as_str).to_owned();
+    let resolve = |text: &str, part| naming::resolve(&client, text, args.namespace.as_deref(), part);
+    let app = args.app.as_ref().map(|name| resolve(name, Part::Any)).transpose()?;
     let scenario = match args.command {
         Command::Lose { nodes } => Scenario::Lose(nodes),
         Command::Drain { nodes } => Scenario::Drain(nodes),
-        Command::Scale { object, replicas } => Scenario::Scale { namespace, object: object.join("/"), replicas },
+        Command::Scale { object, replicas } => {
+            let text = object.join("/");
+            match naming::single(&text, &resolve(&text, Part::Service)?)? {
+                Some(it) => {
+                    Scenario::Scale { namespace: it.namespace.clone(), object: naming::reference(it), replicas }
+                }
+                None if text.contains('/') => Scenario::Scale { namespace, object: text, replicas },
+                None => Scenario::Scale { namespace, object: format!("deployment/{text}"), replicas },
+            }
+        }
         Command::Apply { filename, recursive } => {
             let mut manifests = Manifests { objects: Vec::new(), bytes_left: MAX_BODY, recursive };
             filename.iter().try_for_each(|path| manifests.read(path, 0))?;
@@ -88,13 +104,36 @@ pub fn run(args: Args, settings_file: Option<PathBuf>) -> anyhow::Result<std::pr
             Scenario::Apply { namespace, objects: manifests.objects }
         }
     };
-    let prediction = ask(&client, &serde_json::to_value(scenario)?)?;
+    let mut prediction = ask(&client, &serde_json::to_value(scenario)?)?;
+    app.map_or(Ok(()), |app| narrow(&mut prediction, &app))?;
     let text = match args.output {
         Format::Json => serde_json::to_string_pretty(&prediction)? + "\n",
         Format::Text => render(&prediction),
     };
     findings::print(&text)?;
     Ok(if prediction.verdict == Verdict::Problem { PROBLEM_EXIT_CODE } else { 0 }.into())
+}
+
+/// Leaves out the effects on other apps.
+fn narrow(prediction: &mut Prediction, named: &Named) -> anyhow::Result<()> {
+    let app = named.app.as_ref().context("--app names no app; `agent apps` lists them")?;
+    let is_kept = |object: &ObjectRef| {
+        let is_own = app.source != Source::Helm || named.objects.contains(object);
+        object.namespace.is_empty() || (object.namespace == app.namespace && is_own)
+    };
+    prediction.findings.retain(|finding| is_kept(&finding.object));
+    prediction.pods.retain(|change| is_kept(&change.workload));
+    // What the server has left out may be the app's.
+    if prediction.omitted == 0 && !prediction.hidden {
+        let with = |severity| prediction.findings.iter().filter(|finding| finding.severity == severity).count();
+        let (verdict, outcome) = match (with(Severity::Problem), with(Severity::Warning)) {
+            (0, 0) => (Verdict::Ok, "work".into()),
+            (0, warnings) => (Verdict::Warning, format!("work, with {}", count(warnings, "warning"))),
+            (problems, _) => (Verdict::Problem, format!("have {}", count(problems, "problem"))),
+        };
+        (prediction.verdict, prediction.summary) = (verdict, format!("App {} would {outcome}.", app.name));
+    }
+    Ok(())
 }
 
 /// Waits for as long as the server may take, which is longer than for other commands.

@@ -6,13 +6,14 @@ use std::time::Duration;
 use anyhow::Context as _;
 
 use skein_insight::finding::{LOG_PREFIX, LogRef};
+use skein_insight::naming::Part;
 use skein_insight::text::{count, shorten};
 use skein_insight::{Finding, Report, Severity};
 
 use super::client::{self, Client, JSON};
 use super::connection::ConnectionArgs;
-use super::findings;
 use super::status::Format;
+use super::{findings, naming};
 
 /// Maximum number of crashes whose logs are quoted.
 const MAX_LOGS: usize = 10;
@@ -26,7 +27,7 @@ const LOG_TIMEOUT: Duration = Duration::from_secs(4);
 /// The arguments of `agent why`.
 #[derive(clap::Args)]
 pub struct Args {
-    /// The object as KIND/NAME or KIND NAME, such as pod/web-0; omit it to list everything that is wrong
+    /// APP, APP/SERVICE, APP/VOLUME or KIND/NAME, such as blog/db or pod/web-0; omit it to list everything that is wrong
     #[arg(num_args = 0..=2, value_name = "OBJECT")]
     object: Vec<String>,
     /// The object's namespace [default: the context's]. Without an object: look only there [default: everywhere]
@@ -48,19 +49,9 @@ pub struct Args {
 /// Asks the API server, and prints its answer.
 pub fn run(args: &Args, settings_file: Option<PathBuf>) -> anyhow::Result<()> {
     let client = args.connection.client(settings_file)?;
-    let mut query = url::form_urlencoded::Serializer::new(String::new());
-    let mut namespace = args.namespace.as_ref();
-    if !args.object.is_empty() {
-        query.append_pair("object", &args.object.join("/"));
-        namespace = namespace.or(client.namespace.as_ref());
-    }
-    query.extend_pairs(namespace.map(|namespace| ("namespace", namespace)));
-    let answer = client::wait(client.send(
-        hyper::Method::GET,
-        &format!("/skein.dev/why?{}", query.finish()),
-        &serde_json::Value::Null,
-    ))?;
-    let mut report: Report = serde_json::from_value(answer).context("the server's answer is not understood")?;
+    let (text, namespace) = (args.object.join("/"), args.namespace.as_deref());
+    let mut report =
+        if args.object.is_empty() { ask(&client, None, namespace)? } else { explain(&client, &text, namespace)? };
     client::wait(quote_logs(&client, &mut report))?;
     let text = match args.output {
         Format::Json => serde_json::to_string_pretty(&report)? + "\n",
@@ -68,6 +59,31 @@ pub fn run(args: &Args, settings_file: Option<PathBuf>) -> anyhow::Result<()> {
         Format::Text => render(&report.folded()),
     };
     Ok(findings::print(&text)?)
+}
+
+fn explain(client: &Client, text: &str, namespace: Option<&str>) -> anyhow::Result<Report> {
+    let named = naming::resolve(client, text, namespace, Part::Any)?;
+    if let Some(app) = &named.app {
+        return ask(client, Some(("app", &app.name)), Some(&app.namespace));
+    }
+    let Some((first, others)) = named.objects.split_first() else {
+        return ask(client, Some(("object", text)), namespace.or(client.namespace.as_deref()));
+    };
+    let about = |object| ask(client, Some(("object", &naming::reference(object))), Some(&first.namespace));
+    let mut report = about(first)?;
+    // A service and its volume often share a name.
+    for other in others {
+        report.findings.extend(about(other)?.findings);
+    }
+    Ok(report)
+}
+
+fn ask(client: &Client, subject: Option<(&str, &str)>, namespace: Option<&str>) -> anyhow::Result<Report> {
+    let pairs = subject.into_iter().chain(namespace.map(|namespace| ("namespace", namespace)));
+    let query = url::form_urlencoded::Serializer::new(String::new()).extend_pairs(pairs).finish();
+    let path = format!("/skein.dev/why?{query}");
+    let answer = client::wait(client.send(hyper::Method::GET, &path, &serde_json::Value::Null))?;
+    serde_json::from_value(answer).context("the server's answer is not understood")
 }
 
 /// Adds the last lines of crashed containers, as far as the API lets the user read them.

@@ -8,6 +8,7 @@ pub mod apps;
 mod coverage;
 pub mod doctor;
 pub mod finding;
+pub mod naming;
 pub mod notify;
 mod origin;
 pub mod reference;

@@ -1,19 +1,25 @@
 //! The answers of `/skein.dev/rollback`: how far a workload's update is, and what a manual rollback would do.
 
+use std::sync::Arc;
+use std::time::Duration;
+
 use serde::{Deserialize, Serialize};
 use serde_json::{Value, json};
 
 use skein_base::time::Wall;
 use skein_object::Kind;
 use skein_object::kinds::{CONTROLLER_REVISION, DEPLOYMENT, REPLICA_SET};
-use skein_object::typed::{Container, Pod, Workload};
+use skein_object::typed::{Container, Metadata, Pod, Workload};
 use skein_state::store::Entry;
 use skein_updates::images::pin_pod;
 use skein_updates::rollback::loss::{self, Warning, WayBack};
 use skein_updates::rollback::{self, Failure, History, Phase, Policy, REQUEST, RETRY, Record, UPDATE_BLOCKED};
 
 use crate::scope::Scope;
-use crate::text;
+use crate::{ObjectRef, text};
+
+/// Maximum time between the revisions that count as one update of an app.
+const MAX_UPDATE_SPREAD: Duration = Duration::from_secs(2);
 
 /// The state of a workload's update. Whoever may read the workload may know it.
 #[derive(Clone, Debug, Default, Serialize, Deserialize)]
@@ -133,11 +139,42 @@ pub struct Proposal {
     pub is_request: bool,
     /// The state from which it starts.
     pub before: Progress,
+    /// The workloads that go back with it, as `KIND/NAME`.
+    #[serde(default)]
+    pub others: Vec<String>,
 }
 
 /// Returns the kind that has a workload's earlier templates. A [`Proposal`] is only for users who may list it.
 pub fn history_kind(workload: &Kind) -> &'static Kind {
     if *workload == DEPLOYMENT { &REPLICA_SET } else { &CONTROLLER_REVISION }
+}
+
+/// Returns those of an app's workloads that its last update changed, or none if that is uncertain.
+pub(crate) fn last_updated(scope: &Scope<'_>, workloads: &[&Arc<Entry>]) -> Vec<ObjectRef> {
+    let created = |entry: &Entry| Metadata::of_object(&entry.value()).creation_timestamp().unwrap_or(scope.now);
+    let (mut fresh, mut reused) = (Vec::new(), Vec::new());
+    for workload in workloads.iter().filter(|it| scope.may_list(history_kind(it.key.kind), Some(&it.key.namespace))) {
+        let history = History::of(scope.snapshot, workload);
+        let Some(current) = history.latest(&[]) else { continue };
+        let time = created(&current.entry);
+        if history.0.iter().all(|it| created(&it.entry) <= time) {
+            fresh.push((time, &workload.key, history.0.len() > 1));
+        } else {
+            // A revision that is used again keeps its age. It came back before its pods did.
+            let pods = scope.pods_of(workload);
+            reused.push(pods.iter().map(|pod| created(pod)).max().unwrap_or(scope.now));
+        }
+    }
+    let Some(newest) = fresh.iter().map(|(time, ..)| *time).max() else { return Vec::new() };
+    let is_last = |time: Wall| time + MAX_UPDATE_SPREAD >= newest;
+    if reused.into_iter().any(is_last) {
+        return Vec::new();
+    }
+    fresh
+        .into_iter()
+        .filter(|(time, _, has_earlier)| *has_earlier && is_last(*time))
+        .map(|(_, key, _)| key.into())
+        .collect()
 }
 
 /// Plans the `action` `spec`, `data`, `keep` or `retry`.
@@ -148,7 +185,8 @@ pub fn propose(scope: &Scope<'_>, workload: &Entry, action: &str) -> Result<Prop
     let (key, name) = (&workload.key, text::name(&workload.key));
     let path = format!("/apis/apps/v1/namespaces/{}/{}/{}", key.namespace, key.kind.plural, key.name);
     let before = Progress::of(scope, workload);
-    let mut proposal = Proposal { effects: Vec::new(), path, patch: Value::Null, is_request: false, before };
+    let mut proposal =
+        Proposal { effects: Vec::new(), path, patch: Value::Null, is_request: false, before, others: Vec::new() };
     match action {
         "spec" | "data" => {
             proposal
@@ -194,7 +232,7 @@ impl Proposal {
         if with_data && !manual.uncovered.is_empty() {
             self.effects.push(format!("This is not restored: {}.", manual.uncovered.join(", ")));
         }
-        (self.patch, self.is_request) = (manual.patch, manual.is_request);
+        (self.patch, self.is_request, self.others) = (manual.patch, manual.is_request, manual.others);
         Ok(())
     }
 

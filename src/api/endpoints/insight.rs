@@ -10,6 +10,7 @@ use tokio::sync::Semaphore;
 
 use skein_auth::authorization::Attributes;
 use skein_auth::trust::{TrustState, User};
+use skein_insight::naming::Name;
 use skein_insight::rollback::{Progress, history_kind, propose};
 use skein_insight::{Lookup, Scope, reference, why};
 use skein_node::partition::Partition;
@@ -20,9 +21,9 @@ use crate::auth::authorize::refused;
 use crate::serving::clock::now;
 use crate::serving::params::Params;
 use crate::serving::request_info::RequestInfo;
-use crate::serving::respond;
-use crate::serving::state::{Api, CachedRules};
+use crate::serving::state::{Api, CachedRules, Call};
 use crate::serving::status::Status;
+use crate::serving::{body, respond};
 
 /// Maximum time that a question waits for its turn.
 const QUEUE_TIMEOUT: Duration = Duration::from_secs(8);
@@ -82,7 +83,7 @@ impl Api {
     }
 }
 
-/// Explains the object in the parameter `object`, or without it lists all problems. `namespace` narrows either.
+/// Explains the parameter `object` or `app`, or without them lists all problems. `namespace` narrows each.
 ///
 /// # Errors
 /// 400 for a malformed reference, 403 if the user may not read the object, 429 while other questions take too long.
@@ -90,14 +91,35 @@ pub async fn why(api: &Api, user: &User, params: &Params) -> Result<Response<Bod
     let namespace = params.text("namespace").filter(|namespace| !namespace.is_empty()).map(str::to_owned);
     let resolve = |object| api.resolve(object, namespace.as_deref().unwrap_or("default"));
     let key = params.text("object").map(resolve).transpose().map_err(|error| Status::bad_request(error.to_string()))?;
+    let app = params.text("app").map(str::to_owned);
     let question = move |scope: &Scope<'_>, user: &User| {
-        let report = match &key {
-            None => why::overview(scope, namespace.as_deref()),
-            Some(key) => why::explain(scope, key).ok_or_else(|| refused(user, &RequestInfo::of_key("get", key), ""))?,
+        let report = match (&key, &app) {
+            (None, None) => why::overview(scope, namespace.as_deref()),
+            (None, Some(name)) => {
+                let app = skein_insight::apps::find(scope, name, namespace.as_deref());
+                why::of_app(scope, &app.map_err(|error| Status::bad_request(error.to_string()))?)
+            }
+            (Some(key), _) => {
+                why::explain(scope, key).ok_or_else(|| refused(user, &RequestInfo::of_key("get", key), ""))?
+            }
         };
         to_value(report).map_err(Status::internal)
     };
     answer(api, user, Box::new(question)).await
+}
+
+/// Resolves the [`Name`] in the request's body.
+///
+/// # Errors
+/// 400 for a name that needs correcting, 429 while other questions take too long.
+pub(crate) async fn resolve(api: &Api, call: Call) -> Result<Response<Body>, Status> {
+    let (bytes, crds) = (body::read(&call.head.headers, call.body).await?, api.crds());
+    let name: Name = serde_json::from_slice(&bytes).map_err(|error| Status::bad_request(error.to_string()))?;
+    let question = move |scope: &Scope<'_>, _: &User| {
+        let named = name.resolve(scope, &crds.catalog).map_err(|error| Status::bad_request(error.to_string()))?;
+        to_value(named).map_err(Status::internal)
+    };
+    answer(api, &call.identity, Box::new(question)).await
 }
 
 /// Reports the progress of the workload in the parameter `object`, or plans the parameter `action`. Writes nothing.

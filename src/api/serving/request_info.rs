@@ -78,6 +78,7 @@ impl RequestInfo {
                 | Route::Kubelet(_)
                 | Route::Version
                 | Route::Recover
+                | Route::Resolve
                 | Route::Admin(_)
                 | Route::TestNotification
                 | Route::Partitions

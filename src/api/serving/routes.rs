@@ -23,6 +23,8 @@ pub enum Route {
     Recover,
     /// `/skein.dev/admin/OPERATION`: an administrator's request to this node's agent.
     Admin(String),
+    /// `/skein.dev/resolve`: the objects behind the name of an app, a service or a volume.
+    Resolve,
     /// `/skein.dev/notifications/test`: sends a test message to the cluster's webhook.
     TestNotification,
     /// `/skein.dev/partitions`: this node's partition history.
@@ -93,7 +95,7 @@ pub enum Route {
 impl Route {
     /// Returns whether the handler answers within the user's rights, so that every authenticated user may call it.
     pub fn checks_rights_itself(&self) -> bool {
-        matches!(self, Self::UiLogin | Self::Why | Self::Rollback | Self::WhatIf | Self::Apps | Self::AppPlan)
+        matches!(self, Self::UiLogin | Self::Why | Self::Rollback | Self::WhatIf | Self::Apps | Self::AppPlan | Self::Resolve)
     }
 
     /// Returns the kind of the targeted objects.
@@ -124,6 +126,7 @@ pub fn parse(path: &str) -> Option<Route> {
         ["stats", "summary"] => Some(Route::Kubelet(Page::Summary)),
         ["skein.dev", "notifications", "test"] => Some(Route::TestNotification),
         ["skein.dev", "admin", operation] => Some(Route::Admin((*operation).to_owned())),
+        ["skein.dev", "resolve"] => Some(Route::Resolve),
         ["skein.dev", "recover"] => Some(Route::Recover),
         ["skein.dev", "import", namespace, claim] => {
             Some(Route::Import(Key::new(&kinds::PERSISTENT_VOLUME_CLAIM, *namespace, *claim)))

@@ -9,19 +9,21 @@ mod directories;
 mod execute;
 mod images;
 mod interrupted;
+mod naming;
 mod review;
 mod source;
 mod volumes;
 
 use std::path::{Path, PathBuf};
 
-use anyhow::{Context as _, bail, ensure};
+use anyhow::{bail, ensure};
 
 use skein_agent::admin::backup::generation::SavedGeneration;
 use skein_agent::admin::join_token;
 use skein_agent::bootstrap::component_config::volumes_socket;
 use skein_config::{Config, Settings};
 use skein_insight::text::printable;
+use skein_object::Key;
 use skein_recovery::restore::{self, Request, parse_target};
 
 use super::agent::Agent;
@@ -31,6 +33,7 @@ use super::{DataDirArgs, backup, kubeconfig, progress};
 
 use cluster::Cluster;
 use directories::Directories;
+use naming::Wanted;
 use source::{Lineage, Source};
 
 /// The arguments of `agent restore`.
@@ -40,8 +43,8 @@ pub struct Args {
     /// The backup file, or the destination of `agent backup --volumes`. Omit it to read a repository
     #[arg(required_unless_present = "repo")]
     file: Option<PathBuf>,
-    /// The namespace, workload or claim to restore into the running cluster: namespace/shop, deploy/web, pvc/photos
-    #[arg(value_name = "KIND/NAME")]
+    /// What to restore into the running cluster: shop, shop/db_data, namespace/shop, deploy/web, pvc/photos
+    #[arg(value_name = "APP[/NAME]|KIND/NAME")]
     object: Option<String>,
     /// The key file that was passed to `agent backup --key`
     #[arg(long, value_name = "FILE")]
@@ -86,19 +89,16 @@ struct ObjectOptions {
 pub fn run(mut args: Args, settings_file: Option<PathBuf>) -> anyhow::Result<()> {
     if args.object.is_none() {
         let has_options = args.options != ObjectOptions::default() || args.repository.is_given();
+        // On a machine without a cluster, a word is a mistyped file.
+        let dir = super::resolve_data_dir(DataDirArgs { data: args.settings.data.clone() }, settings_file.clone());
+        let may_be_app = has_options || !dir.is_ok_and(|dir| join_token::identity(&dir).is_err());
         let is_object = |word: &mut PathBuf| match parse_target(&word.to_string_lossy(), "") {
             Some(_) => has_options || !word.exists(),
-            None => has_options && !word.exists(),
+            None => (has_options && !word.exists()) || (may_be_app && naming::is_app(word)),
         };
         args.object = args.file.take_if(is_object).map(|word| word.to_string_lossy().into_owned());
     }
     if let Some(file) = &args.file {
-        let is_word = !file.to_string_lossy().contains(['/', ':', '.']);
-        ensure!(
-            !is_word || file.exists(),
-            "failed to load the backup {0}: no such file. To restore an app, write namespace/{0}",
-            file.display()
-        );
         let (name, is_repository) = (file.display(), file.join("snapshots").is_dir() && file.join("keys").is_dir());
         ensure!(!is_repository || file.join(source::STATE).exists(), "{name} is a repository: pass it with --repo");
         ensure!(
@@ -109,7 +109,7 @@ pub fn run(mut args: Args, settings_file: Option<PathBuf>) -> anyhow::Result<()>
     match &args.object {
         Some(object) => {
             let dir = super::resolve_data_dir(DataDirArgs { data: args.settings.data.clone() }, settings_file)?;
-            restore_object(&args, &request(&args, object)?, &dir)
+            restore_object(&args, Wanted::parse(object, args.options.namespace.as_deref())?, &dir)
         }
         None if args.options != ObjectOptions::default() => {
             bail!("these flags are for a restore into the running cluster: name an object, such as namespace/shop")
@@ -144,31 +144,28 @@ fn create_cluster(args: &Args, config: Config) -> anyhow::Result<()> {
     Ok(())
 }
 
-fn request(args: &Args, object: &str) -> anyhow::Result<Request> {
-    let ObjectOptions { namespace, rename, to_namespace, to_node, .. } = &args.options;
-    let target = parse_target(object, namespace.as_deref().unwrap_or("default")).with_context(|| {
-        let kinds = "namespace, pvc, deployment, statefulset, daemonset, cronjob, job or pod";
-        format!("{object:?} is not KIND/NAME with one of the kinds {kinds}")
-    })?;
+fn request(args: &Args, target: Key) -> anyhow::Result<Request> {
+    let ObjectOptions { rename, to_namespace, to_node, .. } = &args.options;
     let request = Request::new(target, rename.as_deref(), to_namespace.as_deref())?;
     Ok(Request { node: to_node.clone(), allows_missing_data: args.allow_missing_data, ..request })
 }
 
-fn restore_object(args: &Args, request: &Request, dir: &Path) -> anyhow::Result<()> {
+fn restore_object(args: &Args, wanted: Wanted, dir: &Path) -> anyhow::Result<()> {
     let cluster = Cluster::new(Client::of(&kubeconfig::read(dir)?)?)?;
     let opened;
-    let mut source = match &args.file {
-        Some(file) => Source::of_path(file, args.key.as_deref(), request)?,
+    let (mut source, request) = match &args.file {
+        Some(file) => {
+            let request = request(args, wanted.in_path(file, args.key.as_deref())?)?;
+            (Source::of_path(file, args.key.as_deref(), &request)?, request)
+        }
         None => {
             opened = args.repository.open(&Agent::Local(dir.into()))?;
-            Source::of_repository(
-                &opened.repository,
-                args.generation.as_deref(),
-                &Lineage::of(dir, &cluster)?,
-                request,
-            )?
+            let (id, lineage) = (args.generation.as_deref(), Lineage::of(dir, &cluster)?);
+            let request = request(args, wanted.in_repository(&opened.repository, id, &lineage)?)?;
+            (Source::of_repository(&opened.repository, id, &lineage, &request)?, request)
         }
     };
+    let request = &request;
     let live = cluster.survey(&request.to, &source.selection.items)?;
     let nodes = Directories(volumes_socket(dir));
     let mut plan = source.plan(request, &live, &join_token::identity(dir)?.name, &nodes)?;

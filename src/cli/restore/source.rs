@@ -53,12 +53,7 @@ enum Data {
 impl Source {
     /// Opens a backup file or directory.
     pub fn of_path(path: &Path, key: Option<&Path>, request: &Request) -> anyhow::Result<Self> {
-        let context = || format!("failed to load the backup {}", path.display());
-        let dir = BackupDir::is_location(path).then(|| BackupDir::open(path)).transpose().with_context(context)?;
-        let state =
-            std::fs::read(dir.as_ref().map_or(path.to_owned(), |it| it.dir.join(STATE))).with_context(context)?;
-        let (header, objects) = objects::read(&state, key, &request.from).with_context(context)?;
-        let name = format!("the backup of {} on {}", header.time, header.node);
+        let (name, objects, dir) = read_path(path, key, &request.from)?;
         Self::new(name, objects, dir.map_or(Data::None, Data::Directory), request)
     }
 
@@ -207,6 +202,20 @@ impl Source {
         };
         archive.with_context(|| format!("{} has no volume {volume}", self.name))
     }
+}
+
+/// Reads the name of a backup file or directory, and its objects in `namespace`.
+pub fn read_path(
+    path: &Path,
+    key: Option<&Path>,
+    namespace: &str,
+) -> anyhow::Result<(String, Objects, Option<BackupDir>)> {
+    let context = || format!("failed to load the backup {}", path.display());
+    let dir = BackupDir::is_location(path).then(|| BackupDir::open(path)).transpose().with_context(context)?;
+    let state = std::fs::read(dir.as_ref().map_or(path.to_owned(), |it| it.dir.join(STATE))).with_context(context)?;
+    let (header, objects) = objects::read(&state, key, namespace).with_context(context)?;
+    let name = format!("the backup of {} on {}", header.time, header.node);
+    Ok((name, objects, dir))
 }
 
 /// A cluster, and those that it was restored from.

@@ -2,16 +2,17 @@
 
 use std::path::{Path, PathBuf};
 
-use anyhow::Context as _;
-use hyper::Method;
+use anyhow::{Context as _, anyhow, ensure};
+use futures_util::future::select_ok;
+use hyper::{Method, StatusCode};
 use serde::Deserialize;
 use serde::de::DeserializeOwned;
-use serde_json::Value;
+use serde_json::{Value, json};
 
 use skein_agent::admin::admin_socket::{self, AdminCommand};
-use skein_agent::admin::request::Request;
+use skein_agent::admin::request::{NodeFacts, Request};
 
-use super::client::{self, Client};
+use super::client::{self, Client, Refusal};
 use super::kubeconfig;
 
 /// The way to an agent. Its methods block, so they must not be called in async code.
@@ -48,10 +49,29 @@ impl Agent {
                 let entry = tagged.as_object().and_then(|entries| entries.iter().next());
                 let (operation, arguments) = entry.expect("every request has fields");
                 let path = format!("/skein.dev/admin/{operation}");
-                client::wait_for_write(client.detached().send(Method::POST, &path, arguments))?
+                // A restore or a purge takes as long as its data needs. The server limits the others.
+                let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build()?;
+                let answer = runtime.block_on(client.detached().send(Method::POST, &path, arguments));
+                answer.map_err(|error| match error.downcast_ref::<Refusal>() {
+                    Some(failure) if failure.status == StatusCode::CONFLICT => anyhow!(failure.lines()),
+                    _ => error,
+                })?
             }
         };
         serde_json::from_value(answer).context("the server's answer is not understood")
+    }
+
+    /// Returns the agent of `node`, if one of the kubeconfig's servers is that node and answers.
+    pub fn of_node(&self, node: &str) -> Option<Self> {
+        let attempts = self.client().ok()?.of_each_node().into_iter().map(|client| {
+            Box::pin(async move {
+                let facts: NodeFacts =
+                    serde_json::from_value(client.send(Method::POST, "/skein.dev/admin/node", &json!({})).await?)?;
+                ensure!(facts.name == node, "it is another node");
+                Ok(client)
+            })
+        });
+        client::wait(select_ok(attempts)).ok().map(|(client, _)| Self::Remote(client))
     }
 
     /// Returns the cluster's feature level, which every user may know.

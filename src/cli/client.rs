@@ -69,6 +69,11 @@ pub struct Refusal {
 }
 
 impl Refusal {
+    /// Returns the server's message with its line breaks.
+    pub fn lines(&self) -> String {
+        Vec::from_iter(Outcome::of(&self.body).message().lines().map(printable)).join("\n")
+    }
+
     /// Returns the typed cause of a 403.
     pub fn cause(&self) -> Option<Cause> {
         Outcome::of(&self.body).cause()
@@ -125,6 +130,11 @@ impl Client {
     pub fn detached(&self) -> Self {
         let (namespace, headers) = (self.namespace.clone(), self.headers.clone());
         Self { server: Arc::clone(&self.server), namespace, headers, idle: Mutex::default() }
+    }
+
+    /// Returns a client for each node of the kubeconfig.
+    pub fn of_each_node(&self) -> Vec<Self> {
+        self.server.each().map(|server| Self { server: Arc::new(server), ..self.detached() }).collect()
     }
 
     /// Sends a JSON document, unless it is null, to one of Skein's own paths and returns the response.

@@ -28,6 +28,13 @@ pub struct ConnectionArgs {
 }
 
 impl ConnectionArgs {
+    /// Creates the arguments for a command that has its own `--data`.
+    pub fn new(kubeconfig: Option<PathBuf>, context: Option<String>, data: Option<PathBuf>) -> Self {
+        // That flag also takes its value from the environment, which does not rule out a kubeconfig.
+        let data = data.filter(|dir| std::env::var_os("SKEIN_DATA").is_none_or(|set| set != dir.as_os_str()));
+        Self { kubeconfig, context, data }
+    }
+
     /// Creates the client. `settings_file` is the argument of `--config`.
     ///
     /// # Errors

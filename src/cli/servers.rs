@@ -9,6 +9,7 @@ use std::time::Duration;
 use anyhow::{Context as _, anyhow};
 use futures_util::StreamExt as _;
 use futures_util::stream::FuturesUnordered;
+use nix::sys::socket::{setsockopt, sockopt};
 use rustls::pki_types::ServerName;
 use tokio::net::TcpStream;
 use tokio_rustls::TlsConnector;
@@ -19,6 +20,8 @@ use super::client_config::Endpoint;
 
 /// Time for the preferred server to answer before the others are tried too.
 const HEAD_START: Duration = Duration::from_secs(3);
+/// Interval between TCP keepalive probes.
+const KEEPALIVE_SECONDS: u32 = 10;
 
 /// The server of the kubeconfig's context, then the other nodes. It displays as the URL of the one in use.
 pub struct Servers {
@@ -27,6 +30,7 @@ pub struct Servers {
     connector: TlsConnector,
 }
 
+#[derive(Clone)]
 struct Server {
     text: String,
     url: Url,
@@ -47,6 +51,15 @@ impl Servers {
             }
         }
         Ok(Self { all, current: AtomicUsize::new(0), connector })
+    }
+
+    /// Lists each server alone.
+    pub fn each(&self) -> impl Iterator<Item = Self> {
+        self.all.iter().map(|it| Self {
+            all: vec![it.clone()],
+            current: AtomicUsize::new(0),
+            connector: self.connector.clone(),
+        })
     }
 
     /// Returns the host name or address of the server in use.
@@ -124,6 +137,10 @@ impl Server {
         let port = self.url.port_or_known_default().unwrap_or_default();
         let stream = TcpStream::connect((self.host.as_str(), port)).await?;
         stream.set_nodelay(true)?;
+        // Some requests have no timeout, and their node may lose power.
+        setsockopt(&stream, sockopt::KeepAlive, &true)?;
+        setsockopt(&stream, sockopt::TcpKeepIdle, &KEEPALIVE_SECONDS)?;
+        setsockopt(&stream, sockopt::TcpKeepInterval, &KEEPALIVE_SECONDS)?;
         Ok(connector.connect(self.name.clone(), stream).await?)
     }
 }

@@ -39,7 +39,8 @@ BROKEN = """
 
 def laptop(*args, code=0, kubeconfig=RUN / "kubeconfig"):
     """Runs a command on a machine that is no node, and returns all that it said."""
-    exited, text = said("env", f"SKEIN_DATA={RUN}/none", "SKEIN_CONFIG=/dev/null", f"KUBECONFIG={kubeconfig}", AGENT, *args, timeout=WAIT)
+    exited, text = said("env", f"SKEIN_DATA={RUN}/none", "SKEIN_CONFIG=/dev/null", f"KUBECONFIG={kubeconfig}", AGENT, *args,
+                        timeout=WAIT, stdin="")
     assert code in (None, exited), f"{args} exited {exited}:\n{text}"
     assert "agent up" not in text, text
     return text
@@ -138,7 +139,7 @@ class Names(unittest.TestCase):
         self.assertIn("broker_data", laptop("volume", "ls", "my_home"))
         self.assertIn("quick", laptop("pace"))
         self.assertIn("SERIAL", laptop("access", "ls"))
-        for command in ("recover", "leave", "remove n3", "access turn", "kubeconfig", "restore my_home", "backup drill"):
+        for command in ("recover", "leave", "remove n3", "access turn", "kubeconfig", "restore saved.backup my_home", "backup drill"):
             self.assertIn("run it as root on a node", laptop(*command.split(), code=1))
         kubectl("create", "clusterrolebinding", "bob", "--clusterrole=cluster-admin", "--user=bob")
         for command in ("token create", "history ns/default", "volume purge --all", "pace slow"):
@@ -153,21 +154,25 @@ class Names(unittest.TestCase):
         notes("up", "-d", "--wait", timeout=WAIT)
         self.addCleanup(kubectl, "delete", "namespace", "my-notes")
         notes("exec", "-T", "app", "sh", "-c", "echo kept >/data/note")
-        on("n1", "agent", "backup", "schedule", "nightly", "--to", RUN / "repository")
+        on("n2", "agent", "backup", "schedule", "nightly", "--to", RUN / "repository")
         self.addCleanup(laptop, "backup", "unschedule", "nightly", "--discard-password")
         laptop("backup", "run")
-        self.assertIn("Last run", laptop("backup", "ls"))
+        self.assertIn("GENERATION", laptop("backup", "ls"))
+        self.assertTrue(document("backup", "ls")[0]["generations"])
         notes("down", "-v", timeout=WAIT)
         eventually("the trash", lambda: "deleted" in laptop("volume", "ls", "my_notes"), WAIT, every=1)
         self.assertIn("has the data now", laptop("volume", "undelete", "my_notes/my_data"))
 
         def restore(directory, *args):
-            return on_said("n1", "env", "-C", directory, "agent", "restore", *args, timeout=WAIT)[1]
+            return on_said("n2", "env", "-C", directory, "agent", "restore", *args, timeout=WAIT)[1]
 
         self.assertIn("my-data-", restore(RUN, "my_notes/my_data", "--dry-run"))
         notes.write("my_notes", "a file")
         self.assertIn("name an object", restore(notes.dir, "my_notes", "--yes"))
-        self.assertIn("restored namespaces/my-notes", restore(notes.dir.parent, "my_notes", "--yes"))
+        self.assertIn("my-data-", restore(notes.dir.parent, "my_notes", "--dry-run"))
+        self.assertRegex(laptop("restore", "my_notes", code=1), "(?s)my-data-.*nothing was changed")
+        self.assertIn("is no service or volume in the backup", laptop("restore", "my_notes/typo", code=1))
+        self.assertIn("restored namespaces/my-notes", laptop("restore", "my_notes", "--yes"))
         eventually("the note", lambda: "kept" in notes.run("exec", "-T", "app", "cat", "/data/note").stdout, WAIT, every=2)
 
     def test_7_a_dead_node_is_one_finding_and_the_others_answer(self):

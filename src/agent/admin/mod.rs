@@ -3,6 +3,7 @@
 pub mod admin_socket;
 pub mod backup;
 pub mod cleanup;
+pub mod delegated;
 pub mod history;
 pub mod join_token;
 pub mod removal;

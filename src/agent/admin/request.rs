@@ -17,7 +17,7 @@ use skein_host::address_book::AddressBook;
 use skein_volumes::trash;
 
 use super::admin_socket::{self, AdminCommand};
-use super::{history, join_token};
+use super::{delegated, history, join_token};
 use crate::bootstrap::component_config::volumes_socket;
 
 /// Maximum lifetime of a join token.
@@ -77,6 +77,22 @@ pub enum Request {
         /// The request to it.
         request: trash::Request,
     },
+    /// Runs `agent restore`, and returns a [`delegated::Transcript`].
+    Restore(delegated::Restore),
+    /// The same for `agent volume undelete`.
+    Undelete {
+        /// The item's name.
+        name: String,
+        /// The node that holds it.
+        node: String,
+    },
+    /// The same for `agent backup ls`.
+    Backups {
+        /// The schedule.
+        schedule: String,
+        /// Whether the output is JSON.
+        json: bool,
+    },
     /// See [`AdminCommand::AwaitFence`].
     AwaitFence {
         /// The volume's former primary node.
@@ -98,6 +114,8 @@ enum RoleName {
 #[derive(Debug, Default, Serialize, Deserialize)]
 #[serde(default)]
 pub struct NodeFacts {
+    /// The node's name.
+    pub name: String,
     /// The cluster's id.
     pub cluster: String,
     /// The cluster's feature level.
@@ -132,6 +150,9 @@ impl Request {
             Self::Revert { object, namespace, current, change, force } => {
                 history::revert(dir, &history::target(&object, &namespace)?, &current, &change, force)?
             }
+            Self::Restore(restore) => json!(restore.run(dir)?),
+            Self::Undelete { name, node } => json!(delegated::undelete(dir, &name, &node)?),
+            Self::Backups { schedule, json } => json!(delegated::list_backups(dir, &schedule, json)?),
             Self::Volumes { node, request } => {
                 // The name becomes a line of the socket's protocol.
                 admission::check_name(&node)?;
@@ -154,6 +175,7 @@ impl NodeFacts {
         displaced.sort();
         Ok(Self {
             ranges: vec![identity.pods.map_or_else(|| skein_config::PODS.parse(), Ok)?, identity.service_range],
+            name: identity.name,
             cluster: identity.cluster,
             level: join_token::level(dir)?,
             mapping: AddressBook::read(dir).map(|book| book.port_mapping).unwrap_or_default(),

@@ -23,6 +23,11 @@ impl Api {
     }
 }
 
+/// Returns whether an operation takes as long as its data needs.
+pub(crate) fn is_slow(path: &str) -> bool {
+    matches!(path.strip_prefix("/skein.dev/admin/"), Some("restore" | "undelete" | "volumes"))
+}
+
 /// Runs an operation, whose arguments are the request's body.
 pub(crate) async fn serve(api: &Api, operation: String, call: Call) -> Result<Response<Body>, Status> {
     if !call.identity.is_admin() {

@@ -53,7 +53,8 @@ impl Api {
         }
         let timer = self.requests.start(&request);
         let (request, unread) = body::Unread::track(request);
-        let limit = if crate::endpoints::images::is_transfer(&method, &path) {
+        let limit = if crate::endpoints::images::is_transfer(&method, &path) || crate::endpoints::admin::is_slow(&path)
+        {
             std::time::Duration::MAX
         } else {
             REQUEST_TIMEOUT

@@ -95,7 +95,10 @@ pub enum Route {
 impl Route {
     /// Returns whether the handler answers within the user's rights, so that every authenticated user may call it.
     pub fn checks_rights_itself(&self) -> bool {
-        matches!(self, Self::UiLogin | Self::Why | Self::Rollback | Self::WhatIf | Self::Apps | Self::AppPlan | Self::Resolve)
+        matches!(
+            self,
+            Self::UiLogin | Self::Why | Self::Rollback | Self::WhatIf | Self::Apps | Self::AppPlan | Self::Resolve
+        )
     }
 
     /// Returns the kind of the targeted objects.

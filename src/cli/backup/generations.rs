@@ -6,6 +6,8 @@ use anyhow::ensure;
 use indicatif::HumanBytes;
 use serde_json::{Value, json};
 
+use skein_agent::admin::delegated::Transcript;
+use skein_agent::admin::request::Request;
 use skein_backup::{Claim, Generation};
 use skein_host::clock;
 use skein_insight::text::{count, printable};
@@ -31,9 +33,9 @@ struct Listing {
 pub fn list(agent: &Agent, args: &RepositoryArgs, format: Format) -> anyhow::Result<()> {
     args.check_unused_credentials()?;
     let listings = if !args.is_given() {
-        repository::schedules(agent)?.iter().map(|secret| Listing::of_schedule(agent, secret)).collect()
+        repository::schedules(agent)?.iter().map(|secret| Listing::of_schedule(agent, secret, format)).collect()
     } else if let Some(name) = &args.schedule {
-        vec![Listing::of_schedule(agent, &repository::schedule(agent, Some(name))?)]
+        vec![Listing::of_schedule(agent, &repository::schedule(agent, Some(name))?, format)]
     } else {
         let mut listing = Listing::default();
         listing.add_generations(&args.open(agent)?)?;
@@ -51,7 +53,23 @@ pub fn list(agent: &Agent, args: &RepositoryArgs, format: Format) -> anyhow::Res
 }
 
 impl Listing {
-    fn of_schedule(agent: &Agent, secret: &Value) -> Self {
+    /// Has a node list a schedule, since this machine may not reach its repository.
+    fn by_node(agent: &Agent, secret: &Value, format: Format) -> Option<Self> {
+        let holder = repository::other_node(secret, agent).ok()?.and_then(|node| agent.of_node(&node));
+        let request = Request::Backups { schedule: backups::name_of(secret)?.into(), json: format == Format::Json };
+        let Transcript { output, .. } = holder.as_ref().unwrap_or(agent).ask(request).ok()?;
+        Some(match format {
+            Format::Json => Self { json: serde_json::from_str::<Vec<Value>>(&output).ok()?.pop()?, ..Self::default() },
+            Format::Text => Self { lines: output.lines().map(printable).collect(), ..Self::default() },
+        })
+    }
+
+    fn of_schedule(agent: &Agent, secret: &Value, format: Format) -> Self {
+        if agent.dir().is_none()
+            && let Some(listing) = Self::by_node(agent, secret, format)
+        {
+            return listing;
+        }
         let name = backups::name_of(secret).unwrap_or_default();
         let mut listing =
             Self { lines: vec![format!("Schedule  {name}")], json: json!({"schedule": name}), apps: vec![] };

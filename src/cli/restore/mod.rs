@@ -10,6 +10,7 @@ mod execute;
 mod images;
 mod interrupted;
 mod naming;
+mod remote;
 mod review;
 mod source;
 mod volumes;
@@ -19,7 +20,7 @@ use std::path::{Path, PathBuf};
 use anyhow::{bail, ensure};
 
 use skein_agent::admin::backup::generation::SavedGeneration;
-use skein_agent::admin::join_token;
+use skein_agent::admin::{delegated, join_token};
 use skein_agent::bootstrap::component_config::volumes_socket;
 use skein_config::{Config, Settings};
 use skein_insight::text::printable;
@@ -28,6 +29,7 @@ use skein_recovery::restore::{self, Request, parse_target};
 
 use super::agent::Agent;
 use super::client::Client;
+use super::connection::ConnectionArgs;
 use super::repository::RepositoryArgs;
 use super::{DataDirArgs, backup, kubeconfig, progress};
 
@@ -83,6 +85,15 @@ struct ObjectOptions {
     /// Print the plan and change nothing
     #[arg(long)]
     dry_run: bool,
+    /// Have a node of this kubeconfig's cluster restore it [default: this node, then $KUBECONFIG, then ~/.kube/config]
+    #[arg(long, value_name = "FILE")]
+    kubeconfig: Option<PathBuf>,
+    /// The kubeconfig context to use
+    #[arg(long, value_name = "NAME")]
+    context: Option<String>,
+    /// Set by the agent: the argument is never a file, and the generation is reported
+    #[arg(long, hide = true)]
+    delegated: bool,
 }
 
 /// Runs the command. `settings_file` is the argument of `--config`.
@@ -93,6 +104,7 @@ pub fn run(mut args: Args, settings_file: Option<PathBuf>) -> anyhow::Result<()>
         let dir = super::resolve_data_dir(DataDirArgs { data: args.settings.data.clone() }, settings_file.clone());
         let may_be_app = has_options || !dir.is_ok_and(|dir| join_token::identity(&dir).is_err());
         let is_object = |word: &mut PathBuf| match parse_target(&word.to_string_lossy(), "") {
+            _ if args.options.delegated => true,
             Some(_) => has_options || !word.exists(),
             None => (has_options && !word.exists()) || (may_be_app && naming::is_app(word)),
         };
@@ -108,8 +120,12 @@ pub fn run(mut args: Args, settings_file: Option<PathBuf>) -> anyhow::Result<()>
     }
     match &args.object {
         Some(object) => {
-            let dir = super::resolve_data_dir(DataDirArgs { data: args.settings.data.clone() }, settings_file)?;
-            restore_object(&args, Wanted::parse(object, args.options.namespace.as_deref())?, &dir)
+            let (options, data) = (&args.options, args.settings.data.clone());
+            let wanted = Wanted::parse(object, options.namespace.as_deref())?;
+            match ConnectionArgs::new(options.kubeconfig.clone(), options.context.clone(), data).agent(settings_file)? {
+                Agent::Local(dir) => restore_object(&args, wanted, &dir),
+                agent @ Agent::Remote(_) => remote::run(&args, agent),
+            }
         }
         None if args.options != ObjectOptions::default() => {
             bail!("these flags are for a restore into the running cluster: name an object, such as namespace/shop")
@@ -173,6 +189,9 @@ fn restore_object(args: &Args, wanted: Wanted, dir: &Path) -> anyhow::Result<()>
     review::check(&cluster, &mut plan, &live)?;
     restore::check_quotas(&plan, &request.to, &live)?;
     review::print(&plan, &source);
+    if let Some(saved) = source.generation().filter(|_| args.options.delegated) {
+        println!("{}{}", delegated::GENERATION_PREFIX, saved.generation.id);
+    }
     if args.options.dry_run {
         return Ok(());
     }

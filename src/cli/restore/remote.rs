@@ -1,0 +1,52 @@
+//! A restore from a machine that is no node: a node plans it, the user agrees, and that node runs it.
+
+use anyhow::{Context as _, ensure};
+
+use skein_agent::admin::delegated::{Restore, Transcript};
+use skein_agent::admin::request::Request;
+use skein_insight::text::printable;
+
+use super::Args;
+use crate::agent::Agent;
+use crate::{progress, prompt, repository};
+
+/// Restores the object of `args` from a schedule's repository.
+pub fn run(args: &Args, agent: Agent) -> anyhow::Result<()> {
+    ensure!(
+        args.file.is_none() && args.repository.repo.is_none(),
+        "a restore from a file or with --repo does not work through a kubeconfig: run it as root on a node"
+    );
+    args.repository.check_unused_credentials()?;
+    let (options, schedule) = (&args.options, args.repository.schedule.clone());
+    let holder = repository::other_node(&repository::schedule(&agent, schedule.as_deref())?, &agent)?;
+    let agent = holder.and_then(|node| agent.of_node(&node)).unwrap_or(agent);
+    let mut restore = Restore {
+        object: args.object.clone(),
+        namespace: options.namespace.clone(),
+        schedule,
+        generation: args.generation.clone(),
+        rename: options.rename.clone(),
+        to_namespace: options.to_namespace.clone(),
+        to_node: options.to_node.clone(),
+        allow_missing_data: args.allow_missing_data,
+        dry_run: true,
+    };
+    if options.dry_run || !options.yes {
+        let planned = ask(&agent, "Planning the restore", restore.clone())?;
+        if options.dry_run {
+            return Ok(());
+        }
+        prompt::confirm("Go ahead?", "nothing was changed: pass --yes to go ahead without a terminal")?;
+        // A backup may end while the user reads.
+        restore.generation = Some(planned.context("the plan names no generation")?);
+    }
+    ask(&agent, "Restoring; the node goes on if this command is interrupted", Restore { dry_run: false, ..restore })
+        .map(drop)
+}
+
+/// Prints the node's output, and returns the generation.
+fn ask(agent: &Agent, step: &str, restore: Restore) -> anyhow::Result<Option<String>> {
+    let Transcript { output, generation } = progress::during(step, || agent.ask(Request::Restore(restore)))?;
+    output.lines().for_each(|line| println!("{}", printable(line)));
+    Ok(generation)
+}

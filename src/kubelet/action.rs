@@ -12,7 +12,7 @@ use std::time::Duration;
 
 use skein_base::time::Wall;
 use skein_object::cause::Failure;
-use skein_object::container_options::ContainerOptions;
+use skein_object::container_options::{ContainerOptions, docker};
 
 use super::device_plugins::{Assignment, PluginEvent};
 use super::gauges::{Gauges, PodUsage};
@@ -142,6 +142,8 @@ pub struct SandboxSpec {
     pub shm_size: Option<i64>,
     /// Whether the runtime may put off the pause container until a second container starts.
     pub may_defer: bool,
+    /// Whether a [`VolumeSource::Files`] holds nothing but its files, which are then updated one by one.
+    pub plain_files: bool,
 }
 
 /// Contents of a pod's resolv.conf.
@@ -252,6 +254,8 @@ pub struct ContainerSpec {
     pub stdin: bool,
     /// `stdinOnce`: stdin is closed when the first attached client disconnects.
     pub stdin_once: bool,
+    /// Whether the command waits for a client to attach.
+    pub awaits_attach: bool,
     /// `tty`.
     pub tty: bool,
     /// `terminationMessagePath`: the file that holds the container's termination message.
@@ -268,6 +272,8 @@ pub struct ContainerSpec {
     pub pid_namespace_of: Option<String>,
     /// Settings for which a pod has no field.
     pub options: ContainerOptions,
+    /// The name and the labels that the pod has chosen, none of which is reserved.
+    pub metadata: docker::Metadata,
 }
 
 /// A volume mount.
@@ -629,6 +635,8 @@ pub mod labels {
     pub const DEVICES: &str = "skein.dev/devices";
     /// The IDs of a container's devices from plugins, as a JSON object by resource.
     pub const PLUGIN_DEVICES: &str = "skein.dev/plugin-devices";
+    /// The name that the pod has chosen for a container.
+    pub const CHOSEN_NAME: &str = "skein.dev/name";
     /// The attempt.
     pub const ATTEMPT: &str = "skein.dev/attempt";
     /// The image as the pod names it, on a container. Docker may know it only under a mirror's name.

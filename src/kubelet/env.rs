@@ -10,8 +10,8 @@ use skein_object::container_options::HIDDEN_VARIABLE_PREFIX;
 use skein_object::{Key, kinds};
 use skein_state::store::Snapshot;
 
-use super::expansion;
 use super::fields::DownwardApi;
+use super::{docker, expansion};
 
 /// A resolved environment.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
@@ -30,6 +30,9 @@ impl Env {
         let namespace = downward.pod.metadata.namespace.as_deref().unwrap_or_default();
         let links = downward.pod.spec.as_ref().and_then(|s| s.enable_service_links).unwrap_or(true);
         let mut env = Self { own: Vec::new(), services: services(view, namespace, links) };
+        if docker::hides_kubernetes(downward.pod) {
+            env.services.retain(|name, _| !name.starts_with("KUBERNETES_"));
+        }
         for source in container.env_from.iter().flatten() {
             for (name, value) in env_from(view, namespace, source)? {
                 env.set(name, value);

@@ -16,10 +16,10 @@ use super::action::{ContainerSpec, MountSpec, Profile, SecuritySpec};
 use super::device_plugins::Assignment;
 use super::env::Env;
 use super::fields::DownwardApi;
-use super::options;
 use super::persistent::is_read_only;
 use super::resources::resources;
 use super::volumes::is_kubelet_written;
+use super::{docker, options};
 
 const TERMINATION_MESSAGE_PATH: &str = "/dev/termination-log";
 
@@ -56,6 +56,7 @@ pub(super) fn container_spec(
         security: security(downward.pod, spec, container, image_user, &options)?,
         stdin: container.stdin.unwrap_or(false),
         stdin_once: container.stdin_once.unwrap_or(false),
+        awaits_attach: docker::awaits_attach(downward.pod, &container.name),
         tty: container.tty.unwrap_or(false),
         termination_message_path: match container.termination_message_path.as_deref() {
             None => TERMINATION_MESSAGE_PATH.into(),
@@ -65,7 +66,8 @@ pub(super) fn container_spec(
         log_on_success: reports_log && spec.containers.iter().any(|main| main.name == container.name),
         message_from_log: reports_log
             || container.termination_message_policy.as_deref() == Some("FallbackToLogsOnError"),
-        env: env.variables(),
+        env: docker::expand_variables(downward.pod, &container.name, env.variables()),
+        metadata: docker::metadata(view, downward.pod, &container.name).unwrap_or_default(),
         devices: Vec::new(),
         plugin_devices: Assignment::new(),
         at_most_once: false,

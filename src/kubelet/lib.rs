@@ -38,6 +38,7 @@ mod decide;
 mod dependencies;
 pub mod device_plugins;
 pub mod devices;
+mod docker;
 mod env;
 mod ephemeral;
 mod eviction;

@@ -10,6 +10,7 @@ use skein_object::{Key, kinds, sysctl};
 use skein_state::store::Snapshot;
 
 use super::action::{Healthcheck, SandboxSpec};
+use super::docker;
 
 /// Docker's default for both the interval and the timeout of a health check.
 const DEFAULT_INTERVAL: Duration = Duration::from_secs(30);
@@ -62,6 +63,7 @@ pub(super) fn apply_to_sandbox(view: &Snapshot, pod: &Pod, sandbox: &mut Sandbox
             .sysctls
             .extend(sysctls.filter_map(|(name, value)| Some((sysctl::dotted(name), value.as_str()?.into()))));
     }
+    docker::apply_to_sandbox(pod, sandbox);
     refusal(view, pod).filter(|_| !all.is_empty()).map_or(Ok(()), Err)
 }
 

@@ -3,6 +3,7 @@
 //! The API, Pod Security and the kubelet all read the annotation through [`parse`], so they cannot disagree on its
 //! meaning.
 
+pub mod docker;
 pub mod image_volumes;
 mod shape;
 

@@ -145,11 +145,12 @@ impl PodSealer<'_> {
         obstacles
     }
 
-    /// Keeps the container options, the DNS options, and the annotations of others that the pod itself reads.
+    /// Keeps the container options, the DNS options, the host name, and the annotations of others that the pod itself reads.
     fn seal_annotations(&self, template: &mut Value) {
         let (spec, all) = (Pod::of(template).spec().json().to_string(), options(template));
         let is_read = |name: &str| !name.contains("skein.dev/") && spec.contains(&format!("annotations['{name}']"));
-        remove_if(template, "/metadata/annotations", &|name| name != "skein.dev/dns" && !is_read(name));
+        let kept = ["skein.dev/dns", container_options::docker::BEHAVIOUR];
+        remove_if(template, "/metadata/annotations", &|name| !kept.contains(&name) && !is_read(name));
         let mut sealed: Value = serde_json::from_str(&container_options::format(all)).unwrap_or_default();
         let mut has_options = false;
         each_value(&mut sealed, &mut |options| {

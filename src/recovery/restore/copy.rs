@@ -85,6 +85,8 @@ fn isolate(Item { key, manifest, note, .. }: &mut Item) -> Result<(), &'static s
     }
     let Some(template) = template_pointer(key).and_then(|pointer| manifest.pointer_mut(pointer)) else { return Ok(()) };
     each_container(template, &mut |it| each(it, "ports/*", &mut |port| remove(port, "", &["hostPort", "hostIP"])));
+    // Tools that read Docker's socket would take the copy for the original.
+    remove_annotations(template, &[skein_object::container_options::docker::METADATA]);
     if shares_resources(template) {
         let why = "a copy would share a host path, a network share or the host's network with the original";
         *manifest.pointer_mut("/spec/replicas").ok_or(why)? = 0.into();

@@ -3,6 +3,8 @@
 //! Follows the kubelet (pkg/volume/util/atomic_writer.go). The files live in a subdirectory, `..data` is a symlink to
 //! it that is replaced by a rename, and the visible names are symlinks through `..data`.
 //!
+//! [`write_plain`] does without the links, for programs that read a whole directory. Only each file is atomic then.
+//!
 //! Containers started by older agents may have write access to the volume, so its contents are untrusted.
 
 use std::collections::{BTreeMap, BTreeSet};
@@ -22,6 +24,8 @@ use super::paths::{failed, is_plain};
 
 const DATA: &str = "..data";
 const NEXT: &str = "..data_tmp";
+/// The most levels in a plain volume, whose directories are walked by recursion.
+const MAX_PLAIN_DEPTH: usize = 64;
 
 /// Files by their paths in the volume.
 type Files<'a> = BTreeMap<PathBuf, &'a FileSpec>;
@@ -36,6 +40,35 @@ pub fn write(path: &Path, files: &[FileSpec], group: Option<u32>) -> Result<(), 
     }
     volume.link_names(&files).map_err(failed("link the files of", path))?;
     volume.sweep(&files).map_err(failed("delete old files of", path))
+}
+
+/// Like [`write()`], but leaves nothing in `path` except the files and their directories.
+pub fn write_plain(path: &Path, files: &[FileSpec], group: Option<u32>) -> Result<(), Error> {
+    let files = by_path(files)?;
+    if let Some(deep) = files.keys().find(|path| path.iter().count() > MAX_PLAIN_DEPTH) {
+        return Err(Error::Files(format!("{deep:?} is more than {MAX_PLAIN_DEPTH} levels deep")));
+    }
+    let dir = safe_fs::open_root(path).map_err(failed("open", path))?;
+    let volume = Volume { path, dir, group };
+    remove_others(&volume.dir, Path::new(""), &files).map_err(failed("delete old files of", path))?;
+    let mut changed = files.iter().filter(|(path, file)| !volume.is_same(path, file).unwrap_or(false));
+    changed.try_for_each(|(path, file)| volume.replace_one(path, file)).map_err(failed("write the files of", path))
+}
+
+/// Deletes whatever is neither one of `files` nor a directory of one from `dir`, which is at `place` in its volume.
+fn remove_others(dir: &Dir, place: &Path, files: &Files<'_>) -> io::Result<()> {
+    for entry in dir.entries()? {
+        let entry = entry?;
+        let (path, kind) = (place.join(entry.file_name()), entry.file_type()?);
+        let first_below = files.range(path.clone()..).next().map(|(file, _)| file).filter(|it| it.starts_with(&path));
+        match first_below {
+            Some(file) if kind.is_file() && *file == path => {}
+            Some(file) if kind.is_dir() && *file != path => remove_others(&entry.open_dir()?, &path, files)?,
+            _ if kind.is_dir() => dir.remove_dir_all(entry.file_name())?,
+            _ => entry.remove_file()?,
+        }
+    }
+    Ok(())
 }
 
 /// Validates the paths and indexes the files by path. As upstream, the later of two files with the same path wins.
@@ -84,11 +117,11 @@ impl Volume<'_> {
             Ok(entries.map(|entry| Ok(entry?.file_name())).collect::<io::Result<BTreeSet<_>>>()? == *names)
         };
         dirs.iter().all(|(dir, names)| has(dir, names).unwrap_or(false))
-            && files.iter().all(|(path, file)| self.is_same(path, file).unwrap_or(false))
+            && files.iter().all(|(path, file)| self.is_same(&Path::new(DATA).join(path), file).unwrap_or(false))
     }
 
     fn is_same(&self, path: &Path, file: &FileSpec) -> io::Result<bool> {
-        let found = safe_fs::open_path(&self.dir, &Path::new(DATA).join(path))?;
+        let found = safe_fs::open_path(&self.dir, path)?;
         let metadata = found.metadata()?;
         let size = file.bytes.len() as u64;
         if !metadata.is_file()
@@ -125,6 +158,18 @@ impl Volume<'_> {
         let _ = self.dir.remove_file(NEXT);
         self.dir.symlink(&name, NEXT)?;
         self.dir.rename(NEXT, &self.dir, DATA)
+    }
+
+    /// Writes a file beside the volume, where no container sees it, and moves it to `path`.
+    fn replace_one(&self, path: &Path, file: &FileSpec) -> io::Result<()> {
+        let outside = safe_fs::open_root(self.path.parent().unwrap_or(self.path))?;
+        safe_fs::ignore_not_found(outside.remove_file(NEXT))?;
+        let mut written = outside.open_with(NEXT, OpenOptions::new().write(true).create_new(true).mode(0o600))?;
+        written.write_all(&file.bytes)?;
+        self.set_owner_and_mode(&safe_fs::fd_path(&written), file.mode & 0o7777)?;
+        let finish = |dir: &Path| self.set_owner_and_mode(dir, 0o755);
+        safe_fs::create_dirs(&self.dir, path.parent().unwrap_or(Path::new("")), finish)?;
+        outside.rename(NEXT, &self.dir, path)
     }
 
     /// Sets the group and mode. Directories with a group get the setgid bit.

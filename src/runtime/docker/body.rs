@@ -89,7 +89,9 @@ pub fn container(
     sandbox: &str,
     mounts: Vec<Mount>,
 ) -> ContainerCreateBody {
-    let mut labels = pod_labels(node, pod, CONTAINER);
+    let mut labels: HashMap<_, _> = spec.metadata.labels.clone().into_iter().collect();
+    labels.extend(pod_labels(node, pod, CONTAINER));
+    labels.extend(spec.metadata.name.clone().map(|name| (labels::CHOSEN_NAME.into(), name)));
     labels.insert(labels::CONTAINER_NAME.into(), spec.name.clone());
     labels.insert(labels::ATTEMPT.into(), spec.attempt.to_string());
     labels.insert(labels::IMAGE.into(), spec.image.clone());

@@ -86,6 +86,9 @@ impl Engine {
         let inherited = Inherited::of(&client.inspect(&sandbox).await?);
         let _volumes = self.hold_volumes(pod).await?;
         let mut body = self.configure(&client, pod, spec.clone(), inherited).await?;
+        if spec.awaits_attach {
+            self.hold(&client, pod, &spec.name, &mut body).await?;
+        }
         // The pause container cannot pass this namespace on: Docker would refuse to join it once the owner is removed.
         if let Some((owner, _)) = self.running_owner(&client, pod.uid).await? {
             body.host_config.get_or_insert_default().ipc_mode = Some(format!("container:{owner}"));
@@ -168,6 +171,9 @@ impl Engine {
             && joined.and_then(|mode| mode.strip_prefix("container:")) == Some(sandbox);
         let id = found.id.clone().unwrap_or_else(|| name.to_owned());
         if same && is_running(&found) {
+            if let Some(chosen) = label_of(&found, labels::CHOSEN_NAME).and(spec.metadata.name.as_ref()) {
+                self.assign_name(client, pod, &id, chosen).await;
+            }
             return Ok(Some((id, found)));
         }
         self.remove(client, pod, &id).await?;
@@ -222,8 +228,15 @@ impl Engine {
         if self.oom_score_floor.load(Ordering::Relaxed) {
             raise_oom_score(&mut body);
         }
+        let chosen = body.labels.as_ref().and_then(|all| all.get(labels::CHOSEN_NAME)).cloned();
+        if let Some(chosen) = &chosen {
+            self.release_name(client, pod, chosen).await?;
+        }
         let id = self.create_if_allowed(client, pod, name, body).await?;
         self.with_pod(pod.uid, |pod_state| pod_state.tracked.insert(id.clone()));
+        if let Some(chosen) = &chosen {
+            self.assign_name(client, pod, &id, chosen).await;
+        }
         Ok(id)
     }
 

@@ -225,7 +225,7 @@ impl Engine {
             if !is_running(&found) {
                 return Err(Error::InvalidResponse("the container exited at its gate".into()));
             }
-            let stream = gate.accept(pid_of(&found)).await?;
+            let stream = gate.accept(Some(pid_of(&found))).await?;
             limit = if limit.is_none() { equip::open_files(pid_of(&found)) } else { None };
             if limit.is_none() {
                 return Ok(Waiting { id, found, stream });

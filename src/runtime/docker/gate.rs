@@ -51,6 +51,7 @@ pub fn suits(spec: &ContainerSpec) -> bool {
     let mounts_in_dev = spec.mounts.iter().any(|mount| Path::new("/").join(&mount.path).starts_with("/dev"));
     let joins_others = security.host_ipc || security.host_pid || spec.pid_namespace_of.is_some();
     keeps_capabilities
+        && !spec.awaits_attach
         && !spec.options.is_set()
         && !(may_change_namespaces || has_own_profile || mounts_in_dev || joins_others)
 }
@@ -70,6 +71,7 @@ fn entrypoint() -> Vec<String> {
 }
 
 /// The agent's side of a closed gate.
+#[derive(Debug)]
 pub struct Gate {
     dir: PathBuf,
     listener: UnixListener,
@@ -104,11 +106,11 @@ impl Gate {
         mounts.push(body::bind(&self.dir, MOUNT_POINT, true));
     }
 
-    /// Waits for the connection of process `pid`.
-    pub async fn accept(&self, pid: u32) -> Result<UnixStream, Error> {
+    /// Waits for the connection of process `pid`, or without one of any process.
+    pub async fn accept(&self, pid: Option<u32>) -> Result<UnixStream, Error> {
         let accept = async {
             let (stream, _) = timeout(STEP_TIMEOUT, self.listener.accept()).await??;
-            let is_expected = stream.peer_cred()?.pid() == Some(pid.cast_signed());
+            let is_expected = pid.is_none() || stream.peer_cred()?.pid() == pid.map(u32::cast_signed);
             if is_expected { Ok(stream) } else { Err(io::Error::other("another process has connected")) }
         };
         accept.await.map_err(failed("wait for the container at", &self.dir))

@@ -118,11 +118,13 @@ impl Process {
 async fn attach(engine: &Arc<Engine>, container: String, mut streams: Streams) -> Result<SessionChannel, Error> {
     let (client, _) = running(engine, &container).await?;
     // The TTY and stdin settings were fixed when the container was created.
-    let config = client.inspect(&container).await?.config.unwrap_or_default();
+    let found = client.inspect(&container).await?;
+    let config = found.config.clone().unwrap_or_default();
     streams.tty = config.tty.unwrap_or_default();
     streams.stdin &= config.open_stdin.unwrap_or_default();
     let once = config.stdin_once.unwrap_or_default();
     let stream = client.attach(&container, streams).await?;
+    engine.release(&found).await?;
     let (client_end, server_end) = session_pair();
     engine.spawn(relay_process(stream, streams, server_end, Process::Main { client, container, once }));
     Ok(client_end)

@@ -6,6 +6,7 @@
 //! DIR/pods/UID/secrets                  a tmpfs, mounted if the pod has Secret volumes
 //! DIR/pods/UID/secrets/NAME             a volume that holds secrets
 //! DIR/pods/UID/secrets/NAME.N           a container's copy of a mounted file, with another owner
+//! DIR/pods/UID/plain-files              exists if the volumes of files have no `..data`
 //! DIR/pods/UID/etc-hosts                the containers' /etc/hosts
 //! DIR/pods/UID/hostname                 the containers' /etc/hostname
 //! DIR/pods/UID/resolv.conf              the containers' /etc/resolv.conf
@@ -13,6 +14,7 @@
 //! DIR/pods/UID/parts/NAME/N             a subPath of a volume, mounted here so that it cannot be swapped
 //! DIR/pods/UID/sandbox.json             the record of a deferred sandbox
 //! DIR/pods/UID/gate                     the start gate of its first container
+//! DIR/pods/UID/attach-gate              the start gate of a container that waits for a client
 //! DIR/pods/UID/shm                      a mount of that container's /dev/shm
 //! ```
 
@@ -76,6 +78,11 @@ impl PodDir {
         self.0.join("gate")
     }
 
+    /// The directory of the gate of a [held](super::held) command.
+    pub fn attach_gate(&self) -> PathBuf {
+        self.0.join("attach-gate")
+    }
+
     /// The containers' /dev/shm. Not mounted if they use that of the pause container.
     pub fn shm(&self) -> PathBuf {
         self.0.join("shm")
@@ -113,11 +120,20 @@ impl PodDir {
             fs::write(&path, text).map_err(failed("write", &path))?;
             set_mode(&path, 0o644)?;
         }
+        if spec.plain_files {
+            fs::write(self.plain_files(), "").map_err(failed("write", &self.plain_files()))?;
+        }
         self.write_volumes(&spec.volumes)
+    }
+
+    /// The mark that keeps the layout of the volumes the same while containers have them mounted.
+    fn plain_files(&self) -> PathBuf {
+        self.0.join("plain-files")
     }
 
     /// Creates volumes or rewrites their files.
     pub fn write_volumes(&self, volumes: &[VolumeSpec]) -> Result<(), Error> {
+        let write_files = if self.plain_files().exists() { write_plain_files } else { write_files };
         for volume in volumes {
             let path = self.volume_path("volumes", &volume.name)?;
             match &volume.source {
@@ -333,6 +349,11 @@ fn create_empty_dir(path: &Path, memory: bool, limit: Option<u64>, group: Option
 fn write_files(path: &Path, files: &[FileSpec], group: Option<u32>) -> Result<(), Error> {
     create_dir(path, 0o777, group)?;
     atomic_writer::write(path, files, group)
+}
+
+fn write_plain_files(path: &Path, files: &[FileSpec], group: Option<u32>) -> Result<(), Error> {
+    create_dir(path, 0o755, group)?;
+    atomic_writer::write_plain(path, files, group)
 }
 
 fn link(path: &Path, target: &Path) -> Result<(), Error> {

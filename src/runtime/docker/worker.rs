@@ -37,6 +37,8 @@ pub struct PodState {
     pub starting: Option<String>,
     /// Whether the starting container has already exited.
     pub died_early: bool,
+    /// The container whose command is [held](super::held), and its gate.
+    pub held: Option<(String, super::gate::Gate)>,
     /// Cancels the current pull.
     pulling: Option<CancellationToken>,
 }

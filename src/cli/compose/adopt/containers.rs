@@ -66,7 +66,8 @@ fn is_of_pod(listed: Listed<'_>) -> bool {
     let has_uid =
         |name: &str| listed.labels().get(labels::POD_UID).is_some_and(|uid| name.contains(&format!("_{uid}_")));
     let is_agents = |name: &str| name.starts_with("/k8s_") && has_uid(name) || name.starts_with("/skein_seed_");
-    listed.labels().get(labels::NODE).is_some() && listed.names().any(is_agents)
+    let is_chosen = |name: &str| listed.labels().get(labels::CHOSEN_NAME) == Some(name.trim_start_matches('/'));
+    listed.labels().get(labels::NODE).is_some() && listed.names().any(|name| is_agents(name) || is_chosen(name))
 }
 
 impl Container {

@@ -1,7 +1,8 @@
 //! DNS resolution for a pod that is on networks.
 //!
 //! A name is looked up among the pod's links, then among the Services of its own namespace, and last among those of
-//! other namespaces on its networks, where the namespace of the oldest Service wins.
+//! other namespaces on its networks, where the namespace of the oldest Service wins. As in Swarm, `tasks.NAME` lists
+//! the pods behind a name.
 
 use std::net::Ipv4Addr;
 
@@ -80,15 +81,23 @@ impl Lookup<'_> {
             },
             None => name,
         };
-        let visible = self.visible(name);
+        let tasks_of = name.strip_prefix("tasks.").filter(|_| self.visible(name).is_empty());
+        let mut visible = self.visible(tasks_of.unwrap_or(name));
+        // Beside a service with the alias example.com, tasks.example.com is still an outside name.
+        if let Some(dotted) = tasks_of.filter(|service| service.contains('.')) {
+            visible.retain(|holder| !self.holders(dotted).any(|other| other == *holder));
+        }
         let namespace = match visible.iter().find(|holder| holder.namespace == self.client.namespace) {
             Some(own) => &own.namespace,
             None => &visible.first().filter(|_| !self.is_cluster_name(name))?.namespace,
         };
         let mut addresses = Vec::new();
         for holder in visible.iter().filter(|holder| holder.namespace == *namespace) {
-            // Programs listen on the address of their own name.
-            if self.client.services.contains(&holder.address) {
+            let tasks = tasks_of.and_then(|_| self.routes.networks.forwards.get(&holder.address));
+            if let Some(pods) = holder.pods.as_ref().or(tasks) {
+                addresses.extend(pods);
+            } else if self.client.services.contains(&holder.address) {
+                // Programs listen on the address of their own name.
                 addresses.push(self.asker.address);
             } else if self.asker.has_firewall {
                 addresses.push(holder.address);

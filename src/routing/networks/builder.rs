@@ -6,7 +6,8 @@ use std::net::Ipv4Addr;
 use serde::Deserialize;
 use serde_json::Value;
 
-use skein_object::{Selector, kinds};
+use skein_object::typed::Metadata;
+use skein_object::{Selector, hold, kinds};
 use skein_state::reader::{Object, Reader, items, mentions, text};
 use skein_state::store::{Entry, NODE_UNREACHABLE};
 use skein_topology::labels::NETWORK_PREFIX;
@@ -20,6 +21,10 @@ pub const ALL_PORTS: &str = "skein.dev/all-ports";
 pub const NAMES: &str = "skein.dev/names";
 /// Annotation of such a Service: a JSON object with its fixed address on each network.
 pub const ADDRESSES: &str = "skein.dev/addresses";
+/// Annotation of such a Service: the names that resolve to pods, each with a replica's number, or with 0 for all.
+const POD_NAMES: &str = "skein.dev/pod-names";
+/// The most such names of one Service, since each may list all of its pods.
+const MAX_POD_NAMES: usize = 256;
 /// Pod annotation: a JSON object with `links`, from alias to name, and `forward`, a boolean.
 pub const DNS_OPTIONS: &str = "skein.dev/dns";
 /// Maximum number of fixed addresses that one pod reaches. Each is an entry in the firewall.
@@ -106,19 +111,24 @@ impl Builder<'_> {
         {
             return;
         }
-        let pods = self.endpoints(service);
-        for (_, pod) in &pods {
+        let numbers = BTreeMap::<String, u32>::deserialize(json_annotation(&service.value, POD_NAMES)).ok();
+        let numbers = numbers.filter(|all| all.len() <= MAX_POD_NAMES).unwrap_or_default();
+        let pods = self.endpoints(service, !numbers.is_empty());
+        for (_, pod, _) in &pods {
             self.networks.clients.entry(*pod).and_modify(|client| client.services.push(address));
         }
-        let best = pods.iter().map(|(rank, _)| *rank).min();
-        let fittest = pods.iter().filter(|(rank, _)| Some(*rank) == best).map(|(_, pod)| *pod);
-        self.networks.forwards.insert(address, fittest.collect());
+        self.networks.forwards.insert(address, fittest(&pods, 0));
         let namespace = service.namespace();
-        let holder_on = |network| NameHolder { namespace: namespace.to_owned(), network, address };
+        let holder_on = |network| NameHolder { namespace: namespace.to_owned(), network, address, pods: None };
         for (network, names) in json_annotation(&service.value, NAMES).as_object().into_iter().flatten() {
             let holder = holder_on(self.scoped(namespace, network));
             for name in items(names) {
-                self.networks.names.entry(normalized(text(name))).or_default().push(holder.clone());
+                let pods = numbers.get(text(name)).map(|number| fittest(&pods, *number));
+                self.networks
+                    .names
+                    .entry(normalized(text(name)))
+                    .or_default()
+                    .push(NameHolder { pods, ..holder.clone() });
             }
         }
         for (network, fixed) in json_annotation(&service.value, ADDRESSES).as_object().into_iter().flatten() {
@@ -141,14 +151,19 @@ impl Builder<'_> {
         }
     }
 
-    fn endpoints(&mut self, service: &Object) -> Vec<(Rank, Ipv4Addr)> {
+    /// Lists the pods of a Service, with their numbers as replicas if `is_numbered`.
+    fn endpoints(&mut self, service: &Object, is_numbered: bool) -> Vec<(Rank, Ipv4Addr, Option<u32>)> {
         let labels = BTreeMap::<String, String>::deserialize(&service.spec()["selector"]).unwrap_or_default();
         if labels.is_empty() {
             return Vec::new();
         }
         let selector = Selector::of_labels(&labels);
         let pods = self.reader.any(&kinds::POD).selected(&kinds::POD, Some(service.namespace()), &selector);
-        pods.into_iter().filter_map(|pod| self.endpoint(pod)).collect()
+        let number = |pod: &Entry| {
+            let pod = is_numbered.then(|| pod.value())?;
+            Metadata::of_object(&pod).annotation(hold::SLOT)?.parse::<u32>().ok()?.checked_add(1)
+        };
+        pods.into_iter().filter_map(|pod| self.endpoint(pod).map(|(rank, ip)| (rank, ip, number(pod)))).collect()
     }
 
     /// Returns `None` if the pod has no address of its own. Every port of a node must not be opened this way.
@@ -173,6 +188,13 @@ impl Builder<'_> {
             _ => format!("{namespace}/{network}"),
         }
     }
+}
+
+/// Returns the pods of the best rank among those of the replica `number`, or with 0 among all.
+fn fittest(pods: &[(Rank, Ipv4Addr, Option<u32>)], number: u32) -> Vec<Ipv4Addr> {
+    let pods = pods.iter().filter(|(.., own)| number == 0 || *own == Some(number));
+    let best = pods.clone().map(|(rank, ..)| *rank).min();
+    pods.filter(|(rank, ..)| Some(*rank) == best).map(|(_, pod, _)| *pod).collect()
 }
 
 fn json_annotation(object: &Value, name: &str) -> Value {

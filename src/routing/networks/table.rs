@@ -44,6 +44,9 @@ pub struct NameHolder {
     pub network: String,
     /// The Service's ClusterIP.
     pub address: Ipv4Addr,
+    /// The pods that the name stands for, if not for the ClusterIP.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub pods: Option<Vec<Ipv4Addr>>,
 }
 
 /// A pod's view of its networks.

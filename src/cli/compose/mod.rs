@@ -7,6 +7,7 @@ mod args;
 mod attach;
 mod build;
 mod config;
+mod differences;
 mod docker;
 mod down;
 mod exec;

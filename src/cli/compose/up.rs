@@ -60,6 +60,7 @@ pub async fn run(session: &Session, args: &Up) -> anyhow::Result<u8> {
     let conversion = run.selection.convert(&run.target)?;
     let kept = run.kept_workloads(&conversion);
     let wanted = run.wanted(&conversion, &kept);
+    super::differences::report(&wanted, &run.target, run.survey.namespace.as_ref());
     let mut plan = run.plan(&wanted, &kept).await?;
     let spared = values::spare(&mut plan.obsolete, &run.survey.snapshot);
     let mut updates = updates::survey(&run.namespace, &plan).await?;

@@ -7,6 +7,7 @@ use serde_json::Value;
 
 use skein_base::features::Feature;
 use skein_compose::convert::{Secrecy, Target, names};
+use skein_object::container_options::docker::BEHAVIOUR;
 use skein_object::typed::Reference;
 use skein_updates::rollback::{Policy, version};
 
@@ -31,8 +32,9 @@ pub async fn secrecy(client: &Client) -> anyhow::Result<Secrecy> {
     Ok(if Feature::Grants.is_enabled(version.level) { Secrecy::Full } else { Secrecy::Portable })
 }
 
-/// Fills [`Target::kept_secrecy`] with those of `workloads` that would get a new version only by moving values into a
-/// Secret. That would restart them, and a rollback would not recognize its good or its failed version.
+/// Fills [`Target::kept_secrecy`] and [`Target::legacy`] with those of `workloads` that would get a new version only
+/// because this release converts them differently.
+/// That would restart them, and a rollback would not recognize its good or its failed version.
 pub async fn keep_unchanged(
     namespace: &Namespace<'_>,
     selection: &Selection,
@@ -47,25 +49,57 @@ pub async fn keep_unchanged(
     for existing in ordered {
         let (name, known) = (objects::name(existing), known_templates(snapshot, existing));
         let secret = secret_of(objects::template(counterpart(&current, existing)));
-        if secret.is_none() || known.iter().all(|template| secret_of(template) == secret) {
+        let moves_values = secret.is_some() && known.iter().any(|template| secret_of(template) != secret);
+        let forms = earlier_forms(&known, moves_values.then_some(target.secrecy));
+        if forms.is_empty() {
             continue;
         }
-        let mut best = (rank(namespace, counterpart(&current, existing), &known).await?, None);
-        for secrecy in [Secrecy::Full, Secrecy::Portable, Secrecy::None] {
-            let is_possible = known.iter().any(|template| secret_of(template).is_none() == (secrecy == Secrecy::None));
-            if best.0 > 0 && is_possible && secrecy <= target.secrecy {
-                target.kept_secrecy.insert(name.to_owned(), secrecy);
+        let mut best = (rank(namespace, counterpart(&current, existing), &known).await?, Form::default());
+        for form in forms {
+            if best.0 > 0 {
+                form.choose(target, name);
                 let tried = selection.convert_all(target)?.objects;
                 let rank = rank(namespace, counterpart(&tried, existing), &known).await?;
                 if rank < best.0 {
-                    (best, current) = ((rank, Some(secrecy)), tried);
+                    (best, current) = ((rank, form), tried);
                 }
             }
         }
-        target.kept_secrecy.remove(name);
-        target.kept_secrecy.extend(best.1.map(|secrecy| (name.to_owned(), secrecy)));
+        best.1.choose(target, name);
     }
     Ok(())
+}
+
+/// A way to convert a workload. The default is this release's.
+#[derive(Clone, Copy, Default, PartialEq, Eq)]
+struct Form {
+    secrecy: Option<Secrecy>,
+    is_legacy: bool,
+}
+
+impl Form {
+    fn choose(self, target: &mut Target, workload: &str) {
+        target.kept_secrecy.remove(workload);
+        target.kept_secrecy.extend(self.secrecy.map(|secrecy| (workload.to_owned(), secrecy)));
+        target.legacy.remove(workload);
+        target.legacy.extend(self.is_legacy.then(|| workload.to_owned()));
+    }
+}
+
+/// Lists the other forms that one of the `known` templates may have, with a secrecy of at most `max_secrecy`.
+fn earlier_forms(known: &[Value], max_secrecy: Option<Secrecy>) -> Vec<Form> {
+    let is_possible = |form: &Form| {
+        let has_it = |template: &Value| {
+            objects::annotation(template, BEHAVIOUR).is_none() == form.is_legacy
+                && form.secrecy.is_none_or(|secrecy| secret_of(template).is_none() == (secrecy == Secrecy::None))
+        };
+        *form != Form::default() && form.secrecy <= max_secrecy && known.iter().any(has_it)
+    };
+    let secrecies = [None, Some(Secrecy::Full), Some(Secrecy::Portable), Some(Secrecy::None)].into_iter();
+    secrecies
+        .flat_map(|secrecy| [false, true].map(|is_legacy| Form { secrecy, is_legacy }))
+        .filter(is_possible)
+        .collect()
 }
 
 /// Returns a workload's template and, if it rolls back, those of its revisions, newest first.

@@ -6,6 +6,7 @@ use skein_object::typed::Object;
 
 use super::context::{Context, Pod};
 use super::conversion::{Conversion, Converted, WorkloadKind};
+use super::dialect::Dialect;
 use super::names::{self, MANAGED_BY, MANAGER, PINNED, PROJECT};
 use super::pod::{self, lifecycle, process};
 use super::storage::{Source, Storage, backups};
@@ -25,12 +26,21 @@ const FIRST_KINDS: [&str; 7] =
 /// # Errors
 /// Fails if the project cannot run on the target, or if a file that it needs cannot be read.
 pub fn convert(project: &Project, target: &Target, files: &dyn Files) -> Result<Conversion, Error> {
+    let dialect = Dialect::of(project);
     let proxies = traefik::find_proxies(project, files);
     let replaced = traefik::without_proxies(project, &proxies);
     let (project, warnings) = replaced.as_ref().map_or((project, Vec::new()), |(left, notes)| (left, notes.clone()));
     let (namespace, services) = (names::namespace(&project.name), services::list(project)?);
-    let mut cx =
-        Context { project, target, files, namespace: &namespace, services: &services, objects: Vec::new(), warnings };
+    let mut cx = Context {
+        project,
+        dialect,
+        target,
+        files,
+        namespace: &namespace,
+        services: &services,
+        objects: Vec::new(),
+        warnings,
+    };
     settings::check(&cx)?;
     keys::check(&mut cx);
     let mut namespace_object = namespace_object(&mut cx)?;
@@ -72,6 +82,7 @@ fn workloads<'a>(cx: &mut Context<'a>, storage: Storage<'a>, conversion: &mut Co
     for owner in order {
         let mut pod = pod::build(cx, owner, &kinds, &storage)?;
         network::pod(cx, &mut pod)?;
+        pod::docker::annotate(cx, &mut pod, kinds[owner])?;
         pods.push(pod);
     }
     let uses_host = placement::place(cx, &storage, &mut pods)?;

@@ -2,6 +2,7 @@
 
 use serde_json::{Map, Value, json};
 
+use super::dialect::Dialect;
 use super::names::{MANAGED_BY, MANAGER, SERVICE};
 use super::target::Target;
 use crate::diagnostic::{Error, Warning};
@@ -28,6 +29,8 @@ pub struct Service<'a> {
 pub struct Context<'a> {
     /// The project.
     pub project: &'a Project,
+    /// The program that it was written for.
+    pub dialect: Dialect,
     /// The caller and the cluster.
     pub target: &'a Target,
     /// The caller's disk.

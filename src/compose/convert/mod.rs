@@ -7,6 +7,7 @@ mod assemble;
 mod constraints;
 pub mod context;
 mod conversion;
+mod dialect;
 mod failover;
 mod keys;
 mod labels;
@@ -17,6 +18,7 @@ mod pod;
 mod report;
 mod services;
 mod settings;
+mod stack;
 mod storage;
 mod target;
 #[cfg(test)]

@@ -127,6 +127,17 @@ pub fn pod_order(cx: &Context<'_>) -> Vec<usize> {
     order
 }
 
+/// Whether a service's pod is converted as by earlier releases. A setting that those did not have is a change.
+pub fn is_legacy(cx: &Context<'_>, service: &Service<'_>) -> bool {
+    let project = cx.project.view().settings();
+    let asks = |member: &&Service<'_>| {
+        let own = member.spec.settings();
+        let name = member.spec.container_name().and(own.container_name().or(project.container_name()));
+        [name, own.kubernetes(), project.swarm()].contains(&Some(true))
+    };
+    cx.target.legacy.contains(&cx.owner(service).label) && !members(cx, service.owner).iter().any(asks)
+}
+
 /// Returns the number of a service's containers.
 pub fn replicas(cx: &Context<'_>, service: &Service<'_>) -> u32 {
     let written = integer(service.spec.scale()).or(integer(service.spec.deploy().replicas()));

@@ -21,20 +21,26 @@ const OF_SERVICE: &str =
 const OF_PROJECT: &str =
     "node, volumes, size, copies, copies-on, copy-every, copy-mode, compare-every, when-lost, trash, backup, update";
 
+/// The switches for Docker's and Swarm's behaviour.
+const SERVICE_SWITCHES: &str = "container-name, kubernetes";
+const PROJECT_SWITCHES: &str = "container-name, swarm";
+
 /// Whether `key` is a setting at any level.
 #[cfg(test)]
 pub fn is_setting(key: &str) -> bool {
-    [OF_CLAIM, OF_SERVICE, OF_PROJECT, OF_WORKLOAD].iter().any(|keys| keys.split(", ").any(|known| known == key))
+    [OF_CLAIM, OF_SERVICE, OF_PROJECT, OF_WORKLOAD, SERVICE_SWITCHES, PROJECT_SWITCHES]
+        .iter()
+        .any(|keys| keys.split(", ").any(|known| known == key))
 }
 
 /// Validates every `x-skein` of the project.
 pub fn check(cx: &Context<'_>) -> Result<(), Error> {
     let model = cx.project.view();
-    check_one(cx, &[KEY], model.settings().json(), &format!("{OF_PROJECT}, {OF_WORKLOAD}"))?;
+    check_one(cx, &[KEY], model.settings().json(), &format!("{OF_PROJECT}, {OF_WORKLOAD}, {PROJECT_SWITCHES}"))?;
     for (name, volume) in model.volumes().iter() {
         check_one(cx, &["volumes", name, KEY], volume.settings().json(), OF_CLAIM)?;
     }
-    let of_service = format!("{OF_SERVICE}, {OF_WORKLOAD}");
+    let of_service = format!("{OF_SERVICE}, {OF_WORKLOAD}, {SERVICE_SWITCHES}");
     for service in cx.services {
         check_one(cx, &["services", service.name, KEY], service.spec.settings().json(), &of_service)?;
         for (index, mount) in service.spec.volumes().enumerate() {
@@ -70,6 +76,7 @@ fn broken_rule(cx: &Context<'_>, key: &str, value: &Value, is_of_claim: bool) ->
     let (is_valid, expected) = match key {
         "node" => (is_subdomain(text(value)) && cx.target.may_have_node(text(value)), "the name of a node"),
         "volumes" => (value.is_object(), "a mapping from paths to their settings"),
+        "container-name" | "kubernetes" | "swarm" => (value.is_boolean(), "true or false"),
         "size" => (quantity(value).is_some(), "a size such as 10Gi"),
         "copies" => (integer(value).is_some_and(|copies| (0..=4).contains(&copies)), "a number from 0 to 4"),
         "copy-every" => (is_duration(text(value)), "a duration such as 30s"),

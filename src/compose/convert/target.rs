@@ -46,6 +46,8 @@ pub struct Target {
     pub secrecy: Secrecy,
     /// The secrecy that gives a workload a template which it has had, by name. It overrules `secret_variables` too.
     pub kept_secrecy: BTreeMap<String, Secrecy>,
+    /// The workloads that keep the template of a release without [`skein_object::container_options::docker`], by name.
+    pub legacy: BTreeSet<String>,
     /// The salts that earlier runs chose, in Base64, by workload.
     pub salts: BTreeMap<String, String>,
     /// The variables that containers already read from their workload's Secret, each after its container's name.

@@ -33,6 +33,7 @@ model! {
         "target" => target: &'a Value,
         "published" => published: &'a Value,
         "protocol" => protocol: &'a str,
+        "mode" => mode: &'a str,
         "host_ip" => host_ip: &'a str,
     }
 }

@@ -10,6 +10,9 @@ pub const SETTINGS_KEY: &str = "x-skein";
 model! {
     /// The `x-skein` of a project, a service, a volume or a mount.
     pub struct Settings in "x-skein" {
+        "container-name" => container_name: Option<bool>,
+        "kubernetes" => kubernetes: Option<bool>,
+        "swarm" => swarm: Option<bool>,
         "node" => node: Option<&'a str>,
         "volumes" => volumes: Entries<'a, Settings<'a>>,
         "size" => size: &'a Value,

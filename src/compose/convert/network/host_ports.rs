@@ -6,6 +6,7 @@ use serde_json::json;
 
 use super::ports::{self, Port};
 use crate::convert::context::{Context, Pod};
+use crate::convert::services::is_legacy;
 use crate::convert::target::Target;
 use crate::convert::value::push;
 use crate::diagnostic::Error;
@@ -28,6 +29,11 @@ pub(super) fn add<'a>(cx: &mut Context<'a>, pod: &mut Pod<'a>) -> Result<(), Err
         let message =
             format!("service {service:?}: ports publishes {target} on loopback twice; only the first is kept");
         cx.warn(&["services", service, "ports", &port.index.to_string()], message);
+    }
+    let has_local_port = pod.members.iter().flat_map(|member| member.spec.ports()).any(|port| port.mode() == "host");
+    if has_local_port && pod.replicas == Some(1) && !is_legacy(cx, pod.owner) {
+        // Under Compose, clients find the port on the caller's machine.
+        pod.preferred_node = pod.preferred_node.take().or_else(|| cx.target.local_node.clone());
     }
     let mut placed = Vec::new();
     for port in first.iter().chain(&further) {

@@ -13,6 +13,7 @@ mod conflicts;
 mod host_ports;
 mod policy;
 mod ports;
+mod replicas;
 mod resolver;
 mod services;
 mod unsupported;
@@ -106,6 +107,7 @@ pub fn objects(cx: &mut Context<'_>, gateway_ports: &[Vec<u16>]) -> Result<(), E
             let ports = ports::of_pod(cx.project, owner, members)?;
             services::add_names(cx, members, &attachment, &mut taken);
             services::add_published(cx, owner, &ports, &mut taken);
+            services::add_local(cx, owner, &ports, &mut taken);
             policy::add(cx, owner, &attachment, &ports, gateway_ports);
         }
     }

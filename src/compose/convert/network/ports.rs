@@ -30,6 +30,8 @@ pub(super) struct Port<'a> {
     pub published: Option<u16>,
     /// The host's address, or `None` for all addresses of all nodes.
     pub address: Option<Ipv4Addr>,
+    /// Whether a node's port leads only to that node's pods: `mode: host`.
+    pub is_local: bool,
 }
 
 impl Port<'_> {
@@ -128,7 +130,7 @@ fn parse<'a>(
         "" | "0" => address.map(|_| chosen_port(&format!("{}/{service}", project.name), target)),
         range => Some(range.split('-').next().and_then(|first| first.parse().ok()).ok_or("published")?),
     };
-    Ok(Port { service, index, protocol, target, published, address })
+    Ok(Port { service, index, protocol, target, published, address, is_local: entry.mode() == "host" })
 }
 
 /// Returns a port that stays the same from one `up` to the next, and differs among the nearby ports of a service.

@@ -8,6 +8,7 @@ use super::attachment::Attachment;
 use crate::convert::context::{Context, Pod, Service};
 use crate::convert::names::{MAX_LABEL_BYTES, dns_label, is_dns_label};
 use crate::convert::pod::process::exact_hostname;
+use crate::convert::services::is_legacy;
 use crate::convert::value::{items, push, text};
 
 /// Pod annotation with its links, and whether the cluster's DNS server forwards its other queries.
@@ -35,7 +36,7 @@ pub(super) fn configure<'a>(cx: &mut Context<'a>, pod: &mut Pod<'a>, attachment:
     }
     let has_servers = set_servers(cx, pod, attachment);
     set_search_and_options(cx, pod, attachment);
-    if !is_host {
+    if !is_host && (!cx.dialect.expands(pod.owner.spec.hostname()) || is_legacy(cx, pod.owner)) {
         set_hostname(cx, pod);
     }
     let mut options = Value::Null;

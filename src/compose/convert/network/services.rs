@@ -6,9 +6,14 @@ use skein_object::typed::ServicePort;
 
 use super::attachment::Attachment;
 use super::ports::{self, Port};
+use super::replicas;
 use crate::convert::context::{Context, Service};
+use crate::convert::conversion::WorkloadKind;
+use crate::convert::dialect::Dialect;
 use crate::convert::names::{MAX_LABEL_BYTES, Names, is_service_name};
-use crate::convert::value::{integer, items, text};
+use crate::convert::pod::lifecycle;
+use crate::convert::value::{items, text};
+use crate::convert::{services, stack};
 
 /// Service annotation that keeps a load balancer on the nodes' own addresses.
 pub(super) const NODE_ADDRESSES: &str = "skein.dev/node-addresses";
@@ -20,8 +25,8 @@ const ALL_PORTS: &str = "skein.dev/all-ports";
 const NAMES: &str = "skein.dev/names";
 /// Annotation of such a Service: its fixed address by network.
 const ADDRESSES: &str = "skein.dev/addresses";
-/// Maximum number of replicas that get a name such as `shop-web-2`.
-const MAX_NUMBERED_NAMES: i64 = 16;
+/// Annotation of such a Service: the names that resolve to pods, each with a replica's number, or with 0 for all.
+const POD_NAMES: &str = "skein.dev/pod-names";
 
 /// Adds a headless Service for each name of a pod's `members` that a Service can have. These work on any Kubernetes.
 pub(super) fn add_headless(cx: &mut Context<'_>, members: &[&Service<'_>], taken: &mut Names) {
@@ -66,6 +71,10 @@ pub(super) fn add_names(
     }
     let mut service = further_service(cx, members[0], "names", taken);
     service["metadata"]["labels"][ALL_PORTS] = "true".into();
+    let pod_names = pod_names(cx, members, &by_network);
+    if !pod_names.is_empty() {
+        service["metadata"]["annotations"][POD_NAMES] = Value::Object(pod_names).to_string().into();
+    }
     service["metadata"]["annotations"][NAMES] = Value::Object(by_network).to_string().into();
     let addresses: Map<_, _> =
         attachment.networks().iter().filter_map(|it| Some((it.name.clone(), it.address()?.into()))).collect();
@@ -77,6 +86,19 @@ pub(super) fn add_names(
     cx.objects.push(service);
 }
 
+/// Returns the value of [`POD_NAMES`]. The names of a single pod keep their address when it is replaced.
+fn pod_names(cx: &Context<'_>, members: &[&Service<'_>], by_network: &Map<String, Value>) -> Map<String, Value> {
+    let (owner, mut names) = (cx.owner(members[0]), Map::new());
+    if owner.spec.deploy().endpoint_mode() == "dnsrr" {
+        names.extend(by_network.values().flat_map(items).map(|name| (text(name).to_owned(), Value::from(0))));
+    }
+    if services::replicas(cx, owner) > 1 && lifecycle::kind(cx, owner.owner) == WorkloadKind::Deployment {
+        let numbered = replicas::names(cx, members).into_iter();
+        names.extend(numbered.filter_map(|(name, number)| Some((name, Value::from(number?)))));
+    }
+    names
+}
+
 /// Returns the names that Docker resolves on every network: those of the service, its containers and its host.
 fn common_names(cx: &Context<'_>, members: &[&Service<'_>]) -> Vec<String> {
     let mut names = Vec::new();
@@ -86,19 +108,19 @@ fn common_names(cx: &Context<'_>, members: &[&Service<'_>]) -> Vec<String> {
         if !hostname.is_empty() && !domain.is_empty() {
             names.push(format!("{hostname}.{domain}"));
         }
-        if spec.container_name().is_none() {
-            let written = || integer(spec.scale()).or_else(|| integer(spec.deploy().replicas()));
-            let replicas = cx.target.scale.get(*name).map(|count| i64::from(*count)).or_else(written).unwrap_or(1);
-            names.extend((1..=replicas.min(MAX_NUMBERED_NAMES)).map(|n| format!("{}-{name}-{n}", cx.project.name)));
-        }
     }
+    if cx.dialect != Dialect::Compose {
+        names.extend(members.iter().map(|member| stack::service_name(cx, member)));
+    }
+    names.retain(|name| !cx.dialect.expands(name));
+    names.extend(replicas::names(cx, members).into_keys());
     names.iter_mut().for_each(|name| name.make_ascii_lowercase());
     names
 }
 
 /// Adds the Services for the ports that are not a `hostPort`.
 pub(super) fn add_published(cx: &mut Context<'_>, owner: &Service<'_>, ports: &[Port<'_>], taken: &mut Names) {
-    let everywhere = ports.iter().filter(|port| port.address.is_none());
+    let everywhere = ports.iter().filter(|port| port.address.is_none() && !port.is_local);
     if let Some(mut service) = with_ports(cx, owner, "published", everywhere.clone(), true, taken) {
         service["metadata"]["annotations"][NODE_ADDRESSES] = "true".into();
         service["spec"]["type"] = "LoadBalancer".into();
@@ -118,6 +140,25 @@ pub(super) fn add_published(cx: &mut Context<'_>, owner: &Service<'_>, ports: &[
             cx.objects.push(service);
         }
         further.retain(|port| port.address != Some(address));
+    }
+}
+
+/// Adds the Services for the ports with `mode: host`. They are called as those of [`add_published`] if no other port
+/// needs the name, since a Service that stays keeps its ports open.
+pub(super) fn add_local(cx: &mut Context<'_>, owner: &Service<'_>, ports: &[Port<'_>], taken: &mut Names) {
+    let open = ports.iter().filter(|port| port.address.is_none());
+    let is_mixed = open.clone().any(|port| !port.is_local);
+    let suffixes = if is_mixed { ["local", "local-random"] } else { ["published", "random"] };
+    for (suffix, has_number) in suffixes.into_iter().zip([true, false]) {
+        let local = open.clone().filter(|port| port.is_local);
+        let Some(mut service) = with_ports(cx, owner, suffix, local, has_number, taken) else { continue };
+        service["spec"]["type"] = if has_number { "LoadBalancer" } else { "NodePort" }.into();
+        service["spec"]["externalTrafficPolicy"] = "Local".into();
+        if has_number {
+            service["metadata"]["annotations"][NODE_ADDRESSES] = "true".into();
+            service["spec"]["allocateLoadBalancerNodePorts"] = false.into();
+        }
+        cx.objects.push(service);
     }
 }
 

@@ -76,10 +76,6 @@ fn report_mode(cx: &mut Context<'_>, service: &Service<'_>, attachment: &Attachm
         let message = format!("service {name:?}: mac_address has no effect: a pod's MAC address is not fixed");
         cx.warn(&path("mac_address"), message);
     }
-    if spec.deploy().endpoint_mode() == "dnsrr" {
-        let message = format!("service {name:?}: deploy.endpoint_mode has no effect: a name has one balanced address");
-        cx.note(&["services", name, "deploy", "endpoint_mode"], message);
-    }
 }
 
 fn report_attachments(cx: &mut Context<'_>, Service { name, spec, .. }: &Service<'_>) {
@@ -117,6 +113,8 @@ fn report_ports(cx: &mut Context<'_>, Service { name, spec, .. }: &Service<'_>, 
         } else if AGENT_PORTS.contains(&&*published) && port.protocol() != "udp" {
             let message = format!("ports publishes {published}, which stays closed on a node whose agent uses it");
             cx.warn(&path, format!("service {name:?}: {message}"));
+        } else if port.mode() == "host" && spec.deploy().mode() != "global" {
+            cx.note(&path, format!("service {name:?}: a port with mode host answers only on the nodes that run it"));
         }
     }
 }

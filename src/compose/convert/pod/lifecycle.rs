@@ -4,9 +4,11 @@ use serde_json::{Value, json};
 
 use crate::convert::context::{Context, Service};
 use crate::convert::conversion::{Condition, WorkloadKind};
+use crate::convert::dialect::Dialect;
 use crate::convert::report::{error, warn};
-use crate::convert::services::{dependencies, members, replicas};
+use crate::convert::services::{dependencies, is_legacy, members, replicas};
 use crate::convert::settings::is_global;
+use crate::convert::stack::lacks_restart_policy;
 use crate::convert::value::{integer, is_set, push, scalar};
 use crate::diagnostic::Error;
 
@@ -72,6 +74,8 @@ pub fn apply<'a>(
     match restart(cx, service)? {
         _ if kinds[service.owner] == WorkloadKind::Job => {}
         Restart::Always => {}
+        Restart::No
+            if cx.dialect == Dialect::Swarm && lacks_restart_policy(service.spec) && !is_legacy(cx, service) => {}
         Restart::No => options["restart"] = "no".into(),
         Restart::OnFailure(None) => options["restart"] = "on-failure".into(),
         Restart::OnFailure(Some(attempts)) => options["restart"] = format!("on-failure:{attempts}").into(),

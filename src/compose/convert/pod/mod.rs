@@ -1,5 +1,6 @@
 //! Builds the pod of a service and of those that share its network.
 
+pub mod docker;
 mod image_volumes;
 pub mod lifecycle;
 pub mod process;

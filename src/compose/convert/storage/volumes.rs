@@ -143,8 +143,8 @@ fn propagation(cx: &mut Context<'_>, service: &Service<'_>, mount: &Mount<'_>, e
 fn check_host_path(cx: &mut Context<'_>, mount: &Mount<'_>, path: &Path) {
     let (service, key) = (mount.service, &mount.key);
     if path.ends_with("docker.sock") {
-        let message = "the Docker socket shows one node's containers, without their Compose names and labels, and the \
-                       agent undoes changes to them";
+        let message = "the Docker socket shows one node's containers, by their container_name only with \
+                       x-skein.container-name, and the agent undoes changes to them";
         warn(cx, service, key, message);
     } else if path == Path::new("/") && !mount.read_only {
         let message = format!(

@@ -63,6 +63,7 @@ fn convert_in(services: &Value, files: &[(&str, &str)], name: &str, others: &[&C
     let target = Target { others, is_preview: name == "shop", ..Target::default() };
     let (objects, warnings) = (Vec::new(), Vec::new());
     let mut cx = Context {
+        dialect: crate::convert::dialect::Dialect::Compose,
         project: &project,
         target: &target,
         files: &files,

@@ -73,6 +73,12 @@ pub enum Command {
     Logs(Logs),
     /// Run a command in a service's container
     Exec(Exec),
+    /// Run a command in a new container of a service, with its volumes and networks
+    Run(super::run::Run),
+    /// Copy files to or from a service's container; needs sh and tar in the image
+    Cp(super::cp::Cp),
+    /// List the cluster's projects
+    Ls(super::ls::Ls),
     /// Replace the pods of services, without applying changes to the files
     Restart(Restart),
     /// Remove the pods of services until `start` or `up`

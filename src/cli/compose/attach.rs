@@ -11,7 +11,7 @@ use super::wait::{self, Goal};
 use super::{lifecycle, report};
 
 /// The exit code after an interrupt, as in a shell.
-const INTERRUPTED: u8 = 130;
+pub const INTERRUPTED: u8 = 130;
 
 /// The signals that stop an attached project.
 pub struct Interrupts([Signal; 2]);

@@ -35,6 +35,9 @@ pub async fn run(
             "--rmi has no effect: nodes delete unused images by themselves; `agent image rm` removes pushed ones",
         );
     }
+    if args.stop.services.is_empty() && !session.dry_run {
+        super::one_off::remove(namespace, None).await?;
+    }
     let survey = Survey::read(namespace).await?;
     let Some(object) = &survey.namespace else {
         report::progress(&format!("project {:?} has nothing to remove", namespace.project));

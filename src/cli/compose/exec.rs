@@ -23,7 +23,8 @@ use super::namespace::Namespace;
 use super::objects;
 use super::snapshot::Snapshot;
 
-const PROTOCOL: &str = "v5.channel.k8s.io";
+/// The protocol of exec and attach sessions.
+pub const PROTOCOL: &str = "v5.channel.k8s.io";
 
 /// The exec API has no user, directory or detached mode, so these scripts provide them. Each gets its parameter as `$0`
 /// and the command as `$@`.
@@ -78,7 +79,8 @@ fn command(args: &Exec, words: &[String]) -> Vec<String> {
     command
 }
 
-async fn relay(socket: WebSocket, stdin: bool, tty: bool) -> anyhow::Result<u8> {
+/// Connects a session to the standard streams, and returns its exit code.
+pub async fn relay(socket: WebSocket, stdin: bool, tty: bool) -> anyhow::Result<u8> {
     let (mut sink, mut stream) = socket.split();
     let output = async {
         while let Some(message) = stream.next().await {
@@ -150,7 +152,8 @@ fn window_size() -> Option<Vec<u8>> {
     Some([&[RESIZE], json!({"Width": size.ws_col, "Height": size.ws_row}).to_string().as_bytes()].concat())
 }
 
-fn exit_code(status: Outcome<'_>) -> anyhow::Result<u8> {
+/// Reads the status with which a session ends.
+pub fn exit_code(status: Outcome<'_>) -> anyhow::Result<u8> {
     let cause = status.details().causes().find(|cause| cause.reason() == "ExitCode");
     match cause {
         _ if status.status() == "Success" => Ok(0),
@@ -160,10 +163,11 @@ fn exit_code(status: Outcome<'_>) -> anyhow::Result<u8> {
 }
 
 /// The terminal in raw mode. Dropping it restores these settings.
-struct RawTerminal(Termios);
+pub struct RawTerminal(Termios);
 
 impl RawTerminal {
-    fn enter() -> nix::Result<Self> {
+    /// Turns raw mode on.
+    pub fn enter() -> nix::Result<Self> {
         let saved = termios::tcgetattr(io::stdin())?;
         let mut raw = saved.clone();
         termios::cfmakeraw(&mut raw);

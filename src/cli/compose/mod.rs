@@ -7,6 +7,7 @@ mod args;
 mod attach;
 mod build;
 mod config;
+mod cp;
 mod differences;
 mod docker;
 mod down;
@@ -14,14 +15,18 @@ mod exec;
 pub(super) mod import;
 mod lifecycle;
 mod logs;
+mod ls;
 mod namespace;
 mod networks;
 mod objects;
+mod one_off;
+mod pipe;
 mod plan;
 mod ps;
 mod pull;
 mod record;
 mod report;
+mod run;
 mod selection;
 mod session;
 mod sidecars;
@@ -93,6 +98,8 @@ async fn dispatch(session: &Session, command: &Command) -> anyhow::Result<u8> {
     ensure!(!session.dry_run || is_harmless, "--dry-run works only with up and down");
     match command {
         Command::Up(args) => up::run(session, args).await,
+        Command::Run(args) => run::run(session, args).await,
+        Command::Ls(args) => ls::run(&session.client, args).await.map(|()| 0),
         Command::Pull(args) => pull::run(session, args).await.map(|()| 0),
         Command::Build(args) => up::build(session, args).await.map(|()| 0),
         _ => dispatch_by_name(session, command).await,
@@ -107,12 +114,19 @@ async fn dispatch_by_name(session: &Session, command: &Command) -> anyhow::Resul
     match command {
         Command::Exec(args) => return exec::run(namespace, project, args).await,
         Command::Down(args) => down::run(session, namespace, project, args).await?,
+        Command::Cp(args) => cp::run(namespace, project, args).await?,
         Command::Ps(args) => ps::run(namespace, project, args).await?,
         Command::Logs(args) => logs::run(namespace, project, args, session.colour).await?,
         Command::Restart(args) => lifecycle::run_restart(namespace, project, args).await?,
         Command::Stop(args) => lifecycle::run_stop(namespace, project, args).await?,
         Command::Start(args) => lifecycle::run_start(namespace, project, args).await?,
-        Command::Up(_) | Command::Pull(_) | Command::Build(_) | Command::Config(_) | Command::Convert(_) => {}
+        Command::Up(_)
+        | Command::Run(_)
+        | Command::Ls(_)
+        | Command::Pull(_)
+        | Command::Build(_)
+        | Command::Config(_)
+        | Command::Convert(_) => {}
     }
     Ok(0)
 }

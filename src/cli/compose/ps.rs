@@ -202,7 +202,7 @@ fn fill(mut template: &str, value_of: &dyn Fn(&str) -> String) -> anyhow::Result
 }
 
 /// Pads the cells of lines that are separated by tabs.
-fn align(lines: &[String]) -> String {
+pub(super) fn align(lines: &[String]) -> String {
     let mut widths: Vec<usize> = Vec::new();
     for (column, cell) in lines.iter().flat_map(|line| line.split('\t').enumerate()) {
         widths.resize(widths.len().max(column + 1), 0);

@@ -15,6 +15,7 @@ use super::args::{Build, Up};
 use super::attach::{self, Interrupts};
 use super::build::{self, Policy, pushed};
 use super::namespace::{Namespace, list_everywhere};
+use super::one_off::OneOff;
 use super::plan::{self, Action, Plan, Step};
 use super::selection::Selection;
 use super::session::Session;
@@ -43,7 +44,15 @@ struct Run<'a> {
 
 /// Runs `up`, and returns its exit code.
 pub async fn run(session: &Session, args: &Up) -> anyhow::Result<u8> {
+    run_for(session, args, None).await
+}
+
+/// Runs `up`. With a `one_off`, it applies only what that needs, and does not wait.
+pub async fn run_for(session: &Session, args: &Up, mut one_off: Option<&mut OneOff>) -> anyhow::Result<u8> {
     let mut run = Run::start(session, args).await?;
+    if let Some(one_off) = &mut one_off {
+        one_off.select(&mut run.selection);
+    }
     let (client, docker) = (&session.client, session.docker(&run.target));
     let adoption =
         adopt::inspect(client, &docker, &mut run.selection.project, &run.survey.contents, args.adopt).await?;
@@ -62,6 +71,9 @@ pub async fn run(session: &Session, args: &Up) -> anyhow::Result<u8> {
     let wanted = run.wanted(&conversion, &kept);
     super::differences::report(&wanted, &run.target, run.survey.namespace.as_ref());
     let mut plan = run.plan(&wanted, &kept).await?;
+    if let Some(one_off) = &mut one_off {
+        one_off.extract(&mut plan)?;
+    }
     let spared = values::spare(&mut plan.obsolete, &run.survey.snapshot);
     let mut updates = updates::survey(&run.namespace, &plan).await?;
     if session.dry_run {
@@ -74,6 +86,9 @@ pub async fn run(session: &Session, args: &Up) -> anyhow::Result<u8> {
     plan.open(&run.namespace).await?;
     let up = async |must_wait: bool| run.apply(&plan, &host_paths, must_wait).await;
     adoption.run(client, &docker, &conversion, up, async || run.undo().await).await?;
+    if one_off.is_some() {
+        return Ok(0);
+    }
     let code = run.finish(&mut updates).await?;
     if let Err(error) = values::prune(&run.namespace, spared).await {
         report::warn(&format!("{error:#}; the next `up` removes what old revisions have left"));

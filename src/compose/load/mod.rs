@@ -29,6 +29,7 @@ use node::{Data, Node};
 pub use options::{Format, Options};
 pub use print::print;
 use session::{MAX_FILE_BYTES, Session, printable};
+pub use syntax::words::split as split_command;
 
 use crate::diagnostic::{Error, Position};
 use crate::files::{FileKind, Files};

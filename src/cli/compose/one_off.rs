@@ -1,0 +1,144 @@
+//! The pod of `run`: a service's container with its volumes and networks, but without its names and ports.
+
+use anyhow::{Context as _, ensure};
+use futures_util::future::try_join_all;
+use serde_json::{Value, json};
+
+use skein_compose::convert::names;
+use skein_object::container_options::docker::{BEHAVIOUR, Behaviour};
+use skein_object::container_options::{ANNOTATION, image_volumes};
+use skein_object::typed::{Metadata, Pod};
+use skein_topology::labels::NETWORK_PREFIX;
+
+use super::namespace::Namespace;
+use super::objects::{self, Kind, POD};
+use super::plan::Plan;
+use super::selection::Selection;
+use super::views::Options;
+use super::wait::{self, Awaited, Goal};
+use super::{lifecycle, source};
+
+/// The label of such a pod and of its NetworkPolicy. It holds their name.
+const LABEL: &str = "skein.dev/compose-run";
+const POLICY: Kind = ("networking.k8s.io/v1", "NetworkPolicy", "networkpolicies");
+
+/// A service that `up` prepares for and does not start.
+#[derive(Default)]
+pub struct OneOff {
+    /// The service's name.
+    pub service: String,
+    /// The keys of the service that the flags replace. Mappings are merged.
+    pub overrides: serde_json::Map<String, Value>,
+    /// The project's name.
+    pub project: String,
+    /// The services that it depends on.
+    pub dependencies: Vec<Awaited>,
+    /// The objects that `up` has left out.
+    pub objects: Vec<Value>,
+}
+
+impl OneOff {
+    /// Applies the overrides to the project.
+    pub fn select(&mut self, Selection { project, services }: &mut Selection) {
+        let spec = &mut project.model["services"][&self.service];
+        for (key, value) in &self.overrides {
+            match (&mut spec[key], value) {
+                (Value::Object(own), Value::Object(more)) => own.extend(more.clone()),
+                (own, _) => own.clone_from(value),
+            }
+        }
+        // A variable on the command line is as likely to be a password as one in `.env`.
+        for (name, _) in self.overrides.get("environment").into_iter().flat_map(source::entries) {
+            let path = ["services", &self.service, "environment", name].map(str::to_owned);
+            project.substituted.entry(path.into()).or_default();
+        }
+        self.project.clone_from(&project.name);
+        self.dependencies = wait::goals(Some(project), services, Goal::Started);
+        self.dependencies.retain(|it| it.service != self.service);
+    }
+
+    /// Takes the service's workload, names and ports out of `plan`, which then deletes nothing either.
+    ///
+    /// # Errors
+    /// Fails if the service has no pod of its own.
+    pub fn extract(&mut self, plan: &mut Plan<'_>) -> anyhow::Result<()> {
+        let (service, mut wanted) = (&self.service, plan.steps.iter().map(|step| step.wanted));
+        let workload = wanted.find(|it| objects::runs_any(it, std::slice::from_ref(service)));
+        let workload = workload.with_context(|| format!("service {service:?} has no container in the cluster"))?;
+        let owner = &objects::members(workload)[0].1;
+        ensure!(owner == service, "service {service:?} needs the network of {owner:?}'s pod: use `agent compose exec`");
+        let is_own = |object: &Value| objects::belongs_to(object, workload) && !objects::is_mountable(object);
+        self.objects = plan.steps.extract_if(.., |step| is_own(step.wanted)).map(|step| step.wanted.clone()).collect();
+        plan.obsolete.clear();
+        Ok(())
+    }
+
+    /// Returns the pod, and the policy that keeps it to its networks.
+    pub fn manifests(&self, is_attached: bool) -> (Value, Option<Value>) {
+        let workload = self.objects.iter().find(|it| objects::is_workload(it)).expect("`extract` has found it");
+        let (template, label) = (objects::template(workload), objects::name(workload));
+        let name = format!("{label}-run-{:06x}", rand::random::<u32>() >> 8);
+        let namespace = Metadata::of_object(workload).namespace();
+        let metadata = json!({"name": name, "namespace": namespace, "labels": {LABEL: name}});
+        let mut pod = json!({"apiVersion": "v1", "kind": "Pod", "metadata": metadata});
+        for (key, value) in Metadata::of_object(template).labels().iter() {
+            if key.starts_with(NETWORK_PREFIX) || key == names::GROUP {
+                pod["metadata"]["labels"][key] = value.into();
+            }
+        }
+        let behaviour = serde_json::from_value(objects::json_annotation(template, BEHAVIOUR)).unwrap_or_default();
+        // The service's own container may be using the data that goes with its host name.
+        let behaviour = Behaviour { hostname: None, attached: is_attached.then(|| label.to_owned()), ..behaviour };
+        let (spec, options) = first_service(template);
+        pod["spec"] = spec;
+        pod["metadata"]["annotations"] =
+            json!({BEHAVIOUR: json!(behaviour).to_string(), ANNOTATION: options.to_string()});
+        if let Some(dns) = objects::annotation(template, "skein.dev/dns") {
+            pod["metadata"]["annotations"]["skein.dev/dns"] = dns.into();
+        }
+        let mut policy = self.objects.iter().find(|it| objects::kind(it) == POLICY.1).cloned();
+        if let Some(policy) = &mut policy {
+            policy["metadata"] = metadata;
+            policy["spec"]["podSelector"] = json!({"matchLabels": {LABEL: name}});
+        }
+        (pod, policy)
+    }
+}
+
+/// Returns the PodSpec and the container options that run the first service of `template` once.
+fn first_service(template: &Value) -> (Value, Value) {
+    let (view, all) = (Pod::of(template).spec(), objects::json_annotation(template, ANNOTATION));
+    let main = view.containers().next().expect("a workload has a container");
+    let hooks = Options::of(&all[main.name()]).image_volumes().share_with();
+    let (mut spec, mut options) = (view.json().clone(), json!({}));
+    for name in hooks.chain([main.name()]) {
+        options[name] = without(&all[name], &["restart", "waitFor", "imageHealthcheck", "healthcheckTiming"]);
+        options[name][image_volumes::OPTION] = json!({});
+    }
+    let own_hooks = view.init_containers().filter(|it| options.get(it.name()).is_some());
+    spec["initContainers"] = own_hooks.map(|it| it.json().clone()).collect();
+    spec["containers"] = json!([without(main.json(), &["ports", "readinessProbe", "lifecycle"])]);
+    spec["restartPolicy"] = "Never".into();
+    spec["affinity"] = without(&spec["affinity"], &["podAntiAffinity"]);
+    (spec, options)
+}
+
+fn without(object: &Value, keys: &[&str]) -> Value {
+    let mut fields = object.as_object().cloned().unwrap_or_default();
+    fields.retain(|key, _| !keys.contains(&key.as_str()));
+    fields.into()
+}
+
+/// Removes the pod `name` of a `run`, or else all, and then their policies.
+pub async fn remove(namespace: &Namespace<'_>, name: Option<&str>) -> anyhow::Result<()> {
+    let is_selected =
+        |object: &Value| Metadata::of_object(object).label(LABEL).is_some_and(|own| name.is_none_or(|it| it == own));
+    let found = namespace.list(&[POD, POLICY]).await?;
+    let (pods, policies): (Vec<_>, Vec<_>) =
+        found.iter().filter(|it| is_selected(it)).partition(|it| objects::kind(it) == POD.1);
+    if !pods.is_empty() {
+        try_join_all(pods.iter().map(|pod| namespace.delete(pod, None))).await?;
+        lifecycle::await_removal(namespace, &is_selected, None).await?;
+    }
+    try_join_all(policies.iter().map(|policy| namespace.delete(policy, None))).await.map(drop)
+}

@@ -56,6 +56,7 @@ mod pod_garbage;
 mod priority_class;
 mod registry;
 mod reload;
+mod relocation;
 mod replica_set;
 mod replication_controller;
 mod resource_quota;
@@ -82,6 +83,7 @@ pub use horizontal_pod_autoscaler::{
     plan as scale_by_load,
 };
 pub use registry::Controller;
+pub use volume::{Candidate, candidates as failover_candidates};
 pub use service_account_token::{Unsigned, holds_token};
 
 use skein_base::time::Now;

@@ -19,7 +19,7 @@ use skein_state::store::{Change, Entry, Snapshot, WatchEvent};
 use super::{
     Plan, admission_policy, api_service, claim, cluster_role, cron_job, custom_resources, daemon_set, deployment,
     disruption, ephemeral_volume, garbage, horizontal_pod_autoscaler, image_volume, job, namespace, pod_garbage,
-    priority_class, reload, replica_set, replication_controller, resource_quota, rollback, service_account,
+    priority_class, reload, relocation, replica_set, replication_controller, resource_quota, rollback, service_account,
     service_account_token, stateful_set, storage_defaults, taint_eviction, volume, volume_snapshot, volumes,
 };
 
@@ -84,6 +84,8 @@ pub enum Controller {
     AdmissionPolicy,
     /// Restarts pods when their configuration changes. Keys are the workloads that opt in.
     Reload,
+    /// Moves and fails over whole apps. Keys are the Namespaces with such a request.
+    Relocation,
 }
 
 impl Controller {
@@ -510,6 +512,17 @@ pub const ROWS: &[Row] = &[
         reconcile: reload::reconcile,
         refused: Some(reload::refused),
         // Each side of a partition would start a rollout of its own.
+        caretaker: CaretakerPolicy::Nothing,
+    },
+    Row {
+        controller: Controller::Relocation,
+        account: "relocation-controller",
+        keys: Keys::Any(relocation::has_request),
+        owns: None,
+        watches: &[Watch { kind: None, mapper: relocation::requesting_namespace }],
+        reconcile: relocation::reconcile,
+        refused: None,
+        // Volumes change their node only with a quorum.
         caretaker: CaretakerPolicy::Nothing,
     },
 ];

@@ -33,7 +33,7 @@ impl<'a> Filter<'a> {
             affinity,
             reserved: view.reservations_against(pod),
             is_privileged: view.workers.is_privileged(pod),
-            volumes: VolumeFilter::of(view, pod),
+            volumes: VolumeFilter::of(view, pod, None),
         }
     }
 

@@ -11,6 +11,7 @@ mod equivalence;
 mod filter;
 mod images;
 mod indexes;
+mod moves;
 mod node_images;
 mod preempt;
 mod queue;
@@ -29,6 +30,7 @@ use sha2::{Digest, Sha256};
 
 pub use architectures::Mismatch;
 pub use equivalence::equivalence_hash;
+pub use moves::misfits_after_move;
 pub use preempt::{Preemption, PreemptionError, preempt};
 pub use queue::{Rank, is_waiting};
 pub use rebalance::{misplaced, replacement_node};
@@ -50,6 +52,9 @@ const MAX_FEASIBLE_NODES: usize = 100;
 /// # Errors
 /// Returns [`Unschedulable`] with the node count and the reasons why no node fits.
 pub fn schedule(view: &View, pod: &Pod) -> Result<String, Unschedulable> {
+    if let Some(target) = moves::target(view, pod) {
+        return Ok(target);
+    }
     let filter = Filter::of(view, pod);
     // Try the node where preemption made room for the pod first.
     let nominated = pod.status.as_ref().and_then(|status| status.nominated_node_name.as_ref());

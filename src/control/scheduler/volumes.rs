@@ -7,9 +7,10 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use k8s_openapi::api::core::v1::Pod;
 
-use skein_object::Selector;
+use skein_object::{Selector, fit};
 use skein_state::storage::class::Class;
 use skein_state::storage::disk::{self, StorageNode};
+use skein_state::storage::requests::Move;
 use skein_state::storage::{Claim, Volume, VolumeBinding, VolumeKind, replicas, synchronous};
 use skein_state::store::Snapshot;
 
@@ -55,14 +56,15 @@ impl Unbound {
 }
 
 impl VolumeFilter {
-    pub fn of(view: &View, pod: &Pod) -> Self {
+    /// Creates the filter. The volumes that are part of `moved` count as being on its target.
+    pub fn of(view: &View, pod: &Pod, moved: Option<&Move>) -> Self {
         let mut all = Self::default();
         for volume in pod.spec.iter().flat_map(|spec| spec.volumes.iter().flatten()) {
             let claim = Claim::for_pod_volume(view.cluster(), pod, volume).map_err(|why| {
                 let named = volume.persistent_volume_claim.as_ref();
                 named.map_or(Reason::ClaimUnusable(why), |source| Reason::ClaimMissing(source.claim_name.clone()))
             });
-            if let Err(why) = claim.and_then(|claim| claim.map_or(Ok(()), |claim| all.add(view, claim))) {
+            if let Err(why) = claim.and_then(|claim| claim.map_or(Ok(()), |claim| all.add(view, pod, claim, moved))) {
                 all.blocker.get_or_insert(why);
             }
         }
@@ -84,7 +86,7 @@ impl VolumeFilter {
         }
     }
 
-    fn add(&mut self, view: &View, claim: Claim) -> Result<(), Reason> {
+    fn add(&mut self, view: &View, pod: &Pod, claim: Claim, moved: Option<&Move>) -> Result<(), Reason> {
         let (cluster, name) = (view.cluster(), claim.entry.key.name.clone());
         if claim.entry.terminating {
             return Err(Reason::ClaimUnusable(format!("persistentvolumeclaim {name:?} is being deleted")));
@@ -93,7 +95,12 @@ impl VolumeFilter {
         let binding = VolumeBinding::of_claim(cluster, claim.entry.uid);
         let volume = claim.volume(cluster).or_else(|| Volume::named(cluster, &binding.as_ref()?.volume));
         match (binding, volume) {
-            (Some(binding), _) if binding.kind == VolumeKind::Local => self.add_local(view, &claim, binding),
+            (Some(binding), _) if binding.kind == VolumeKind::Local => {
+                match moved.filter(|it| it.claims.contains(&claim.entry.uid)) {
+                    Some(moved) => self.required_nodes.push(moved.to.clone()),
+                    None => self.add_local(view, pod, &claim, binding),
+                }
+            }
             (_, Some(volume)) => self.bound.push(volume),
             (Some(_), None) => {}
             (None, None) => {
@@ -119,13 +126,16 @@ impl VolumeFilter {
     }
 
     /// Pins the pod to the primary node of its volume. A replicated volume follows the pod instead if that node is
-    /// being drained.
-    fn add_local(&mut self, view: &View, claim: &Claim, binding: VolumeBinding) {
+    /// being drained, or the pod does not select it.
+    fn add_local(&mut self, view: &View, pod: &Pod, claim: &Claim, binding: VolumeBinding) {
         let cluster = view.cluster();
-        let can_move =
-            !view.is_cautious() && claim.users(cluster).next().is_none() && claim.replica_policy(cluster).replicas > 0;
+        let is_replicated = claim.replica_policy(cluster).replicas > 0;
+        // A move that was given up may have parted a volume without replicas from the pod's others.
+        let is_movable = is_replicated || binding.handed_over_by.is_some();
+        let can_move = !view.is_cautious() && claim.users(cluster).next().is_none() && is_movable;
+        let selects = |host: &StorageNode| pod.spec.as_ref().is_none_or(|spec| fit::matches_node(spec, &host.node));
         match StorageNode::of(cluster, &binding.primary).filter(|primary| can_move && primary.is_reachable()) {
-            Some(primary) if primary.is_cordoned() => {
+            Some(primary) if is_replicated && (primary.is_cordoned() || !selects(&primary)) => {
                 self.moving = self.moving.saturating_add(claim.size());
                 self.replicas.extend(replicas::known(claim));
             }

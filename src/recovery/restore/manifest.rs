@@ -4,7 +4,7 @@ use serde_json::Value;
 
 use skein_object::Key;
 use skein_object::typed::{Data, Metadata, Service, ServicePort, Workload};
-use skein_state::storage::{IMPORT, PROMOTE};
+use skein_state::storage::{IMPORT, PROMOTE, requests};
 use skein_updates::edit::{annotate, remove, remove_annotations, remove_if};
 
 use super::{built_in, each};
@@ -30,6 +30,8 @@ const BOOKKEEPING: &[&str] = &[
     "volume.kubernetes.io/selected-node",
     "volume.kubernetes.io/storage-provisioner",
     PROMOTE,
+    requests::FAILOVER,
+    requests::MOVE,
     skein_updates::rollback::REQUEST,
 ];
 /// The labels that the API server derives from a Job's uid and name.

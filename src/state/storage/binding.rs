@@ -13,6 +13,7 @@ use skein_object::{Key, Selector, kinds};
 use crate::store::{Change, Entry, Snapshot};
 
 use super::class::VolumeKind;
+use super::disk::StorageNode;
 use super::synchronous::SyncRecord;
 use super::{Volume, create, delete, update};
 
@@ -136,6 +137,11 @@ impl VolumeBinding {
             },
             entry: Some(Arc::clone(entry)),
         })
+    }
+
+    /// Returns whether the primary node is reachable and reports no fault of the volume.
+    pub fn is_served(&self, view: &Snapshot) -> bool {
+        StorageNode::of(view, &self.primary).is_some_and(|it| it.can_take_volumes() && !it.lists_as_damaged(&self.volume))
     }
 
     /// Returns the change that stores the binding, on condition that it is unchanged since it was read.

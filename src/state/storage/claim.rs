@@ -7,16 +7,18 @@ use serde_json::{Value, json};
 use skein_base::ids::Uid;
 use skein_object::claims::ENFORCE_SIZE;
 use skein_object::replication::ReplicaPolicy;
+use skein_object::typed::Metadata;
 use skein_object::{Key, Quantity, Selector, kinds};
 
 use crate::store::{Entry, Snapshot};
 
 use super::class::{self, Class};
+use super::requests::Promotion;
 use super::{Volume, VolumeBinding, VolumeKind, bytes, items, snapshots, text};
 
 /// The finalizer that keeps a claim while a pod uses it.
 pub const CLAIM_PROTECTION: &str = "kubernetes.io/pvc-protection";
-/// The annotation that requests a failover to a replica. Its value is `true` or the name of the replica's node.
+/// The annotation that requests a failover to a replica. Its value is a [`Promotion`].
 pub const PROMOTE: &str = "skein.dev/promote";
 /// The annotation that keeps a claim from being provisioned until a client has sent its data. Its value describes them.
 pub const IMPORT: &str = "skein.dev/import";
@@ -106,6 +108,11 @@ impl Claim {
     /// Returns whether the volume's first contents come from a client.
     pub fn wants_import(&self) -> bool {
         self.object["metadata"]["annotations"][IMPORT].is_string()
+    }
+
+    /// Returns the user's request to promote a replica.
+    pub fn promotion(&self) -> Option<Promotion<'_>> {
+        Promotion::parse(Metadata::of_object(&self.object).annotation(PROMOTE)?)
     }
 
     /// Returns the StorageClass name; empty if there is none.

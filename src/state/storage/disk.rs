@@ -70,7 +70,7 @@ impl StorageNode {
         &self.entry.key.name
     }
 
-    fn taints(&self) -> impl Iterator<Item = &Taint> {
+    pub(super) fn taints(&self) -> impl Iterator<Item = &Taint> {
         self.node.spec.iter().flat_map(|spec| spec.taints.iter().flatten())
     }
 

@@ -23,11 +23,14 @@ pub mod kept;
 pub mod kept_directories;
 pub mod pins;
 pub mod replicas;
+pub mod requests;
 pub mod snapshots;
 pub mod synchronous;
+pub mod users;
 
 mod binding;
 mod claim;
+mod preference;
 mod volume;
 
 use std::sync::Arc;

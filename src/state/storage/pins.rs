@@ -1,128 +1,134 @@
-//! The things that keep a volume's pods off a node, so that the volume must not fail over to it by itself.
+//! The things that keep a volume's pods off a node.
 //!
-//! Templates count as well as pods, since a workload has no pod for a moment while that of a lost node is replaced.
+//! Invariant: *no volume is promoted to a node that its pods cannot use*, unless a user forces that. A promotion may
+//! discard writes, which is for nothing if the pods stay down.
 
 use std::collections::BTreeSet;
-use std::sync::Arc;
+use std::time::Duration;
 
-use k8s_openapi::api::core::v1::PodSpec;
-use serde::Deserialize as _;
+use skein_object::{Key, kinds};
 
-use skein_object::claims::IMAGE_VOLUME;
-use skein_object::container_options::{self, image_volumes};
-use skein_object::typed::{self, Pod, Workload};
-use skein_object::{Key, Selector, fit, kinds};
-
-use crate::store::{Entry, Snapshot};
+use crate::store::Snapshot;
 
 use super::disk::StorageNode;
-use super::{Claim, VolumeBinding, VolumeKind};
+use super::users::{self, User};
+use super::{Claim, VolumeBinding, VolumeKind, replicas};
 
 /// A reason why a volume's pods could not follow it.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Pin {
-    /// This workload or pod does not select the node.
+    /// This workload or pod does not select the node, or does not tolerate its taints.
     Placement(Key),
     /// They also need this claim, whose volume would stay behind.
     Claim(Key),
 }
 
-/// A workload or a long-running pod that uses a claim.
-struct User<'a> {
-    entry: &'a Arc<Entry>,
-    is_excluded: bool,
-    is_stopped: bool,
-    claims: Vec<String>,
+/// The cause of a promotion.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Trigger {
+    /// A synchronous replica or `promote-after`. The pods' other volumes must fail over by themselves too.
+    Automatic,
+    /// A user, who can promote the other volumes next.
+    Request,
 }
 
-/// Returns the reason why the claim's pods could not run on `host`. Volumes that share pods fail over all or none.
+/// A claim with the workloads and other claims that must be on the same node, because they share pods.
+pub struct Group<'a> {
+    view: &'a Snapshot,
+    claim: &'a Claim,
+    /// The workloads and pods.
+    pub users: Vec<User>,
+    /// The other claims whose volumes are local.
+    pub others: Vec<(Claim, VolumeBinding)>,
+    /// The users' claims of other kinds.
+    external: Vec<Claim>,
+}
+
+/// Returns the reason why the claim's volume would never fail over to `host` by itself.
 pub fn on(view: &Snapshot, claim: &Claim, host: &StorageNode) -> Option<Pin> {
-    let Key { namespace, name, .. } = &claim.entry.key;
-    let (mut seen, mut pending) = (BTreeSet::from([name.clone()]), vec![name.clone()]);
-    while let Some(name) = pending.pop() {
-        for user in users(view, namespace, &name, host) {
-            if user.is_excluded {
-                return Some(Pin::Placement(user.entry.key.clone()));
-            }
-            for other in user.claims.into_iter().filter(|other| seen.insert(other.clone())) {
-                let entry = view.get(&Key::new(&kinds::PERSISTENT_VOLUME_CLAIM, namespace, &other));
+    Group::of(view, claim).follows(host, Trigger::Automatic).err()
+}
+
+impl<'a> Group<'a> {
+    /// Collects the group of a claim.
+    pub fn of(view: &'a Snapshot, claim: &'a Claim) -> Self {
+        let Key { namespace, name, .. } = &claim.entry.key;
+        let mut group = Self { view, claim, users: Vec::new(), others: Vec::new(), external: Vec::new() };
+        let (mut seen, mut pending) = (BTreeSet::from([name.clone()]), vec![name.clone()]);
+        while let Some(name) = pending.pop() {
+            for user in users::of(view, namespace, &name) {
+                let names = user.claims.iter().filter(|other| seen.insert((*other).clone()));
+                let others = names.filter_map(|name| Claim::named(view, namespace, name));
                 // The next pod gets its own ephemeral claim.
-                let Some(entry) = entry.filter(|it| it.controller != Some(user.entry.uid)) else { continue };
-                match VolumeBinding::of_claim(view, entry.uid).filter(|it| it.kind == VolumeKind::Local) {
-                    Some(binding) if binding.sync.in_sync.as_deref() == Some(host.name()) => pending.push(other),
-                    Some(binding) if binding.primary != host.name() => return Some(Pin::Claim(entry.key.clone())),
-                    _ => {}
+                let is_ephemeral = |it: &Claim| *user.entry.key.kind == kinds::POD && it.entry.controller == Some(user.entry.uid);
+                for other in others.filter(|it| !is_ephemeral(it)) {
+                    match VolumeBinding::of_claim(view, other.entry.uid).filter(|it| it.kind == VolumeKind::Local) {
+                        Some(binding) => {
+                            pending.push(other.entry.key.name.clone());
+                            group.others.push((other, binding));
+                        }
+                        None => group.external.push(other),
+                    }
                 }
+                group.users.push(user);
             }
         }
+        group
     }
-    None
-}
 
-/// Lists the users of a claim. A workload without replicas counts only if nothing else needs the claim.
-fn users<'a>(view: &'a Snapshot, namespace: &'a str, claim: &'a str, host: &StorageNode) -> Vec<User<'a>> {
-    let (mut all, pods) = (workloads(view, namespace, claim, host), pods(view, namespace, claim, host));
-    if pods.is_empty() {
-        all.iter_mut().for_each(|user| user.claims.extend(image_claims(view, user.entry)));
+    /// Returns what keeps the pods off `host`, wherever their local volumes are.
+    pub fn exclusion(&self, host: &StorageNode) -> Option<Pin> {
+        if let Some(user) = self.users.iter().find(|user| !user.may_run_on(host)) {
+            return Some(Pin::Placement(user.entry.key.clone()));
+        }
+        let is_elsewhere = |it: &&Claim| it.volume(self.view).is_some_and(|volume| !volume.allows_node(&host.node));
+        self.external.iter().find(is_elsewhere).map(|it| Pin::Claim(it.entry.key.clone()))
     }
-    all.extend(pods);
-    let is_needed = all.iter().any(|user| !user.is_stopped);
-    all.retain(|user| !(is_needed && user.is_stopped));
-    all
-}
 
-/// Lists the claims that a workload's pods may get for the `VOLUME`s of their images, which no template names.
-fn image_claims(view: &Snapshot, workload: &Entry) -> Vec<String> {
-    let object = workload.value();
-    let options = Workload::of(&object).spec().template().metadata().annotation(container_options::ANNOTATION);
-    let mut names = Vec::new();
-    for (_, options) in options.and_then(|text| container_options::parse(text).ok()).unwrap_or_default() {
-        let Some(label) = options.get(image_volumes::OPTION)["claim"].as_str() else { continue };
-        let selector = Selector::of_labels([(IMAGE_VOLUME, label)]);
-        let claims = view.selected(&kinds::PERSISTENT_VOLUME_CLAIM, Some(&workload.key.namespace), &selector);
-        names.extend(claims.into_iter().map(|claim| claim.key.name.clone()));
-    }
-    names
-}
-
-fn workloads<'a>(view: &'a Snapshot, namespace: &'a str, claim: &str, host: &StorageNode) -> Vec<User<'a>> {
-    let user = |entry: &'a Arc<Entry>| {
-        let object = entry.value();
-        let (workload, spec) = (Workload::of(&object), Workload::of(&object).pod_spec());
-        let prefix = |template: typed::Claim<'_>| format!("{}-{}-", template.metadata().name(), entry.key.name);
-        let prefixes = Vec::from_iter(workload.spec().volume_claim_templates().map(prefix));
-        let ordinal = prefixes.iter().find_map(|prefix| claim.strip_prefix(prefix)?.parse::<u32>().ok());
-        let numbered = ordinal.iter().flat_map(|n| prefixes.iter().map(move |prefix| format!("{prefix}{n}")));
-        let claims = Vec::from_iter(spec.claims().map(|it| it.claim_name().to_owned()).chain(numbered));
-        let is_excluded = excludes(spec, host) || spec.node_name().is_some_and(|node| node != host.name());
-        let is_stopped = workload.spec().replicas() == Some(0);
-        claims.iter().any(|it| it == claim).then_some(User { entry, is_excluded, is_stopped, claims })
-    };
-    let all = view.list(&kinds::DEPLOYMENT, Some(namespace)).chain(view.list(&kinds::STATEFUL_SET, Some(namespace)));
-    all.filter(|it| !it.terminating && (claim.contains(&it.key.name) || it.mentions(claim))).filter_map(user).collect()
-}
-
-fn pods<'a>(view: &'a Snapshot, namespace: &'a str, claim: &'a str, host: &StorageNode) -> Vec<User<'a>> {
-    let user = |entry: &'a Arc<Entry>| {
-        let object = entry.value();
-        let spec = Pod::of(&object).spec();
-        // A StatefulSet keeps the pod of a lost node, whatever its template says by now.
-        let owner = entry.controller.and_then(|uid| view.by_uid(uid));
-        let is_replaced = owner.is_some_and(|owner| *owner.key.kind == kinds::STATEFUL_SET);
-        // A Job's pod must not keep the app down.
-        (spec.restart_policy() == "Always" && !is_replaced).then(|| User {
-            entry,
-            is_excluded: excludes(spec, host),
-            is_stopped: false,
-            claims: entry.ties.to_vec(),
+    /// Returns how long after the start of an outage the rest of the group could follow the claim's volume to `host`.
+    ///
+    /// # Errors
+    /// Returns the reason why it never could.
+    pub fn follows(&self, host: &StorageNode, trigger: Trigger) -> Result<Duration, Pin> {
+        if let Some(pin) = self.exclusion(host) {
+            return Err(pin);
+        }
+        self.others.iter().try_fold(Duration::ZERO, |longest, (other, binding)| {
+            let delay = self.delay(other, binding, host, trigger);
+            delay.map(|delay| longest.max(delay)).ok_or_else(|| Pin::Claim(other.entry.key.clone()))
         })
-    };
-    view.tied(&kinds::POD, Some(namespace), claim)
-        .filter(|it| !it.terminating && !it.is_finished())
-        .filter_map(user)
-        .collect()
-}
+    }
 
-fn excludes(spec: typed::PodSpec<'_>, host: &StorageNode) -> bool {
-    PodSpec::deserialize(spec.json()).is_ok_and(|it| !fit::matches_node(&it, &host.node))
+    fn delay(&self, other: &Claim, binding: &VolumeBinding, host: &StorageNode, trigger: Trigger) -> Option<Duration> {
+        let policy = other.replica_policy(self.view);
+        // The scheduler gathers a pod's volumes from several nodes, unless other pods have started on them there.
+        let needs_all = |user: &User| [self.claim, other].iter().all(|it| user.claims.contains(&it.entry.key.name));
+        let may_gather = policy.replicas > 0 && (trigger == Trigger::Request || self.users.iter().all(needs_all));
+        let is_usable = |node: &str| {
+            let is_fit = |it: StorageNode| it.can_take_volumes() && self.exclusion(&it).is_none();
+            node == host.name() || may_gather && StorageNode::of(self.view, node).is_some_and(is_fit)
+        };
+        if binding.sync.in_sync.as_deref().is_some_and(is_usable)
+            || binding.primary == host.name()
+            || policy.replicas > 0 && self.survives(binding)
+        {
+            return Some(Duration::ZERO);
+        }
+        let is_requested = trigger == Trigger::Request || other.promotion().is_some();
+        replicas::known(other)
+            .iter()
+            .filter(|it| it.as_of.is_some() && !it.is_missing && it.node != binding.primary)
+            .find(|it| (is_requested || !it.is_synchronous) && is_usable(&it.node))?;
+        if is_requested { Some(Duration::ZERO) } else { policy.promote_after }
+    }
+
+    /// Returns whether another volume is spared by the fault that makes the claim's own fail over.
+    fn survives(&self, other: &VolumeBinding) -> bool {
+        let own = VolumeBinding::of_claim(self.view, self.claim.entry.uid);
+        StorageNode::of(self.view, &other.primary).zip(own).is_some_and(|(primary, own)| {
+            primary.can_take_volumes()
+                && !primary.lists_as_damaged(&other.volume)
+                && (own.primary != other.primary || primary.lists_as_damaged(&own.volume))
+        })
+    }
 }

@@ -16,6 +16,8 @@ use skein_object::{Key, kinds};
 use crate::store::{Change, Entry, Snapshot, WatchEvent};
 
 use super::disk::{self, StorageNode};
+use super::preference::{Preference, Rank};
+use super::requests::Move;
 use super::{Claim, VolumeBinding, items, synchronous, text, update_status};
 
 /// The start of the message of a sync that failed because the pod could not be frozen, which is no fault of the replica.
@@ -76,17 +78,36 @@ pub fn from_json(claim: &Value) -> Vec<ReplicaStatus> {
     all
 }
 
-/// Returns the nodes that should hold a replica: the synchronous one first, then current holders, then new ones.
+/// Returns the nodes that should hold a replica: the synchronous one first, then the others, then the target of a move.
 pub fn wanted(view: &Snapshot, claim: &Claim, binding: &VolumeBinding, now: Wall) -> Vec<String> {
     let (policy, first) = (claim.replica_policy(view), wanted_synchronous(view, claim, binding, now));
     let count = policy.replicas - usize::from(synchronous::is_wanted(view, claim));
     let is_eligible = |host: &StorageNode, is_away| {
         first.as_deref() != Some(host.name()) && policy.node_selector.matches(&selectable_labels(&host.entry, is_away))
     };
-    // The previous primary has a replica too, even if it has not reported it yet.
-    let holders = known(claim).into_iter().map(|replica| replica.node).chain(binding.handed_over_by.clone());
-    let others = choose(view, claim, binding, now, holders.collect(), &is_eligible).take(count).collect::<Vec<_>>();
-    first.into_iter().chain(others).collect()
+    let target = Move::of_claim(view, &claim.entry).map(|it| it.to);
+    let target = target.filter(|node| *node != binding.primary && !synchronous::is_wanted(view, claim));
+    let mut all = Vec::from_iter(first.clone());
+    if count > 0 {
+        let known = known(claim);
+        // The previous primary has a replica too, even if it has not reported it yet.
+        let mut holders = Vec::from_iter(known.iter().map(|it| it.node.clone()).chain(binding.handed_over_by.clone()));
+        holders.sort_by_key(|node| Some(node) == target.as_ref());
+        let preference = Preference::of(view, claim, &binding.primary);
+        let ranked = |host: &StorageNode, is_away| is_eligible(host, is_away).then(|| preference.rank(host));
+        let best = choose(view, claim, binding, now, &holders, &ranked, count);
+        // A replica stays current until its better placed successor works.
+        let is_settled = best.iter().all(|node| known.iter().any(|it| it.node == *node && it.is_healthy));
+        all.extend(best);
+        if !is_settled {
+            let unranked = |host: &StorageNode, is_away| is_eligible(host, is_away).then(Rank::default);
+            let mut present = choose(view, claim, binding, now, &holders, &unranked, count);
+            present.retain(|node| holders.contains(node) && !all.contains(node));
+            all.extend(present);
+        }
+    }
+    let target = target.filter(|node| !all.contains(node));
+    all.into_iter().chain(target).collect()
 }
 
 /// Returns the node that should hold the synchronous replica. Beside other replicas it is at the primary's site, and
@@ -111,42 +132,48 @@ pub fn wanted_synchronous(view: &Snapshot, claim: &Claim, binding: &VolumeBindin
         is_able(host, is_away) && (!is_selected || holders.iter().any(|it| it == host.name()))
     };
     let choices = [&is_spare as &dyn Fn(&StorageNode, bool) -> bool, &is_able, &is_eligible];
-    choices.into_iter().find_map(|is_eligible| choose(view, claim, binding, now, holders.clone(), is_eligible).next())
+    let preference = Preference::of(view, claim, &binding.primary);
+    choices.into_iter().find_map(|is_eligible| {
+        let ranked = |host: &StorageNode, is_away| is_eligible(host, is_away).then(|| preference.rank(host));
+        choose(view, claim, binding, now, &holders, &ranked, 1).pop()
+    })
 }
 
-/// Lists the eligible nodes, the `holders` first. Volumes with the same namespace and primary prefer the same nodes, so
-/// that a pod with several finds them together. `is_eligible` is told whether a node is at another site.
-fn choose<'a>(
-    view: &'a Snapshot,
-    claim: &'a Claim,
-    binding: &'a VolumeBinding,
+/// Returns the `count` best nodes; among equals, the `holders` first. Volumes with the same namespace and primary prefer
+/// the same new nodes. `rank` is told whether a node is at another site, and returns `None` if it is not eligible.
+fn choose(
+    view: &Snapshot,
+    claim: &Claim,
+    binding: &VolumeBinding,
     now: Wall,
-    holders: Vec<String>,
-    is_eligible: &'a dyn Fn(&StorageNode, bool) -> bool,
-) -> impl Iterator<Item = String> + 'a {
+    holders: &[String],
+    rank: &dyn Fn(&StorageNode, bool) -> Option<Rank>,
+    count: usize,
+) -> Vec<String> {
     let (primary, home) = (binding.primary.as_str(), site_of(view, &binding.primary));
-    let is_away = move |host: &StorageNode| home.zip(site_of(view, host.name())).is_some_and(|(home, it)| home != it);
-    let is_eligible = move |host: &StorageNode| host.name() != primary && is_eligible(host, is_away(host));
-    let mut kept: Vec<StorageNode> = Vec::new();
+    let is_away = |host: &StorageNode| home.zip(site_of(view, host.name())).is_some_and(|(home, it)| home != it);
+    let ranked = |host: StorageNode| Some((rank(&host, is_away(&host)).filter(|_| host.name() != primary)?, host));
+    let mut all: Vec<(Rank, StorageNode)> = Vec::new();
     for host in holders.iter().filter_map(|node| StorageNode::of(view, node)) {
-        let is_new = kept.iter().all(|other| other.name() != host.name());
-        if is_new && is_eligible(&host) && host.lost_since().is_none_or(|since| now < since + LOST_NODE_TIMEOUT) {
-            kept.push(host);
+        let is_new = all.iter().all(|(_, other)| other.name() != host.name());
+        if is_new && host.lost_since().is_none_or(|since| now < since + LOST_NODE_TIMEOUT) {
+            all.extend(ranked(host));
         }
     }
-    kept.sort_by_key(|host| !host.is_reachable());
-    let others = std::iter::once_with(move || {
-        let is_new = |host: &StorageNode| holders.iter().all(|holder| holder != host.name());
-        let mut others = Vec::from_iter(StorageNode::eligible(view).filter(|host| is_eligible(host) && is_new(host)));
+    all.sort_by_key(|(_, host)| !host.is_reachable());
+    let is_new = |host: &StorageNode| holders.iter().all(|holder| holder != host.name());
+    if all.len() < count || all.iter().any(|(rank, _)| *rank != Rank::default()) {
+        all.extend(StorageNode::eligible(view).filter(is_new).filter_map(ranked));
         // Every commit waits for a synchronous replica, so it is best near.
         let is_near_best = synchronous::is_wanted(view, claim);
-        others.sort_by_cached_key(|host| {
+        all.sort_by_cached_key(|(rank, host)| {
             let names = [&claim.entry.key.namespace, primary, host.name()];
-            (is_near_best && is_away(host), Uid::derived(&names.map(str::as_bytes)))
+            let tie_break = is_new(host).then(|| Uid::derived(&names.map(str::as_bytes)));
+            (is_near_best && is_new(host) && is_away(host), *rank, tie_break)
         });
-        others.into_iter().filter(move |host| disk::free(view, &host.node) >= claim.size())
-    });
-    kept.into_iter().chain(others.flatten()).map(|host| host.name().to_owned())
+    }
+    let with_room = all.iter().filter(|(_, host)| !is_new(host) || disk::free(view, &host.node) >= claim.size());
+    with_room.take(count).map(|(_, host)| host.name().to_owned()).collect()
 }
 
 /// Explains a shortage of replicas if the claim asks for them at another site than that of `primary`.
@@ -178,7 +205,13 @@ pub fn surplus(view: &Snapshot, claim: &Claim, primary: &str, wanted: &[String])
         known(claim).into_iter().partition(|replica| wanted.contains(&replica.node));
     let enough =
         wanted_replicas.iter().filter(|replica| replica.is_healthy).count() >= claim.replica_policy(view).replicas;
-    others.into_iter().map(|replica| replica.node).filter(|node| enough || node == primary).collect()
+    // Without the record of its failure, a better placed node would be tried again at once, in place of one that works.
+    let is_remembered = |it: &ReplicaStatus| {
+        let rank = |node: &str| Some(Preference::of(view, claim, primary).rank(&StorageNode::of(view, node)?));
+        let is_better = || Some(rank(&it.node)? < rank(wanted.first()?)?);
+        it.is_synchronous && it.is_failing && it.node != primary && is_better() == Some(true)
+    };
+    others.into_iter().filter(|it| !is_remembered(it)).map(|replica| replica.node).filter(|node| enough || node == primary).collect()
 }
 
 /// Returns the change that reports a successful sync and the point in time that it reflects.

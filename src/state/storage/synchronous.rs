@@ -13,7 +13,7 @@ use skein_object::typed::Metadata;
 
 use crate::store::{Change, Snapshot};
 
-use super::{Claim, PROMOTE, VolumeBinding, replicas};
+use super::{Claim, VolumeBinding, replicas};
 
 /// The annotation of a claim or a StorageClass that chooses [`SYNC`] or [`ASYNC`]. It is no parameter of the class,
 /// because merge repair removes those that release 0.2.0 does not know.
@@ -90,11 +90,10 @@ pub enum Succession {
 
 /// Decides whether node `me` takes a volume over with its synchronous replica.
 pub fn succeed(binding: &VolumeBinding, claim: Option<&Claim>, me: &str, recovery: Option<Uid>) -> Succession {
-    let request = claim.and_then(|claim| Metadata::of_object(&claim.object).annotation(PROMOTE));
     if is_in_sync(binding, me, recovery) {
         let sync = SyncRecord { succeeds: Some(binding.primary.clone()), ..SyncRecord::default() };
         Succession::Lossless(VolumeBinding { sync, ..binding.moved(me) }.write())
-    } else if request.is_some_and(|request| request != "false") {
+    } else if claim.and_then(Claim::promotion).is_some() {
         Succession::Requested(binding.take_over(me))
     } else {
         let sync = SyncRecord { in_sync: None, recovery: None, ..binding.sync.clone() };

@@ -1,9 +1,9 @@
 //! Failover of a local volume: detects that its primary node cannot serve it, and promotes a replica.
 //!
-//! A synchronous replica that is recorded as in sync is promoted at once, if the pods can follow. Any other
+//! A synchronous replica that is recorded as in sync is promoted at once. Any other
 //! promotion loses writes, so it happens only on the user's request or, for an asynchronous replica, after the claim's
 //! `promote-after` delay. The leader names the replica in the volume binding, and that node then takes over. Until
-//! then, an Event on the claim explains the options.
+//! then, an Event on the claim explains the options. No replica is promoted before the pods can follow it.
 
 use std::time::Duration;
 
@@ -11,14 +11,15 @@ use skein_base::time::Wall;
 use skein_object::NoteType::Warning;
 use skein_state::storage::damage::{self, Cause};
 use skein_state::storage::disk::{self, StorageNode};
-use skein_state::storage::pins::{self, Pin};
-use skein_state::storage::replicas::{self, ReplicaStatus};
-use skein_state::storage::{Claim, PROMOTE, VolumeBinding};
+use skein_state::storage::pins::Pin;
+use skein_state::storage::requests::Promotion;
+use skein_state::storage::{Claim, PROMOTE, VolumeBinding, replicas};
 use skein_state::store::Snapshot;
 use skein_updates::checkpoint::replicas::is_outdated;
 
 use super::super::volumes::{plan_changes, plan_event};
-use super::super::{Plan, edit};
+use super::super::Plan;
+use super::candidates::{Candidate, candidates};
 
 /// Interval at which a pinned workload is looked at again. An edit of its template need not change any pod.
 const PIN_POLL_INTERVAL: Duration = Duration::from_secs(5);
@@ -30,6 +31,8 @@ pub struct Outage {
     state: Option<&'static str>,
     /// Whether the volume is known to have stopped there.
     is_certain: bool,
+    /// The time from which delays count. `None` if there is nothing to wait for, or it is not certain.
+    since: Option<Wall>,
     /// The time at which `promote-after` takes effect.
     due: Option<Wall>,
     /// The time at which the outage changes without a watch event.
@@ -53,13 +56,14 @@ impl Outage {
             let gone = disk::presumed_alive_until(view, &binding.primary);
             let (state, due) =
                 ((gone <= now).then_some("is lost"), claim.replica_policy(view).promote_after.map(|_| gone));
-            return Some(Self { state, is_certain: gone <= now, due, changes_at: Some(gone), can_hand_over: false });
+            return Some(Self { state, is_certain: gone <= now, since: None, due, changes_at: Some(gone), can_hand_over: false });
         };
         if !primary.is_reachable() {
             let since = primary.lost_since();
             return Some(Self {
                 state: since.map(|_| "is lost"),
                 is_certain: since.is_some(),
+                since,
                 due: after(since),
                 ..Self::default()
             });
@@ -79,28 +83,28 @@ impl Outage {
         };
         let can_hand_over =
             primary.wal_failure().is_none() && damage.is_none_or(|damage| damage.cause == Cause::Runtime);
-        Some(Self { state, is_certain: since.is_some(), due: after(since), changes_at: None, can_hand_over })
+        Some(Self { state, is_certain: since.is_some(), since, due: after(since), changes_at: None, can_hand_over })
+    }
+
+    /// Returns whether a replica would be promoted by now, if it were not for the pods and their other volumes.
+    fn calls_for(&self, replica: &Candidate, claim: &Claim, now: Wall) -> bool {
+        claim.promotion().is_some() || self.due.is_some_and(|due| due <= now) || replica.as_of.is_none() && self.is_certain
+    }
+
+    /// Returns the time at which the pods' other volumes fail over too.
+    fn others_due(&self, replica: &Candidate) -> Option<Wall> {
+        Some(self.since? + *replica.follows.as_ref().ok().filter(|delay| !delay.is_zero())?)
     }
 }
 
 /// Plans the promotion of a replica, if that loses nothing, the user requested it, or `promote-after` has elapsed.
 pub fn promote(view: &Snapshot, binding: &VolumeBinding, claim: &Claim, outage: &Outage, now: Wall) -> Option<Plan> {
-    let is_wanted = request(claim).is_some() || outage.due.is_some_and(|due| due <= now);
-    let is_fit = |node: &String| {
-        let is_missing = replicas::known(claim).iter().any(|replica| replica.node == *node && replica.is_missing);
-        let can_run = |host: StorageNode| host.can_take_volumes() && host.runtime_failure().is_none();
-        let is_allowed = request(claim).is_none_or(|request| request == "true" || request == node);
-        is_allowed && !is_missing && StorageNode::of(view, node).is_some_and(can_run)
-    };
-    // The pod would wait for good, also once its own node is back.
-    if request(claim).is_none() && pinned(view, binding, claim).is_some() {
-        return binding
-            .forced
-            .then(|| plan_changes([VolumeBinding { forced: false, to: None, ..binding.clone() }.write()]));
-    }
-    let lossless = binding.sync.in_sync.clone().filter(|node| (outage.is_certain || is_wanted) && is_fit(node));
-    let best = || best_replica(view, binding, claim, request(claim).is_some()).map(|(node, _)| node);
-    let to = lossless.or_else(|| is_wanted.then(best).flatten());
+    let request = claim.promotion();
+    let can_follow = |it: &Candidate| it.follows.is_ok() && outage.others_due(it).is_none_or(|due| due <= now);
+    // Once the node has been removed, the pods have nothing to go back to.
+    let is_overruled = request.is_some_and(|it| it.ignores_pins || StorageNode::of(view, &binding.primary).is_none());
+    let best = candidates(view, binding, claim, request).into_iter().next().filter(|it| outage.calls_for(it, claim, now));
+    let to = best.filter(|it| can_follow(it) || is_overruled).map(|it| it.node);
     let is_recorded = binding.forced && binding.to == to;
     (to.is_some() || binding.forced).then(|| {
         plan_changes((!is_recorded).then(|| VolumeBinding { forced: to.is_some(), to, ..binding.clone() }.write()))
@@ -109,74 +113,48 @@ pub fn promote(view: &Snapshot, binding: &VolumeBinding, claim: &Claim, outage: 
 
 /// Plans an Event that lists the user's options, and a requeue for the next change of the outage.
 pub fn warn(view: &Snapshot, binding: &VolumeBinding, claim: &Claim, outage: &Outage, now: Wall) -> Plan {
-    let pinned = pinned(view, binding, claim);
+    let best = candidates(view, binding, claim, claim.promotion()).into_iter().next();
+    let held_back = best.filter(|it| outage.calls_for(it, claim, now));
     let mut plan = outage.state.map_or_else(Plan::default, |state| {
-        let key = &claim.entry.key;
-        let remedy = match (best_replica(view, binding, claim, true), request(claim).filter(|node| *node != "true")) {
-            _ if let Some((node, Pin::Placement(user))) = &pinned => format!(
-                "Node {node} has every synced write, and takes over once {} {} may run there",
-                user.kind.kind, user.name
-            ),
-            _ if let Some((node, Pin::Claim(other))) = &pinned => {
-                format!("Node {node} has every synced write, and takes over once claim {} is there too", other.name)
-            }
-            (Some((node, of)), _) => format!(
-                "Node {node} has a copy of {of}. To promote it and discard later writes: kubectl annotate -n {} \
-                 pvc {} {PROMOTE}=true",
-                key.namespace, key.name
-            ),
-            (None, Some(node)) => format!("Node {node:?} is unreachable or has no copy"),
-            (None, None) if replicas::known(claim).iter().any(|it| it.as_of.is_some() && is_outdated(binding, &it.node)) => format!(
-                "No reachable copy was synced since the last rollback, so each may hold the failed version's data. To \
-                 promote one anyway: kubectl annotate --overwrite -n {} pvc {} {PROMOTE}=NODE",
-                key.namespace, key.name
-            ),
-            (None, None) => "No reachable node has a copy".into(),
-        };
+        let remedy = remedy(view, binding, claim, held_back.clone());
         let drain = if outage.can_hand_over { ". Draining the node loses no data" } else { "" };
         let message = format!("The volume is on node {}, which {state}. {remedy}{drain}", binding.primary);
         plan_event(&claim.entry, Warning, "VolumeUnavailable", message)
     });
-    if pinned.is_some() {
+    if held_back.as_ref().is_some_and(|it| it.follows.is_err()) {
         plan.requeue_after(PIN_POLL_INTERVAL);
     }
-    for at in [outage.due, outage.changes_at].into_iter().flatten().filter(|at| *at > now) {
+    let others_due = held_back.and_then(|it| outage.others_due(&it));
+    for at in [outage.due, outage.changes_at, others_due].into_iter().flatten().filter(|at| *at > now) {
         plan.requeue_after(Duration::from_micros(at.0.abs_diff(now.0)));
     }
     plan
 }
 
-/// Returns the node of the replica that is in sync, and what keeps the claim's pods from it.
-fn pinned<'a>(view: &Snapshot, binding: &'a VolumeBinding, claim: &Claim) -> Option<(&'a str, Pin)> {
-    let node = binding.sync.in_sync.as_deref()?;
-    let host = StorageNode::of(view, node).filter(StorageNode::can_take_volumes)?;
-    Some((node, pins::on(view, claim, &host)?))
-}
-
-/// Returns the user's promotion request: `true` or a node name.
-fn request(claim: &Claim) -> Option<&str> {
-    edit::annotation(&claim.object, PROMOTE).filter(|request| *request != "false")
-}
-
-/// Finds the newest replica on a node that can take the volume. One whose node cannot run the pod is promoted only on request.
-/// So is a synchronous one that may be stale, which counts only `with_stale`.
-fn best_replica(view: &Snapshot, binding: &VolumeBinding, claim: &Claim, with_stale: bool) -> Option<(String, Wall)> {
-    let request = request(claim);
-    let is_candidate = |replica: &ReplicaStatus| {
-        // A replica with the data of a rolled back update must be asked for by name.
-        let named = request.filter(|it| *it != "true");
-        replica.node != binding.primary
-            && (with_stale || !replica.is_synchronous)
-            && named.map_or_else(|| !is_outdated(binding, &replica.node), |it| it == replica.node)
+/// Says what the user can do. `held_back` is the replica that waits only for the pods to be able to follow.
+fn remedy(view: &Snapshot, binding: &VolumeBinding, claim: &Claim, held_back: Option<Candidate>) -> String {
+    let (key, request) = (&claim.entry.key, claim.promotion().unwrap_or(Promotion { node: None, ignores_pins: false }));
+    let effect = if held_back.is_some() { "takes over" } else { "can be promoted" };
+    let Some(best) = held_back.or_else(|| candidates(view, binding, claim, Some(request)).into_iter().next()) else {
+        let has_outdated = replicas::known(claim).iter().any(|it| it.as_of.is_some() && is_outdated(binding, &it.node));
+        return match request.node {
+            Some(node) => format!("Node {node:?} is unreachable or has no copy"),
+            None if has_outdated => format!(
+                "No reachable copy was synced since the last rollback, so each may hold the failed version's data. To \
+                 promote one anyway: kubectl annotate --overwrite -n {} pvc {} {PROMOTE}=NODE",
+                key.namespace, key.name
+            ),
+            None => "No reachable node has a copy".into(),
+        };
     };
-    let ranked = replicas::known(claim).into_iter().filter(is_candidate).filter_map(|replica| {
-        let lacks_runtime =
-            StorageNode::of(view, &replica.node).filter(StorageNode::can_take_volumes)?.runtime_failure().is_some();
-        (!lacks_runtime || request.is_some()).then_some((
-            (replica.is_missing, lacks_runtime),
-            replica.node,
-            replica.as_of?,
-        ))
-    });
-    ranked.min_by_key(|(rank, ..)| *rank).map(|(_, node, of)| (node, of))
+    let data = best.as_of.map_or_else(|| "every synced write".into(), |of| format!("a copy of {of}"));
+    let has = format!("Node {} has {data}", best.node);
+    match best.follows {
+        Err(Pin::Placement(user)) => format!("{has}, and {effect} once {} {} may run there", user.kind.kind, user.name),
+        Err(Pin::Claim(other)) => format!("{has}, and {effect} once claim {} is there too", other.name),
+        Ok(_) => format!(
+            "{has}. To promote it and discard later writes: kubectl annotate -n {} pvc {} {PROMOTE}=true",
+            key.namespace, key.name
+        ),
+    }
 }

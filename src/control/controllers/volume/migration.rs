@@ -8,6 +8,7 @@ use skein_object::NoteType::{Normal, Warning};
 use skein_object::kinds;
 use skein_object::time::KubeTime;
 use skein_state::storage::disk::{self, StorageNode};
+use skein_state::storage::requests::Move;
 use skein_state::storage::{Claim, PROMOTE, VolumeBinding, damage, replicas};
 use skein_state::store::{Change, DeleteOptions, Entry, Precondition, Snapshot};
 
@@ -55,23 +56,25 @@ pub fn next(view: &Snapshot, binding: &VolumeBinding, claim: &Claim, now: Wall) 
 
 /// Requests a move to the node where a pod is waiting, and deletes pods on other nodes.
 fn follow_pods(view: &Snapshot, binding: &VolumeBinding, claim: &Claim, now: Wall) -> Plan {
-    let to = destination(view, binding, claim);
+    let requested = Move::of_claim(view, &claim.entry).and_then(Move::destination).filter(|to| *to != binding.primary);
+    let to = destination(view, binding, claim, requested.as_deref());
     if to != binding.to.as_deref() || binding.forced {
         return plan_changes([VolumeBinding { to: to.map(str::to_owned), forced: false, ..binding.clone() }.write()]);
     }
     let mut plan = to.and_then(|to| abort_move(view, binding, claim, to, now)).unwrap_or_default();
-    let strays = claim.users(view).filter(|(_, node)| *node != binding.primary && Some(*node) != to);
+    let strays = claim.users(view).filter(|(_, node)| *node != binding.primary && ![to, requested.as_deref()].contains(&Some(*node)));
     plan.changes.extend(strays.filter_map(|(pod, node)| delete_stray(view, pod, node)));
     plan
 }
 
-/// Returns the node on which a pod is waiting for the volume, if the volume may move there.
-fn destination<'a>(view: &'a Snapshot, binding: &VolumeBinding, claim: &'a Claim) -> Option<&'a str> {
-    if claim.users(view).any(|(_, node)| node == binding.primary) || claim.replica_policy(view).replicas == 0 {
+/// Returns the `requested` node or the one on which a pod is waiting for the volume, if the volume may move there.
+fn destination<'a>(view: &'a Snapshot, binding: &VolumeBinding, claim: &'a Claim, requested: Option<&'a str>) -> Option<&'a str> {
+    let is_movable = || requested.is_some() || binding.handed_over_by.is_some() || claim.replica_policy(view).replicas > 0;
+    if claim.users(view).any(|(_, node)| node == binding.primary) || !is_movable() {
         return None;
     }
     let waiting = claim.users(view).filter(|(pod, _)| !pod.terminating && !has_started(pod)).map(|(_, node)| node);
-    let able = waiting.filter(|node| StorageNode::of(view, node).is_some_and(|disk| disk.can_take_volumes()));
+    let able = requested.into_iter().chain(waiting).filter(|node| StorageNode::of(view, node).is_some_and(|disk| disk.can_take_volumes()));
     able.min_by_key(|node| Some(*node) != binding.to.as_deref())
 }
 

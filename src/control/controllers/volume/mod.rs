@@ -2,6 +2,7 @@
 //! releases the volume. Either object may exist without the other.
 
 mod attach;
+mod candidates;
 mod failover;
 mod migration;
 
@@ -16,6 +17,8 @@ use skein_state::store::{Change, Snapshot};
 
 use super::volumes::{plan_changes, plan_event};
 use super::{Plan, edit};
+
+pub use candidates::{Candidate, candidates};
 
 /// Reconciles the volume or volume binding at `key`, one step at a time.
 pub fn reconcile(view: &Snapshot, key: &Key, now: Now) -> Plan {

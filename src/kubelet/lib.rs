@@ -167,8 +167,13 @@ pub enum Input {
     RollbacksChanged,
     /// An observation from the runtime.
     Observed(Observation),
-    /// The machine is shutting down; all pods must stop within this duration.
-    Shutdown(Duration),
+    /// The machine is shutting down.
+    Shutdown {
+        /// The time within which all pods must stop.
+        grace: Duration,
+        /// Whether this node knows a leader.
+        has_leader: bool,
+    },
     /// A timer tick.
     Tick,
 }
@@ -311,8 +316,8 @@ impl Kubelet {
         match input {
             Input::Tick if self.due.is_none_or(|due| now.mono < due) => return out,
             Input::Tick => {}
-            Input::Shutdown(time) => {
-                self.shutdown = Some(Shutdown::within(now.mono, time));
+            Input::Shutdown { grace, has_leader } => {
+                self.shutdown = Some(Shutdown::within(now.mono, grace, has_leader));
                 self.report.shutting_down = true;
                 self.report.refresh();
             }

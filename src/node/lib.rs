@@ -258,7 +258,10 @@ impl Node {
             }
             Input::Disk { error } => self.disk_changed(now, error),
             Input::DamagedVolumes(volumes) => self.host.set_damaged_volumes(now, &mut self.ledger, volumes),
-            Input::Shutdown(time) => self.host.wake(now, &mut self.ledger, kubelet::Input::Shutdown(time)),
+            Input::Shutdown(grace) => {
+                let has_leader = self.cluster.leadership.leader(self.ledger.store.node_id()).is_some();
+                self.host.wake(now, &mut self.ledger, kubelet::Input::Shutdown { grace, has_leader });
+            }
             Input::Leave => self.leave(now),
             Input::Recover { id, force } => self.recover(now, id, force),
             Input::Order { id, order } => self.submit_order(now, id, *order),

@@ -20,7 +20,7 @@ fn critical_pods_stop_last_and_only_replaceable_pods_fail() {
     }
     harness.secs(5);
     harness.clear();
-    harness.handle(Input::Shutdown(Duration::from_secs(30)));
+    harness.handle(Input::Shutdown { grace: Duration::from_secs(30), has_leader: true });
     assert_eq!(harness.node[0]["conditions"][3]["message"], "node is shutting down");
     let in_time = |step: &&PodStep| matches!(step, PodStep::StopContainer { grace, .. } if grace.as_secs() == 20);
     assert!(harness.steps().len() == 2 && harness.steps().iter().all(in_time), "{:?}", harness.steps());

@@ -69,6 +69,8 @@ pub enum Feature {
     Grants,
     /// Conditional writes that the leader decides, and locks that are not granted without one.
     ConditionalWrites,
+    /// Requests to move or fail over a whole app, which the leader carries out.
+    Relocation,
 }
 
 impl Feature {
@@ -86,7 +88,7 @@ impl Feature {
             | Self::ClusterSettings
             | Self::JoinProofs => 8,
             Self::Kubernetes137 | Self::Updates | Self::DeferredSandboxes => 9,
-            Self::Grants | Self::ConditionalWrites => 10,
+            Self::Grants | Self::ConditionalWrites | Self::Relocation => 10,
         }
     }
 

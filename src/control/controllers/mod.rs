@@ -83,8 +83,8 @@ pub use horizontal_pod_autoscaler::{
     plan as scale_by_load,
 };
 pub use registry::Controller;
-pub use volume::{Candidate, candidates as failover_candidates};
 pub use service_account_token::{Unsigned, holds_token};
+pub use volume::{Candidate, candidates as failover_candidates};
 
 use skein_base::time::Now;
 use skein_object::cause::Cause;

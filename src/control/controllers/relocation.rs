@@ -160,7 +160,10 @@ impl<'a> Moving<'a> {
         if let Some(pod) = staying.iter().find(|pod| !switchover.pods.contains(&pod.uid)) {
             return self.give_up(&format!("pod {} does not fit there", pod.key.name));
         }
-        if staying.is_empty() && self.volumes.is_empty() && self.request.workloads.iter().all(|it| self.has_arrived(*it)) {
+        if staying.is_empty()
+            && self.volumes.is_empty()
+            && self.request.workloads.iter().all(|it| self.has_arrived(*it))
+        {
             return self.end(Normal, "Moved", format!("Moved to node {}", self.request.to));
         }
         if now >= switchover.since + SWITCHOVER_TIMEOUT && self.volumes.iter().all(|(_, it)| it.to.is_none()) {

@@ -52,8 +52,8 @@ const MAX_FEASIBLE_NODES: usize = 100;
 /// # Errors
 /// Returns [`Unschedulable`] with the node count and the reasons why no node fits.
 pub fn schedule(view: &View, pod: &Pod) -> Result<String, Unschedulable> {
-    if let Some(target) = moves::target(view, pod) {
-        return Ok(target);
+    if let Some(decision) = moves::schedule(view, pod) {
+        return decision;
     }
     let filter = Filter::of(view, pod);
     // Try the node where preemption made room for the pod first.

@@ -3,21 +3,31 @@
 
 use k8s_openapi::api::core::v1::Pod;
 
+use skein_state::storage::disk;
 use skein_state::storage::requests::Move;
 
-use super::Reason;
 use super::filter::Filter;
 use super::view::{self, View};
 use super::volumes::VolumeFilter;
+use super::{Reason, Unschedulable};
 
-/// Returns the node that the pod's workload or volumes are switching over to, if the pod fits there.
-pub(super) fn target(view: &View, pod: &Pod) -> Option<String> {
+/// Decides for a pod whose workload or volumes are switching over. `None` if it is to be scheduled like any other.
+pub(super) fn schedule(view: &View, pod: &Pod) -> Option<Result<String, Unschedulable>> {
     let cluster = view.cluster();
     let request = Move::of(cluster, pod.metadata.namespace.as_deref()?).filter(|_| !view.is_cautious())?;
-    let entry = cluster.by_uid(view::uid(pod)?)?;
-    let is_moving = request.workload_of(cluster, entry).is_some() || request.has_claim_of(cluster, entry);
-    let fits = is_moving && misfits_after_move(view, pod, &request)?.is_empty();
-    request.destination().filter(|_| fits)
+    let (switchover, entry) = (request.switchover.as_ref()?, cluster.by_uid(view::uid(pod)?)?);
+    if request.workload_of(cluster, entry).is_none() && !request.has_claim_of(cluster, entry) {
+        return None;
+    }
+    let misfits = misfits_after_move(view, pod, &request)?;
+    if misfits.is_empty() {
+        return Some(Ok(request.to));
+    }
+    // Its affinity to the pods that are still stopping would take it back to their node.
+    let mut stopping = switchover.pods.iter().filter_map(|uid| cluster.by_uid(*uid)).filter(|it| !it.is_finished());
+    let must_wait = stopping.any(|it| it.node.as_ref().is_some_and(|node| disk::is_reachable(cluster, node)));
+    let reasons = misfits.into_iter().map(|reason| (reason, 1)).collect();
+    must_wait.then_some(Err(Unschedulable { nodes: 1, reasons, preemption: None }))
 }
 
 /// Lists the reasons why a pod would not fit the target of a move. `None` if there is no such node.

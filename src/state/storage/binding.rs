@@ -141,7 +141,8 @@ impl VolumeBinding {
 
     /// Returns whether the primary node is reachable and reports no fault of the volume.
     pub fn is_served(&self, view: &Snapshot) -> bool {
-        StorageNode::of(view, &self.primary).is_some_and(|it| it.can_take_volumes() && !it.lists_as_damaged(&self.volume))
+        StorageNode::of(view, &self.primary)
+            .is_some_and(|it| it.can_take_volumes() && !it.lists_as_damaged(&self.volume))
     }
 
     /// Returns the change that stores the binding, on condition that it is unchanged since it was read.

@@ -60,7 +60,8 @@ impl<'a> Group<'a> {
                 let names = user.claims.iter().filter(|other| seen.insert((*other).clone()));
                 let others = names.filter_map(|name| Claim::named(view, namespace, name));
                 // The next pod gets its own ephemeral claim.
-                let is_ephemeral = |it: &Claim| *user.entry.key.kind == kinds::POD && it.entry.controller == Some(user.entry.uid);
+                let is_ephemeral =
+                    |it: &Claim| *user.entry.key.kind == kinds::POD && it.entry.controller == Some(user.entry.uid);
                 for other in others.filter(|it| !is_ephemeral(it)) {
                     match VolumeBinding::of_claim(view, other.entry.uid).filter(|it| it.kind == VolumeKind::Local) {
                         Some(binding) => {

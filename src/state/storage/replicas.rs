@@ -211,7 +211,12 @@ pub fn surplus(view: &Snapshot, claim: &Claim, primary: &str, wanted: &[String])
         let is_better = || Some(rank(&it.node)? < rank(wanted.first()?)?);
         it.is_synchronous && it.is_failing && it.node != primary && is_better() == Some(true)
     };
-    others.into_iter().filter(|it| !is_remembered(it)).map(|replica| replica.node).filter(|node| enough || node == primary).collect()
+    others
+        .into_iter()
+        .filter(|it| !is_remembered(it))
+        .map(|replica| replica.node)
+        .filter(|node| enough || node == primary)
+        .collect()
 }
 
 /// Returns the change that reports a successful sync and the point in time that it reflects.

@@ -25,7 +25,12 @@ pub struct Candidate {
 
 /// Lists the replicas that `request`, or else the leader by itself, may choose from. The best is first, and those that
 /// the pods cannot follow are last.
-pub fn candidates(view: &Snapshot, binding: &VolumeBinding, claim: &Claim, request: Option<Promotion<'_>>) -> Vec<Candidate> {
+pub fn candidates(
+    view: &Snapshot,
+    binding: &VolumeBinding,
+    claim: &Claim,
+    request: Option<Promotion<'_>>,
+) -> Vec<Candidate> {
     let (known, group, named) = (replicas::known(claim), Group::of(view, claim), request.and_then(|it| it.node));
     let trigger = if request.is_some() { Trigger::Request } else { Trigger::Automatic };
     // A replica with the data of a rolled back update must be asked for by name, and a stale synchronous one at all.

@@ -17,8 +17,8 @@ use skein_state::storage::{Claim, PROMOTE, VolumeBinding, replicas};
 use skein_state::store::Snapshot;
 use skein_updates::checkpoint::replicas::is_outdated;
 
-use super::super::volumes::{plan_changes, plan_event};
 use super::super::Plan;
+use super::super::volumes::{plan_changes, plan_event};
 use super::candidates::{Candidate, candidates};
 
 /// Interval at which a pinned workload is looked at again. An edit of its template need not change any pod.
@@ -56,7 +56,14 @@ impl Outage {
             let gone = disk::presumed_alive_until(view, &binding.primary);
             let (state, due) =
                 ((gone <= now).then_some("is lost"), claim.replica_policy(view).promote_after.map(|_| gone));
-            return Some(Self { state, is_certain: gone <= now, since: None, due, changes_at: Some(gone), can_hand_over: false });
+            return Some(Self {
+                state,
+                is_certain: gone <= now,
+                since: None,
+                due,
+                changes_at: Some(gone),
+                can_hand_over: false,
+            });
         };
         if !primary.is_reachable() {
             let since = primary.lost_since();
@@ -88,7 +95,9 @@ impl Outage {
 
     /// Returns whether a replica would be promoted by now, if it were not for the pods and their other volumes.
     fn calls_for(&self, replica: &Candidate, claim: &Claim, now: Wall) -> bool {
-        claim.promotion().is_some() || self.due.is_some_and(|due| due <= now) || replica.as_of.is_none() && self.is_certain
+        claim.promotion().is_some()
+            || self.due.is_some_and(|due| due <= now)
+            || replica.as_of.is_none() && self.is_certain
     }
 
     /// Returns the time at which the pods' other volumes fail over too.
@@ -103,7 +112,8 @@ pub fn promote(view: &Snapshot, binding: &VolumeBinding, claim: &Claim, outage: 
     let can_follow = |it: &Candidate| it.follows.is_ok() && outage.others_due(it).is_none_or(|due| due <= now);
     // Once the node has been removed, the pods have nothing to go back to.
     let is_overruled = request.is_some_and(|it| it.ignores_pins || StorageNode::of(view, &binding.primary).is_none());
-    let best = candidates(view, binding, claim, request).into_iter().next().filter(|it| outage.calls_for(it, claim, now));
+    let best =
+        candidates(view, binding, claim, request).into_iter().next().filter(|it| outage.calls_for(it, claim, now));
     let to = best.filter(|it| can_follow(it) || is_overruled).map(|it| it.node);
     let is_recorded = binding.forced && binding.to == to;
     (to.is_some() || binding.forced).then(|| {

@@ -62,19 +62,30 @@ fn follow_pods(view: &Snapshot, binding: &VolumeBinding, claim: &Claim, now: Wal
         return plan_changes([VolumeBinding { to: to.map(str::to_owned), forced: false, ..binding.clone() }.write()]);
     }
     let mut plan = to.and_then(|to| abort_move(view, binding, claim, to, now)).unwrap_or_default();
-    let strays = claim.users(view).filter(|(_, node)| *node != binding.primary && ![to, requested.as_deref()].contains(&Some(*node)));
+    let strays = claim
+        .users(view)
+        .filter(|(_, node)| *node != binding.primary && ![to, requested.as_deref()].contains(&Some(*node)));
     plan.changes.extend(strays.filter_map(|(pod, node)| delete_stray(view, pod, node)));
     plan
 }
 
 /// Returns the `requested` node or the one on which a pod is waiting for the volume, if the volume may move there.
-fn destination<'a>(view: &'a Snapshot, binding: &VolumeBinding, claim: &'a Claim, requested: Option<&'a str>) -> Option<&'a str> {
-    let is_movable = || requested.is_some() || binding.handed_over_by.is_some() || claim.replica_policy(view).replicas > 0;
+fn destination<'a>(
+    view: &'a Snapshot,
+    binding: &VolumeBinding,
+    claim: &'a Claim,
+    requested: Option<&'a str>,
+) -> Option<&'a str> {
+    let is_movable =
+        || requested.is_some() || binding.handed_over_by.is_some() || claim.replica_policy(view).replicas > 0;
     if claim.users(view).any(|(_, node)| node == binding.primary) || !is_movable() {
         return None;
     }
     let waiting = claim.users(view).filter(|(pod, _)| !pod.terminating && !has_started(pod)).map(|(_, node)| node);
-    let able = requested.into_iter().chain(waiting).filter(|node| StorageNode::of(view, node).is_some_and(|disk| disk.can_take_volumes()));
+    let able = requested
+        .into_iter()
+        .chain(waiting)
+        .filter(|node| StorageNode::of(view, node).is_some_and(|disk| disk.can_take_volumes()));
     able.min_by_key(|node| Some(*node) != binding.to.as_deref())
 }
 

@@ -64,7 +64,9 @@ pub fn volumes(event: &WatchEvent, view: &Snapshot) -> Vec<Key> {
             );
             // The volumes that share its pods may have waited for this one to fail over.
             if entry.mentions(PROMOTE) {
-                names.extend(view.list(&PERSISTENT_VOLUME_CLAIM, Some(namespace)).flat_map(|it| it.ties.iter().cloned()));
+                names.extend(
+                    view.list(&PERSISTENT_VOLUME_CLAIM, Some(namespace)).flat_map(|it| it.ties.iter().cloned()),
+                );
             }
             if event.new.is_none() || event.old.as_ref().is_none_or(|old| old.ties != entry.ties) {
                 names.extend(view.tied(&PERSISTENT_VOLUME, None, name).map(|volume| volume.key.name.clone()));

@@ -206,6 +206,12 @@ impl Dialer {
         Some(state.last_relay.map_or(any, |relay| Attempt::Relayed(vec![relay])))
     }
 
+    /// Returns the circuit that [`Self::punch`] has just asked for, unless it is to punch from the listening port. The
+    /// first of every three does, since only that port's outside address is known rather than guessed.
+    pub(super) fn circuit_for_fresh_port(&self, node: NodeId) -> Option<ConnectionId> {
+        self.states.get(&node).filter(|state| state.punch.attempts % 3 != 1)?.relayed.dialling
+    }
+
     /// Returns whether to dial a member from the listening port, so that it can report that port's outside address.
     ///
     /// Towards a member behind NAT the port is kept free for hole punching. A failed dial leaves an entry with its

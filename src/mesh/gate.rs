@@ -343,7 +343,8 @@ impl NetworkBehaviour for Gate {
             return Err(denied("no longer a member"));
         }
         let (address, is_punched) = (identity::socket_address(remote), self.punches.ended(id).is_some());
-        let kind = self.kind(address, is_punched, port == PortUse::Reuse);
+        // The member that starts a punch may do so from a fresh port.
+        let kind = self.kind(address, is_punched, port == PortUse::Reuse && !(is_punched && role.is_dialer()));
         let origin = Origin { dialled: role.is_dialer(), address, relay: self.relay_at(remote)?, kind };
         Ok(self.link(id, peer, node, origin))
     }

@@ -1,5 +1,5 @@
 //! Hole punching with libp2p's DCUtR: over a new relayed connection, both ends agree to dial each other at the same
-//! moment, from their listening ports.
+//! moment, at first from their listening ports.
 
 use std::collections::BTreeMap;
 use std::net::SocketAddr;

@@ -14,7 +14,7 @@ use libp2p::core::upgrade::Version;
 use libp2p::swarm::behaviour::toggle::Toggle;
 use libp2p::swarm::dial_opts::{DialOpts, PeerCondition};
 use libp2p::swarm::{ConnectionId, DialError, NetworkBehaviour, SwarmEvent};
-use libp2p::{PeerId, Swarm, dcutr, mdns};
+use libp2p::{PeerId, Swarm, mdns};
 use tokio::sync::{mpsc, watch};
 use tokio_util::sync::CancellationToken;
 use tokio_util::task::TaskTracker;
@@ -32,11 +32,11 @@ use super::interfaces::{self, Interfaces};
 use super::link::Link;
 use super::member::Member;
 use super::overload::Lag;
+use super::puncher::Puncher;
 use super::relay::{self, Reservations};
+use super::source_port::SourcePorts;
 use super::surroundings::{self, Surroundings};
-use super::{
-    Config, Directory, Event, MeshError, Roster, Shared, dial_error, identity, limits, punch, resolve, transport,
-};
+use super::{Config, Directory, Event, MeshError, Roster, Shared, dial_error, identity, limits, resolve, transport};
 
 /// A request to dial a peer by address, whether or not it is a member.
 pub(super) struct DialRequest {
@@ -51,7 +51,7 @@ pub(super) struct Behaviour {
     gate: Gate,
     relay: libp2p::relay::Behaviour,
     circuits: libp2p::relay::client::Behaviour,
-    punch: dcutr::Behaviour,
+    punch: Puncher,
     mdns: Toggle<mdns::tokio::Behaviour>,
 }
 
@@ -98,7 +98,8 @@ impl SwarmTask {
         // bind first.
         drop(std::net::TcpListener::bind(config.listen).map_err(|e| failed(e.to_string()))?);
         let (key, handshakes) = (identity::keypair(&config.key), Arc::<Handshakes>::default());
-        let (transport, circuits) = transport::build(&key, config.listen.port(), handshakes.clone(), events.clone())
+        let ports = SourcePorts::new(config.listen.port());
+        let (transport, circuits) = transport::build(&key, ports.clone(), handshakes.clone(), events.clone())
             .map_err(|e| failed(e.to_string()))?;
         let (tasks, me) = (TaskTracker::new(), PeerId::from(key.public()));
         let gate = Gate::new(shared.me, events.clone(), tasks.clone(), shutdown.clone());
@@ -106,7 +107,7 @@ impl SwarmTask {
             gate,
             relay: relay::server(me, &shared),
             circuits,
-            punch: punch::behaviour(me, &[], &[]),
+            punch: Puncher::new(me, ports),
             mdns: Toggle::from(discovery(config, me)),
         };
         let settings = libp2p::swarm::Config::with_tokio_executor()
@@ -244,7 +245,7 @@ impl SwarmTask {
     }
 
     fn update_surroundings(&mut self, now: Instant, links: &[Arc<Link>]) {
-        let (me, behaviour) = (*self.swarm.local_peer_id(), self.swarm.behaviour_mut());
+        let behaviour = self.swarm.behaviour_mut();
         let mut found = Surroundings::of(links, &self.directory, &behaviour.gate.interfaces, self.port);
         let candidates = surroundings::punch_candidates(links, self.port);
         let remote_links = links.iter().filter(|link| !link.kind.is_on_lan).map(|link| link.id).collect();
@@ -261,7 +262,7 @@ impl SwarmTask {
             std::mem::replace(known, found) != *known || has_new_path
         });
         if candidates != self.candidates.0 || now.duration_since(self.candidates.1) >= limits::PUNCH_RESET_INTERVAL {
-            behaviour.punch = punch::behaviour(me, &candidates, &behaviour.gate.links());
+            behaviour.punch.reset(&candidates, &behaviour.gate.links());
             self.candidates = (candidates, now);
         }
     }
@@ -301,8 +302,14 @@ impl SwarmTask {
         due.into_iter().for_each(|(node, attempt)| self.start(node, attempt));
         for node in links.iter().filter(|link| link.relay.is_some()).map(|link| link.node) {
             let may_punch = self.shared.me < node && !self.candidates.0.is_empty();
-            if may_punch && !self.swarm.behaviour().gate.punches.is_running(node) {
-                self.dialer.punch(now, node).into_iter().for_each(|attempt| self.start(node, attempt));
+            if may_punch
+                && !self.swarm.behaviour().gate.punches.is_running(node)
+                && let Some(attempt) = self.dialer.punch(now, node)
+            {
+                self.start(node, attempt);
+                if let Some(circuit) = self.dialer.circuit_for_fresh_port(node) {
+                    self.swarm.behaviour_mut().punch.use_fresh_port(circuit);
+                }
             }
         }
     }

@@ -16,19 +16,20 @@ use tokio::sync::mpsc;
 use super::coalesce::CoalescingUpgrade;
 use super::handshakes::{Evicting, Handshakes};
 use super::secure::Secure;
+use super::source_port::{FromPorts, SourcePorts};
 use super::{Event, limits};
 
 /// The first byte of a TLS handshake record. libp2p's negotiation never starts with it.
 const TUNNEL_FIRST_BYTE: u8 = 0x16;
 const DIVERTED: [u8; 2] = [TUNNEL_FIRST_BYTE, skein_io::LINK_FIRST_BYTE];
 
-/// Builds the transport, and the behaviour that opens its circuits. `port` is the listening port, or 0 for any.
+/// Builds the transport, and the behaviour that opens its circuits.
 ///
 /// # Errors
 /// Fails if the key cannot sign.
 pub(super) fn build(
     key: &Keypair,
-    port: u16,
+    ports: SourcePorts,
     handshakes: Arc<Handshakes>,
     events: mpsc::Sender<Event>,
 ) -> io::Result<(Boxed<(PeerId, StreamMuxerBox)>, relay::client::Behaviour)> {
@@ -36,16 +37,13 @@ pub(super) fn build(
     let mut streams = yamux::Config::default();
     streams.set_max_num_streams(limits::MAX_STREAMS);
     let (circuits, client) = relay::client::new(key.public().to_peer_id());
-    let tcp = tcp::tokio::Transport::new(tcp::Config::new().nodelay(true));
+    let tcp = FromPorts(tcp::tokio::Transport::new(tcp::Config::new().nodelay(true)), ports);
     let tcp = TransportTimeout::with_outgoing_timeout(tcp, limits::DIAL_TIMEOUT)
         .map_err(|error| match error {
             TransportTimeoutError::Other(error) | TransportTimeoutError::TimerError(error) => error,
             TransportTimeoutError::Timeout => io::ErrorKind::TimedOut.into(),
         })
-        .and_then(move |stream, end| async move {
-            check_port(&stream, &end, port)?;
-            divert_tunnel(stream, end.is_listener(), events).await
-        })
+        .and_then(move |stream, end| divert_tunnel(stream, end.is_listener(), events))
         // Outer layers expose only an error's source, so wrap it.
         .map_err(|error| ConnectError(error.into_inner()))
         .map(|stream, end| tuned(stream, &end));
@@ -60,16 +58,6 @@ pub(super) fn build(
         .timeout(limits::HANDSHAKE_TIMEOUT)
         .map(|(peer, muxer), _| (peer, StreamMuxerBox::new(muxer)));
     Ok((Evicting(transport, handshakes).boxed(), client))
-}
-
-/// Fails a dial that was to leave from the listening port and did not. libp2p silently takes another if the pair of ports
-/// is busy, and the peer would report that one for hole punching.
-fn check_port(stream: &tcp::tokio::TcpStream, end: &ConnectedPoint, port: u16) -> io::Result<()> {
-    let is_required = port != 0 && matches!(end, ConnectedPoint::Dialer { port_use: PortUse::Reuse, .. });
-    if is_required && stream.0.local_addr().is_ok_and(|local| local.is_ipv4() && local.port() != port) {
-        return Err(io::ErrorKind::AddrInUse.into());
-    }
-    Ok(())
 }
 
 /// Diverts tunnel connections and volumes' links, identified by their first byte, so that members need one open port.

@@ -52,7 +52,9 @@ async fn connect(mut listener: BoxedTransport, mut dialer: BoxedTransport) -> [P
 async fn falls_back_to_noise_for_older_builds() {
     let keys = [1, 2].map(|n| identity::keypair(&key(n)));
     let [one, two] = [0, 1].map(|n: usize| keys[n].public().to_peer_id());
-    let ours = || transport::build(&keys[0], 0, Default::default(), tokio::sync::mpsc::channel(1).0).unwrap().0;
+    let ours = || {
+        transport::build(&keys[0], Default::default(), Default::default(), tokio::sync::mpsc::channel(1).0).unwrap().0
+    };
     let connections = [connect(ours(), older(&keys[1])), connect(older(&keys[1]), ours())]
         .map(|connections| timeout(TEST_TIMEOUT, connections));
     let [dialled, dialling] = connections;

@@ -99,7 +99,8 @@ async fn unknown_peer_gets_neither_a_reservation_nor_a_circuit() {
     let (one, _two, relays) = two_homes().await;
     link_to_two(&one, |link| link.path == LinkPath::Relayed).await;
     let (key, circuit) = (identity::keypair(&key(9)), relay::circuit(identity::peer_of(id(3)).unwrap()));
-    let (transport, client) = transport::build(&key, 0, Default::default(), tokio::sync::mpsc::channel(1).0).unwrap();
+    let (transport, client) =
+        transport::build(&key, Default::default(), Default::default(), tokio::sync::mpsc::channel(1).0).unwrap();
     let config = libp2p::swarm::Config::with_tokio_executor();
     let mut swarm = libp2p::Swarm::new(transport, client, key.public().to_peer_id(), config);
     swarm.dial(identity::multiaddr(relays[0].address)).unwrap();

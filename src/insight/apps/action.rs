@@ -1,6 +1,6 @@
 //! The actions on an app.
 
-use super::{App, Plan, lifecycle};
+use super::{App, Plan, lifecycle, relocate};
 use crate::Scope;
 
 /// An action that the command line and the UI offer.
@@ -10,14 +10,40 @@ pub enum Action {
     Stop,
     /// Undoes [`Self::Stop`].
     Start,
+    /// Moves the services and volumes to one node, and loses no write.
+    Move {
+        /// The node.
+        to: String,
+    },
+    /// Ends a move that is under way.
+    CancelMove,
+    /// Promotes replicas of the volumes that their nodes cannot serve.
+    Failover {
+        /// The only node to leave.
+        node: Option<String>,
+        /// Whether to include the volumes that their services cannot follow.
+        force: bool,
+    },
+    /// Writes nothing, and is refused if the services could not follow the promotion of one volume.
+    CheckPromotion {
+        /// The claim's name.
+        claim: String,
+        /// The node of the replica, unless it is the best one.
+        to: Option<String>,
+    },
 }
 
 impl Action {
     /// Reads an action from the parameters of a request, of which `action` names it. An absent one is empty.
     pub fn parse<'a>(parameter: &dyn Fn(&str) -> &'a str) -> Option<Self> {
+        let optional = |name: &str| Some(parameter(name).to_owned()).filter(|it| !it.is_empty());
         Some(match parameter("action") {
             "stop" => Self::Stop,
             "start" => Self::Start,
+            "move" => Self::Move { to: parameter("to").into() },
+            "cancel-move" => Self::CancelMove,
+            "failover" => Self::Failover { node: optional("node"), force: parameter("force") == "true" },
+            "check-promotion" => Self::CheckPromotion { claim: parameter("claim").into(), to: optional("to") },
             _ => return None,
         })
     }
@@ -27,6 +53,10 @@ impl Action {
         match self {
             Self::Stop => lifecycle::stop(scope, app),
             Self::Start => lifecycle::start(scope, app),
+            Self::Move { to } => relocate::move_to(scope, app, to),
+            Self::CancelMove => relocate::cancel_move(scope, app),
+            Self::Failover { node, force } => relocate::fail_over(scope, app, node.as_deref(), *force),
+            Self::CheckPromotion { claim, to } => relocate::check_promotion(scope, app, claim, to.as_deref()),
         }
     }
 }

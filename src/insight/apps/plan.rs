@@ -18,6 +18,9 @@ pub struct Plan {
     pub refusal: Option<String>,
     /// The writes, in order. They depend on the state alone, so that a confirmed plan can be compared with a later one.
     pub patches: Vec<Patch>,
+    /// The state to wait for after a move or a failover.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub outcome: Option<super::Outcome>,
 }
 
 /// A JSON merge patch.

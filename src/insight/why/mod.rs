@@ -11,7 +11,7 @@ mod notes;
 mod other;
 mod outage;
 mod storage;
-mod support;
+pub(crate) mod support;
 pub(crate) mod traffic;
 mod workloads;
 

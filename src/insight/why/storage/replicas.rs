@@ -42,7 +42,18 @@ pub fn problems(scope: &Scope<'_>, claim: &Claim, binding: &VolumeBinding) -> Ve
             (possible < policy.replicas).then(|| too_few(claim, possible, policy.replicas, off_site.as_deref())),
         );
     }
+    if policy.promote_after.is_some() && known.iter().all(|it| !it.is_synchronous) {
+        findings.extend(unusable(scope, claim, &known));
+    }
     findings
+}
+
+/// Reports a `promote-after` that would have no effect, because the pods can follow to no replica.
+fn unusable(scope: &Scope<'_>, claim: &Claim, known: &[ReplicaStatus]) -> Option<Finding> {
+    let complete = known.iter().filter(|it| it.as_of.is_some());
+    let pins: Option<Vec<_>> = complete.map(|it| super::synchronous::pin(scope, claim, &it.node)).collect();
+    let summary = format!("{} would not fail over, despite promote-after.", text::name(&claim.entry.key));
+    Some(Finding::warning("ReplicaUnusable", &claim.entry.key, summary).evidence(pins?.pop()?))
 }
 
 /// Describes each replica in a line.

@@ -6,7 +6,7 @@ use skein_node::LEADER;
 use skein_object::kinds;
 use skein_object::typed::{Condition, Metadata, Object};
 use skein_state::storage::disk::StorageNode;
-use skein_state::storage::pins::{self, Pin};
+use skein_state::storage::pins;
 use skein_state::storage::replicas as model;
 use skein_state::storage::synchronous::{self, MODE, SYNC};
 use skein_state::storage::{Claim, VolumeBinding, disk};
@@ -45,14 +45,6 @@ pub fn problem(scope: &Scope<'_>, claim: &Claim, binding: &VolumeBinding) -> Opt
     let node = &replica.node;
     if replica.is_healthy {
         let cannot_follow = || {
-            // That one fails over by itself, and this one then follows.
-            if let Pin::Claim(other) = pins::on(scope.snapshot, claim, &StorageNode::of(scope.snapshot, node)?)?
-                && let Some(other) = Claim::named(scope.snapshot, &other.namespace, &other.name)
-                && other.replica_policy(scope.snapshot).promote_after.is_some()
-                && model::known(&other).iter().any(|it| it.node == *node && it.is_healthy)
-            {
-                return None;
-            }
             let summary = format!("{name} would not fail over to its synchronous replica on node {node}.");
             Some(Finding::warning("ReplicaUnusable", key, summary).evidence(pin(scope, claim, node)?))
         };
@@ -73,19 +65,10 @@ pub fn problem(scope: &Scope<'_>, claim: &Claim, binding: &VolumeBinding) -> Opt
     Some(finding.command(support::describe(key)).since(replica.as_of))
 }
 
-/// Explains why the replica on `node` does not take over although it is in sync.
+/// Explains why the replica on `node` does not take over by itself.
 pub fn pin(scope: &Scope<'_>, claim: &Claim, node: &str) -> Option<String> {
-    let named = |key, otherwise: &str| if scope.may_get(key) { text::name(key) } else { otherwise.into() };
-    Some(match &pins::on(scope.snapshot, claim, &StorageNode::of(scope.snapshot, node)?)? {
-        Pin::Placement(user) => format!(
-            "{} cannot run on node {node}: a node selector, an affinity or a Compose bind mount keeps it elsewhere.",
-            named(user, "A pod")
-        ),
-        Pin::Claim(other) => format!(
-            "Its pods also need {}, which has no synchronous replica in sync on node {node}.",
-            named(other, "another claim")
-        ),
-    })
+    let pin = pins::on(scope.snapshot, claim, &StorageNode::of(scope.snapshot, node)?)?;
+    Some(format!("It cannot fail over by itself: {}.", crate::apps::explain_pin(scope, &pin, node)))
 }
 
 fn without_copies(scope: &Scope<'_>, claim: &Claim) -> Option<Finding> {

@@ -1,0 +1,221 @@
+//! Plans a move. It is refused as a whole if a part of the app could not follow.
+
+use k8s_openapi::api::core::v1::{Pod, PodSpec};
+use serde::Deserialize as _;
+use serde_json::json;
+
+use skein_control::scheduler::{self, Reason, View};
+use skein_object::{Quantity, fit, kinds};
+use skein_state::storage::disk::{self, StorageNode};
+use skein_state::storage::requests::{MOVE, Move};
+use skein_state::storage::{VolumeBinding, replicas, synchronous, users};
+
+use super::{Departure, Outcome, check_rights, lasting, pins, request_holder};
+use crate::Scope;
+use crate::apps::parts::{Parts, Service, Volume};
+use crate::apps::{App, Plan};
+use crate::why::support;
+
+/// Plans the move of an app to the node `to`.
+pub fn move_to(scope: &Scope<'_>, app: &App, to: &str) -> Plan {
+    plan(scope, app, to).unwrap_or_else(|why| Plan::refused(format!("cannot move {} to {to:?}: {why}", app.name)))
+}
+
+/// Plans the end of the move that is under way in the app's namespace.
+pub fn cancel_move(scope: &Scope<'_>, app: &App) -> Plan {
+    let mut plan = Plan::default();
+    match (request_holder(scope, app), Move::of(scope.snapshot, &app.namespace)) {
+        (Err(why), _) => return Plan::refused(why),
+        (Ok(_), None) => plan.effects.push(format!("{} is not being moved.", app.name)),
+        (Ok(namespace), Some(request)) => {
+            plan.effects.push(format!("Ends the move to {}. What is already there stays there.", request.to));
+            plan.patch(namespace, json!({"metadata": {"annotations": {MOVE: null}}}));
+        }
+    }
+    plan
+}
+
+fn plan(scope: &Scope<'_>, app: &App, to: &str) -> Result<Plan, String> {
+    check_rights(scope, app)?;
+    let (namespace, target, parts) = (request_holder(scope, app)?, target(scope, to)?, Parts::of(scope, app));
+    let services = Vec::from_iter(parts.services.iter().filter(|it| is_movable(it)));
+    let mut volumes = Vec::from_iter(parts.volumes.iter().filter_map(|it| Some((it, lasting(scope, it)?))));
+    let workloads = services.iter().map(|it| it.entry.uid).collect();
+    let claims = volumes.iter().map(|(it, _)| it.claim.entry.uid).collect();
+    let request = Move { to: to.to_owned(), workloads, claims, switchover: None };
+    volumes.retain(|(_, binding)| binding.primary != to);
+    let outcome = Outcome {
+        services: services.iter().filter(|it| !it.is_stopped()).map(|it| it.name.clone()).collect(),
+        volumes: volumes.iter().map(|(volume, binding)| Departure::of(volume, binding, to)).collect(),
+        stranded: Vec::new(),
+    };
+    let mut plan = Plan { outcome: Some(outcome), ..Plan::default() };
+    if let Some(other) = Move::of(scope.snapshot, &app.namespace) {
+        if other.to != to || other.workloads != request.workloads {
+            let cancel = format!("agent move {} --cancel", app.arguments());
+            return Err(format!("a move to {} is under way in its namespace; `{cancel}` ends that", other.to));
+        }
+        plan.effects.push(format!("{} is already moving to {to}.", app.name));
+        return Ok(plan);
+    }
+    let planner = Planner { scope, parts: &parts, target, request, volumes };
+    planner.check_services()?;
+    planner.check_volumes()?;
+    planner.check_room()?;
+    if planner.describe(&mut plan) {
+        plan.patch(namespace, json!({"metadata": {"annotations": {MOVE: json!(planner.request).to_string()}}}));
+    }
+    Ok(plan)
+}
+
+fn target(scope: &Scope<'_>, name: &str) -> Result<StorageNode, String> {
+    let Some(node) = StorageNode::of(scope.snapshot, name) else {
+        let names = Vec::from_iter(scope.list(&kinds::NODE, None).into_iter().map(|it| &it.key.name));
+        return Err(format!("there is no such node; the cluster has {}", support::list(&names)));
+    };
+    let obstacle = match () {
+        () if support::lacks_leader(scope) => "the cluster has no leader",
+        () if !node.is_reachable() => "that node is unreachable",
+        () if node.is_cordoned() => "that node is cordoned",
+        () if node.wal_failure().is_some() => "that node cannot write to its disk",
+        () if node.runtime_failure().is_some() => "Docker is down on that node",
+        () => return Ok(node),
+    };
+    Err(obstacle.into())
+}
+
+/// Returns whether a deleted pod of the service is replaced by one that the scheduler places.
+fn is_movable(service: &Service<'_>) -> bool {
+    [&kinds::DEPLOYMENT, &kinds::STATEFUL_SET].contains(&service.entry.key.kind)
+}
+
+struct Planner<'a> {
+    scope: &'a Scope<'a>,
+    parts: &'a Parts<'a>,
+    target: StorageNode,
+    request: Move,
+    /// The volumes that are not on the target.
+    volumes: Vec<(&'a Volume, &'a VolumeBinding)>,
+}
+
+impl Planner<'_> {
+    fn is_elsewhere(&self, service: &Service<'_>) -> bool {
+        service.pods.iter().any(|pod| pod.node.as_ref() != Some(&self.request.to))
+    }
+
+    fn check_services(&self) -> Result<(), String> {
+        let to = self.target.name();
+        let mut causes = Vec::from_iter(self.parts.services.iter().filter(|it| is_movable(it)).filter_map(|service| {
+            let spec = PodSpec::deserialize(service.template().spec().json()).unwrap_or_default();
+            if !fit::matches_node(&spec, &self.target.node) || spec.node_name.is_some_and(|node| node != to) {
+                return Some(pins::placement(self.parts, service, to));
+            }
+            // Nothing pins it, so it would start on whatever the target has at those paths.
+            let paths = pins::data_paths(self.parts, service);
+            (!paths.is_empty() && self.is_elsewhere(service))
+                .then(|| format!("{} mounts {}, which would stay behind", service.name, support::list(&paths)))
+        }));
+        if causes.is_empty() {
+            return Ok(());
+        }
+        if self.parts.remembered_paths().next().is_some() {
+            causes.push(format!(
+                "`agent protect {}` turns the project's directories into volumes",
+                self.parts.app.arguments()
+            ));
+        }
+        Err(causes.join("; "))
+    }
+
+    fn check_volumes(&self) -> Result<(), String> {
+        let (view, app) = (self.scope.snapshot, self.parts.app);
+        let is_needed_there = self.parts.services.iter().any(|it| is_movable(it) && self.is_elsewhere(it));
+        if let Some(volume) = self.parts.volumes.iter().find(|it| is_needed_there && it.is_host_path(self.scope)) {
+            return Err(format!("the volume {} is a directory of its node, which would stay behind", volume.name));
+        }
+        for (Volume { name, claim, .. }, binding) in self.volumes.iter().copied() {
+            if !binding.is_served(view) {
+                let (node, command) = (&binding.primary, format!("agent failover {}", app.arguments()));
+                return Err(format!("the volume {name} is on {node}, which cannot serve it; see `{command}`"));
+            }
+            if replicas::known(claim).iter().any(|it| it.node == self.request.to && it.is_failing) {
+                return Err(format!(
+                    "syncs of the volume {name} to that node fail; see `agent why {}`",
+                    app.arguments()
+                ));
+            }
+            let mut users = users::of(view, &app.namespace, &claim.entry.key.name).into_iter().map(|it| it.entry);
+            let request = &self.request;
+            if let Some(user) =
+                users.find(|it| !request.workloads.contains(&it.uid) && request.workload_of(view, it).is_none())
+            {
+                return Err(format!(
+                    "{} also uses the volume {name}, and would not move",
+                    crate::text::name(&user.key)
+                ));
+            }
+        }
+        let needed = self.volumes.iter().map(|(it, _)| it.claim.size()).fold(0, i64::saturating_add);
+        let free = disk::free(view, &self.target.node).max(0);
+        if needed > free {
+            let [needed, free] = [needed, free].map(Quantity::binary);
+            return Err(format!("its volumes ask for {needed}, and that node has {free} left"));
+        }
+        Ok(())
+    }
+
+    /// Asks the scheduler whether the pods fit the target, one after the other.
+    fn check_room(&self) -> Result<(), String> {
+        let (mut view, to) = (View::of(self.scope.snapshot), &self.request.to);
+        for service in self.parts.services.iter().filter(|it| is_movable(it)) {
+            for entry in service.pods.iter().filter(|pod| pod.node.as_ref() != Some(to)) {
+                let mut pod: Pod = entry.typed().unwrap_or_default();
+                let spec = pod.spec.get_or_insert_default();
+                // The pods that it must be near move too, and its replacement gets new ephemeral volumes.
+                spec.affinity.iter_mut().for_each(|it| it.pod_affinity = None);
+                spec.volumes.iter_mut().for_each(|all| all.retain(|it| it.ephemeral.is_none()));
+                let reasons = scheduler::misfits_after_move(&view, &pod, &self.request).unwrap_or_default();
+                if let Some(reason) = reasons.iter().find(|it| **it != Reason::ClaimInUse) {
+                    return Err(format!("{} does not fit there: {reason}", service.name));
+                }
+                view.assume(entry, to);
+            }
+        }
+        Ok(())
+    }
+
+    /// Adds the effects and the warnings. Returns whether anything moves.
+    fn describe(&self, plan: &mut Plan) -> bool {
+        let to = &self.request.to;
+        for (Volume { name, claim, .. }, binding) in self.volumes.iter().copied() {
+            plan.effects.push(format!("Moves the volume {name} from {} to {to}, with every write.", binding.primary));
+            if synchronous::is_wanted(self.scope.snapshot, claim) && !self.scope.is_in_sync(binding, to) {
+                let cost = "so it is copied whole while its services are stopped";
+                plan.warnings.push(format!("The synchronous volume {name} has no replica on {to}, {cost}."));
+            }
+        }
+        let mut names = Vec::new();
+        for service in self.parts.services.iter().filter(|it| self.is_elsewhere(it)) {
+            let (name, count) = (&service.name, service.pods.len());
+            if is_movable(service) {
+                names.push(name.as_str());
+                plan.warnings.extend(
+                    (count > 1)
+                        .then(|| format!("All {count} replicas of {name} stop at once, and end up on one node.")),
+                );
+            } else if service.pods.iter().any(|pod| self.request.has_claim_of(self.scope.snapshot, pod)) {
+                plan.warnings.push(format!("The move waits until {name} has finished."));
+            } else {
+                plan.warnings.push(format!("{name} stays where it is, since it is a {}.", service.entry.key.kind.kind));
+            }
+        }
+        if !names.is_empty() {
+            plan.effects.push(format!("Restarts {} on {to}.", names.join(", ")));
+            plan.warnings.push("Files that the containers wrote outside volumes are lost.".into());
+        } else if self.volumes.is_empty() {
+            plan.effects.push(format!("{} has nothing to move to {to}.", self.parts.app.name));
+            return false;
+        }
+        true
+    }
+}

@@ -26,6 +26,7 @@ mod progress;
 mod prompt;
 mod recover;
 mod releases;
+mod relocate;
 mod repository;
 mod restore;
 mod rollback;
@@ -185,6 +186,16 @@ enum Command {
     ///
     /// Says which writes that gives up, asks, and waits for the result. Works on any machine with a kubeconfig.
     Rollback(rollback::Args),
+    /// Move an app with its volumes to another node
+    ///
+    /// Shows a plan, asks, and waits until the app runs there. No write is lost, and nothing ties the app to that node
+    /// afterwards. Works on any machine with a kubeconfig.
+    Move(relocate::MoveArgs),
+    /// Continue an app, or all apps of a lost node, from the replicas of their volumes
+    ///
+    /// Says which writes that gives up and what stays down, asks, and waits until the apps run. Exits with 1 if anything
+    /// stays down. Works on any machine with a kubeconfig.
+    Failover(relocate::FailoverArgs),
     /// Predict the effects of losing or draining nodes, applying manifests, or scaling
     ///
     /// Runs the cluster's own admission, controllers and scheduler on a copy of its state, and changes nothing. Exits
@@ -410,6 +421,8 @@ pub fn main() -> ExitCode {
         },
         Command::Image(args) => image::run(&args, cli.config),
         Command::Rollback(args) => rollback::run(&args, cli.config),
+        Command::Move(args) => relocate::run_move(&args, cli.config),
+        Command::Failover(args) => relocate::run_failover(&args, cli.config),
         Command::Apps(args) => apps::run(&args, cli.config),
         Command::Why(args) => why::run(&args, cli.config),
         Command::WhatIf(args) => match what_if::run(args, cli.config) {

@@ -1,0 +1,132 @@
+//! The requests of a move or a failover, and the wait for its outcome.
+
+use std::time::{Duration, Instant};
+
+use anyhow::{Context as _, bail, ensure};
+use percent_encoding::{NON_ALPHANUMERIC, utf8_percent_encode};
+
+use skein_insight::apps::{App, Outcome, Plan, State, Summary};
+use skein_insight::text::printable;
+use skein_object::typed::{Event, Metadata};
+use skein_state::storage::items;
+use skein_state::storage::requests::{MOVE, Move};
+
+use crate::client::{Blocking, Client};
+use crate::{apps, plans};
+
+const POLL_INTERVAL: Duration = Duration::from_millis(500);
+/// Time for which the end of a move may be known here before its last effects are.
+const SETTLE_TIMEOUT: Duration = Duration::from_secs(5);
+
+/// A blocking client.
+pub struct Session {
+    client: Client,
+    runtime: Blocking,
+}
+
+impl Session {
+    pub fn new(client: Client) -> anyhow::Result<Self> {
+        Ok(Self { client, runtime: Blocking::new()? })
+    }
+
+    pub fn apps(&self, name: Option<&str>, namespace: Option<&str>) -> anyhow::Result<Vec<Summary>> {
+        let parameters =
+            [("name", name.unwrap_or_default()), ("namespace", namespace.unwrap_or_default()), ("safety", "false")];
+        Ok(self.runtime.wait(apps::fetch(&self.client, &parameters))?.apps)
+    }
+
+    pub fn has_node(&self, name: &str) -> anyhow::Result<bool> {
+        let path = format!("/api/v1/nodes/{}", utf8_percent_encode(name, NON_ALPHANUMERIC));
+        Ok(self.runtime.wait(self.client.find(&path))?.is_some())
+    }
+
+    pub fn plan(&self, app: &App, action: &[(&str, &str)]) -> anyhow::Result<Plan> {
+        let parameters = [action, &[("name", app.name.as_str()), ("namespace", app.namespace.as_str())]].concat();
+        self.runtime.wait(plans::fetch(&self.client, &parameters))
+    }
+
+    /// Plans again, since the user may have taken long to answer, and starts that unless it touches other volumes.
+    pub fn start(&self, app: &App, action: &[(&str, &str)], confirmed: &Plan) -> anyhow::Result<()> {
+        let plan = self.plan(app, action)?;
+        let volumes = |plan: &Plan| plan.outcome.clone().unwrap_or_default().volumes;
+        let is_confirmed = volumes(&plan).iter().all(|it| volumes(confirmed).contains(it));
+        let is_needed = volumes(confirmed).is_empty() || !volumes(&plan).is_empty();
+        ensure!(
+            is_confirmed && is_needed,
+            "the state of {} has changed since the plan: run the command again",
+            app.name
+        );
+        self.runtime.wait_for_write(plans::apply(&self.client, &plan))
+    }
+
+    /// Waits until the leader has ended a move, and fails unless everything is on node `to`.
+    pub fn await_move(&self, app: &App, outcome: &Outcome, to: &str) -> anyhow::Result<()> {
+        let mut last = "";
+        while let Some(request) = self.pending_move(app).context("failed to watch the move, which goes on")? {
+            let phase = match request.switchover {
+                None => "Preparing while the app runs. The move goes on if you interrupt this.",
+                Some(_) => "Switching over.",
+            };
+            if std::mem::replace(&mut last, phase) != phase {
+                println!("{phase}");
+            }
+            std::thread::sleep(POLL_INTERVAL);
+        }
+        let behind = self.poll(app, SETTLE_TIMEOUT, |summary| {
+            let services = summary.services.iter().filter(|it| outcome.services.contains(&it.name) && it.nodes != [to]);
+            let volumes = summary.volumes.iter().filter(|it| outcome.volumes.iter().any(|own| own.claim == it.claim));
+            let volumes = volumes.filter(|it| it.node.as_deref() != Some(to));
+            services.map(|it| it.name.clone()).chain(volumes.map(|it| format!("the volume {}", it.name))).collect()
+        })?;
+        let Some(behind) = behind else { return Ok(()) };
+        bail!("the move has ended without {behind}. {}", self.last_failure(app).unwrap_or("No data is lost".into()))
+    }
+
+    /// Waits until the volumes have left their nodes and the services are ready.
+    pub fn await_outcome(&self, app: &App, outcome: &Outcome, timeout: Duration) -> anyhow::Result<()> {
+        let awaited = self.poll(app, timeout, |summary| {
+            let services =
+                summary.services.iter().filter(|it| outcome.services.contains(&it.name) && it.state != State::Running);
+            let volumes = summary.volumes.iter().filter(|it| {
+                outcome.volumes.iter().any(|own| own.claim == it.claim && it.node.as_ref() == Some(&own.from))
+            });
+            services.map(|it| it.name.clone()).chain(volumes.map(|it| format!("the volume {}", it.name))).collect()
+        })?;
+        let Some(awaited) = awaited else { return Ok(()) };
+        bail!("{} still waits for {awaited} after {timeout:?}; see `agent why {}`", app.name, app.arguments())
+    }
+
+    /// Polls until `awaited` lists nothing. Returns what it still lists after `timeout`.
+    fn poll(
+        &self,
+        app: &App,
+        timeout: Duration,
+        awaited: impl Fn(&Summary) -> Vec<String>,
+    ) -> anyhow::Result<Option<String>> {
+        let start = Instant::now();
+        loop {
+            let found = self.apps(Some(&app.name), Some(&app.namespace));
+            match found.map(|all| Vec::from_iter(all.iter().flat_map(&awaited))) {
+                Ok(names) if names.is_empty() => return Ok(None),
+                result if start.elapsed() >= timeout => return Ok(Some(printable(&result?.join(", ")))),
+                _ => std::thread::sleep(POLL_INTERVAL),
+            }
+        }
+    }
+
+    fn pending_move(&self, app: &App) -> anyhow::Result<Option<Move>> {
+        let namespace = self.runtime.wait(self.client.get(&format!("/api/v1/namespaces/{}", app.namespace)))?;
+        Ok(Metadata::of_object(&namespace).annotation(MOVE).and_then(|it| serde_json::from_str(it).ok()))
+    }
+
+    fn last_failure(&self, app: &App) -> Option<String> {
+        let selector =
+            format!("involvedObject.kind=Namespace,involvedObject.name={},reason=MoveGivenUp", app.namespace);
+        let list = self
+            .runtime
+            .wait(self.client.get(&format!("/api/v1/namespaces/default/events?fieldSelector={selector}")))
+            .ok()?;
+        let last = items(&list["items"]).map(Event::of).max_by_key(|it| it.last_timestamp())?;
+        Some(printable(last.message()))
+    }
+}

@@ -16,7 +16,7 @@
 //! | 7 | [`Feature::Guard`] |
 //! | 8 | [`Feature::RemovalDigests`] to [`Feature::JoinProofs`] |
 //! | 9 | [`Feature::Kubernetes137`], [`Feature::Updates`], [`Feature::DeferredSandboxes`] |
-//! | 10 | [`Feature::Grants`], [`Feature::ConditionalWrites`] |
+//! | 10 | [`Feature::Grants`], [`Feature::ConditionalWrites`], [`Feature::Relocation`] |
 
 /// This build's level.
 pub const LEVEL: u32 = 10;

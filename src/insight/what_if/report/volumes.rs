@@ -1,9 +1,12 @@
 //! Findings about the data of local volumes.
 
+use skein_control::controllers::failover_candidates;
 use skein_object::{Key, kinds};
-use skein_state::storage::disk::StorageNode;
-use skein_state::storage::{Claim, VolumeBinding, VolumeKind, disk, pins, replicas};
+use skein_state::storage::pins::Pin;
+use skein_state::storage::requests::Promotion;
+use skein_state::storage::{Claim, VolumeBinding, VolumeKind, disk, replicas};
 
+use crate::apps::explain_pin;
 use crate::text::{arguments, duration, name, quote};
 use crate::what_if::quorum::Authority;
 use crate::what_if::simulation::Simulation;
@@ -73,11 +76,14 @@ fn of_lost_node(
         return suggest_replica(reporter, claim, Finding::problem("VolumeWithoutReplica", key, summary));
     };
     let is_in_sync = simulation.scope.is_in_sync(binding, &holder);
-    let host = StorageNode::of(simulation.scope.snapshot, &holder).filter(|_| is_in_sync && promoted.is_none());
-    if host.is_some_and(|host| pins::on(simulation.scope.snapshot, claim, &host).is_some()) {
+    if promoted.is_none()
+        && let Some(pin) = pin(simulation, claim, binding, is_in_sync)
+    {
         let holder = node_name(reporter, &holder);
         let summary = format!("{} would wait for {node}, because its pods cannot run on {holder}.", name(key));
-        return Finding::problem("ReplicaUnusable", key, summary).evidence("The replica there has every synced write.");
+        return Finding::problem("ReplicaUnusable", key, summary)
+            .evidence(format!("It cannot fail over: {}.", explain_pin(&simulation.scope, &pin, &holder)))
+            .evidence(if is_in_sync { "The replica there has every synced write." } else { "" });
     }
     let (holder, age) = (node_name(reporter, &holder), duration(reporter.scope.now.since(as_of)));
     let evidence = match is_in_sync {
@@ -98,6 +104,12 @@ fn of_lost_node(
     let finding = Finding::problem("VolumeNeedsPromotion", key, summary).evidence(evidence).evidence(needs);
     // A suggested command is one to run now, and this one is not.
     finding.evidence(format!("After the loss, `{command}` promotes it, and `agent failover --node {node}` all."))
+}
+
+/// Returns what keeps the pods from even the best replica after the loss.
+fn pin(simulation: &Simulation<'_>, claim: &Claim, binding: &VolumeBinding, is_in_sync: bool) -> Option<Pin> {
+    let request = (!is_in_sync).then_some(Promotion { node: None, ignores_pins: false });
+    failover_candidates(simulation.sandbox.view(), binding, claim, request).into_iter().next()?.follows.err()
 }
 
 fn of_drained_node(reporter: &Reporter<'_>, claim: &Claim, node: &str, moved: Option<&str>) -> Finding {

@@ -13,9 +13,9 @@ from pathlib import Path
 sys.path.insert(0, str(Path(__file__).resolve().parents[1] / "lib"))
 from agents import gone, kill, pid_of
 from commands import eventually
-from site_checks import BOTH_WAYS, Incidents, Layout, outage, server, servers, service_address, wait_for_service
+from site_checks import BOTH_WAYS, Incidents, Layout, outage, pod_spec, server, servers, service_address, wait_for_service
 from sites import elect_a_home, inside, links, uplink, wait_for_link, wait_for_ready
-from testnet import NODES, Prober, address, docker, on, ready_nodes, started, testnet
+from testnet import NODES, Prober, address, create, docker, kubectl, on, ready_nodes, started, testnet
 
 # Twice the target, for an unoptimised agent on a busy machine. testnet/bench/sites measures it.
 MAX_FAILOVER_SECONDS = 6
@@ -89,7 +89,7 @@ class Roaming(Layout):
         wait_for_ready(["n1", *self.SERVERS])
         self.wait_for_services(60)
         wait_for_link("n2", "n4", "direct")
-        wait_for_link("n2", "n3", "punched", seconds=150)
+        wait_for_link("n2", "n3", "punched", seconds=60)
 
     def move(self, *args):
         before = servers(3)
@@ -99,7 +99,9 @@ class Roaming(Layout):
         self.assertEqual(servers(3), before)
 
     def test_1_the_outside_address_of_a_site_changes(self):
-        self.move("--router", "n2")
+        # The second change brings back an address of which the other router still has records.
+        for _ in range(2):
+            self.move("--router", "n2")
 
     def test_2_a_lan_is_renumbered(self):
         self.move("--lan", "n2")
@@ -118,6 +120,41 @@ class Roaming(Layout):
                 testnet("heal")
         eventually("n3 to catch up", lambda: on("n3", "kubectl", "get", "configmap", "overnight"), 15)
         self.wait_until_healed()
+
+
+class TwoHomes(Layout):
+    def test_1_the_homes_punch_again_after_each_change_of_address(self):
+        wait_for_link("n2", "n3", "punched", seconds=90)
+        for home in ("n2", "n2", "n3", "n3"):
+            began = time.monotonic()
+            outage("n3", "n2", lambda home=home: testnet("move", "--router", home))
+            for here, there in BOTH_WAYS:
+                wait_for_link(here, there, "punched", seconds=60)
+            print(f"punched again after {time.monotonic() - began:.1f} s")
+
+    def test_2_a_stateful_set_returns_from_a_clean_reboot_without_a_leader(self):
+        spec = pod_spec("n2", "echo start >>/data/log; exec sleep 10000", volumeMounts=[{"name": "data", "mountPath": "/data"}])
+        del spec["nodeSelector"]
+        claim = {"metadata": {"name": "data"}, "spec": {"accessModes": ["ReadWriteOnce"], "resources": {"requests": {"storage": "1Mi"}}}}
+        kubectl("cordon", "n3")
+        create(apiVersion="apps/v1", kind="StatefulSet", metadata={"name": "db"}, spec={
+            "selector": {"matchLabels": {"db": "db"}}, "template": {"metadata": {"labels": {"db": "db"}}, "spec": spec},
+            "volumeClaimTemplates": [claim]})
+
+        def wait_for_starts(count):
+            eventually(f"start {count}", lambda: len(on("n2", "kubectl", "exec", "db-0", "--", "cat", "/data/log").split()) == count, 90)
+
+        wait_for_starts(1)
+        # The leader is still there during the first shutdown.
+        for count in (2, 3):
+            pid = pid_of("n2")
+            os.kill(pid, signal.SIGPWR)
+            gone(pid, 90)
+            self.assertEqual(docker("ps", "-q", "--filter", "label=skein.dev/type=container", node="n2").split(), [])
+            testnet("uplink", "n2", "down")
+            testnet("start", "n2")
+            wait_for_starts(count)
+            wait_for_service("n2", "n2", 60)
 
 
 class FailedUplink(Layout):

@@ -311,6 +311,46 @@ fn a_synchronous_replica_takes_over_only_where_the_pods_can_follow() {
 }
 
 #[test]
+fn neither_time_nor_a_plain_request_promotes_a_replica_that_the_pods_cannot_follow() {
+    let (mut c, key, name) = with_local();
+    let annotations = json!({"skein.dev/copies": "1", "skein.dev/when-lost": "promote-after=1s"});
+    c.edit(&key, |claim| json_patch::merge(&mut claim["metadata"]["annotations"], &annotations));
+    report_sync(&mut c, "n2");
+    needs_zigbee(&mut c);
+    let lost = json!([{"key": UNREACHABLE, "effect": "NoExecute", "timeAdded": c.now.wall.to_string()}]);
+    c.edit(&Key::cluster(&kinds::NODE, "n1"), |node| node["spec"]["taints"] = lost);
+    for (request, is_promoted) in [("false", false), ("true", false), ("n2", false), ("n2:force", true)] {
+        c.edit(&key, |claim| claim["metadata"]["annotations"][PROMOTE] = request.into());
+        c.wait(10);
+        assert_eq!(VolumeBinding::of(&c.view, &name).unwrap().forced, is_promoted, "{request}");
+    }
+}
+
+fn needs_zigbee(c: &mut Cluster) {
+    let volume = json!({"name": "v", "persistentVolumeClaim": {"claimName": "data"}});
+    let pod = json!({"nodeSelector": {"usb": "zigbee"}, "volumes": [volume]});
+    c.create(merged(stateful_set("hub", 0), json!({"spec": {"template": {"spec": pod}}})));
+}
+
+#[test]
+fn a_replica_that_the_pods_cannot_use_stays_current_until_a_better_one_works() {
+    let (mut c, key, name) = with_local();
+    c.edit(&key, |claim| claim["metadata"]["annotations"]["skein.dev/copies"] = "1".into());
+    report_sync(&mut c, "n2");
+    needs_zigbee(&mut c);
+    let wanted =
+        |c: &Cluster| replicas::wanted(&c.view, &data(c), &VolumeBinding::of(&c.view, &name).unwrap(), c.now.wall);
+    assert_eq!(wanted(&c), ["n2"]);
+    let mut third = c.value(&Key::cluster(&kinds::NODE, "n2"));
+    third["metadata"] = json!({"name": "n3", "labels": {"usb": "zigbee"}, "annotations": {disk::CAPACITY: "10Gi"}});
+    c.create(third);
+    c.settle();
+    assert_eq!(wanted(&c), ["n3", "n2"]);
+    report_sync(&mut c, "n3");
+    assert_eq!(wanted(&c), ["n3"]);
+}
+
+#[test]
 fn the_volumes_of_a_pod_fail_over_together_or_not_at_all() {
     let (mut c, key, name) = with_local();
     protect(&mut c, &key, &name, json!({storage::synchronous::MODE: "sync"}));

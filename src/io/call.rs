@@ -141,6 +141,9 @@ pub enum VolumeOp {
     /// Links the local replica to a synchronous volume. `skein_volumes::synchronous` defines what the stream carries.
     /// Needs feature level 10.
     Link,
+    /// Compares and replaces files of the volume. `skein_volumes::files` defines what the stream carries. Needs feature
+    /// level 10.
+    Files,
 }
 
 /// The first byte of a connection to the mesh's port that carries the writes of a synchronous volume.

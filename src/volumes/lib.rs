@@ -14,6 +14,7 @@
 pub mod backup;
 pub mod capture;
 pub mod directory;
+pub mod files;
 pub mod import;
 pub mod synchronous;
 pub mod trash;

@@ -110,6 +110,7 @@ impl VolumeManager {
     ) -> io::Result<()> {
         match volume_op {
             VolumeOp::Import => return self.import(volume, stream).await,
+            VolumeOp::Files => return self.serve_files(volume, stream).await,
             VolumeOp::Capture => return self.serve_capture(volume, stream).await,
             VolumeOp::Trash => return self.serve_trash(stream).await,
             VolumeOp::Directory => return self.serve_directory(stream).await,
@@ -162,7 +163,7 @@ impl VolumeManager {
                 let changed = self.wait_while(&binding, |now| is_unchanged(&binding, now));
                 self.relay(changed, local_end, stream, run_detached(work)).await
             }
-            (Ok(_), VolumeOp::Import | VolumeOp::Capture | VolumeOp::Trash | VolumeOp::Directory) => {
+            (Ok(_), VolumeOp::Import | VolumeOp::Files | VolumeOp::Capture | VolumeOp::Trash | VolumeOp::Directory) => {
                 Err(ErrorKind::Unsupported.into())
             }
             (Ok((binding, _)), VolumeOp::Discard) => {

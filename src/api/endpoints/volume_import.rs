@@ -2,6 +2,8 @@
 //!
 //! `GET` checks that an import can work and proposes a node. `POST` upgrades the connection to the protocol of
 //! `skein_volumes::import`. Both need the right to patch the claim.
+//!
+//! `POST /skein.dev/files/NAMESPACE/CLAIM` upgrades to that of `skein_volumes::files`, for those who may create pods.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -49,7 +51,18 @@ pub(crate) async fn serve(api: &Api, key: &Key, call: Call) -> Result<Response<B
     }
     match call.head.method {
         Method::GET => check(api, key, &call),
-        Method::POST => connect(api, key, call).await,
+        Method::POST => connect(api, key, call, VolumeOp::Import).await,
+        _ => Err(Status::method_not_allowed()),
+    }
+}
+
+/// Serves a request for the files in the claim at `key`.
+pub(crate) async fn serve_files(api: &Api, key: &Key, call: Call) -> Result<Response<Body>, Status> {
+    if !Feature::Grants.is_enabled(api.handle.trust_state().level) {
+        return Err(Status::state_conflict("sending files to a claim needs a newer Skein on every node".into()));
+    }
+    match call.head.method {
+        Method::POST => connect(api, key, call, VolumeOp::Files).await,
         _ => Err(Status::method_not_allowed()),
     }
 }
@@ -76,15 +89,15 @@ fn check(api: &Api, key: &Key, call: &Call) -> Result<Response<Body>, Status> {
     Ok(respond::value(&json!({"node": node, "isBound": false})))
 }
 
-async fn connect(api: &Api, key: &Key, mut call: Call) -> Result<Response<Body>, Status> {
+async fn connect(api: &Api, key: &Key, mut call: Call, op: VolumeOp) -> Result<Response<Body>, Status> {
     let is_asked = call.head.headers.get(UPGRADE).is_some_and(|protocol| protocol == PROTOCOL);
     let upgrade = call.head.extensions.remove::<OnUpgrade>().filter(|_| is_asked);
     let upgrade = upgrade.ok_or_else(|| Status::bad_request(format!("the request must upgrade to {PROTOCOL}")))?;
     let calls = api.volume_calls.get().ok_or_else(Status::no_such_path)?;
-    let VolumeBinding { volume, primary, generation, .. } = await_binding(api, key).await?;
+    let VolumeBinding { volume, primary, generation, .. } = await_binding(api, key, op).await?;
     let permit = api.sessions.try_acquire(&key.namespace);
     let permit = permit.ok_or_else(|| Status::unavailable("too many sessions are open"))?;
-    let opened = skein_io::Call::Volume { volume, primary: primary.clone(), generation, op: VolumeOp::Import };
+    let opened = skein_io::Call::Volume { volume, primary: primary.clone(), generation, op };
     let node = calls.call(&primary, opened).await;
     let mut node = node.map_err(|why| Status::unavailable(format!("node {primary} does not answer: {why}")))?;
     tokio::spawn(api.shutdown.clone().run_until_cancelled_owned(async move {
@@ -103,10 +116,10 @@ async fn connect(api: &Api, key: &Key, mut call: Call) -> Result<Response<Body>,
     Ok(response)
 }
 
-async fn await_binding(api: &Api, key: &Key) -> Result<VolumeBinding, Status> {
+async fn await_binding(api: &Api, key: &Key, op: VolumeOp) -> Result<VolumeBinding, Status> {
     let claim =
         Claim::named(&api.handle.snapshot(), &key.namespace, &key.name).ok_or_else(|| Status::not_found(key))?;
-    if !claim.wants_import() {
+    if op == VolumeOp::Import && !claim.wants_import() {
         return Err(Status::conflict(key, &format!("it lacks the annotation {IMPORT}")));
     }
     let mut views = api.handle.snapshots();

@@ -169,6 +169,7 @@ impl Api {
             Route::ImageBlob => crate::endpoints::images::serve_blob(self, call).await,
             Route::UiLogin => crate::auth::ui_login::issue(&call),
             Route::WhatIf if call.head.method == Method::POST => crate::endpoints::what_if::predict(self, call).await,
+            Route::Files(key) => crate::endpoints::volume_import::serve_files(self, &key, call).await,
             Route::Import(key) => crate::endpoints::volume_import::serve(self, &key, call).await,
             Route::WhatIf => Err(Status::method_not_allowed()),
             Route::Recover if call.head.method == Method::POST => self.recover(&call.params).await,

@@ -60,6 +60,10 @@ impl RequestInfo {
                 ..Self::of_key(object_verb(method), key)
             },
             Some(Route::Import(key)) => Self::of_key("patch", key),
+            // Whoever may create a pod can mount the claim anyway.
+            Some(Route::Files(key)) => {
+                Self { verb: "create".to_owned(), namespace: key.namespace.clone(), ..Self::on("", "v1", "pods") }
+            }
             Some(Route::Bindings(namespace)) => Self {
                 verb: object_verb(method).to_owned(),
                 namespace: namespace.clone(),

@@ -41,6 +41,8 @@ pub enum Route {
     AppPlan,
     /// `/skein.dev/import/NAMESPACE/CLAIM`: fills a new claim with data.
     Import(Key),
+    /// `/skein.dev/files/NAMESPACE/CLAIM`: compares and replaces files in a claim.
+    Files(Key),
     /// `/skein.dev/images`: the catalog of pushed images.
     Images,
     /// `/skein.dev/images/blobs`: receives a layer of a pushed image.
@@ -133,6 +135,9 @@ pub fn parse(path: &str) -> Option<Route> {
         ["skein.dev", "recover"] => Some(Route::Recover),
         ["skein.dev", "import", namespace, claim] => {
             Some(Route::Import(Key::new(&kinds::PERSISTENT_VOLUME_CLAIM, *namespace, *claim)))
+        }
+        ["skein.dev", "files", namespace, claim] => {
+            Some(Route::Files(Key::new(&kinds::PERSISTENT_VOLUME_CLAIM, *namespace, *claim)))
         }
         ["skein.dev", "images"] => Some(Route::Images),
         ["skein.dev", "images", "blobs"] => Some(Route::ImageBlob),

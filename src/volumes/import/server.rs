@@ -44,9 +44,9 @@ pub struct LocalFirst {
 impl Calls for LocalFirst {
     fn call(&self, node: &str, call: Call) -> BoxFuture<'static, io::Result<Stream>> {
         match (self.manager.clone().filter(|manager| manager.config.node == node), call) {
-            (Some(manager), Call::Volume { volume, op: VolumeOp::Import, .. }) => {
+            (Some(manager), Call::Volume { volume, primary, generation, op: op @ (VolumeOp::Import | VolumeOp::Files) }) => {
                 let (near, far) = tokio::io::duplex(BUFFER_BYTES);
-                tokio::spawn(async move { manager.import(&volume, Box::new(far)).await });
+                tokio::spawn(async move { manager.serve(&volume, (&primary, generation), op, Box::new(far)).await });
                 Box::pin(std::future::ready(Ok(Box::new(near) as Stream)))
             }
             (_, call) => self.calls.call(node, call),
@@ -97,7 +97,7 @@ impl VolumeManager {
         .await
     }
 
-    fn claim_of(&self, volume: &str) -> Option<(VolumeBinding, Claim)> {
+    pub(crate) fn claim_of(&self, volume: &str) -> Option<(VolumeBinding, Claim)> {
         let view = self.handle.snapshot();
         let binding = VolumeBinding::of(&view, volume)?;
         let claim = Claim::by_uid(&view, binding.claim?)?;

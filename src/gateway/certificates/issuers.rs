@@ -30,6 +30,13 @@ const MAX_DNS_01_HOST_BYTES: usize = 237;
 /// The hosts that are left out of an order, each with the reason.
 pub(super) type Skipped = BTreeMap<String, String>;
 
+/// Returns whether the gateway CA stands in for an ACME server that is not set. It does for a certificate resolver's
+/// Secret, which nobody else would create, but replaces no certificate of a public CA.
+fn falls_back(request: &CertRequest, secret: Option<&Value>) -> bool {
+    request.secret.name == crate::traefik::resolver_secret(&request.by.key.name)
+        && secret.and_then(issued).is_none_or(|(issuer, _)| issuer == CLUSTER_ISSUER)
+}
+
 /// The issuers and DNS providers of a cluster.
 pub(super) struct Issuers {
     pub members: Vec<Member>,
@@ -42,6 +49,7 @@ impl Issuers {
     pub fn order(&self, request: &CertRequest, secret: Option<&Value>) -> Result<Option<(Order, Skipped)>, String> {
         let server = self.members.iter().find_map(|member| member.annotation(ACME));
         let acme = match (request.issuer.as_deref(), server) {
+            (None, None) if falls_back(request, secret) => None,
             (Some("none"), _) | (None, None) => return Ok(None),
             (Some("cluster"), _) => None,
             (Some("acme"), _) => server.or(Some(LETS_ENCRYPT)),

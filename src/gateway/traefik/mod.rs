@@ -20,7 +20,7 @@ pub use super::traefik_index::{GROUP, LEGACY_GROUP};
 pub use super::traefik_middleware::{
     AllowList, ChangedPath, CorsHeaders, Expression, ForwardAuth, Middleware, PathChange, UrlChange,
 };
-pub use classes::resolved_secret;
+pub use classes::{resolved_secret, resolver_secret};
 pub use fields::check_fields;
 pub use router::wants_https;
 

@@ -116,6 +116,7 @@ fn record<'a>(cx: &Context<'a>, storage: &Storage<'a>, pod: &Pod<'a>, kind: Work
             node: node.clone(),
         };
         conversion.services.insert(service.name.to_owned(), converted);
+        conversion.binds.extend(storage.binds(cx, service));
         for mount in storage.mounts(service) {
             if let Source::Claim { name, .. } = &mount.source
                 && let Ok(index) = conversion.claims.binary_search_by(|claim| claim.name.cmp(name))

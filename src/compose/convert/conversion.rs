@@ -22,6 +22,21 @@ pub struct Conversion {
     pub claims: Vec<Claim>,
     /// The data to copy into claims when they are first created, before the workloads are applied.
     pub imports: Vec<Import>,
+    /// The bind mounts that are host paths or claims.
+    pub binds: Vec<Bind>,
+}
+
+/// One service's mount of a path.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct Bind {
+    /// The service's name.
+    pub service: String,
+    /// The absolute path: on the service's node, or on the caller's machine if a claim stands for it.
+    pub path: PathBuf,
+    /// The claim that stands for it.
+    pub claim: Option<String>,
+    /// Whether it is read-only, or is where well-known images only read.
+    pub is_only_read: bool,
 }
 
 /// The place where one service runs.

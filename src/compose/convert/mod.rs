@@ -31,10 +31,12 @@ mod workload;
 mod yaml;
 
 pub use assemble::convert;
-pub use conversion::{Claim, Conversion, Converted, Import, Origin, WorkloadKind};
+pub use conversion::{Bind, Claim, Conversion, Converted, Import, Origin, WorkloadKind};
 pub use network::check_ports;
+pub use settings::default_replication;
 #[cfg(test)]
 pub(crate) use settings::is_setting;
+pub use storage::host::shown as shown_path;
 pub use storage::{Remembered, RememberedPath};
-pub use target::{Node, Secrecy, Target};
+pub use target::{Node, Protection, Secrecy, Target};
 pub use yaml::to_yaml;

@@ -36,6 +36,8 @@ pub const IMAGE_IDS: &str = skein_updates::rollback::images::COMPOSE_IDS;
 pub const DEPENDENCIES_DIGEST: &str = "skein.dev/compose-dependencies";
 /// The annotation that holds the labels and annotations that Kubernetes cannot, as a JSON object.
 pub const OTHER_LABELS: &str = "skein.dev/compose-labels";
+/// The label of a Service that repeats published ports on its app's floating address.
+pub const FLOATING: &str = "skein.dev/floating";
 /// The label of the pods that have to share a node.
 pub const GROUP: &str = "skein.dev/compose-group";
 /// The pod annotation for what a container has no field for.

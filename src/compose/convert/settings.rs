@@ -1,5 +1,8 @@
 //! The extension `x-skein`. An unknown key is an error, since a misspelt one could leave data without its replicas.
 
+use std::collections::BTreeMap;
+use std::net::Ipv4Addr;
+
 use serde_json::Value;
 
 use super::context::{Context, Service};
@@ -8,6 +11,7 @@ use super::updates::{OF_WORKLOAD, objection};
 use super::value::{entries, integer, scalar, seconds, text};
 use crate::diagnostic::Error;
 pub use crate::model::SETTINGS_KEY as KEY;
+use crate::project::Project;
 
 /// The settings of a claim that become its annotations of the same names.
 pub const REPLICATION: [&str; 4] = ["copies", "copies-on", "copy-every", "when-lost"];
@@ -17,9 +21,8 @@ pub const SYNCHRONOUS: [&str; 2] = ["copy-mode", "compare-every"];
 const OF_CLAIM: &str =
     "size, copies, copies-on, copy-every, copy-mode, compare-every, when-lost, trash, backup, rollback";
 const OF_SERVICE: &str =
-    "node, volumes, backup-hook, backup-hook-timeout, backup-include, backup-exclude, update, rollback-volumes";
-const OF_PROJECT: &str =
-    "node, volumes, size, copies, copies-on, copy-every, copy-mode, compare-every, when-lost, trash, backup, update";
+    "node, volumes, backup-hook, backup-hook-timeout, backup-include, backup-exclude, update, rollback-volumes, host";
+const OF_PROJECT: &str = "node, volumes, size, copies, copies-on, copy-every, copy-mode, compare-every, when-lost, trash, backup, update, address";
 
 /// The switches for Docker's and Swarm's behaviour.
 const SERVICE_SWITCHES: &str = "container-name, kubernetes";
@@ -77,6 +80,11 @@ fn broken_rule(cx: &Context<'_>, key: &str, value: &Value, is_of_claim: bool) ->
         "node" => (is_subdomain(text(value)) && cx.target.may_have_node(text(value)), "the name of a node"),
         "volumes" => (value.is_object(), "a mapping from paths to their settings"),
         "container-name" | "kubernetes" | "swarm" => (value.is_boolean(), "true or false"),
+        "host" => (hosts(value).is_some(), "a host name such as blog.home.arpa, NAME:PORT, or a list of them"),
+        "address" => (
+            *value == false || value == "auto" || text(value).parse().is_ok_and(|it| cx.target.may_assign(it)),
+            "auto, false, or an address within the setting lan-addresses",
+        ),
         "size" => (quantity(value).is_some(), "a size such as 10Gi"),
         "copies" => (integer(value).is_some_and(|copies| (0..=4).contains(&copies)), "a number from 0 to 4"),
         "copy-every" => (is_duration(text(value)), "a duration such as 30s"),
@@ -88,6 +96,28 @@ fn broken_rule(cx: &Context<'_>, key: &str, value: &Value, is_of_claim: bool) ->
         _ => return objection(key, value, is_of_claim || SYNCHRONOUS.contains(&key)),
     };
     (!is_valid).then(|| format!("must be {expected}"))
+}
+
+/// Parses the setting `host` into names, each with the container's port if it gives one.
+pub fn hosts(value: &Value) -> Option<Vec<(String, Option<u16>)>> {
+    let parse = |entry: &Value| {
+        let (name, port) = match text(entry).split_once(':') {
+            Some((name, port)) => (name, Some(port.parse::<u16>().ok().filter(|port| *port != 0)?)),
+            None => (text(entry), None),
+        };
+        // No certificate is issued for an address, or for a name without a dot.
+        let name = name.to_ascii_lowercase();
+        (is_subdomain(&name) && name.contains('.') && name.parse::<Ipv4Addr>().is_err()).then_some((name, port))
+    };
+    value.as_array().map_or(std::slice::from_ref(value), Vec::as_slice).iter().map(parse).collect()
+}
+
+/// Returns the annotations that the top level gives to a claim without settings of its own.
+pub fn default_replication(project: &Project) -> BTreeMap<String, String> {
+    let setting = |key: &str| project.view().settings().get(key).map(scalar).filter(|value| !value.is_empty());
+    let implied = setting("copy-mode").filter(|mode| mode == "sync").map(|_| ("copies", "1".to_owned()));
+    let given = REPLICATION.into_iter().chain(SYNCHRONOUS).filter_map(|key| Some((key, setting(key)?)));
+    implied.into_iter().chain(given).map(|(key, value)| (format!("skein.dev/{key}"), value)).collect()
 }
 
 /// Returns a size as a Kubernetes quantity. Units are binary, as in Compose: `10g`, `10GB` and `10Gi` are the same.

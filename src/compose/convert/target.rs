@@ -1,16 +1,18 @@
 //! The facts about the caller and the cluster that a conversion depends on.
 
 use std::collections::{BTreeMap, BTreeSet};
-use std::net::IpAddr;
+use std::net::{IpAddr, Ipv4Addr};
 
 use base64::Engine;
 use base64::engine::general_purpose::STANDARD;
+use serde::{Deserialize, Serialize};
 use serde_json::Value;
 
+use skein_object::container_options::image_volumes;
 use skein_object::typed::{Claim, Data, Object, Workload};
 use skein_recovery::restore::as_claims::{COMPOSE_PATH, COMPOSE_VOLUME};
 
-use super::names::{IMAGE_IDS, PINNED, SALT, SERVICE, SERVICES, VALUES, digest};
+use super::names::{CONTAINER_OPTIONS, IMAGE_IDS, PINNED, SALT, SERVICE, SERVICES, VALUES, digest};
 use super::value::{entries, text};
 
 /// The place where a project is to run. The default is a laptop that knows nothing about the cluster.
@@ -54,6 +56,29 @@ pub struct Target {
     pub secret_variables: BTreeSet<(String, String)>,
     /// A random number for new salts. Without it there are none.
     pub seed: Option<u128>,
+    /// The addresses of the setting `lan-addresses`. `None` if they are not known.
+    pub lan_range: Option<Vec<Ipv4Addr>>,
+    /// The earlier decisions of `agent protect`.
+    pub protection: Protection,
+    /// The host paths that `agent protect` now turns into claims, as the file writes them.
+    pub paths_to_copy: BTreeSet<String>,
+    /// The option `imageVolumes` that each container has, by its name.
+    pub image_volumes: BTreeMap<String, Value>,
+}
+
+/// The decisions of `agent protect` that a conversion has to repeat. Replicas are not among them: they are annotations
+/// of another field manager, which an apply leaves alone.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(default)]
+pub struct Protection {
+    /// The host paths that stay claims while those exist, as the file writes them.
+    pub paths: BTreeSet<String>,
+    /// Whether the published ports also answer on a floating address.
+    pub floats: bool,
+    /// The site of that address, in a cluster with several.
+    pub site: Option<String>,
+    /// The address that they had before `down`.
+    pub address: Option<Ipv4Addr>,
 }
 
 /// The values of variables that go into a Secret.
@@ -95,6 +120,9 @@ impl Target {
             }
         }
         let parse = |json: Option<&str>| serde_json::from_str::<Value>(json.unwrap_or_default()).unwrap_or_default();
+        for (container, options) in entries(&parse(template.metadata().annotation(CONTAINER_OPTIONS))) {
+            self.image_volumes.insert(container.to_owned(), options[image_volumes::OPTION].clone());
+        }
         let image_ids = parse(template.metadata().annotation(IMAGE_IDS));
         for (container, service) in entries(&parse(metadata.annotation(SERVICES))) {
             if let Some(id) = image_ids[container].as_str() {
@@ -123,6 +151,11 @@ impl Target {
     pub(super) fn salt(&self, workload: &str) -> String {
         let new = || Some(STANDARD.encode(digest(format!("{} {workload}", self.seed?).as_bytes(), 32)));
         self.salts.get(workload).cloned().or_else(new).unwrap_or_default()
+    }
+
+    /// Whether `address` is in the LAN range, or that is not known.
+    pub fn may_assign(&self, address: Ipv4Addr) -> bool {
+        self.lan_range.as_ref().is_none_or(|range| range.contains(&address))
     }
 
     /// Whether the node `name` exists, or the nodes are not known.

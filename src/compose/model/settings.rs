@@ -15,6 +15,8 @@ model! {
         "swarm" => swarm: Option<bool>,
         "node" => node: Option<&'a str>,
         "volumes" => volumes: Entries<'a, Settings<'a>>,
+        "host" => host: &'a Value,
+        "address" => address: &'a Value,
         "size" => size: &'a Value,
         "copies" => copies: &'a Value,
         "backup-include" => backup_include: List<'a, &'a str>,

@@ -146,6 +146,8 @@ fn relocate(Item { key, manifest, .. }: &mut Item, Request { from, to, .. }: &Re
             set("/data/project");
             // The paths are the original's, and a backup of the copy would take them for its own.
             remove(manifest, "/data", &[HOST_PATHS]);
+            // It may name the original's floating address.
+            remove(manifest, "/data", &["protection"]);
         }
         // Compose finds a volume by its name in Docker, which by default starts with the project's.
         "PersistentVolumeClaim" => {

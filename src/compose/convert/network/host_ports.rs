@@ -4,6 +4,7 @@ use std::net::{IpAddr, Ipv4Addr};
 
 use serde_json::json;
 
+use super::floating;
 use super::ports::{self, Port};
 use crate::convert::context::{Context, Pod};
 use crate::convert::services::is_legacy;
@@ -13,7 +14,9 @@ use crate::diagnostic::Error;
 
 /// Adds the pod's `hostPort`s, and places it where their addresses are.
 pub(super) fn add<'a>(cx: &mut Context<'a>, pod: &mut Pod<'a>) -> Result<(), Error> {
-    let (first, further) = ports::split_bound(&ports::of_pod(cx.project, pod.owner, &pod.members)?);
+    let mut on_nodes = ports::of_pod(cx.project, pod.owner, &pod.members)?;
+    on_nodes.retain(|port| !floating::is_in_range(cx.target, port));
+    let (first, further) = ports::split_bound(&on_nodes);
     for port in &first {
         let container = pod.members.iter().position(|member| member.name == port.service).unwrap_or_default();
         let entry = json!({

@@ -10,6 +10,7 @@
 mod addresses;
 mod attachment;
 mod conflicts;
+mod floating;
 mod host_ports;
 mod policy;
 mod ports;

@@ -5,6 +5,7 @@ use serde_json::{Map, Value, json};
 use skein_object::typed::ServicePort;
 
 use super::attachment::Attachment;
+use super::floating;
 use super::ports::{self, Port};
 use super::replicas;
 use crate::convert::context::{Context, Service};
@@ -127,16 +128,28 @@ pub(super) fn add_published(cx: &mut Context<'_>, owner: &Service<'_>, ports: &[
         service["spec"]["allocateLoadBalancerNodePorts"] = false.into();
         cx.objects.push(service);
     }
+    if floating::is_wanted(cx)
+        && let Some(mut service) = with_ports(cx, owner, "floating", everywhere.clone(), true, taken)
+    {
+        floating::share(cx, &mut service);
+        cx.objects.push(service);
+    }
     if let Some(mut service) = with_ports(cx, owner, "random", everywhere, false, taken) {
         service["spec"]["type"] = "NodePort".into();
         cx.objects.push(service);
     }
-    let mut further = ports::split_bound(ports).1;
+    let (mut further, on_nodes): (Vec<Port<'_>>, Vec<_>) =
+        ports.iter().partition(|port| floating::is_in_range(cx.target, port));
+    further.extend(ports::split_bound(&on_nodes).1);
     further.retain(|port| !port.is_private());
     while let Some(address) = further.first().and_then(|port| port.address) {
         let on_address = further.iter().filter(|port| port.address == Some(address));
         if let Some(mut service) = with_ports(cx, owner, &address.to_string(), on_address, true, taken) {
-            service["spec"]["externalIPs"] = json!([address.to_string()]);
+            if floating::is_in_range(cx.target, &further[0]) {
+                floating::balance(&mut service, Some(address));
+            } else {
+                service["spec"]["externalIPs"] = json!([address.to_string()]);
+            }
             cx.objects.push(service);
         }
         further.retain(|port| port.address != Some(address));

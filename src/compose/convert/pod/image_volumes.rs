@@ -37,5 +37,11 @@ pub fn option(cx: &mut Context<'_>, service: &Service<'_>, pod: &Pod<'_>, kind: 
     if let Some(size) = quantity(defaults.size()) {
         option["size"] = size.into();
     }
-    option
+    // Most images have no `VOLUME`, so replication alone must not replace the pods. `up` annotates the claims instead.
+    let is_same = |present: &&Value| ["claim", "version", "size"].iter().all(|key| present[key] == option[key]);
+    let Some(mut present) = cx.target.image_volumes.get(&service.label).filter(is_same).cloned() else { return option };
+    if let Some(fields) = present.as_object_mut() {
+        fields.remove("shareWith");
+    }
+    present
 }

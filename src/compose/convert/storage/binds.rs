@@ -1,6 +1,6 @@
 //! Decides whether a bind mount stays a host path, or travels as a ConfigMap or as a claim with its data.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::io;
 use std::path::{Path, PathBuf};
 
@@ -43,7 +43,8 @@ pub fn resolve(cx: &mut Context<'_>, mounts: &mut [Mount<'_>], claims: &mut Clai
         let bundle = bundles.get(&path).filter(|_| travels);
         // Every `up` sends a small file again, even one in a data directory.
         let is_config = bundle.is_some_and(|bundle: &Bundle| !bundle.is_directory) && !roots.contains_key(&path);
-        let root = root_of(cx, &roots, &path).filter(|root| !is_config || is_set(&roots[*root]));
+        let root =
+            root_of(cx, &roots, &path).filter(|root| !is_config || is_set(&roots[*root]) || is_protected(cx, root));
         if let Some(root) = root.filter(|root| travels || !roots[*root].is_null()) {
             imports.extend(to_claim(cx, mount, &path, root, &roots[root], claims)?);
         } else if let Some(bundle) = bundle {
@@ -71,7 +72,7 @@ fn chosen_roots(cx: &Context<'_>, mounts: &[Mount<'_>]) -> Result<Roots, Error> 
     for (mount, path) in mounts.iter().filter_map(|mount| Some((mount, host_path(mount)?))) {
         // A claim that nothing writes to has no data of its own, so its path is judged afresh.
         let may_hold_data = !is_only_read(mount) || !cx.project.disabled.is_empty();
-        for root in path.ancestors().filter(|root| may_hold_data && has_claim(cx, root)) {
+        for root in path.ancestors().filter(|root| may_hold_data && has_claim(cx, root) || is_protected(cx, root)) {
             roots.entry(root.to_owned()).or_insert_with(|| json!({}));
         }
         if let Some(settings) = mount.spec.claim_settings(mount.service.spec.settings(), &mount.target) {
@@ -94,6 +95,12 @@ fn chosen_roots(cx: &Context<'_>, mounts: &[Mount<'_>]) -> Result<Roots, Error> 
         }
     }
     Ok(roots)
+}
+
+/// Whether `agent protect` turns `root` into a claim, or has done so.
+fn is_protected(cx: &Context<'_>, root: &Path) -> bool {
+    let has = |paths: &BTreeSet<String>| !paths.is_empty() && paths.contains(&shown(cx.project, root));
+    has(&cx.target.paths_to_copy) || has(&cx.target.protection.paths) && has_claim(cx, root)
 }
 
 /// A path that `x-skein` names has one replica unless a setting says otherwise.
@@ -189,7 +196,8 @@ fn check_exists(cx: &Context<'_>, mount: &Mount<'_>, travels: bool) -> Result<()
     }
 }
 
-fn is_only_read(mount: &Mount<'_>) -> bool {
+/// Whether a mount is read-only, or is where well-known images only read.
+pub fn is_only_read(mount: &Mount<'_>) -> bool {
     mount.read_only || CONFIG_TARGETS.split_whitespace().any(|config| Path::new(&mount.target).starts_with(config))
 }
 
@@ -235,7 +243,8 @@ fn claim_name(cx: &Context<'_>, root: &Path) -> (String, bool) {
         Ok(metadata) => metadata.kind == FileKind::File,
         Err(_) => cx.target.claims.contains(&of_file),
     };
-    let restored = cx.target.restored_paths.get(&shown(cx.project, root)).cloned();
+    let restored =
+        cx.target.restored_paths.get(&shown(cx.project, root)).filter(|it| ![&name, &of_file].contains(it)).cloned();
     (restored.unwrap_or(if is_file { of_file } else { name }), is_file)
 }
 
@@ -262,11 +271,11 @@ fn to_claim(
     }
     let is_first = !claims.0.contains_key(&name);
     let has_data = !matches!(cx.files.metadata(root), Err(why) if why.kind() == io::ErrorKind::NotFound);
-    if is_first && (is_new || !is_set(settings)) {
+    if is_first && (is_new || !is_set(settings) && !is_protected(cx, root)) {
         let start = match (is_new, has_data) {
-            (true, true) => "which starts with a copy of it; later changes here are not sent",
+            (true, true) => "which starts with a copy of it; `up` sends the files that you edit here",
             (true, false) => "which starts empty",
-            (false, _) => "which keeps its data; changes here are not sent",
+            (false, _) => "which keeps its data; `up` sends the files that you edit here",
         };
         note(cx, mount.service, &mount.key, &format!("{shown:?} is the claim {name}, {start}"));
     }

@@ -7,7 +7,9 @@ use serde_json::{Value, json};
 
 use skein_object::claims::{DEFAULT_SIZE, ENFORCE_SIZE, anonymous_name};
 use skein_object::typed::Entries;
+use skein_recovery::restore::as_claims::COMPOSE_PATH;
 
+use super::host::shown;
 use super::mount::{Source, clean_target};
 use crate::convert::context::{Context, Service};
 use crate::convert::conversion::{Claim, Origin};
@@ -58,7 +60,7 @@ impl Claims {
             Origin::Anonymous { service, .. } => {
                 metadata["annotations"][Target::VOLUME_OWNER] = service.as_str().into();
             }
-            Origin::Path(_) => {}
+            Origin::Path(path) => metadata["annotations"][COMPOSE_PATH] = shown(cx.project, path).into(),
         }
         // Compose never deletes an external volume or a host path.
         if matches!(origin, Origin::Path(_) | Origin::Volume { external: true, .. }) {

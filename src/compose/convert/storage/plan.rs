@@ -13,7 +13,7 @@ use super::host::absolute;
 use super::mount::{Mount, Source};
 use super::secrets::Secrets;
 use crate::convert::context::{Context, Service};
-use crate::convert::conversion::{Claim, Import, Origin};
+use crate::convert::conversion::{Bind, Claim, Import, Origin};
 use crate::convert::report::{error, warn};
 use crate::convert::services::{MAX_MOUNTS, referenced, replicas};
 use crate::convert::settings::is_global;
@@ -88,6 +88,23 @@ impl<'a> Storage<'a> {
     /// Returns the mounts of a service.
     pub fn mounts(&self, service: &Service<'_>) -> &[Mount<'a>] {
         self.mounts.get(service.name).map_or(&[], Vec::as_slice)
+    }
+
+    /// Lists the mounts of a service that are host paths, or claims that stand for one.
+    pub fn binds(&self, cx: &Context<'_>, service: &Service<'_>) -> Vec<Bind> {
+        let bind = |mount: &Mount<'_>| {
+            let (path, claim) = match &mount.source {
+                Source::Host(path) => (path.clone(), None),
+                Source::Claim { name, .. } => match &self.claims.iter().find(|it| it.name == *name)?.origin {
+                    _ if mount.spec.kind() == "bind" => (absolute(cx.project, mount.spec.source()), Some(name.clone())),
+                    Origin::Path(root) => (root.clone(), Some(name.clone())),
+                    _ => return None,
+                },
+                _ => return None,
+            };
+            Some(Bind { service: service.name.to_owned(), path, claim, is_only_read: binds::is_only_read(mount) })
+        };
+        self.mounts(service).iter().filter_map(bind).collect()
     }
 
     /// Adds the mounts of `volumes_from`. A service's own mount of the same path wins.

@@ -119,7 +119,8 @@ fn one_setting_replicates_a_path_with_its_data() {
     let yaml = format!("{BINDS}\nx-skein: {{volumes: {{./data: {{size: 2g}}}}}}");
     let conversion = try_convert(&yaml, FILES, &node()).unwrap();
     let claim = conversion.all("PersistentVolumeClaim")[0];
-    assert_eq!(claim["metadata"]["annotations"], json!({ "skein.dev/copies": "1", KEEP: "true" }));
+    let annotations = json!({ "skein.dev/copies": "1", KEEP: "true", "skein.dev/compose-path": "./data" });
+    assert_eq!(claim["metadata"]["annotations"], annotations);
     assert_eq!(claim["spec"]["resources"]["requests"]["storage"], "2Gi");
     let name = conversion.claims[0].name.clone();
     let [import] = &conversion.imports[..] else { panic!("{:?}", conversion.imports) };

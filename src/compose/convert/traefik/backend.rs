@@ -55,14 +55,21 @@ impl Backends {
     }
 }
 
+fn parse_port(text: &str) -> Option<u16> {
+    text.trim_end_matches("/tcp").parse().ok().filter(|port| *port != 0)
+}
+
+/// Returns the lowest TCP port in a service's `expose` and `ports`.
+pub fn lowest_port(service: &Service<'_>) -> Option<u16> {
+    let exposed = service.spec.expose().filter_map(|port| parse_port(port.to_string().trim_matches('"')));
+    let published = service.spec.ports().filter(|port| port.protocol() != "udp");
+    exposed.chain(published.filter_map(|port| parse_port(&port.target().to_string()))).min()
+}
+
 /// Returns the port that the labels name, or else the container's lowest.
 fn port(cx: &mut Context<'_>, service: &Service<'_>, section: Option<&Section<'_>>) -> u16 {
-    let parse = |text: &str| text.trim_end_matches("/tcp").parse().ok().filter(|port| *port != 0);
     let given = section.and_then(|section| section.get("loadbalancer.server.port"));
-    let exposed = service.spec.expose().filter_map(|port| parse(port.to_string().trim_matches('"')));
-    let published = service.spec.ports().filter(|port| port.protocol() != "udp");
-    let declared = exposed.chain(published.filter_map(|port| parse(&port.target().to_string()))).min();
-    given.map_or(declared, parse).unwrap_or_else(|| {
+    given.map_or_else(|| lowest_port(service), parse_port).unwrap_or_else(|| {
         let message = format!(
             "service {:?}: its route goes to port 80, since it has no valid label \
              traefik.http.services.NAME.loadbalancer.server.port and the image's ports are not known",

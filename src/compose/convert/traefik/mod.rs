@@ -5,6 +5,7 @@
 
 mod backend;
 mod file_provider;
+mod host;
 mod ingress;
 mod labels;
 mod middleware;
@@ -54,6 +55,7 @@ pub fn convert(cx: &mut Context<'_>, proxies: &[Proxy<'_>], namespace: &mut Valu
     for ((service, labels), routers) in exposed.iter().zip(&mut routers) {
         routers.iter_mut().for_each(|router| routes.add(cx, service, labels, router));
     }
+    cx.services.iter().for_each(|service| host::add(cx, &mut routes.backends, service));
     // Printed objects are for any cluster, and most lack the kind Middleware.
     if !cx.target.is_preview {
         routes.middlewares.create_unused(cx, &mut routes.backends);

@@ -31,17 +31,16 @@ pub fn print(plan: &Plan) {
 
 /// Sends the writes, all as dry runs first, so that a refusal of one changes nothing.
 pub async fn apply(client: &Client, plan: &Plan) -> anyhow::Result<()> {
-    for (query, outcome) in [("?dryRun=All", "nothing was changed"), ("", "a part may be done: run the command again")]
-    {
+    for (is_dry_run, outcome) in [(true, "nothing was changed"), (false, "a part may be done: run the command again")] {
         for patch in &plan.patches {
-            send(client, patch, query).await.context(outcome)?;
+            send(client, patch, is_dry_run).await.context(outcome)?;
         }
     }
     Ok(())
 }
 
-async fn send(client: &Client, Patch { path, body }: &Patch, query: &str) -> anyhow::Result<()> {
-    let (path, body) = (format!("{path}{query}"), body.to_string().into());
-    let (status, answer) = client.raw(Method::PATCH, &path, "application/merge-patch+json", body).await?;
+async fn send(client: &Client, patch: &Patch, is_dry_run: bool) -> anyhow::Result<()> {
+    let (path, body) = (patch.url(is_dry_run), patch.body.to_string().into());
+    let (status, answer) = client.raw(Method::PATCH, &path, patch.media_type(), body).await?;
     if status.is_success() { Ok(()) } else { Err(client.refusal(status, &answer).into()) }
 }

@@ -1,11 +1,13 @@
 //! The actions on an app.
 
-use super::{App, Plan, lifecycle, relocate};
+use super::{App, Copies, Plan, lifecycle, protect, relocate};
 use crate::Scope;
 
 /// An action that the command line and the UI offer.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Action {
+    /// Gives it replicas and a floating address.
+    Protect(Copies),
     /// Stops all services, and keeps their data.
     Stop,
     /// Undoes [`Self::Stop`].
@@ -38,6 +40,8 @@ impl Action {
     pub fn parse<'a>(parameter: &dyn Fn(&str) -> &'a str) -> Option<Self> {
         let optional = |name: &str| Some(parameter(name).to_owned()).filter(|it| !it.is_empty());
         Some(match parameter("action") {
+            "protect" if parameter("copies").is_empty() => Self::Protect(Copies::default()),
+            "protect" => Self::Protect(serde_json::from_str(parameter("copies")).ok()?),
             "stop" => Self::Stop,
             "start" => Self::Start,
             "move" => Self::Move { to: parameter("to").into() },
@@ -51,6 +55,7 @@ impl Action {
     /// Plans the action within the user's rights.
     pub fn plan(&self, scope: &Scope<'_>, app: &App) -> Plan {
         match self {
+            Self::Protect(copies) => protect::plan(scope, app, copies),
             Self::Stop => lifecycle::stop(scope, app),
             Self::Start => lifecycle::start(scope, app),
             Self::Move { to } => relocate::move_to(scope, app, to),

@@ -1,5 +1,7 @@
 //! The effects of an action, and the writes that start it.
 
+use std::collections::BTreeMap;
+
 use serde::{Deserialize, Serialize};
 use serde_json::Value;
 
@@ -21,15 +23,35 @@ pub struct Plan {
     /// The state to wait for after a move or a failover.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub outcome: Option<super::Outcome>,
+    /// The settings that each volume gains, by the user's name for it, with the keys of `x-skein`.
+    #[serde(skip_serializing_if = "BTreeMap::is_empty")]
+    pub volume_settings: BTreeMap<String, BTreeMap<String, String>>,
 }
 
-/// A JSON merge patch.
+/// A JSON merge patch, or a server-side apply.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Patch {
     /// The object's API path.
     pub path: String,
     /// The patch.
     pub body: Value,
+    /// The field manager, if it is a server-side apply.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub manager: Option<String>,
+}
+
+impl Patch {
+    /// Returns the path and the query of the request.
+    pub fn url(&self, is_dry_run: bool) -> String {
+        let manager = self.manager.iter().map(|manager| format!("fieldManager={manager}&force=true"));
+        let query = Vec::from_iter(manager.chain(is_dry_run.then(|| "dryRun=All".to_owned()))).join("&");
+        if query.is_empty() { self.path.clone() } else { format!("{}?{query}", self.path) }
+    }
+
+    /// Returns the media type of the body.
+    pub fn media_type(&self) -> &'static str {
+        if self.manager.is_some() { "application/apply-patch+yaml" } else { "application/merge-patch+json" }
+    }
 }
 
 impl Plan {
@@ -41,6 +63,6 @@ impl Plan {
     /// Adds a write. The server refuses it if another object has taken the name meanwhile.
     pub fn patch(&mut self, entry: &Entry, mut body: Value) {
         body["metadata"]["uid"] = entry.uid.to_string().into();
-        self.patches.push(Patch { path: crate::reference::path(&entry.key), body });
+        self.patches.push(Patch { path: crate::reference::path(&entry.key), body, manager: None });
     }
 }

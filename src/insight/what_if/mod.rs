@@ -30,6 +30,7 @@ use simulation::Simulation;
 
 pub(crate) use outage::Outage;
 pub use prediction::{ObjectAction, ObjectChange, PodAction, PodChange, Prediction, Verdict};
+pub(crate) use quorum::keeps_leader;
 pub use sandbox::Sandbox;
 pub use scenario::{MAX_NEW_PODS, MAX_OBJECTS, Scenario, ScenarioError};
 pub use server::{ApiServer, Refusal, Write};

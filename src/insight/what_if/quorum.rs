@@ -116,6 +116,11 @@ impl Quorum {
     }
 }
 
+/// Returns whether there would be a leader without `node`.
+pub fn keeps_leader(scope: &Scope<'_>, node: &str) -> bool {
+    Quorum::without(scope, &[node.to_owned()]).authority == Authority::Leader
+}
+
 /// Lists the voters, or none if there is no leader.
 fn voters(scope: &Scope<'_>) -> Vec<String> {
     // A sole member is its own majority, and is elected before the Lease's namespace exists.

@@ -1,0 +1,216 @@
+//! Chooses a synchronous or an asynchronous replica for each volume.
+//!
+//! A synchronous one stops the writes of a node that is cut off. That pays only if another node can then take over.
+
+use std::collections::BTreeMap;
+
+use k8s_openapi::api::core::v1::PodSpec;
+use serde::Deserialize as _;
+use serde_json::{Value, json};
+
+use skein_base::features::Feature;
+use skein_object::replication::{PREFIX, ReplicaPolicy};
+use skein_object::typed::Metadata;
+use skein_object::{fit, kinds};
+use skein_state::storage::disk::{self, StorageNode};
+use skein_state::storage::replicas::{self, SITE};
+use skein_state::storage::synchronous::{self, ASYNC, MODE, SYNC};
+use skein_state::storage::{Claim, VolumeKind};
+use skein_updates::rollback::{Phase, Record};
+
+use super::super::Plan;
+use super::super::parts::{Parts, Service, Volume};
+use super::Copies;
+use crate::Scope;
+use crate::text::duration;
+use crate::what_if::keeps_leader;
+
+const COPIES: &str = "skein.dev/copies";
+const COPIES_ON: &str = "skein.dev/copies-on";
+const OTHER_SITE: &str = "skein.dev/other-site";
+
+/// A local volume, or a host path that is about to become one.
+struct Data<'a> {
+    name: &'a str,
+    claim: Option<&'a Claim>,
+    node: Option<&'a str>,
+    policy: ReplicaPolicy,
+    annotations: Value,
+    /// The long-running services that mount it.
+    users: Vec<&'a Service<'a>>,
+}
+
+/// Adds the replicas of all volumes to `plan`.
+pub fn add<'a>(scope: &Scope<'_>, parts: &'a Parts<'a>, copies: &'a Copies, plan: &mut Plan) {
+    let mut all = Vec::from_iter(parts.volumes.iter().filter_map(|it| Data::of_volume(scope, parts, it, plan)));
+    for (name, workloads) in &copies.paths {
+        let users =
+            parts.services.iter().filter(|it| !it.is_task() && workloads.contains(&it.entry.key.name)).collect();
+        let annotations = json!(copies.annotations);
+        let policy = ReplicaPolicy::of(&annotations, &Value::Null);
+        all.push(Data { name, claim: None, node: copies.node.as_deref(), policy, annotations, users });
+    }
+    let (mut converts, mut lags) = (false, false);
+    for (data, obstacle) in all.iter().zip(obstacles(scope, &all, copies)) {
+        if data.is_synchronous(scope) {
+            plan.effects.push(format!("Volume {} is synchronous already.", data.name));
+        } else if data.annotation(COPIES) == Some("0") {
+            plan.warnings.push(format!("Volume {} gets no replica, since it sets copies to 0.", data.name));
+        } else {
+            converts |= obstacle.is_none();
+            lags |= obstacle.is_some() && data.policy.promote_after.is_none();
+            data.replicate(scope, obstacle.as_deref(), plan);
+        }
+    }
+    if converts {
+        let cost = "With a synchronous replica, a node that is cut off from the others stops writing, and each commit \
+                    waits for two disks. The volume's containers restart once for the change.";
+        plan.warnings.push(cost.into());
+    }
+    if lags {
+        let cost = "An asynchronous replica lacks the latest writes, so it takes over only after `agent failover`.";
+        plan.warnings.push(cost.into());
+    }
+    let is_updated =
+        |it: &&Service<'_>| Record::of(scope.snapshot, it.entry.uid).is_some_and(|it| it.phase != Phase::Idle);
+    if let Some(service) = parts.services.iter().find(is_updated).filter(|_| converts || !copies.paths.is_empty()) {
+        let name = &service.name;
+        plan.refusal =
+            Some(format!("the update of {name} has no verdict yet, and a restart could roll it back: try later"));
+    }
+}
+
+/// Returns for each volume the reason why it must not become synchronous.
+fn obstacles(scope: &Scope<'_>, all: &[Data<'_>], copies: &Copies) -> Vec<Option<String>> {
+    let mut nodes = scope.snapshot.list(&kinds::NODE, None);
+    let of_cluster = if !Feature::Grants.is_enabled(scope.trust.level) {
+        Some("a synchronous one needs a newer Skein on every node")
+    } else if !nodes.all(|node| keeps_leader(scope, &node.key.name)) {
+        Some("the loss of one node could leave no quorum, which takes three working voters")
+    } else {
+        None
+    };
+    let own = |data: &Data<'_>| of_cluster.map(str::to_owned).or_else(|| data.obstacle(scope, copies));
+    let mut found = Vec::from_iter(all.iter().map(|data| own(data).filter(|_| !data.is_synchronous(scope))));
+    // Volumes that share a service fail over all or none.
+    let mut pending = Vec::from_iter((0..all.len()).filter(|&index| found[index].is_some()));
+    while let Some(stuck) = pending.pop().map(|index| &all[index]) {
+        for (index, data) in all.iter().enumerate() {
+            let shared = data.users.iter().find(|it| stuck.users.iter().any(|other| other.entry.uid == it.entry.uid));
+            if let Some(user) = shared.filter(|_| found[index].is_none()) {
+                found[index] =
+                    Some(format!("{} also needs {}, which cannot fail over by itself", user.name, stuck.name));
+                pending.push(index);
+            }
+        }
+    }
+    found
+}
+
+impl<'a> Data<'a> {
+    fn of_volume(scope: &Scope<'_>, parts: &'a Parts<'a>, volume: &'a Volume, plan: &mut Plan) -> Option<Self> {
+        let (view, Volume { name, claim, local }) = (scope.snapshot, volume);
+        let is_ephemeral = claim.entry.controller.is_some_and(|uid| view.by_uid_of(&kinds::POD, uid).is_some());
+        if is_ephemeral || claim.entry.terminating {
+            return None;
+        }
+        let will_be_local = claim.volume_name().is_none()
+            && claim.class(view).is_some_and(|class| class.provisions() == Some(VolumeKind::Local));
+        if local.is_none() && !will_be_local {
+            plan.warnings.push(format!("Volume {name} gets no replica, since it is not of the class local."));
+            return None;
+        }
+        let mounts = |service: &&Service<'_>| {
+            service.template().spec().claims().any(|it| it.claim_name() == claim.entry.key.name)
+                || service.pods.iter().any(|pod| pod.ties.contains(&claim.entry.key.name))
+        };
+        let users = parts.services.iter().filter(|it| !it.is_task()).filter(mounts).collect();
+        let node = local.as_ref().map(|it| it.primary.as_str());
+        let annotations = Metadata::of_object(&claim.object).annotations().json().clone();
+        Some(Self { annotations, name, claim: Some(claim), node, policy: claim.replica_policy(view), users })
+    }
+
+    fn obstacle(&self, scope: &Scope<'_>, copies: &Copies) -> Option<String> {
+        let view = scope.snapshot;
+        if self.annotation(MODE) == Some(ASYNC) || self.annotation(COPIES) == Some("0") {
+            return Some("its own settings say so".into());
+        }
+        let Some(primary) = self.node.filter(|node| disk::is_reachable(view, node)) else {
+            return Some("it is on no working node now".into());
+        };
+        let is_near = |node: &str| site(scope, node) == site(scope, primary);
+        let away = self.claim.iter().flat_map(|it| replicas::known(it)).filter(|it| !is_near(&it.node)).count();
+        let mut hosts = Vec::from_iter(StorageNode::eligible(view).filter(|it| it.name() != primary));
+        if self.policy.replicas <= 1 {
+            hosts.retain(|host| self.selects(host, is_near(host.name())));
+        }
+        let may_be_away =
+            self.policy.replicas <= 1 && self.is_placed(scope) && !hosts.iter().all(|it| is_near(it.name()));
+        if may_be_away || away >= self.policy.replicas.max(1) {
+            return Some("it is or may be at another site".into());
+        }
+        hosts.retain(|host| is_near(host.name()));
+        if hosts.is_empty() {
+            return Some("no other node on its LAN can hold it".into());
+        }
+        self.users.iter().filter(|user| !copies.unpinned.contains(&user.entry.key.name)).find_map(|user| {
+            hosts.retain(|host| can_move(user, host));
+            hosts.is_empty().then(|| format!("{} could not follow it to another node on its LAN", user.name))
+        })
+    }
+
+    fn replicate(&self, scope: &Scope<'_>, obstacle: Option<&str>, plan: &mut Plan) {
+        let (name, count, mut added) = (self.name, self.policy.replicas, BTreeMap::new());
+        added.extend((count == 0).then(|| (COPIES.to_owned(), "1".to_owned())));
+        if let Some(obstacle) = obstacle {
+            let (verb, pause) = (if count == 0 { "gets an" } else { "keeps its" }, duration(self.policy.sync_interval));
+            plan.effects.push(format!("Volume {name} {verb} asynchronous replica, synced every {pause}: {obstacle}."));
+        } else {
+            added.insert(MODE.to_owned(), SYNC.to_owned());
+            // Otherwise a lost replica could be rebuilt at another site.
+            if count <= 1 && !self.is_placed(scope) && self.node.is_some_and(|node| site(scope, node).is_some()) {
+                added.insert(COPIES_ON.to_owned(), format!("!{OTHER_SITE}"));
+            }
+            plan.effects.push(format!("Volume {name} gets a synchronous replica, which takes over by itself."));
+        }
+        if let Some(claim) = self.claim.filter(|_| !added.is_empty()) {
+            plan.patch(&claim.entry, json!({"metadata": {"annotations": added}}));
+        }
+        let settings = added.into_iter().map(|(key, value)| (key.trim_start_matches(PREFIX).to_owned(), value));
+        plan.volume_settings.insert(name.to_owned(), settings.collect());
+    }
+
+    /// Returns whether the claim or its class chooses the nodes of its replicas.
+    fn is_placed(&self, scope: &Scope<'_>) -> bool {
+        let selects = |host: StorageNode| self.selects(&host, true) && self.selects(&host, false);
+        self.annotation(COPIES_ON).is_some() || !StorageNode::eligible(scope.snapshot).all(selects)
+    }
+
+    fn selects(&self, host: &StorageNode, is_near: bool) -> bool {
+        let mut labels = BTreeMap::clone(&host.entry.labels);
+        labels.extend((!is_near).then(|| (OTHER_SITE.to_owned(), "true".to_owned())));
+        self.policy.node_selector.matches(&labels)
+    }
+
+    fn is_synchronous(&self, scope: &Scope<'_>) -> bool {
+        self.claim.map_or(self.annotation(MODE) == Some(SYNC), |claim| synchronous::is_wanted(scope.snapshot, claim))
+    }
+
+    fn annotation(&self, name: &str) -> Option<&str> {
+        self.annotations.get(name)?.as_str()
+    }
+}
+
+/// Returns whether a service would start on `host`, with all its files.
+fn can_move(service: &Service<'_>, host: &StorageNode) -> bool {
+    let spec = service.template().spec();
+    *service.entry.key.kind != kinds::DAEMON_SET
+        && (spec.node_name().is_none() || service.entry.controller.is_some())
+        && service.places().all(|(place, _)| place.host_path().is_none())
+        && PodSpec::deserialize(spec.json()).is_ok_and(|it| fit::matches_node(&it, &host.node))
+}
+
+/// Returns a node's site, if the cluster has several.
+pub fn site(scope: &Scope<'_>, node: &str) -> Option<String> {
+    scope.snapshot.get(&skein_object::Key::cluster(&kinds::NODE, node))?.labels.get(SITE).cloned()
+}

@@ -182,6 +182,11 @@ enum Command {
     /// node, whether all its data is backed up, and whether an update can be undone. Works on any machine with a
     /// kubeconfig.
     Apps(apps::Args),
+    /// Let an app survive the loss of a node
+    ///
+    /// Shows a plan and asks. Then gives the app's volumes replicas, and its published ports an address that floats. In
+    /// a Compose project's directory on its node, it also copies the directories that pin its services into volumes.
+    Protect(Box<compose::protect::Args>),
     /// Return an app or a service to its previous version, and optionally its volumes too
     ///
     /// Says which writes that gives up, asks, and waits for the result. Works on any machine with a kubeconfig.
@@ -424,6 +429,7 @@ pub fn main() -> ExitCode {
         Command::Move(args) => relocate::run_move(&args, cli.config),
         Command::Failover(args) => relocate::run_failover(&args, cli.config),
         Command::Apps(args) => apps::run(&args, cli.config),
+        Command::Protect(args) => compose::protect::run(&args, cli.config),
         Command::Why(args) => why::run(&args, cli.config),
         Command::WhatIf(args) => match what_if::run(args, cli.config) {
             Ok(code) => return code,

@@ -283,7 +283,9 @@ fn forbidden(view: &skein_state::store::Snapshot, worker: &str, call: &Call) -> 
         // Each request is authorized by the image that it names.
         Call::Image => None,
         Call::Volume { op: VolumeOp::Send | VolumeOp::Capture, .. } => Some("read volumes of other nodes"),
-        Call::Volume { op: VolumeOp::Directory | VolumeOp::Files, .. } => Some("read or write directories of other nodes"),
+        Call::Volume { op: VolumeOp::Directory | VolumeOp::Files, .. } => {
+            Some("read or write directories of other nodes")
+        }
         Call::Volume { op: VolumeOp::Trash, .. } => Some("manage the deleted volumes of other nodes"),
         Call::Volume { volume, primary, .. }
             if primary == worker

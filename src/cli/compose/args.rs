@@ -89,6 +89,8 @@ pub enum Command {
     Pull(Pull),
     /// Build images on this machine's Docker and push them to the cluster
     Build(Build),
+    /// Print the certificate of the cluster's CA, which signs for the project's private host names
+    Ca,
     /// Print the project with its files merged and its variables resolved
     Config(Config),
     /// Print the Kubernetes objects that `up` would apply
@@ -99,7 +101,7 @@ pub enum Command {
 }
 
 /// The arguments of `up`.
-#[derive(clap::Args)]
+#[derive(clap::Args, Default)]
 pub struct Up {
     /// The services, with those that they depend on [default: all]
     #[arg(value_name = "SERVICE")]
@@ -167,6 +169,9 @@ pub struct Up {
     /// Show timestamps in logs
     #[arg(long)]
     pub timestamps: bool,
+    /// Send this file of a path that is a claim, even if the app has changed it; the app's version stays beside it
+    #[arg(long, value_name = "FILE")]
+    pub overwrite: Vec<PathBuf>,
     /// Do not ask before taking back a new image gives up writes
     #[arg(short, long, action = clap::ArgAction::Count)]
     pub yes: u8,
@@ -176,7 +181,7 @@ pub struct Up {
 }
 
 /// The flags of `up` and `start` that wait for health.
-#[derive(clap::Args)]
+#[derive(clap::Args, Default)]
 pub struct Wait {
     /// Return once the services are running and healthy
     #[arg(long)]
@@ -187,7 +192,7 @@ pub struct Wait {
 }
 
 /// The flags that format the prefix of a log line.
-#[derive(clap::Args)]
+#[derive(clap::Args, Default)]
 pub struct Prefix {
     /// Do not colour the prefixes of logs
     #[arg(long)]

@@ -15,7 +15,7 @@ use super::session::Session;
 use super::snapshot::Snapshot;
 use super::target::Survey;
 use super::views::Discovery;
-use super::{lifecycle, plan, pull, record, report, sidecars, source, updates, values};
+use super::{floating, lifecycle, plan, pull, record, report, sidecars, source, updates, values};
 
 /// The resources that only reflect other objects.
 const DERIVED_RESOURCES: [&str; 3] = ["events", "endpoints", "endpointslices"];
@@ -70,6 +70,10 @@ pub async fn run(
         doomed.iter().for_each(|object| report::progress(&format!("{} removed (dry run)", objects::title(object))));
         return Ok(());
     }
+    let address = match args.volumes && kept.is_empty() {
+        true => floating::forget(namespace, &survey.contents).await.map(|()| None)?,
+        false => floating::remember(namespace, &survey.contents).await?,
+    };
     pull::remove_pullers(namespace).await?;
     remove(namespace, doomed, args.stop.timeout).await?;
     if !kept.is_empty() {
@@ -85,6 +89,8 @@ pub async fn run(
     if !pins.is_empty() {
         let (name, pins) = (&namespace.name, pins.join(", "));
         report::progress(&format!("kept namespace {name}, which remembers where the host paths are: {pins}"));
+    } else if let Some(address) = address {
+        report::progress(&format!("kept namespace {}, which remembers the address {address}", namespace.name));
     } else if retained.is_empty() {
         if let Some(record) = record::find(&survey.contents) {
             namespace.delete(record, None).await?;

@@ -6,12 +6,15 @@ mod adopt;
 mod args;
 mod attach;
 mod build;
+mod ca;
 mod config;
 mod cp;
 mod differences;
 mod docker;
 mod down;
+mod edits;
 mod exec;
+mod floating;
 pub(super) mod import;
 mod lifecycle;
 mod logs;
@@ -22,9 +25,11 @@ mod objects;
 mod one_off;
 mod pipe;
 mod plan;
+pub(super) mod protect;
 mod ps;
 mod pull;
 mod record;
+mod replicas;
 mod report;
 mod run;
 mod selection;
@@ -32,6 +37,7 @@ mod session;
 mod sidecars;
 mod snapshot;
 mod source;
+mod summary;
 mod target;
 #[cfg(test)]
 mod tests;
@@ -43,14 +49,12 @@ mod wait;
 mod watch;
 
 use std::io::IsTerminal as _;
-use std::path::{Path, PathBuf};
+use std::path::PathBuf;
 
 use anyhow::ensure;
 
 use skein_compose::convert::Target;
 use skein_compose::load::Options;
-
-use skein_config::Settings;
 
 use self::args::{Command, Convert};
 use self::namespace::Namespace;
@@ -80,16 +84,11 @@ pub fn run(args: &Args, settings_file: Option<PathBuf>) -> anyhow::Result<u8> {
 }
 
 fn connect(args: &Args, options: Options, settings_file: Option<PathBuf>) -> anyhow::Result<Session> {
-    // Only root may be able to read the default file.
-    let settings = Settings::read(settings_file.as_deref().unwrap_or(Path::new(skein_config::FILE)));
     let is_plain = !std::io::stdout().is_terminal() || std::env::var_os("NO_COLOR").is_some();
     Ok(Session {
-        client: args.connection.client(settings_file.clone())?,
-        options,
-        data_dir: args.connection.data_dir(settings_file)?,
-        docker_socket: settings.ok().and_then(|it| it.docker).unwrap_or_else(|| skein_config::DOCKER.into()),
         dry_run: args.dry_run,
         colour: args.ansi.as_deref().filter(|&when| when != "auto").map_or(!is_plain, |when| when == "always"),
+        ..Session::connect(&args.connection, options, settings_file)?
     })
 }
 
@@ -117,6 +116,7 @@ async fn dispatch_by_name(session: &Session, command: &Command) -> anyhow::Resul
         Command::Cp(args) => cp::run(namespace, project, args).await?,
         Command::Ps(args) => ps::run(namespace, project, args).await?,
         Command::Logs(args) => logs::run(namespace, project, args, session.colour).await?,
+        Command::Ca => ca::run(namespace).await?,
         Command::Restart(args) => lifecycle::run_restart(namespace, project, args).await?,
         Command::Stop(args) => lifecycle::run_stop(namespace, project, args).await?,
         Command::Start(args) => lifecycle::run_start(namespace, project, args).await?,

@@ -11,7 +11,7 @@ use skein_object::typed::Metadata;
 
 use crate::client::{Client, JSON};
 
-use super::objects::{self, Kind, SUPPORTING, WORKLOADS};
+use super::objects::{self, CLAIM, Kind, POD, SUPPORTING, WORKLOADS};
 use super::record;
 
 /// The field manager of changes that the next `up` must not undo, such as a restart.
@@ -60,6 +60,7 @@ impl<'a> Namespace<'a> {
             }
             // The namespace was given to this user, who cannot annotate it.
             None if !self.allows("patch").await? => Ok(Some(object)),
+            None if self.has_only_own_volumes().await? => Ok(Some(object)),
             None => bail!(
                 "namespace {name} is not a Compose project's: choose another name with -p, or give it to this project \
                  with `kubectl annotate namespace {name} {}={}`",
@@ -67,6 +68,12 @@ impl<'a> Namespace<'a> {
                 quote(project)
             ),
         }
+    }
+
+    /// Whether the namespace has a claim that Compose has created, and runs nothing else. `volume undelete` leaves it so.
+    async fn has_only_own_volumes(&self) -> anyhow::Result<bool> {
+        let all = self.list(&[&WORKLOADS[..], &[CLAIM, POD]].concat()).await?;
+        Ok(all.iter().all(|it| objects::kind(it) == CLAIM.1) && all.iter().any(objects::is_managed))
     }
 
     /// Whether the user may do `verb` to the Namespace object.

@@ -147,14 +147,16 @@ fn publishers(container: &Container<'_>, services: &[Value]) -> Vec<Value> {
     };
     let is_own = |service: &&Value| objects::service_label(service) == Some(container.spec.name());
     let mut found = Vec::new();
-    for spec in services.iter().filter(is_own).map(|service| Service::of(service).spec()) {
+    for service in services.iter().filter(is_own).map(Service::of) {
+        let (spec, is_on_lan) = (service.spec(), service.status().conditions().any(|it| it.reason() == "LanAddress"));
+        let address = service.status().load_balancer().ingress().find_map(|it| it.ip()).filter(|_| is_on_lan);
         for port in spec.ports() {
             let published = match spec.kind() {
                 "LoadBalancer" => port.port(),
                 "NodePort" => port.node_port(),
                 _ => continue,
             };
-            found.push(publisher("", published, port.target_port().clone(), port.protocol()));
+            found.push(publisher(address.unwrap_or_default(), published, port.target_port().clone(), port.protocol()));
         }
     }
     for port in container.spec.ports().filter(|port| port.host_port().is_some()) {

@@ -21,6 +21,9 @@ pub const HOST_PATHS: &str = survey::HOST_PATHS;
 /// The entry that maps the names of images to the IDs of their latest pulls, joined by commas.
 pub const PULLED: &str = "pulled";
 
+/// The entry with a [`skein_compose::convert::Protection`].
+pub const PROTECTION: &str = "protection";
+
 /// Finds the record among the objects of a namespace.
 pub fn find(contents: &[Value]) -> Option<&Value> {
     contents.iter().find(|object| objects::kind(object) == "ConfigMap" && objects::name(object) == NAME)

@@ -8,14 +8,16 @@ use serde_json::Value;
 use skein_compose::Project;
 use skein_compose::convert::{Node, Target};
 use skein_object::typed;
+use skein_topology::pool::Pool;
+use skein_topology::settings::{self, Setting};
 
 use crate::client::Client;
 use skein_agent::admin::join_token;
 
 use super::namespace::{Namespace, list_everywhere, list_if_allowed};
 use super::objects::{self, CLAIM};
-use super::record;
 use super::snapshot::Snapshot;
+use super::{floating, record};
 
 /// The kernel's identifier of this boot, which a node on this machine reports too.
 const BOOT_ID: &str = "/proc/sys/kernel/random/boot_id";
@@ -30,6 +32,8 @@ pub struct Survey {
     pub snapshot: Snapshot,
     /// The cluster's nodes, if the user may read them.
     pub nodes: Vec<Value>,
+    /// The Namespace with the cluster's settings, if the user may read it.
+    pub settings: Option<Value>,
 }
 
 impl Survey {
@@ -43,7 +47,14 @@ impl Survey {
             Some(_) => tokio::try_join!(namespace.contents(), Snapshot::read(namespace))?,
             None => Default::default(),
         };
-        Ok(Self { namespace: object, contents, snapshot, nodes })
+        let system = format!("/api/v1/namespaces?fieldSelector=metadata.name%3D{}", settings::NAMESPACE);
+        let settings = list_if_allowed(namespace.client, &system).await?.pop();
+        Ok(Self { namespace: object, contents, snapshot, nodes, settings })
+    }
+
+    /// Returns a setting of the cluster, which is empty if it is unset, if the user may read it.
+    pub fn setting(&self, setting: Setting) -> Option<&str> {
+        self.settings.as_ref().map(|namespace| setting.stored(namespace).unwrap_or_default())
     }
 
     /// Returns the target of a conversion. `data_dir` is that of this machine's agent, if it has one.
@@ -52,6 +63,9 @@ impl Survey {
         let mut target = Target { local_node: local_node(&self.nodes, data_dir), nodes, ..Target::default() };
         let claims = self.contents.iter().filter(|object| objects::kind(object) == CLAIM.1);
         claims.chain(&self.snapshot.workloads).for_each(|object| target.observe(object));
+        let pool = self.setting(Setting::LanAddresses).map(|ranges| ranges.parse::<Pool>().unwrap_or_default());
+        target.lan_range = pool.map(|pool| pool.iter().collect());
+        target.protection = floating::recall(&self.contents);
         target.seed = Some(rand::random());
         target.observe_salts(&self.contents);
         target.recall(project, record::read(&self.contents, record::HOST_PATHS));

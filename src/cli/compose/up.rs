@@ -8,12 +8,15 @@ use serde_json::Value;
 
 use skein_compose::convert::{self, Conversion, Target, names};
 use skein_object::typed::Metadata;
+use skein_topology::settings::Setting;
 
 use skein_agent::admin::join_token;
 
 use super::args::{Build, Up};
 use super::attach::{self, Interrupts};
 use super::build::{self, Policy, pushed};
+use super::edits::{self, Edits};
+use super::import::Claims;
 use super::namespace::{Namespace, list_everywhere};
 use super::one_off::OneOff;
 use super::plan::{self, Action, Plan, Step};
@@ -24,7 +27,10 @@ use super::target::{self, Survey};
 use super::updates::{self, Update};
 use super::views::Version;
 use super::wait::{self, Awaited, Goal, Verdict};
-use super::{adopt, down, lifecycle, networks, objects, pull, record, report, sidecars, source, values};
+use super::{
+    adopt, down, floating, lifecycle, networks, objects, pull, record, replicas, report, sidecars, source, summary,
+    values,
+};
 
 /// The feature level from which all nodes heed what a conversion puts in annotations.
 const REQUIRED_LEVEL: u32 = 9;
@@ -32,14 +38,17 @@ const REQUIRED_LEVEL: u32 = 9;
 /// The time that an adopted project gets to become healthy, without `--wait-timeout`.
 const ADOPTION_TIMEOUT: Duration = Duration::from_secs(300);
 
+/// The annotation of a route that asks for a certificate.
+const CERT_RESOLVER: &str = "traefik.ingress.kubernetes.io/router.tls.certresolver";
+
 /// One run of `up`.
-struct Run<'a> {
+pub struct Run<'a> {
     session: &'a Session,
     args: &'a Up,
-    namespace: Namespace<'a>,
-    selection: Selection,
-    survey: Survey,
-    target: Target,
+    pub namespace: Namespace<'a>,
+    pub selection: Selection,
+    pub survey: Survey,
+    pub target: Target,
 }
 
 /// Runs `up`, and returns its exit code.
@@ -58,6 +67,8 @@ pub async fn run_for(session: &Session, args: &Up, mut one_off: Option<&mut OneO
         adopt::inspect(client, &docker, &mut run.selection.project, &run.survey.contents, args.adopt).await?;
     let conversion = run.selection.convert(&run.target)?;
     report::warnings(&conversion.warnings);
+    run.note_issuer(&conversion);
+    adopt::writers::check_current(&conversion, &run.survey.contents)?;
     let host_paths = run.target.remember(&run.selection.project, &conversion);
     adoption.check_nodes(&run.selection.project, &host_paths, run.target.local_node.as_deref())?;
     networks::check_tenant(&run.namespace, &run.survey, &run.selection.project, &conversion).await?;
@@ -70,13 +81,16 @@ pub async fn run_for(session: &Session, args: &Up, mut one_off: Option<&mut OneO
     let kept = run.kept_workloads(&conversion);
     let wanted = run.wanted(&conversion, &kept);
     super::differences::report(&wanted, &run.target, run.survey.namespace.as_ref());
-    let mut plan = run.plan(&wanted, &kept).await?;
+    let claims = Claims { client, conversion: &conversion };
+    let edits = edits::find(&claims, &run.selection.project, &run.survey.contents, &args.overwrite).await?;
+    let mut plan = run.plan(&wanted, &kept, &edits).await?;
     if let Some(one_off) = &mut one_off {
         one_off.extract(&mut plan)?;
     }
     let spared = values::spare(&mut plan.obsolete, &run.survey.snapshot);
     let mut updates = updates::survey(&run.namespace, &plan).await?;
     if session.dry_run {
+        edits.iter().for_each(Edits::show);
         plan.show();
         return Ok(0);
     }
@@ -84,20 +98,35 @@ pub async fn run_for(session: &Session, args: &Up, mut one_off: Option<&mut OneO
         crate::prompt::confirm_at_terminal(crate::rollback::UNDO_QUESTION)?;
     }
     plan.open(&run.namespace).await?;
+    for edits in &edits {
+        edits.send().await?;
+    }
+    replicas::configure_image_volumes(&run.namespace, &run.selection, &conversion).await?;
     let up = async |must_wait: bool| run.apply(&plan, &host_paths, must_wait).await;
     adoption.run(client, &docker, &conversion, up, async || run.undo().await).await?;
+    try_join_all(edits.iter().map(Edits::commit)).await?;
     if one_off.is_some() {
         return Ok(0);
     }
+    let is_attached = !args.detach && !args.wait.wait;
+    if is_attached {
+        run.summarize(&conversion).await;
+    }
     let code = run.finish(&mut updates).await?;
+    // The claim for a new `VOLUME` exists only once its pod has started.
+    replicas::configure_image_volumes(&run.namespace, &run.selection, &conversion).await?;
     if let Err(error) = values::prune(&run.namespace, spared).await {
         report::warn(&format!("{error:#}; the next `up` removes what old revisions have left"));
+    }
+    if !is_attached {
+        run.summarize(&conversion).await;
     }
     Ok(code)
 }
 
 impl<'a> Run<'a> {
-    async fn start(session: &'a Session, args: &'a Up) -> anyhow::Result<Self> {
+    /// Loads the files and reads the cluster.
+    pub async fn start(session: &'a Session, args: &'a Up) -> anyhow::Result<Self> {
         let mut selection = Selection::load(&session.options, &args.services, args.no_deps)?;
         report::warnings(&selection.project.warnings);
         ensure!(!selection.services.is_empty(), "no service selected: the files have none, or all need a --profile");
@@ -137,6 +166,25 @@ impl<'a> Run<'a> {
             existing.extend(list_everywhere(self.namespace.client, &kinds).await?.into_iter().flatten().flatten());
         }
         convert::check_ports(&project, &self.target, &existing).map_err(|error| source::failure(&error))
+    }
+
+    /// Says who signs the certificates of the project's routes, if no public CA does.
+    fn note_issuer(&self, conversion: &Conversion) {
+        let is_unset = |setting| self.survey.setting(setting) == Some("");
+        let mut routes = conversion.objects.iter().filter(|it| objects::kind(it) == objects::INGRESS.1);
+        if is_unset(Setting::Acme)
+            && is_unset(Setting::DefaultCertificate)
+            && routes.any(|it| it.pointer("/spec/tls").is_some() || objects::annotation(it, CERT_RESOLVER).is_some())
+        {
+            report::progress(
+                "note: the cluster's own CA signs for HTTPS, and `agent compose ca` prints it for your devices. For \
+                 public names, run `agent settings set acme letsencrypt`",
+            );
+        }
+    }
+
+    async fn summarize(&self, conversion: &Conversion) {
+        summary::after_up(&self.namespace, &self.selection.project, conversion, self.survey.nodes.len() == 1).await;
     }
 
     /// Fails if the cluster would ignore a part of the objects.
@@ -186,7 +234,7 @@ impl<'a> Run<'a> {
     }
 
     /// Leaves the values of variables in the workloads that have no other reason to restart, and names those.
-    async fn keep_unchanged(&mut self) -> anyhow::Result<()> {
+    pub async fn keep_unchanged(&mut self) -> anyhow::Result<()> {
         let is_selected = |workload: &Value| objects::runs_any(workload, &self.selection.services);
         let mut workloads: Vec<_> = self.survey.snapshot.workloads.iter().collect();
         workloads.retain(|workload| !(is_selected(workload) && self.is_forced(workload)));
@@ -272,10 +320,10 @@ impl<'a> Run<'a> {
         wanted
     }
 
-    async fn plan<'p>(&'p self, wanted: &'p [Value], kept: &[&Value]) -> anyhow::Result<Plan<'p>> {
+    async fn plan<'p>(&'p self, wanted: &'p [Value], kept: &[&Value], edits: &[Edits<'_>]) -> anyhow::Result<Plan<'p>> {
         let (args, project) = (self.args, &self.selection.project);
         let mut steps = plan::check(&self.namespace, &self.survey, wanted).await?;
-        let mut restarted = Vec::new();
+        let mut restarted = Vec::from_iter(edits.iter().flat_map(Edits::services).filter(|_| !args.no_recreate));
         for step in &mut steps {
             let Some(existing) = step.existing.filter(|existing| objects::is_workload(existing)) else { continue };
             if args.no_recreate && matches!(step.action, Action::Recreate | Action::Replace) {
@@ -295,11 +343,15 @@ impl<'a> Run<'a> {
         Ok(Plan { steps, obsolete: plan::obsolete(&self.survey.contents, wanted, kept) })
     }
 
-    async fn apply(&self, plan: &Plan<'_>, host_paths: &Value, must_wait: bool) -> anyhow::Result<()> {
+    /// Records the host paths and makes the changes.
+    pub async fn apply(&self, plan: &Plan<'_>, host_paths: &Value, must_wait: bool) -> anyhow::Result<()> {
         let Survey { namespace, contents, .. } = &self.survey;
         let is_unmarked = namespace.as_ref().is_some_and(|it| objects::annotation(it, names::PROJECT).is_none());
         if is_unmarked || *host_paths != record::read(contents, record::HOST_PATHS) {
             record::write(&self.namespace, record::HOST_PATHS, host_paths).await?;
+        }
+        if *self.selection.project.view().settings().address() == false {
+            floating::forget(&self.namespace, contents).await?;
         }
         plan.apply(&self.namespace, self.args.timeout).await?;
         if !must_wait {

@@ -44,7 +44,10 @@ pub struct LocalFirst {
 impl Calls for LocalFirst {
     fn call(&self, node: &str, call: Call) -> BoxFuture<'static, io::Result<Stream>> {
         match (self.manager.clone().filter(|manager| manager.config.node == node), call) {
-            (Some(manager), Call::Volume { volume, primary, generation, op: op @ (VolumeOp::Import | VolumeOp::Files) }) => {
+            (
+                Some(manager),
+                Call::Volume { volume, primary, generation, op: op @ (VolumeOp::Import | VolumeOp::Files) },
+            ) => {
                 let (near, far) = tokio::io::duplex(BUFFER_BYTES);
                 tokio::spawn(async move { manager.serve(&volume, (&primary, generation), op, Box::new(far)).await });
                 Box::pin(std::future::ready(Ok(Box::new(near) as Stream)))

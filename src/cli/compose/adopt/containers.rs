@@ -62,7 +62,7 @@ pub async fn find(docker: &LocalDocker, project: &str) -> io::Result<Vec<Contain
 
 /// Whether an agent has created a listed container. An image that was committed from a pod passes on the pod's labels,
 /// but not its name.
-fn is_of_pod(listed: Listed<'_>) -> bool {
+pub fn is_of_pod(listed: Listed<'_>) -> bool {
     let has_uid =
         |name: &str| listed.labels().get(labels::POD_UID).is_some_and(|uid| name.contains(&format!("_{uid}_")));
     let is_agents = |name: &str| name.starts_with("/k8s_") && has_uid(name) || name.starts_with("/skein_seed_");

@@ -7,12 +7,12 @@
 //!
 //! Docker's containers and volumes are only stopped and read, so they remain the way back.
 
-mod containers;
+pub mod containers;
 mod drift;
 mod plan;
 mod survey;
 mod volumes;
-mod writers;
+pub mod writers;
 
 use std::time::Duration;
 
@@ -258,14 +258,14 @@ impl Adoption {
 }
 
 /// The signals that end an adoption with a rollback: Ctrl-C, `kill`, and a lost terminal.
-struct Interrupts([Signal; 3]);
+pub struct Interrupts([Signal; 3]);
 
 impl Interrupts {
-    fn listen() -> std::io::Result<Self> {
+    pub fn listen() -> std::io::Result<Self> {
         Ok(Self([signal(SignalKind::interrupt())?, signal(SignalKind::terminate())?, signal(SignalKind::hangup())?]))
     }
 
-    async fn next(&mut self) {
+    pub async fn next(&mut self) {
         let [interrupt, terminate, hangup] = &mut self.0;
         tokio::select! {
             _ = interrupt.recv() => {}

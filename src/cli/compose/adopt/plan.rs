@@ -10,7 +10,8 @@ use skein_runtime::docker::local::LocalDocker;
 use skein_state::storage::IMPORT;
 
 use super::super::docker::Volume;
-use super::super::import::{self, Claims, has_volume, say};
+use super::super::edits;
+use super::super::import::{Claims, has_volume, say};
 use super::super::objects::annotation;
 use super::containers::Container;
 use super::survey::{ADOPTED, ANONYMOUS};
@@ -147,14 +148,17 @@ pub async fn execute(
         }
     }
     for Copy { claim, source } in copies {
-        let (name, archive) = match source {
+        match source {
             Source::Directory(dir) => {
                 writers::stop(claims, dir).await?;
-                (dir.display().to_string(), import::directory(dir.clone()))
+                edits::import(claims, claim, dir).await?;
             }
-            Source::Volume(volume, _) => (format!("volume {}", Volume::of(volume).name()), reader.open(volume).await?),
-        };
-        claims.fill(claim, &name, archive).await?;
+            Source::Volume(volume, _) => {
+                claims
+                    .fill(claim, &format!("volume {}", Volume::of(volume).name()), reader.open(volume).await?)
+                    .await?;
+            }
+        }
     }
     Ok(())
 }

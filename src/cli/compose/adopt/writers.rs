@@ -7,9 +7,11 @@ use anyhow::{Context as _, bail};
 use hyper::Method;
 use serde_json::Value;
 
+use skein_compose::convert::{Bind, Conversion};
+use skein_insight::text::quote;
 use skein_object::typed::{ObjectList, Pod};
 
-use super::super::import::{Claims, say};
+use super::super::import::{Claims, has_volume, say};
 use super::super::objects;
 
 /// Timeout for the pods to end.
@@ -43,6 +45,27 @@ pub async fn stop(claims: &Claims<'_>, dir: &Path) -> anyhow::Result<()> {
         anyhow::Ok(())
     };
     tokio::time::timeout(STOP_TIMEOUT, ended).await.with_context(|| format!("a pod still uses {dir:?}"))?
+}
+
+/// Fails if a service has gone back to a host path since that was copied, as after a rollback. Its claim is then stale.
+/// `contents` are the objects in the namespace.
+pub fn check_current(conversion: &Conversion, contents: &[Value]) -> anyhow::Result<()> {
+    for bind in conversion.binds.iter().filter(|bind| !bind.is_only_read) {
+        let (Some(claim), Bind { service, path, .. }) = (&bind.claim, bind) else { continue };
+        let find = |kind, name: &str| contents.iter().find(|it| objects::kind(it) == kind && objects::name(it) == name);
+        let running = find("Deployment", &conversion.services[service].workload).filter(|it| !objects::is_idle(it));
+        if running.is_some_and(|it| mounts(objects::template(it), path))
+            && find(objects::CLAIM.1, claim).is_some_and(has_volume)
+        {
+            bail!(
+                "service {service:?} writes to {path:?} again, so its copy in claim {claim} may be stale. To go on with \
+                 the directory, run `kubectl delete pvc {claim} -n {}`; with the claim, `agent compose stop {}`",
+                conversion.namespace,
+                quote(service)
+            );
+        }
+    }
+    Ok(())
 }
 
 fn listed(list: &Value) -> &[Value] {

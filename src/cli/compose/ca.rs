@@ -1,0 +1,25 @@
+//! `agent compose ca`.
+
+use std::io::Write as _;
+
+use anyhow::Context as _;
+use base64::Engine as _;
+use base64::engine::general_purpose::STANDARD;
+
+use skein_object::typed::Data;
+
+use super::namespace::Namespace;
+use super::objects;
+
+/// The annotation of the Secrets that the cluster has issued.
+const ISSUED: &str = "skein.dev/issued";
+
+/// Prints the gateway CA's certificate. It comes from a Secret of the project, which needs no cluster-wide rights.
+pub async fn run(namespace: &Namespace<'_>) -> anyhow::Result<()> {
+    let secrets = namespace.list(&[("v1", "Secret", "secrets")]).await?;
+    let mut issued = secrets.iter().filter(|secret| objects::annotation(secret, ISSUED).is_some());
+    let found = issued.find_map(|secret| Data::of(secret).data().get("ca.crt"));
+    let found =
+        found.with_context(|| format!("project {:?} has no certificate of the cluster's CA", namespace.project))?;
+    Ok(std::io::stdout().write_all(&STANDARD.decode(found)?)?)
+}

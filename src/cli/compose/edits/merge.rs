@@ -1,0 +1,61 @@
+//! The three-way comparison of a file: as it was last sent, as it is here, and as it is in the claim.
+
+use super::baseline::Version;
+
+/// A file that has changed on the caller's machine.
+pub struct Change {
+    /// Its path in the claim.
+    pub name: String,
+    pub sent: Option<Version>,
+    pub local: Version,
+    /// Its digest in the claim.
+    pub remote: Option<String>,
+    pub is_too_large: bool,
+    /// Whether it is not text, and lies where a service may write.
+    pub may_be_data: bool,
+    /// Whether `--overwrite` names it.
+    pub is_forced: bool,
+}
+
+/// The decision on a [`Change`].
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Verdict {
+    Send,
+    /// The claim has these contents already.
+    Present,
+    TooLarge,
+    /// It is sent only with `--overwrite`, for this reason.
+    Held(&'static str),
+}
+
+/// Decides on the changes of one claim. `is_live` says that the app has changed any file that was sent.
+///
+/// The files of a database fit only each other, so one that is held keeps all others back.
+pub fn decide(changes: &[Change], is_live: bool) -> Vec<Verdict> {
+    let is_held = |it: &Change| !matches!(judge(it, is_live), Verdict::Send | Verdict::Present);
+    let has_stale_data = changes.iter().any(|it| it.may_be_data && is_held(it));
+    let decide = |change: &Change| match judge(change, is_live) {
+        Verdict::Send if has_stale_data && !change.is_forced => Verdict::Held("data in its directory has changed too"),
+        verdict => verdict,
+    };
+    changes.iter().map(decide).collect()
+}
+
+fn judge(change: &Change, is_live: bool) -> Verdict {
+    let Change { sent, local, remote, .. } = change;
+    if remote.as_ref() == Some(&local.digest) {
+        Verdict::Present
+    } else if change.is_too_large {
+        Verdict::TooLarge
+    } else if change.is_forced {
+        Verdict::Send
+    } else if remote.as_ref() != sent.as_ref().map(|it| &it.digest) {
+        Verdict::Held(if remote.is_some() { "the app has changed it too" } else { "the app has deleted it" })
+    } else if sent.as_ref().is_some_and(|sent| local.changed < sent.changed) {
+        Verdict::Held("a newer version has been sent from elsewhere")
+    } else if change.may_be_data && (is_live || remote.is_some()) {
+        Verdict::Held("it is not text, and may be a stale part of the app's data")
+    } else {
+        Verdict::Send
+    }
+}

@@ -1,0 +1,78 @@
+//! Keeps a project's floating address the same, also through `down`.
+
+use std::net::Ipv4Addr;
+use std::time::Duration;
+
+use anyhow::ensure;
+use serde_json::{Value, json};
+
+use skein_compose::convert::{Protection, names};
+use skein_object::typed::{Condition, Metadata, Object, Service};
+use skein_topology::site;
+
+use super::namespace::Namespace;
+use super::objects::{self, SERVICE};
+use super::record;
+use super::snapshot::Poll;
+
+/// The time that the leader gets to assign an address.
+const ALLOCATION_TIMEOUT: Duration = Duration::from_secs(30);
+
+/// Returns the recorded protection, and what the Services among `contents` add to it. Those keep their address
+/// without asking for it.
+pub fn recall(contents: &[Value]) -> Protection {
+    let mut protection = recorded(contents);
+    for service in floating(contents) {
+        protection.floats = true;
+        protection.site = objects::annotation(service, site::LABEL).map(str::to_owned);
+    }
+    protection
+}
+
+/// Records the address of the Services among `contents`. Returns it, or else the one that was recorded.
+pub async fn remember(namespace: &Namespace<'_>, contents: &[Value]) -> anyhow::Result<Option<Ipv4Addr>> {
+    let mut protection = recall(contents);
+    protection.address = floating(contents).find_map(address).or(protection.address);
+    store(namespace, contents, &protection).await.map(|()| protection.address)
+}
+
+/// Forgets the address.
+pub async fn forget(namespace: &Namespace<'_>, contents: &[Value]) -> anyhow::Result<()> {
+    store(namespace, contents, &Protection { paths: recorded(contents).paths, ..Protection::default() }).await
+}
+
+/// Waits until each floating Service has its address.
+pub async fn wait(namespace: &Namespace<'_>) -> anyhow::Result<()> {
+    let poll = Poll::start();
+    while let Some(open) = namespace.list(&[SERVICE]).await?.iter().find(|it| is_floating(it) && address(it).is_none())
+    {
+        let reason =
+            Object::of(open).condition("skein.dev/LoadBalancer").map_or("there is no leader", Condition::message);
+        ensure!(poll.elapsed() < ALLOCATION_TIMEOUT, "{} has no address: {reason}", objects::title(open));
+        poll.tick().await;
+    }
+    Ok(())
+}
+
+async fn store(namespace: &Namespace<'_>, contents: &[Value], protection: &Protection) -> anyhow::Result<()> {
+    if *protection == recorded(contents) {
+        return Ok(());
+    }
+    record::write(namespace, record::PROTECTION, &json!(protection)).await
+}
+
+fn recorded(contents: &[Value]) -> Protection {
+    serde_json::from_value(record::read(contents, record::PROTECTION)).unwrap_or_default()
+}
+
+fn floating(contents: &[Value]) -> impl Iterator<Item = &Value> {
+    contents.iter().filter(|it| is_floating(it) && objects::is_managed(it))
+}
+
+fn is_floating(object: &Value) -> bool {
+    Service::of(object).spec().kind() == "LoadBalancer" && Metadata::of_object(object).label(names::FLOATING).is_some()
+}
+
+fn address(service: &Value) -> Option<Ipv4Addr> {
+    Service::of(service).status().load_balancer().ingress().next()?.ip()?.parse().ok()
+}

@@ -1,0 +1,79 @@
+//! The last lines of `up` and `protect`: what would not survive the loss of a node, and the app's URLs.
+
+use std::collections::BTreeSet;
+use std::time::Duration;
+
+use anyhow::Context as _;
+
+use skein_compose::Project;
+use skein_compose::convert::{Conversion, shown_path};
+use skein_insight::apps::{State, Summary, volume_name_of};
+use skein_insight::text::printable;
+use skein_object::typed::Metadata;
+use skein_recovery::backups::paths::is_on_every_host;
+
+use super::namespace::Namespace;
+use super::objects::{self, CLAIM};
+use super::report;
+use super::snapshot::Poll;
+
+/// The longest that `up` waits for its summary.
+const SUMMARY_TIMEOUT: Duration = Duration::from_secs(5);
+/// The time that services get to be ready after the restart of a conversion.
+const READY_TIMEOUT: Duration = Duration::from_secs(60);
+
+/// Prints what is pinned or has no replica, and the URLs. It is quiet if the server cannot tell.
+pub async fn after_up(namespace: &Namespace<'_>, project: &Project, conversion: &Conversion, has_one_node: bool) {
+    let read = async { tokio::try_join!(fetch(namespace, "false"), namespace.list(&[CLAIM])) };
+    let Ok(Ok((summary, mut claims))) = tokio::time::timeout(SUMMARY_TIMEOUT, read).await else { return };
+    let mut notes = pins(project, conversion);
+    claims.retain(|claim| {
+        let mut bare = summary.volumes.iter().filter(|it| it.node.is_some() && it.replicas.is_empty());
+        objects::annotation(claim, "skein.dev/copies").is_none() && bare.any(|it| it.claim == objects::name(claim))
+    });
+    if !claims.is_empty() {
+        let names = Vec::from_iter(claims.iter().map(|claim| volume_name_of(Metadata::of_object(claim))));
+        notes.push(format!("unprotected, without a replica: {}", names.join(", ")));
+    }
+    if !notes.is_empty() {
+        let condition = if has_one_node { "with a second node, " } else { "" };
+        notes.push(format!("{condition}`agent protect {}` shows what can fail over", summary.app.arguments()));
+    }
+    notes.iter().for_each(|note| report::progress(&format!("note: {note}")));
+    summary.urls.iter().for_each(|address| report::progress(&address.url));
+}
+
+/// Prints whether the app now survives the loss of a node, and its URLs.
+pub async fn after_protect(namespace: &Namespace<'_>) -> anyhow::Result<()> {
+    let poll = Poll::start();
+    while fetch(namespace, "false").await?.state < State::Running && poll.elapsed() < READY_TIMEOUT {
+        poll.tick().await;
+    }
+    let Summary { app, state, urls, safety, .. } = fetch(namespace, "true").await?;
+    if state < State::Running {
+        report::warn(&format!("not all services are ready: see `agent why -n {}`", app.namespace));
+    }
+    let answer = safety.map(|it| it.survives).unwrap_or_default();
+    let terms = if answer.terms.is_empty() { String::new() } else { format!(" ({})", answer.terms) };
+    let mut lines = vec![format!("{} survives the loss of a node: {}{terms}", app.name, answer.word())];
+    lines.extend(answer.causes.iter().map(|cause| format!("  - {}", cause.summary)));
+    lines.extend(urls.into_iter().map(|address| address.url));
+    lines.iter().for_each(|line| println!("{}", printable(line)));
+    Ok(())
+}
+
+fn pins(project: &Project, conversion: &Conversion) -> Vec<String> {
+    let mut notes = Vec::new();
+    for (service, node) in conversion.services.iter().filter_map(|(name, it)| Some((name, it.node.as_ref()?))) {
+        let own = conversion.binds.iter().filter(|it| it.service == *service && it.claim.is_none());
+        let paths = own.filter(|it| !is_on_every_host(&it.path)).map(|it| shown_path(project, &it.path));
+        let paths = Vec::from_iter(BTreeSet::from_iter(paths)).join(", ");
+        notes.push(format!("{service} is pinned to node {node}{}{paths}", if paths.is_empty() { "" } else { " by " }));
+    }
+    notes
+}
+
+async fn fetch(namespace: &Namespace<'_>, safety: &str) -> anyhow::Result<Summary> {
+    let query = [("name", &*namespace.project), ("namespace", &namespace.name), ("safety", safety)];
+    crate::apps::fetch(namespace.client, &query).await?.apps.pop().context("the server lists no such app")
+}

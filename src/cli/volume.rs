@@ -7,6 +7,7 @@ use anyhow::{Context as _, bail};
 use percent_encoding::{NON_ALPHANUMERIC, utf8_percent_encode};
 
 use skein_insight::naming::Part;
+use skein_state::storage::requests::Promotion;
 use skein_state::storage::{PRIMARY, PROMOTE, items, replicas, text};
 
 use skein_agent::admin::request::Request;
@@ -78,6 +79,9 @@ pub enum Command {
         /// The node whose replica to promote [default: the one with the newest replica]
         #[arg(long, value_name = "NODE")]
         to: Option<String>,
+        /// Promote it even if its pods cannot follow, when their node or its disk is gone for good
+        #[arg(long)]
+        force: bool,
     },
     /// Let a synchronous volume on this node go on without its replica, while no quorum can record that
     ///
@@ -103,10 +107,13 @@ pub(super) fn run(command: Command, connection: &ConnectionArgs, settings_file: 
         }
         Command::Acknowledge { names, scope } => Nodes::open(agent()?, scope)?.acknowledge(&names),
         Command::Purge { names, scope, .. } => Nodes::open(agent()?, scope)?.purge(&names),
-        Command::Promote { claim, namespace, to } => {
+        Command::Promote { claim, namespace, to, force } => {
             let agent = agent()?;
             let (namespace, claim) = find_claim(&agent, &claim, namespace.as_deref())?;
-            promote(&agent, &namespace, &claim, to.as_deref())
+            if !force {
+                super::relocate::check_promotion(agent.client()?, &namespace, &claim, to.as_deref())?;
+            }
+            promote(&agent, &namespace, &claim, to.as_deref(), force)
         }
         Command::GoAlone { claim, namespace } => {
             let dir = connection.node_dir(settings_file)?;
@@ -180,7 +187,7 @@ pub async fn local(client: &Client) -> anyhow::Result<Vec<LocalVolume>> {
 }
 
 /// Requests the promotion by annotating the claim, and waits for the outcome.
-fn promote(agent: &Agent, namespace: &str, name: &str, to: Option<&str>) -> anyhow::Result<()> {
+fn promote(agent: &Agent, namespace: &str, name: &str, to: Option<&str>, force: bool) -> anyhow::Result<()> {
     let client = agent.client()?;
     let [encoded_namespace, encoded_name] = [namespace, name].map(|part| utf8_percent_encode(part, NON_ALPHANUMERIC));
     let path = format!("/api/v1/namespaces/{encoded_namespace}/persistentvolumeclaims/{encoded_name}");
@@ -208,7 +215,7 @@ fn promote(agent: &Agent, namespace: &str, name: &str, to: Option<&str>) -> anyh
         );
     }
     loop {
-        claim["metadata"]["annotations"][PROMOTE] = to.unwrap_or("true").into();
+        claim["metadata"]["annotations"][PROMOTE] = Promotion { node: to, ignores_pins: force }.to_string().into();
         if client::wait_for_write(client.put(&path, &claim))? {
             break;
         }

@@ -81,6 +81,10 @@ pub fn preempt(view: &mut View, pod: &Pod) -> Result<Preemption, PreemptionError
     if view.is_in_doubt() {
         return Err(PreemptionError::NodeUnreachable);
     }
+    // It waits for the old pods of its move, and not for room.
+    if super::moves::schedule(view, pod).is_some() {
+        return Err(PreemptionError::PodsTerminating);
+    }
     if is_awaited(view, pod) {
         return Err(PreemptionError::VictimsTerminating);
     }

@@ -75,7 +75,7 @@ fn check_rights(scope: &Scope<'_>, app: &App) -> Result<(), String> {
 fn request_holder<'a>(scope: &Scope<'a>, app: &App) -> Result<&'a Arc<Entry>, String> {
     let name = app.namespace.as_str();
     if !Feature::Relocation.is_enabled(scope.trust.level) {
-        return Err(format!("this needs feature level {}; `agent upgrade` raises it", Feature::Relocation.level()));
+        return Err(format!("this needs feature level {}: upgrade all nodes", Feature::Relocation.level()));
     }
     let found = scope.get(&Key::cluster(&kinds::NAMESPACE, name)).found();
     let found = found.filter(|_| (scope.rights)("patch", &kinds::NAMESPACE, name, name));

@@ -6,11 +6,12 @@ use std::rc::Rc;
 use std::time::Duration;
 
 use skein_base::time::Now;
-use skein_control::controllers::{self, Controller};
+use skein_control::controllers::{self, Candidate, Controller};
 use skein_object::typed::{self, Condition, Object};
 use skein_object::{Key, Quantity, kinds};
 use skein_state::storage::damage::{self, Cause};
 use skein_state::storage::disk::StorageNode;
+use skein_state::storage::requests::Promotion;
 use skein_state::storage::{Claim, Volume, VolumeBinding, VolumeKind, replicas as model};
 
 use crate::finding::Finding;
@@ -128,8 +129,17 @@ fn with_remedy(scope: &Scope<'_>, finding: Finding, claim: &Claim, binding: &Vol
         let advice = format!("No reachable node has a replica: repair node {}, or restore a backup.", binding.primary);
         return finding.evidence(advice).command(support::ask_why(&Key::cluster(&kinds::NODE, &binding.primary)));
     };
+    let request = Promotion { node: None, ignores_pins: false };
+    let best = controllers::failover_candidates(scope.snapshot, binding, claim, Some(request)).into_iter().next();
+    if let Some(Candidate { node, follows: Err(pin), .. }) = best {
+        let why = crate::apps::explain_pin(scope, &pin, &node);
+        return finding
+            .evidence(format!("The replica on node {node} is not promoted: {why}."))
+            .command(format!("agent failover --node {} --dry-run", text::quote(&binding.primary)));
+    }
     let node = &replica.node;
-    let automatic = claim.replica_policy(scope.snapshot).promote_after.filter(|_| !replica.is_synchronous);
+    let is_automatic = || !replica.is_synchronous && synchronous::pin(scope, claim, node).is_none();
+    let automatic = claim.replica_policy(scope.snapshot).promote_after.filter(|_| is_automatic());
     let automatic = automatic.map(|after| format!("The leader promotes it by itself after {}.", text::duration(after)));
     finding
         .evidence(format!(

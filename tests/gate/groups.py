@@ -114,6 +114,7 @@ GATE = {
 }
 
 LONG = {
+    "apps": modules("apps protect move app_names compose_docker first_week", lane=Lane.ALONE),
     "data": [
         python("random_updates", SKEIN_SEED=str(DRAWN_SEED)),
         *whole_modules("rollback restore scheduled_backups updates update_groups image_updates trash checkpoints compose_storage"),

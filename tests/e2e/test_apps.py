@@ -1,0 +1,134 @@
+"""Holds the three answers of `agent apps` against what then happens: a pulled plug, a bad update and a restore."""
+
+import sys
+import tempfile
+import time
+import unittest
+from pathlib import Path
+
+sys.path.insert(0, str(Path(__file__).resolve().parents[1] / "lib"))
+from apps_lab import answer, laptop, read, summary
+from backup_lab import Schedule, agent
+from commands import eventually
+from compose_lab import Project, web_image
+from synchronous_lab import pull_plug, repair
+from testnet import address, boot, kubectl
+
+WORK = Path(unittest.enterModuleContext(tempfile.TemporaryDirectory()))
+HOME = "n3"
+# The time that a container and its volume take to start, which the predicted delay leaves out.
+START_SECONDS = 30
+# The mounts and settings of each app, and the causes for which it does not survive.
+APPS = {
+    "stateless": ("", "", []),
+    "plain": ("my_data:/data", "", ["VolumeWithoutReplica"]),
+    "lagging": ("my_data:/data", "copies: 1, rollback: spec", ["VolumeNeedsPromotion"]),
+    "promoted": ("my_data:/data", "copies: 1, copy-every: 3s, when-lost: promote-after=20s", []),
+    "synced": ("my_data:/data", "copy-mode: sync, rollback: true", []),
+    "bound": ("my_data:/data, ./config:/config", "copy-mode: sync", ["Pinned", "ReplicaUnusable"]),
+}
+PORTS = {name: 8100 + n for n, name in enumerate(APPS)}
+SERVE = "mkdir -p /data; echo up >/data/up; exec httpd -f -p 80 -h /data"
+projects = {}
+
+
+def setUpModule():
+    boot("--bare")
+    for image in ("web:1", "web:2"):
+        web_image(image)
+    kubectl("cordon", "n1", "n2")
+    for name, (mounts, settings, _) in APPS.items():
+        projects[name] = Project(name, f"""
+            services:
+              my_web:
+                image: web:1
+                restart: always
+                stop_signal: SIGKILL
+                entrypoint: [sh, -c, "{SERVE}"]
+                ports: ["{PORTS[name]}:80"]
+                volumes: [{mounts}]
+            volumes: {{my_data: {{}}}}
+            x-skein: {{{settings}}}
+        """, HOME, {"config/app.conf": "a\n"})
+        projects[name]("up", "-d", timeout=300)
+    kubectl("uncordon", "n1", "n2")
+
+
+def page(name, file="up"):
+    return read(f"http://{address()}:{PORTS[name]}/{file}").strip()
+
+
+def write(name, file, text):
+    projects[name]("exec", "-T", "my_web", "sh", "-c", f"echo {text} | dd of=/data/{file} conv=fsync")
+
+
+class Answers(unittest.TestCase):
+    def test_1_an_app_has_its_users_names_and_an_address_that_answers(self):
+        eventually("the URL to answer", lambda: any(read(it["url"] + "/up") for it in summary("bound")["urls"]), 60)
+        app = summary("bound")
+        self.assertEqual([app["source"], app["state"], app["nodes"]], ["compose", "Running", [HOME]])
+        self.assertEqual([it["name"] for it in app["services"] + app["volumes"]], ["my_web", "my_data"])
+        self.assertIn(f"my_web is pinned to {HOME} by ./config.", laptop("apps"))
+        self.assertIn('there is no app "boud"', laptop("apps", "boud", code=1))
+
+    def test_2_exactly_the_apps_that_are_said_to_survive_do_and_within_their_terms(self):
+        said = {name: answer(name, "survives", *causes) for name, (_, _, causes) in APPS.items()}
+        print(laptop("apps"))
+        self.assertEqual([said[name]["lossSeconds"] for name in ("synced", "promoted")], [0, 3])
+        write("promoted", "last", "kept")
+        time.sleep(3 * said["promoted"]["lossSeconds"])
+        write("synced", "last", "kept")
+        self.addCleanup(repair)
+        pulled, back = time.monotonic(), {}
+        pull_plug(HOME)
+        while time.monotonic() - pulled < max(it.get("delaySeconds", 0) for it in said.values()) + START_SECONDS:
+            back |= {name: time.monotonic() - pulled for name in APPS if name not in back and page(name)}
+            time.sleep(0.5)
+        print({name: (said[name].get("delaySeconds"), round(took)) for name, took in back.items()}, laptop("apps"))
+        self.assertEqual(set(back), {name for name in APPS if said[name]["yes"]})
+        for name, took in back.items():
+            self.assertTrue(-5 < took - said[name]["delaySeconds"] < START_SECONDS, (name, took, said[name]))
+        self.assertEqual([page(name, "last") for name in ("synced", "promoted")], ["kept"] * 2)
+        for name in APPS:
+            app = summary(name)
+            self.assertEqual(app["state"], "Running" if name in back else "Down", name)
+            # A second loss would take the leader, without which no volume moves.
+            self.assertEqual(app["safety"]["survives"]["yes"], name == "stateless", app)
+
+    def test_3_a_bad_update_leaves_the_data_intact_exactly_where_that_is_promised(self):
+        for name, causes in (("synced", []), ("lagging", ["NoRollback"])):
+            eventually(f"{name} to serve", lambda name=name: page(name), 120)
+            promise, project = answer(name, "undoable", *causes), projects[name]
+            write(name, "schema", "old")
+            project.edit("web:1", "web:2")
+            project.edit(SERVE, "echo new >/data/schema; sync; exit 1")
+            project.refused("up", "-d", timeout=400)
+            self.assertEqual(eventually("the old version", lambda name=name: page(name, "schema"), 120), "old" if promise["yes"] else "new")
+
+    def test_4_an_app_is_backed_up_only_while_a_restore_would_bring_all_its_data(self):
+        answer("plain", "backedUp", "NoBackup")
+        eventually("the app", lambda: page("plain"), 120)
+        write("plain", "diary", "saved")
+        schedule = Schedule("nightly", WORK)
+        schedule.run()
+        self.assertNotIn("lastRestore", answer("plain", "backedUp"))
+        agent("backup", "drill", "plain")
+        self.assertIn("lastRestore", answer("plain", "backedUp"))
+        projects["plain"]("down", "-v")
+        schedule.restore("plain")
+        self.assertEqual(eventually("the restored app", lambda: page("plain", "diary"), 120), "saved")
+
+        answer("bound", "backedUp")
+        (WORK / "media").mkdir()
+        projects["bound"].edit("./config:/config", f"./config:/config, ./uploads:/uploads, {WORK}/media:/media")
+        projects["bound"]("up", "-d")
+        causes = answer("bound", "backedUp", "NotYetBackedUp", "BackupUncovered")["causes"]
+        self.assertRegex(str(causes), r"media is left out.*older than \./uploads\.")
+        projects["bound"]("exec", "-T", "my_web", "sh", "-c", "echo a >/uploads/upload; echo a >/media/film")
+        schedule.run()
+        answer("bound", "backedUp", "BackupUncovered")
+        self.assertEqual({"upload", "film"} & set(schedule.files("bound")), {"upload"})
+
+
+if __name__ == "__main__":
+    unittest.main(verbosity=2)

@@ -53,6 +53,12 @@ impl Failure {
         Self { status, message: message.into() }
     }
 
+    /// Creates a question. If the user agrees, the script repeats the request with `token` in the field `accepted`.
+    pub(crate) fn question<'a>(lines: impl IntoIterator<Item = &'a str>, token: &str) -> Self {
+        let text = Vec::from_iter(lines.into_iter().map(skein_insight::text::printable)).join("\n");
+        Self::new(StatusCode::PRECONDITION_REQUIRED, format!("{text}\0{token}"))
+    }
+
     pub(crate) fn bad_request(message: impl std::fmt::Display) -> Self {
         Self::new(StatusCode::BAD_REQUEST, message.to_string())
     }
@@ -125,6 +131,7 @@ pub struct Backend {
     histories: Arc<dyn Histories>,
     usage: Mutex<BTreeMap<Meter, Measured>>,
     links: Mutex<Option<Links>>,
+    pub(crate) inventories: Mutex<BTreeMap<String, crate::inventory::Cached>>,
     /// Counts the measurements that have arrived.
     pub(crate) measurements: watch::Sender<u64>,
     recent_histories: Mutex<VecDeque<ReadHistory>>,
@@ -142,6 +149,7 @@ impl Backend {
             histories,
             usage: Mutex::default(),
             links: Mutex::default(),
+            inventories: Mutex::default(),
             measurements: watch::Sender::new(0),
             recent_histories: Mutex::default(),
             history_permit: Arc::new(Semaphore::new(1)),

@@ -20,6 +20,7 @@ mod backend;
 #[cfg(test)]
 mod fixture;
 mod http;
+mod inventory;
 mod live;
 mod log_lines;
 mod logins;

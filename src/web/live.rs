@@ -16,7 +16,7 @@ use skein_object::{Key, kinds};
 use super::backend::{Backend, Failure, lock};
 use super::pages::{self, Page};
 use super::streams::Events;
-use super::viewer::Viewer;
+use super::viewer::{Draft, Viewer};
 
 /// Minimum interval between two renderings of a page.
 const MIN_INTERVAL: Duration = Duration::from_millis(500);
@@ -44,6 +44,7 @@ pub struct LivePage {
 impl LivePage {
     /// Renders the page at `url`, a path with a query, for the first time.
     pub async fn open(viewer: Viewer, url: String) -> Result<(Self, Page), Failure> {
+        *lock(&viewer.draft) = Draft::Allowed;
         Self { viewer, url, inputs: 0, took: Duration::ZERO }.render().await
     }
 
@@ -57,8 +58,10 @@ impl LivePage {
             if let Some(event) = event {
                 events.send(event).await;
             }
-            sleep((self.took * REST_FACTOR).clamp(MIN_INTERVAL, MAX_REST)).await;
-            tokio::time::timeout(MAX_INTERVAL, changed(self.viewer.backend(), self.inputs)).await.ok();
+            if std::mem::take(&mut *lock(&self.viewer.draft)) != Draft::Rendered {
+                sleep((self.took * REST_FACTOR).clamp(MIN_INTERVAL, MAX_REST)).await;
+                tokio::time::timeout(MAX_INTERVAL, changed(self.viewer.backend(), self.inputs)).await.ok();
+            }
             let Ok(next) = self.render().await else { return };
             (self, page) = next;
         }

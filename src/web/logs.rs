@@ -14,6 +14,7 @@ use tokio::time::{sleep, timeout};
 
 use skein_api::{Access, Body, Caller, now};
 use skein_base::ids::Uid;
+use skein_insight::apps::App;
 use skein_object::selector::Selector;
 use skein_object::{Key, kinds};
 use skein_state::store::{Entry, Snapshot};
@@ -38,10 +39,19 @@ const SCAN_INTERVAL: Duration = Duration::from_secs(1);
 /// Delays before a broken log of a running container is opened again: the first, and the longest.
 const RETRY_DELAYS: (Duration, Duration) = (Duration::from_secs(2), Duration::from_secs(60));
 
-/// The logs of one object.
+/// The start of a parameter `object` that names an app. No kind has a colon in its name.
+pub const APP_PREFIX: &str = "app:";
+
+/// The owner of the pods whose logs are shown.
+enum Subject {
+    Object(Key),
+    App(App),
+}
+
+/// The logs of one object or app.
 pub struct LogView {
     viewer: Viewer,
-    key: Key,
+    subject: Subject,
     /// The text that lines must contain, in lower case.
     search: String,
     is_previous: bool,
@@ -50,9 +60,13 @@ pub struct LogView {
 impl LogView {
     /// Reads the parameters `object`, `namespace`, `q` and `previous`, and checks that the user may find the pods.
     pub fn new(viewer: Viewer, query: &str) -> Result<Self, Failure> {
-        let key = viewer.resolve(&field(query, "object"), &field(query, "namespace"))?;
+        let (object, namespace) = (field(query, "object"), field(query, "namespace"));
+        let subject = match object.strip_prefix(APP_PREFIX) {
+            Some(name) => Subject::App(viewer.app(name, &namespace)?),
+            None => Subject::Object(viewer.resolve(&object, &namespace)?),
+        };
         let (search, is_previous) = (field(query, "q").to_lowercase(), !field(query, "previous").is_empty());
-        let view = Self { viewer, key, search, is_previous };
+        let view = Self { viewer, subject, search, is_previous };
         view.pods().map(|_| view)
     }
 
@@ -103,13 +117,21 @@ impl LogView {
 
     /// Returns the object's pods whose logs the user may read, running ones first.
     fn pods(&self) -> Result<Vec<Arc<Entry>>, Failure> {
-        let (object, api) = (self.viewer.get(&self.key)?, &self.viewer.backend().api);
-        let mut pods = vec![Arc::clone(&object)];
-        if *self.key.kind != kinds::POD {
-            self.viewer.authorize(&Access::to("list", &kinds::POD, &self.key.namespace, ""))?;
-            pods = pods_of(&self.viewer.backend().handle.snapshot(), &object)?;
-        }
-        let access = |name| Access { subresource: "log", ..Access::to("get", &kinds::POD, &self.key.namespace, name) };
+        let (Subject::Object(Key { namespace, .. }) | Subject::App(App { namespace, .. })) = &self.subject;
+        let (api, list) = (&self.viewer.backend().api, Access::to("list", &kinds::POD, namespace, ""));
+        let mut pods = match &self.subject {
+            Subject::Object(key) if *key.kind == kinds::POD => vec![self.viewer.get(key)?],
+            Subject::Object(key) => {
+                let object = self.viewer.get(key)?;
+                self.viewer.authorize(&list)?;
+                pods_of(&self.viewer.backend().handle.snapshot(), &object)?
+            }
+            Subject::App(app) => {
+                self.viewer.authorize(&list)?;
+                self.viewer.with_scope(|scope| app.pods(scope).into_iter().cloned().collect())
+            }
+        };
+        let access = |name| Access { subresource: "log", ..Access::to("get", &kinds::POD, namespace, name) };
         if !api.allows(self.viewer.user(), &access("")) {
             let first = pods.first().map(|pod| pod.key.name.clone()).unwrap_or_default();
             pods.retain(|pod| self.viewer.may("get", &kinds::POD, "log", &pod.key.namespace, &pod.key.name));

@@ -12,17 +12,31 @@ use tokio::sync::SemaphorePermit;
 use skein_api::{Access, Caller, now};
 use skein_auth::trust::User;
 use skein_base::time::Wall;
+use skein_insight::apps::{self, App, Summary};
 use skein_insight::{Report, Scope, why};
 use skein_io::{PodHistory, Usage};
 use skein_object::{Key, Kind, kinds};
 use skein_state::store::{Entry, Snapshot};
 
 use super::backend::{Backend, Failure, Undo, lock};
+use super::inventory::Inventory;
 
 /// The API group of resource usage.
 const METRICS_GROUP: &str = "metrics.k8s.io";
 /// The path under which findings appear in the audit log.
 const WHY_PATH: &str = "/skein.dev/why";
+/// The path under which apps appear in the audit log.
+const APPS_PATH: &str = "/skein.dev/apps";
+
+/// Whether a page may leave out its slow parts, so that the browser has something to show.
+#[derive(Clone, Copy, Default, PartialEq, Eq)]
+pub(crate) enum Draft {
+    #[default]
+    Forbidden,
+    Allowed,
+    /// It has done so, and has to be rendered again at once.
+    Rendered,
+}
 
 /// One user's view of one page. A live page keeps its viewer, so that each read is audited once, though it is
 /// authorized at every refresh.
@@ -33,6 +47,7 @@ pub struct Viewer {
     audited: Mutex<BTreeSet<(String, bool)>>,
     /// The permit under which a page is being rendered. It is given up before waiting for the disk.
     pub(crate) render_permit: Mutex<Option<SemaphorePermit<'static>>>,
+    pub(crate) draft: Mutex<Draft>,
 }
 
 impl Viewer {
@@ -43,6 +58,7 @@ impl Viewer {
             caller,
             audited: Mutex::default(),
             render_permit: Mutex::default(),
+            draft: Mutex::default(),
         }
     }
 
@@ -136,13 +152,53 @@ impl Viewer {
     /// Returns everything that is wrong now, in one namespace or in all.
     pub fn problems(&self, namespace: Option<&str>) -> Report {
         self.record_path(WHY_PATH);
-        self.with_scope(|scope| why::problems(scope, namespace))
+        self.with_scope(|scope| why::problems(scope, namespace)).folded()
     }
 
     /// Explains an object's state. `None` if the user may not read it.
     pub fn explain(&self, key: &Key) -> Option<Report> {
         self.record_path(WHY_PATH);
         self.with_scope(|scope| why::explain(scope, key))
+    }
+
+    /// Finds an app.
+    ///
+    /// # Errors
+    /// 404 if the user sees none of that name in the namespace.
+    pub fn app(&self, name: &str, namespace: &str) -> Result<App, Failure> {
+        self.record_path(APPS_PATH);
+        let app = self.with_scope(|scope| apps::find(scope, name, Some(namespace)));
+        app.map_err(|error| Failure::new(StatusCode::NOT_FOUND, error.to_string()))
+    }
+
+    /// Describes each of `apps`. A draft lacks the three answers, which take a simulation for each node.
+    pub async fn summarize(&self, apps: &[App]) -> Vec<Summary> {
+        self.record_path(APPS_PATH);
+        if *lock(&self.draft) == Draft::Forbidden {
+            drop(lock(&self.render_permit).take());
+            if let Some(listing) = self.backend.api.assess(self.user(), apps.to_vec()).await {
+                return listing.apps;
+            }
+        } else {
+            *lock(&self.draft) = Draft::Rendered;
+        }
+        self.with_scope(|scope| apps::summarize(scope, apps, None)).apps
+    }
+
+    /// Checks that the user is an administrator.
+    ///
+    /// # Errors
+    /// 403 if not.
+    pub fn require_admin(&self) -> Result<(), Failure> {
+        self.user()
+            .is_admin()
+            .then_some(())
+            .ok_or_else(|| Failure::new(StatusCode::FORBIDDEN, "This page is for administrators."))
+    }
+
+    /// Returns the volume data on a node to an administrator, without waiting: `None` until it has been measured.
+    pub(crate) fn inventory(&self, node: &str) -> Option<Inventory> {
+        self.user().is_admin().then(|| self.backend.inventory(&self.caller, node))?
     }
 
     /// Sends an API request as the user. A PATCH is a JSON merge patch. Every call is audited, so it suits actions.

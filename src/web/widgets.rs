@@ -2,13 +2,23 @@
 
 use maud::{Markup, html};
 
+use skein_insight::apps::App;
 use skein_object::Key;
 
 /// Returns the merged logs of a pod, or of the pods of a workload or a Service.
 pub fn logs(key: &Key) -> Markup {
+    log_view(&format!("{}/{}", key.kind, key.name), &key.namespace)
+}
+
+/// Returns the merged logs of all pods of an app.
+pub fn app_logs(app: &App) -> Markup {
+    log_view(&format!("{}{}", crate::logs::APP_PREFIX, app.name), &app.namespace)
+}
+
+fn log_view(object: &str, namespace: &str) -> Markup {
     html! {
-        section.w-logs id={ "logs-" (key) } data-keep data-widget="logs" aria-label="Logs"
-            data-object={ (key.kind) "/" (key.name) } data-namespace=(key.namespace) {
+        section.w-logs id={ "logs-" (namespace) "/" (object) } data-keep data-widget="logs" aria-label="Logs"
+            data-object=(object) data-namespace=(namespace) {
             div.w-bar {
                 input type="search" name="q" placeholder="Search the logs" aria-label="Search the logs" maxlength="200";
                 label { input type="checkbox" name="follow" checked; " Follow" }

@@ -326,7 +326,7 @@ class Updates(unittest.TestCase):
 
         with Browser(function("ns", "n1")) as browser:
             browser.open(on("n1", "agent", "ui", f"--kubeconfig={RUN}/kubeconfig").strip())
-            browser.wait("Overview", "h1")
+            browser.wait("Apps", "h1")
             browser.click("nav a", "Updates")
             browser.wait("1 of 1 image outdated")
             # A requested update is watched too, and so is its retry.

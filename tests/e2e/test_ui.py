@@ -72,7 +72,7 @@ class Ui(unittest.TestCase):
 
     def log_in(self, url=None):
         self.browser.open(url or link())
-        self.browser.wait("Overview", "h1")
+        self.browser.wait("Apps", "h1")
         return self.browser
 
     def open_workload(self):
@@ -113,7 +113,7 @@ class Ui(unittest.TestCase):
         self.addCleanup(browser.resize, 1360, 900)
         for width in (1360, 390):
             browser.resize(width, 800)
-            for name in ("Problems", "Nodes", "Workloads", "Pods", "Routes", "Volumes", "Events", "Overview"):
+            for name in ("Problems", "Nodes", "Workloads", "Pods", "Routes", "Volumes", "Backups", "Trash", "Events", "Overview", "Apps"):
                 browser.click("nav a", name)
                 browser.wait(name, "h1:focus")
                 self.assertLessEqual(browser.run("return document.documentElement.scrollWidth"), width, name)
@@ -157,6 +157,7 @@ class Ui(unittest.TestCase):
 
         browser, before = self.open_workload(), spec()["replicas"]
         browser.fill("#replicas", "1" + ENTER)
+        browser.click("#confirm-yes")
         browser.wait("scaled to 1", "#toasts")
         browser.click("main a", "History")
         browser.click("form[data-key=undo] button")
@@ -171,6 +172,19 @@ class Ui(unittest.TestCase):
                 browser.wait("is restarting", "#toasts")
             self.assertEqual("annotations" in spec()["template"]["metadata"], is_restarted)
         self.assertEqual(audited(name="talk", subresource="scale")[0]["verb"], "patch")
+
+    def test_07a_an_app_has_its_answers_and_logs_and_stops_and_starts_after_a_plan(self):
+        browser, before = self.log_in(), get("deployment", "talk")["spec"]["replicas"]
+        browser.wait("no controller would replace this pod", "tr[data-key='/apps/bank/bank']")
+        browser.click("main a", "default")
+        browser.wait("no backup schedule", ".answers")
+        for button, replicas in (("Stop", 0), ("Start", before)):
+            browser.click("main button", button)
+            browser.wait(f"{button}s talk", "#confirm[open]")
+            browser.click("#confirm-yes")
+            eventually(button, lambda replicas=replicas: get("deployment", "talk")["spec"]["replicas"] == replicas)
+        browser.click("main a", "Logs")
+        browser.wait("hello from talk", ".w-lines", 60)
 
     def test_08_a_terminal_takes_keys_and_its_size(self):
         browser = self.log_in()
@@ -196,7 +210,7 @@ class Ui(unittest.TestCase):
         browser.click("[data-logout]")
         browser.fill("#token", kubectl("-n", "shop", "create", "token", "viewer").strip() + ENTER)
         browser.wait("shop:viewer")
-        for name in ("Workloads", "Events", "Overview", "Pods"):
+        for name in ("Workloads", "Events", "Overview", "Apps", "Pods"):
             browser.click("nav a", name)
             browser.wait(name, "h1")
             self.assertNotRegex(browser.run("return document.body.innerHTML"), "bank|vault|talk")
@@ -218,7 +232,9 @@ class Ui(unittest.TestCase):
         browser = self.log_in()
         testnet("cut", "n3")
         try:
-            browser.wait("Partitioned", "main")
+            browser.wait("Node n3 does not work", "main")
+            browser.click("nav a", "Overview")
+            browser.wait("No contact", "main")
             on("n3", "kubectl", "create", "configmap", "made-apart")
         finally:
             testnet("heal")

@@ -220,7 +220,7 @@ class Compose(Case):
         function("make_host", "n5")
         with Browser(function("ns", "n5")) as browser:
             browser.open(sh(AGENT, "ui", f"--kubeconfig={RUN}/kubeconfig").strip())
-            browser.wait("Overview", "h1")
+            browser.wait("Apps", "h1")
             browser.open(f"https://{function('address', 'n1')}:7843/o/deployments.apps/shop/app")
             browser.click("form[data-key=rollback-data] button")
             browser.wait("gives up everything written to claim data", "#confirm")

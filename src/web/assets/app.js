@@ -178,7 +178,11 @@ async function act(form, button) {
   const question = button?.dataset.confirm ?? form.dataset.confirm;
   if (form.ariaBusy || (question && !(await confirmed(question, button)))) return;
   form.ariaBusy = "true";
-  for (let asked; (asked = await submit(form, url, fields)) && (await confirmed(asked, button)); ) fields.set("accepted", asked);
+  for (let asked; (asked = await submit(form, url, fields)); ) {
+    const [text, token = text] = asked.split("\0");
+    if (!(await confirmed(text, button))) break;
+    fields.set("accepted", token);
+  }
   form.ariaBusy = null;
 }
 
@@ -187,7 +191,10 @@ async function submit(form, url, fields) {
   let working;
   const slow = setTimeout(() => (working = toast("Working…", "busy")), 600);
   try {
-    toast((await post("act", { url }, fields)).message, "ok");
+    const { message } = await post("act", { url }, fields);
+    const output = form.querySelector("output");
+    if (output) return void (output.textContent = message);
+    toast(message, "ok");
     form.reset();
   } catch (error) {
     if (error instanceof Question) return error.message;

@@ -1,16 +1,21 @@
 //! The actions of forms. Each is a request to the API as the user.
 
 use hyper::{Method, StatusCode};
-use serde_json::json;
+use serde_json::{Value, json};
 
 use skein_insight::text;
 use skein_object::Key;
 use skein_object::kinds::{NODE, Subresource};
+use skein_object::typed::Workload;
+use skein_recovery::backups::directories::Place;
+use skein_updates::views::is_written;
 
 use super::context::Fields;
-use super::{drain, rollbacks, updates, workloads};
+use super::{apps, backups, drain, joining, rollbacks, trash, updates, workloads};
 use crate::backend::{Failure, Undo, object_path};
 use crate::viewer::Viewer;
+
+const SHARED_DATA: &str = "Warning: All its pods write to the same files. A second database server can corrupt them.";
 
 /// Performs the action at `path` with the URL-encoded fields `form`, and returns a sentence about the result.
 ///
@@ -18,10 +23,26 @@ use crate::viewer::Viewer;
 /// 400 for an invalid field, 404 for an unknown action, or the API's error.
 pub async fn act(viewer: &Viewer, path: &str, form: &str) -> Result<String, Failure> {
     let form = Fields::parse(form);
+    match path {
+        "/act/backup" => backups::run(viewer, &form).await,
+        "/act/restore" => backups::restore(viewer, &form).await,
+        "/act/undelete" => trash::undelete(viewer, &form).await,
+        "/act/purge" => trash::purge(viewer, &form).await,
+        "/act/join-token" => joining::create_token(viewer, &form).await,
+        _ => match path.strip_prefix("/act/app/") {
+            Some(name) => apps::act(viewer, name, &form).await,
+            None => on_object(viewer, path, &form).await,
+        },
+    }
+}
+
+async fn on_object(viewer: &Viewer, path: &str, form: &Fields) -> Result<String, Failure> {
     let key = viewer.resolve(form.get("object"), form.get("ns"))?;
     let (name, force) = (text::name(&key), form.get("force") == "true");
     match path.strip_prefix("/act/").unwrap_or_default() {
-        "scale" if key.kind.has(Subresource::Scale) => scale(viewer, &key, form.get("replicas")).await,
+        "scale" if key.kind.has(Subresource::Scale) => {
+            scale(viewer, &key, form.get("replicas"), form.get("accepted")).await
+        }
         "restart" if workloads::RESTARTABLE.contains(&key.kind) => restart(viewer, &key).await,
         "update" if workloads::RESTARTABLE.contains(&key.kind) => {
             updates::apply(viewer, &key, form.get("digests")).await
@@ -45,14 +66,27 @@ pub async fn act(viewer: &Viewer, path: &str, form: &str) -> Result<String, Fail
     }
 }
 
-async fn scale(viewer: &Viewer, key: &Key, replicas: &str) -> Result<String, Failure> {
+async fn scale(viewer: &Viewer, key: &Key, replicas: &str, accepted: &str) -> Result<String, Failure> {
     let Some(replicas) = replicas.parse::<i32>().ok().filter(|replicas| *replicas >= 0) else {
         let message = format!("replicas must be a whole number from 0 to {}, not {replicas:?}", i32::MAX);
         return Err(Failure::new(StatusCode::BAD_REQUEST, message));
     };
-    let patch = json!({"spec": {"replicas": replicas}});
-    viewer.request(Method::PATCH, &format!("{}/scale", object_path(key)), Some(&patch)).await?;
+    let (path, patch) = (format!("{}/scale", object_path(key)), json!({"spec": {"replicas": replicas}}));
+    if accepted != replicas.to_string() && viewer.may("patch", key.kind, "scale", &key.namespace, &key.name) {
+        let question = format!("Scale {} to {replicas}?", text::name(key));
+        let warning = (replicas > 1 && shares_data(&viewer.get(key)?.value())).then_some(SHARED_DATA);
+        return Err(Failure::question([question.as_str()].into_iter().chain(warning), &replicas.to_string()));
+    }
+    viewer.request(Method::PATCH, &path, Some(&patch)).await?;
     Ok(format!("{} is scaled to {replicas}.", text::name(key)))
+}
+
+/// Returns whether a workload's pods would write to the same files.
+fn shares_data(workload: &Value) -> bool {
+    let spec = Workload::of(workload).pod_spec();
+    let mut shared =
+        spec.volumes().filter(|it| it.persistent_volume_claim().is_some() || Place::of_pod_volume(*it).is_some());
+    shared.any(|volume| is_written(spec, volume))
 }
 
 async fn restart(viewer: &Viewer, key: &Key) -> Result<String, Failure> {

@@ -9,6 +9,7 @@ use percent_encoding::{AsciiSet, NON_ALPHANUMERIC, percent_decode_str, utf8_perc
 use url::form_urlencoded;
 
 use skein_api::Access;
+use skein_insight::apps::App;
 use skein_object::{Key, Kind, kinds};
 use skein_state::store::Entry;
 
@@ -156,6 +157,11 @@ pub fn url(path: &str, parameters: &[(&str, &str)]) -> String {
     let mut query = form_urlencoded::Serializer::new(String::new());
     let query = query.extend_pairs(parameters.iter().filter(|(_, value)| !value.is_empty())).finish();
     if query.is_empty() { path.to_owned() } else { format!("{path}?{query}") }
+}
+
+/// Returns the URL of an app's page.
+pub fn app_url(app: &App) -> String {
+    format!("/apps/{}/{}", utf8_percent_encode(&app.namespace, SEGMENT), utf8_percent_encode(&app.name, SEGMENT))
 }
 
 /// Returns the URL of an object's page.

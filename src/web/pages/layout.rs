@@ -9,14 +9,17 @@ use super::context::Context;
 use super::{routes, workloads};
 
 /// The path, the label and the icon of each item of the navigation. An icon is SVG path data on a grid of 20 by 20.
-const ITEMS: [(&str, &str, &str); 10] = [
-    ("/", "Overview", "M3 3h6v8H3zM12 3h5v4h-5zM12 10h5v7h-5zM3 14h6v3H3z"),
+const ITEMS: [(&str, &str, &str); 13] = [
+    ("/", "Apps", "M3 3h5.5v5.5H3zM11.5 3H17v5.5h-5.5zM3 11.5h5.5V17H3zM11.5 11.5H17V17h-5.5z"),
+    ("/overview", "Overview", "M3 3h6v8H3zM12 3h5v4h-5zM12 10h5v7h-5zM3 14h6v3H3z"),
     ("/problems", "Problems", "M10 3l8 14H2zM10 8.5v3.5M10 14.5v.01"),
     ("/nodes", "Nodes", "M3 3.5h14v5H3zM3 11.5h14v5H3zM6 6h.01M6 14h.01"),
     ("/workloads", "Workloads", "M10 2.5l8 4-8 4-8-4zM2 10l8 4 8-4M2 13.5l8 4 8-4"),
     ("/pods", "Pods", "M10 2l7 4v8l-7 4-7-4V6zM3 6l7 4 7-4M10 10v8"),
     ("/routes", "Routes", "M2 10h5l4-5h6M7 10l4 5h6M15 2.5L17.5 5 15 7.5M15 12.5l2.5 2.5-2.5 2.5"),
     ("/volumes", "Volumes", "M3.5 5c0-3 13-3 13 0s-13 3-13 0v10c0 3 13 3 13 0V5M3.5 10c0 3 13 3 13 0"),
+    ("/backups", "Backups", "M2.5 4h15v3.5h-15zM4 7.5V17h12V7.5M8 11h4"),
+    ("/trash", "Trash", "M3 5.5h14M8 5.5V3h4v2.5M5 5.5L6 17h8l1-11.5"),
     ("/updates", "Updates", "M10 13V3M6 7l4-4 4 4M3 12v5h14v-5"),
     ("/events", "Events", "M2 10h3.5L8 4l4 12 2.5-6H18"),
     ("/objects", "Objects", "M5 2.5h7l3.5 3.5v11.5H5zM8 10h4.5M8 13.5h4.5"),
@@ -72,6 +75,9 @@ fn kinds_of(path: &str) -> Vec<&'static Kind> {
 }
 
 fn is_offered(context: &Context<'_>, path: &str) -> bool {
+    if matches!(path, "/backups" | "/trash") {
+        return context.viewer.user().is_admin();
+    }
     let kinds = kinds_of(path);
     kinds.is_empty() || kinds.into_iter().any(|kind| context.can_list(kind))
 }

@@ -2,11 +2,14 @@
 
 mod actions;
 mod addresses;
+mod apps;
+mod backups;
 mod chart;
 mod context;
 mod drain;
 mod events;
 mod findings;
+mod joining;
 mod layout;
 mod links;
 mod nodes;
@@ -23,6 +26,7 @@ mod source;
 mod table;
 #[cfg(test)]
 mod tests;
+mod trash;
 mod updates;
 mod usage;
 mod volumes;
@@ -55,6 +59,9 @@ pub async fn render(viewer: &Viewer, path: &str, query: &str) -> Page {
     let path = format!("/{}", path.trim_start_matches(['/', '\\']));
     let context = Context::new(viewer, &path, query);
     let (item, content) = match segments.as_slice() {
+        [] | ["apps"] => ("/".into(), Ok(apps::page(&context).await)),
+        ["apps", namespace, name, tab @ ..] => ("/".into(), apps::detail(&context, namespace, name, tab).await),
+        ["add-node"] => ("/nodes".into(), joining::page(&context)),
         ["nodes", name, tab @ ..] => object_page(&context, ["nodes", "", name], tab).await,
         ["o", resource, namespace, name, tab @ ..] => object_page(&context, [resource, namespace, name], tab).await,
         list => (format!("/{}", list.first().unwrap_or(&"")), list_page(&context, list)),
@@ -65,13 +72,15 @@ pub async fn render(viewer: &Viewer, path: &str, query: &str) -> Page {
 
 fn list_page(context: &Context<'_>, segments: &[&str]) -> Result<Content, Failure> {
     match segments {
-        [] => Ok(overview::page(context)),
+        ["overview"] => Ok(overview::page(context)),
         ["problems"] => Ok(findings::page(context)),
         ["nodes"] => nodes::page(context),
         ["workloads"] => workloads::page(context),
         ["pods"] => pods::page(context),
         ["routes"] => routes::page(context),
         ["volumes"] => volumes::page(context),
+        ["backups"] => backups::page(context),
+        ["trash"] => trash::page(context),
         ["updates"] => updates::page(context),
         ["events"] => events::page(context),
         ["objects"] => Ok(objects::kinds(context)),
@@ -97,7 +106,7 @@ fn failure_page(failure: &Failure) -> Content {
     };
     let body = html! {
         (parts::heading(title, parts::shorten(&failure.message)))
-        p { a.button href="/" { "Go to the overview" } }
+        p { a.button href="/" { "Go to the apps" } }
     };
     Content { status: failure.status, ..Content::new(title, body) }
 }

@@ -142,6 +142,7 @@ pub fn page(context: &Context<'_>) -> Result<Content, Failure> {
     let ready = nodes.iter().filter(|node| node.is_ready).count();
     let body = html! {
         (heading("Nodes", format!("{ready} of {} ready. {}", nodes.len(), leaders.summary())))
+        @if context.viewer.user().is_admin() { p { a.button href="/add-node" { "Add a node" } } }
         (partitions::ongoing(context))
         section aria-labelledby="machines" data-key="machines" {
             h2.sr-only #machines { "Machines" }

@@ -57,7 +57,7 @@ fn absent(context: &Context<'_>, key: &Key) -> Content {
     let body = html! {
         (heading(&key.name, format!("{} does not exist.", text::name(key))))
         @if !report.findings.is_empty() { (findings::list(context, &report.findings, true)) }
-        p { a.button href="/" { "Go to the overview" } }
+        p { a.button href="/" { "Go to the apps" } }
     };
     Content { status: StatusCode::NOT_FOUND, ..Content::new(text::name(key), body) }
 }
@@ -91,7 +91,7 @@ fn tab_bar(key: &Key, tabs: &[(&str, &str)], current: &str) -> Markup {
 }
 
 fn head(context: &Context<'_>, entry: &Arc<Entry>, object: &Value) -> Markup {
-    let key = &entry.key;
+    let (key, badge) = (&entry.key, badge(context, entry, object));
     html! {
         div.heading {
             div {
@@ -101,7 +101,7 @@ fn head(context: &Context<'_>, entry: &Arc<Entry>, object: &Value) -> Markup {
                         " in " a href=(url("/", &[("ns", key.namespace.as_str())])) { (key.namespace) }
                     }
                 }
-                div.title { h1 tabindex="-1" { (key.name) } @if let Some(badge) = badge(entry, object) { (badge) } }
+                div.title { h1 tabindex="-1" { (key.name) } @if let Some(badge) = badge { (badge) } }
             }
             div.buttons {
                 @if *key.kind == NODE { (nodes::buttons(context, key, object)) }
@@ -111,11 +111,11 @@ fn head(context: &Context<'_>, entry: &Arc<Entry>, object: &Value) -> Markup {
     }
 }
 
-fn badge(entry: &Arc<Entry>, object: &Value) -> Option<Badge> {
+fn badge(context: &Context<'_>, entry: &Arc<Entry>, object: &Value) -> Option<Badge> {
     match entry.key.kind {
         kind if *kind == POD => Some(PodState::of(entry).badge),
         kind if *kind == NODE => Some(nodes::badge(object)),
-        kind if *kind == PERSISTENT_VOLUME_CLAIM => Some(volumes::badge(entry, object)),
+        kind if *kind == PERSISTENT_VOLUME_CLAIM => Some(volumes::badge(context, entry, object)),
         kind if workloads::KINDS.contains(&kind) => Some(Workload::of(entry).badge),
         _ => None,
     }

@@ -1,4 +1,4 @@
-//! The first page: figures, what is wrong now, and the nodes with their pods.
+//! The overview: figures, what is wrong now, and the nodes with their pods.
 
 use std::time::Duration;
 
@@ -31,11 +31,11 @@ pub fn page(context: &Context<'_>) -> Content {
     let body = html! {
         div.heading {
             div { h1 tabindex="-1" { "Overview" } p.muted { (subtitle(context, shows_nodes)) } }
-            form.filters #filters method="get" action="/" data-auto { (namespace_choice(context)) }
+            form.filters #filters method="get" action="/overview" data-auto { (namespace_choice(context)) }
         }
         div.tiles data-key="tiles" { (tiles) }
-        (partitions::ongoing(context))
         @if context.can_list(&POD) || shows_nodes || !report.findings.is_empty() { (problems(context, &report)) }
+        (partitions::ongoing(context))
         (rest)
         (partitions::healed(context, Some(HEAL_REPORT_DURATION)))
     };

@@ -26,7 +26,7 @@ pub fn ongoing(context: &Context<'_>) -> Markup {
         // A partition from a machine that was then removed never heals.
         let exists = |name: &String| scope.get(&Key::cluster(&NODE, name)).found().is_some();
         let open = latest.filter(|partition| partition.healed.is_none() && partition.there.iter().any(exists));
-        html! { @if let Some(partition) = open { (section("Network partition", report(context, partition))) } }
+        html! { @if let Some(partition) = open { (section("Nodes that are off or cut off", report(context, partition))) } }
     })
 }
 
@@ -57,7 +57,9 @@ fn report(context: &Context<'_>, partition: &Partition) -> Markup {
                 (side("Other side", &partition.there, ""))
             }
             // The report names objects of every kind and namespace.
-            @if context.viewer.may_get_path(REPORT_PATH) { (consequences(partition)) }
+            @if context.viewer.may_get_path(REPORT_PATH) {
+                details data-key=(partition.healed.is_some()) open[partition.healed.is_some()] { summary { "Changes meanwhile" } (consequences(partition)) }
+            }
         }
     }
 }
@@ -69,7 +71,7 @@ fn headline(partition: &Partition) -> Markup {
             " The sides were apart for " (text::duration(Duration::from_secs(partition.seconds)))
             " and met again " (ago_text(healed)) "."
         } @else {
-            (Badge::new(Tone::Bad, "Partitioned"))
+            (Badge::new(Tone::Bad, "No contact"))
             " Contact was lost " (ago_text(&partition.since))
             ". The other side is down or cut off. Changes on both sides merge when it returns."
         }

@@ -172,3 +172,13 @@ pub fn action(name: &str, key: &Key, confirm: Option<&str>, controls: impl Rende
         }
     }
 }
+
+/// Renders a form that posts an action with hidden `fields`. The server asks the question, if there is one.
+pub fn form(name: &str, fields: &[(&str, &str)], controls: impl Render) -> Markup {
+    html! {
+        form.action method="post" action={ "/act/" (name) } data-key=(name) {
+            @for (name, value) in fields { input type="hidden" name=(name) value=(value); }
+            (controls)
+        }
+    }
+}

@@ -11,14 +11,16 @@ use x509_parser::pem::Pem;
 use skein_base::time::Wall;
 use skein_gateway::traefik::ingress_route::{self, IngressRoute};
 use skein_insight::Severity;
+use skein_insight::addresses;
+pub use skein_insight::addresses::kinds;
 use skein_insight::text::{items, string};
-use skein_object::kinds::{INGRESS, NODE, SECRET, SERVICE};
-use skein_object::{Key, Kind, gateway};
+use skein_object::kinds::{POD, SERVICE};
+use skein_object::typed::{Pod, Service};
+use skein_object::{Key, Selector};
 use skein_state::store::Entry;
 
-use super::addresses::Address;
+use super::addresses::link;
 use super::context::{Content, Context};
-use super::nodes;
 use super::parts::{Badge, Tone, ago, empty, heading, name_cell, none, reference, scalar, shorten};
 use super::table::{Row, filters, nothing, paged};
 use crate::backend::Failure;
@@ -27,14 +29,6 @@ use crate::backend::Failure;
 const MAX_LINES: usize = 6;
 /// Remaining validity below which a certificate gets a warning.
 const EXPIRY_WARNING: Duration = Duration::from_secs(14 * 86_400);
-/// Well-known ports that do not speak HTTP.
-const NON_HTTP_PORTS: [u64; 11] = [22, 25, 53, 1883, 3306, 4222, 5432, 5672, 6379, 9092, 27017];
-
-/// Returns the kinds that can publish an address.
-pub fn kinds() -> Vec<&'static Kind> {
-    let routes = ["HTTPRoute", "GRPCRoute", "TLSRoute", "TCPRoute", "UDPRoute"].map(gateway::kind);
-    [&INGRESS].into_iter().chain(ingress_route::kinds()).chain(routes).chain([&SERVICE]).collect()
-}
 
 /// Renders the page of all routes.
 ///
@@ -65,8 +59,22 @@ fn status(context: &Context<'_>, key: &Key, route: &Route) -> Markup {
     let report = context.viewer.explain(key).unwrap_or_default();
     match report.findings.iter().find(|finding| finding.severity == Severity::Problem) {
         Some(finding) => html! { (Badge::new(Tone::Bad, "Not working")) small { (shorten(&finding.summary)) } },
+        None if route.services.iter().take(MAX_LINES).any(|it| has_only_unready_pods(context, it)) => {
+            Badge::new(Tone::Bad, "No ready pod").render()
+        }
         None => route.badge.render(),
     }
+}
+
+/// A Compose service gets traffic while it is unready, so its Service has endpoints even in a crash loop.
+fn has_only_unready_pods(context: &Context<'_>, service: &Key) -> bool {
+    context.viewer.with_scope(|scope| {
+        let object = scope.get(service).found().map(|it| it.value()).unwrap_or_default();
+        let (labels, mut pods) = (Service::of(&object).spec().selector(), scope.list(&POD, Some(&service.namespace)));
+        let selector = Selector::of_labels(labels.iter());
+        pods.retain(|pod| !labels.is_empty() && selector.matches(&pod.labels));
+        !pods.is_empty() && !pods.iter().any(|pod| Pod::of(&pod.value()).is_ready())
+    })
 }
 
 /// Returns whether an object of one of [`kinds`] is reachable from outside.
@@ -94,6 +102,8 @@ pub struct Route {
     addresses: Lines,
     backends: Lines,
     certificates: Lines,
+    /// The Services that its traffic goes to.
+    services: Vec<Key>,
 }
 
 /// The first few distinct lines of a cell.
@@ -125,18 +135,24 @@ impl Lines {
 impl Route {
     /// Reads an object of one of [`kinds`].
     pub fn of(context: &Context<'_>, entry: &Entry, object: &Value) -> Self {
-        let badge = match balancer_address(object) {
+        let badge = match addresses::of_balancer(object) {
             "" => Badge::new(Tone::Warn, "No address"),
             _ => Badge::new(Tone::Ok, "Published"),
         };
         let (addresses, backends, certificates) = Default::default();
-        let mut route = Self { badge, addresses, backends, certificates };
+        let mut route = Self { badge, addresses, backends, certificates, services: Vec::new() };
+        route.services.extend((*entry.key.kind == SERVICE).then(|| entry.key.clone()));
         match entry.key.kind.kind {
             "Ingress" => route.read_ingress(context, &entry.key.namespace, object),
-            ingress_route::KIND => route.read_ingress_route(context, &entry.key, object),
-            "Service" => route.read_service(context, object),
+            ingress_route::KIND => route.read_ingress_route(context, object),
+            "Service" => route.read_service(object),
             _ => route.read_gateway_route(context, &entry.key.namespace, object),
         }
+        let (published, secrets) = context
+            .viewer
+            .with_scope(|scope| (addresses::of(scope, entry), addresses::certificates(scope, &entry.key, object)));
+        published.iter().for_each(|address| route.addresses.add(&|| link(address)));
+        secrets.iter().for_each(|secret| route.certificates.add(&|| certificate(context, secret)));
         route
     }
 
@@ -147,95 +163,34 @@ impl Route {
     }
 
     fn read_ingress(&mut self, context: &Context<'_>, namespace: &str, ingress: &Value) {
-        let (spec, own) = (&ingress["spec"], balancer_address(ingress));
-        for rule in items(&spec["rules"]) {
-            let host = rule["host"].as_str().unwrap_or(own);
-            let (scheme, port) = if has_tls(spec, host) { ("https", 443) } else { ("http", 80) };
-            for path in items(&rule["http"]["paths"]) {
-                self.addresses.add(&|| Address { scheme, host, port, path: string(&path["path"]) }.render());
-                self.add_backend(context, namespace, &path["backend"]["service"]);
-            }
+        let spec = &ingress["spec"];
+        for path in items(&spec["rules"]).iter().flat_map(|rule| items(&rule["http"]["paths"])) {
+            self.add_backend(context, namespace, &path["backend"]["service"]);
         }
-        if spec["defaultBackend"].is_object() {
-            self.addresses.add(&|| Address { scheme: "http", host: own, port: 80, path: "" }.render());
-            self.add_backend(context, namespace, &spec["defaultBackend"]["service"]);
-        }
-        for name in items(&spec["tls"]).iter().filter_map(|tls| tls["secretName"].as_str()) {
-            self.certificates.add(&|| certificate(context, &Key::new(&SECRET, namespace, name)));
-        }
+        self.add_backend(context, namespace, &spec["defaultBackend"]["service"]);
     }
 
-    fn read_ingress_route(&mut self, context: &Context<'_>, key: &Key, object: &Value) {
+    fn read_ingress_route(&mut self, context: &Context<'_>, object: &Value) {
         // It has no status, and only `why` knows whether anything serves it.
         self.badge = Badge::new(Tone::Ok, "Published");
-        let (spec, node) = (IngressRoute::of(object), node_address(context));
-        let (scheme, port) = if spec.serves(false) { ("http", 80) } else { ("https", 443) };
-        for route in &spec.routes {
-            for (host, path) in route.addresses() {
-                let host = if host.is_empty() { node.as_str() } else { host };
-                self.addresses.add(&|| Address { scheme, host, port, path }.render());
-            }
-            for service in route.services.iter().filter(|service| service.is_service) {
-                self.backends.add(&|| reference(context, &Key::new(&SERVICE, &*service.namespace, &*service.name)));
-            }
-        }
-        if let Some(name) = spec.secret() {
-            self.certificates.add(&|| certificate(context, &Key::new(&SECRET, &*key.namespace, name)));
+        for service in IngressRoute::of(object).routes.iter().flat_map(|it| &it.services).filter(|it| it.is_service) {
+            self.add_service(context, Key::new(&SERVICE, &*service.namespace, &*service.name));
         }
     }
 
-    fn read_service(&mut self, context: &Context<'_>, service: &Value) {
-        let (own, node) = (balancer_address(service), node_address(context));
+    fn read_service(&mut self, service: &Value) {
         if service["spec"]["type"] == "NodePort" {
             self.badge = Badge::new(Tone::Ok, "Published");
         }
         for port in items(&service["spec"]["ports"]) {
-            let scheme = port_scheme(port);
-            let (host, number) = if own.is_empty() { (node.as_str(), &port["nodePort"]) } else { (own, &port["port"]) };
-            if let Some(port) = number.as_u64() {
-                self.addresses.add(&|| Address { scheme: &scheme, host, port, path: "" }.render());
-            }
             self.backends.add(&|| html! { "pods, port " (scalar(&port["targetPort"])) });
         }
     }
 
     fn read_gateway_route(&mut self, context: &Context<'_>, namespace: &str, route: &Value) {
         self.badge = acceptance(route);
-        for parent in items(&route["spec"]["parentRefs"]) {
-            let home = parent["namespace"].as_str().unwrap_or(namespace);
-            let key = Key::new(gateway::kind("Gateway"), home, string(&parent["name"]));
-            let Some(gateway) = read(context, &key).and_then(Result::ok) else {
-                for host in items(&route["spec"]["hostnames"]) {
-                    self.addresses.add(&|| scalar(host));
-                }
-                continue;
-            };
-            let is_chosen = |listener: &&Value| {
-                let agrees = |own: &str, other: &str| parent[own].is_null() || parent[own] == listener[other];
-                agrees("sectionName", "name") && agrees("port", "port") && takes(listener, string(&route["kind"]))
-            };
-            for listener in items(&gateway["spec"]["listeners"]).iter().filter(is_chosen) {
-                self.read_listener(context, &gateway, listener, route);
-            }
-        }
         for backend in items(&route["spec"]["rules"]).iter().flat_map(|rule| items(&rule["backendRefs"])) {
             self.add_backend(context, backend["namespace"].as_str().unwrap_or(namespace), backend);
-        }
-    }
-
-    fn read_listener(&mut self, context: &Context<'_>, gateway: &Value, listener: &Value, route: &Value) {
-        let (scheme, port) = (string(&listener["protocol"]).to_lowercase(), listener["port"].as_u64().unwrap_or(0));
-        let pattern = listener["hostname"].as_str();
-        let named = items(&route["spec"]["hostnames"]);
-        let own = named.is_empty().then(|| pattern.unwrap_or(string(&gateway["status"]["addresses"][0]["value"])));
-        let hosts = named.iter().map(string).filter(|host| pattern.is_none_or(|pattern| covers(pattern, host)));
-        let path = string(&route["spec"]["rules"][0]["matches"][0]["path"]["value"]);
-        for host in hosts.chain(own) {
-            self.addresses.add(&|| Address { scheme: &scheme, host, port, path }.render());
-            for secret in items(&listener["tls"]["certificateRefs"]) {
-                let namespace = secret["namespace"].as_str().unwrap_or(string(&gateway["metadata"]["namespace"]));
-                self.certificates.add(&|| certificate(context, &Key::new(&SECRET, namespace, string(&secret["name"]))));
-            }
         }
     }
 
@@ -243,53 +198,19 @@ impl Route {
         if let Some(name) =
             backend["name"].as_str().filter(|_| backend["kind"].as_str().is_none_or(|it| it == "Service"))
         {
-            self.backends.add(&|| reference(context, &Key::new(&SERVICE, namespace, name)));
+            self.add_service(context, Key::new(&SERVICE, namespace, name));
         }
+    }
+
+    fn add_service(&mut self, context: &Context<'_>, key: Key) {
+        self.backends.add(&|| reference(context, &key));
+        self.services.push(key);
     }
 }
 
 /// Reads an object that a route refers to, or returns `None` if the user may not.
 fn read(context: &Context<'_>, key: &Key) -> Option<Result<Value, Failure>> {
     context.can_read(key).then(|| context.viewer.get(key).map(|entry| entry.value()))
-}
-
-fn balancer_address(object: &Value) -> &str {
-    let first = &object["status"]["loadBalancer"]["ingress"][0];
-    first["ip"].as_str().unwrap_or(string(&first["hostname"]))
-}
-
-/// Returns the address of the node that serves the page, or nothing if the user may not know it.
-fn node_address(context: &Context<'_>) -> String {
-    context.viewer.with_scope(|scope| {
-        let node = scope.get(&Key::cluster(&NODE, scope.node)).found().map(|node| node.value());
-        node.as_ref().and_then(nodes::address).unwrap_or_default().to_owned()
-    })
-}
-
-fn covers(pattern: &str, host: &str) -> bool {
-    pattern == host || pattern.strip_prefix('*').is_some_and(|suffix| host.ends_with(suffix))
-}
-
-fn has_tls(ingress: &Value, host: &str) -> bool {
-    let mut lists = items(&ingress["tls"]).iter().map(|tls| items(&tls["hosts"]));
-    lists.any(|hosts| hosts.is_empty() || hosts.iter().any(|pattern| covers(string(pattern), host)))
-}
-
-fn takes(listener: &Value, route_kind: &str) -> bool {
-    match string(&listener["protocol"]) {
-        "HTTP" | "HTTPS" => matches!(route_kind, "HTTPRoute" | "GRPCRoute"),
-        protocol => route_kind.strip_suffix("Route") == Some(protocol),
-    }
-}
-
-/// Guesses the URL scheme of a Service's port.
-fn port_scheme(port: &Value) -> String {
-    let (number, protocol) = (port["port"].as_u64().unwrap_or(0), port["protocol"].as_str().unwrap_or("TCP"));
-    match port["appProtocol"].as_str().unwrap_or(string(&port["name"])) {
-        _ if protocol != "TCP" || NON_HTTP_PORTS.contains(&number) => protocol.to_lowercase(),
-        name if name.starts_with("https") || matches!(number, 443 | 8443) => "https".into(),
-        _ => "http".into(),
-    }
 }
 
 fn acceptance(route: &Value) -> Badge {

@@ -1,5 +1,6 @@
 //! Tests of whole pages: their content, users' text, rights and paging.
 
+mod apps;
 mod fixture;
 
 use std::sync::Arc;
@@ -16,7 +17,18 @@ use super::{act, render};
 use crate::viewer::Viewer;
 use fixture::{Cluster, HOSTILE, pod};
 
-const LISTS: [&str; 8] = ["/", "/problems", "/workloads", "/pods", "/routes", "/volumes", "/events", "/objects"];
+const LISTS: [&str; 10] = [
+    "/",
+    "/apps/shop/shop",
+    "/overview",
+    "/problems",
+    "/workloads",
+    "/pods",
+    "/routes",
+    "/volumes",
+    "/events",
+    "/objects",
+];
 const WEB: &str = "/o/deployments.apps/shop/web";
 
 async fn open(viewer: &Viewer, url: &str) -> (StatusCode, String) {
@@ -76,7 +88,18 @@ async fn users_text_is_never_markup() {
     let objects = furnish(&cluster, "shop", HOSTILE);
     let tabs = objects.iter().flat_map(|url| ["", "/yaml", "/history"].map(|tab| format!("{url}{tab}")));
     let queries = ["q", "ns"].map(|name| format!("/pods?{name}={HOSTILE}"));
-    let lists = ["/", "/workloads", "/pods", "/routes", "/volumes", "/events", "/nodes/n1", "/nodes/n1/drain"];
+    let lists = [
+        "/",
+        "/apps/shop/shop",
+        "/overview",
+        "/workloads",
+        "/pods",
+        "/routes",
+        "/volumes",
+        "/events",
+        "/nodes/n1",
+        "/nodes/n1/drain",
+    ];
     for url in tabs.chain(queries).chain(lists.map(str::to_owned)) {
         let html = html(&cluster.admin(), &url).await;
         assert_has(&html, &["&lt;img src=x"]);
@@ -99,8 +122,9 @@ async fn a_tenant_sees_nothing_of_other_namespaces_or_of_nodes() {
     for url in LISTS.into_iter().chain([WEB, "/o/pods/shop/web-0", "/objects/configmaps"]) {
         assert_lacks(&measured(&viewer, url).await, &["payroll", "wages", "vault", "/nodes", "1.5 cores"]);
     }
-    assert_has(&html(&viewer, "/").await, &[WEB, "1/1 ready", "30m"]);
-    let absent = ["/o/pods/payroll/absent", "/nodes", "/nodes/n1", "/pods?ns=payroll"];
+    assert_has(&html(&viewer, "/overview").await, &[WEB, "1/1 ready", "30m"]);
+    let absent =
+        ["/o/pods/payroll/absent", "/nodes", "/nodes/n1", "/pods?ns=payroll", "/backups", "/trash", "/add-node"];
     for url in hidden.iter().map(String::as_str).chain(absent) {
         assert_eq!(open(&viewer, url).await.0, StatusCode::FORBIDDEN, "{url}");
     }
@@ -188,7 +212,7 @@ async fn pages_stay_small_with_thousands_of_pods() {
 async fn use_is_shown_beside_requests() {
     let cluster = Cluster::new();
     cluster.deploy("shop/web", 2);
-    let overview = measured(&cluster.admin(), "/").await;
+    let overview = measured(&cluster.admin(), "/overview").await;
     assert_has(&overview, &["1.5 cores", "of 4 cores · 200m requested", "CPU in the last 59 min", "web-1"]);
     assert_has(&html(&cluster.admin(), "/workloads").await, &["<b>30m</b>", "200m requested", "128 Mi requested"]);
 }
@@ -197,9 +221,9 @@ async fn use_is_shown_beside_requests() {
 async fn an_idle_page_does_not_change() {
     let cluster = Cluster::new();
     cluster.deploy("shop/web", 1);
-    let before = (measured(&cluster.admin(), "/").await, html(&cluster.admin(), "/pods").await);
+    let before = (measured(&cluster.admin(), "/overview").await, html(&cluster.admin(), "/pods").await);
     tokio::time::sleep(Duration::from_millis(1_100)).await;
-    assert_eq!((html(&cluster.admin(), "/").await, html(&cluster.admin(), "/pods").await), before);
+    assert_eq!((html(&cluster.admin(), "/overview").await, html(&cluster.admin(), "/pods").await), before);
 }
 
 #[tokio::test]
@@ -208,13 +232,13 @@ async fn a_partition_is_shown_and_then_its_report() {
     cluster.add(&kinds::NODE, "n2", json!({}));
     let mut partition = Partition { here: vec!["n1".into()], there: vec!["n2".into()], ..Partition::default() };
     cluster.inbox.partitions.send_replace(Arc::new(vec![partition.clone()]));
-    assert_has(&html(&cluster.admin(), "/").await, &["Partitioned", "Unreachable"]);
+    assert_has(&html(&cluster.admin(), "/overview").await, &["No contact", "Unreachable"]);
     (partition.healed, partition.settled) = (Some(cluster.admin().now().whole_seconds().to_string()), true);
     partition.both = Names { count: 1, first: vec!["configmap shop/settings".into()] };
     cluster.inbox.partitions.send_replace(Arc::new(vec![partition]));
-    let page = html(&cluster.admin(), "/").await;
+    let page = html(&cluster.admin(), "/overview").await;
     assert_has(&page, &["Healed", "configmap shop/settings"]);
-    assert_lacks(&page, &["Partitioned"]);
+    assert_lacks(&page, &["No contact"]);
 }
 
 #[tokio::test]

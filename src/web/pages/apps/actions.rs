@@ -1,0 +1,84 @@
+//! The buttons of an app. Each shows its plan first, and acts only if that is still the plan.
+
+use hyper::header::CONTENT_TYPE;
+use hyper::{Request, StatusCode};
+use maud::{Markup, html};
+
+use skein_base::ids::Uid;
+use skein_insight::apps::{Action, State, Summary};
+use skein_object::kinds::{DEPLOYMENT, NODE, PERSISTENT_VOLUME_CLAIM};
+use skein_object::typed::Node;
+
+use crate::backend::Failure;
+use crate::pages::backups;
+use crate::pages::context::{Context, Fields};
+use crate::pages::parts::form;
+use crate::viewer::Viewer;
+
+/// Renders the buttons that the user may use.
+pub fn buttons(context: &Context<'_>, Summary { app, services, volumes, .. }: &Summary) -> Markup {
+    let may_patch = |kind| context.viewer.may("patch", kind, "", &app.namespace, "");
+    let action = |name: &str, controls: Markup| {
+        form(&format!("app/{name}"), &[("app", &app.name), ("ns", &app.namespace)], controls)
+    };
+    let button = |name: &str, label: &str| action(name, html! { button { (label) } });
+    let nodes = if context.can_list(&NODE) { context.viewer.list(&NODE, None).unwrap_or_default() } else { Vec::new() };
+    let ready = Vec::from_iter(nodes.iter().filter(|it| Node::of(&it.value()).is_ready()).map(|it| &it.key.name));
+    html! {
+        @if may_patch(&DEPLOYMENT) {
+            @if services.iter().any(|it| it.state == State::Stopped) { (button("start", "Start")) }
+            @if services.iter().any(|it| it.state < State::Stopped || it.state == State::Idle && it.object.kind == "CronJob") { (button("stop", "Stop")) }
+        }
+        @if may_patch(&PERSISTENT_VOLUME_CLAIM) {
+            (button("protect", "Protect"))
+            @if ready.len() > 1 {
+                (action("move", html! {
+                    select name="to" aria-label="Node to move to" required {
+                        option value="" { "To node…" }
+                        @for node in &ready { option value=(node) { (node) } }
+                    }
+                    button { "Move" }
+                }))
+            }
+            @if volumes.iter().any(|it| !it.replicas.is_empty()) { (button("failover", "Fail over")) }
+        }
+        (backups::buttons(context, &app.namespace))
+    }
+}
+
+/// Asks with the plan of the action `name`, or carries it out once that is accepted.
+///
+/// # Errors
+/// 428 with the plan, 409 if the action is impossible, 404 for an unknown app or action, or the API's error.
+pub async fn act(viewer: &Viewer, name: &str, fields: &Fields) -> Result<String, Failure> {
+    let action = Action::parse(&|key| if key == "action" { name } else { fields.get(key) });
+    let action =
+        action.ok_or_else(|| Failure::new(StatusCode::NOT_FOUND, format!("{name:?} is not an action on an app")))?;
+    let app = viewer.app(fields.get("app"), fields.get("ns"))?;
+    let plan = viewer.with_scope(|scope| action.plan(scope, &app));
+    if let Some(reason) = plan.refusal {
+        return Err(Failure::new(StatusCode::CONFLICT, reason));
+    }
+    let lines =
+        Vec::from_iter(plan.effects.iter().cloned().chain(plan.warnings.iter().map(|it| format!("Warning: {it}"))));
+    if plan.patches.is_empty() {
+        return if plan.warnings.is_empty() {
+            Ok(lines.join(" "))
+        } else {
+            Err(Failure::new(StatusCode::CONFLICT, lines.join(" ")))
+        };
+    }
+    // The sentences have ages in them, so they cannot identify the plan.
+    let digest = Uid::derived(&[format!("{:?} {}", plan.patches, plan.warnings.len()).as_bytes()]).to_string();
+    if fields.get("accepted") != digest {
+        return Err(Failure::question(lines.iter().map(String::as_str), &digest));
+    }
+    // A refusal of one write must not leave the others done.
+    for is_dry_run in [true, false] {
+        for patch in &plan.patches {
+            let head = Request::patch(patch.url(is_dry_run)).header(CONTENT_TYPE, patch.media_type());
+            viewer.backend().send(viewer.caller(), head, patch.body.to_string().into()).await?;
+        }
+    }
+    Ok(format!("The change to {} is under way.", app.name))
+}

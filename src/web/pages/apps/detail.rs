@@ -1,0 +1,112 @@
+//! The page of one app: its problems, the three answers, its services, volumes and logs.
+
+use std::collections::BTreeSet;
+
+use hyper::StatusCode;
+use maud::{Markup, Render as _, html};
+
+use skein_insight::apps::{Answer, Safety, ServiceSummary, Summary, VolumeSummary};
+use skein_insight::{Severity, why};
+use skein_object::Key;
+use skein_object::kinds::{PERSISTENT_VOLUME_CLAIM, POD};
+
+use super::{actions, badge, checking, node_list, verdict};
+use crate::backend::Failure;
+use crate::pages::context::{Content, Context, app_url, object_url, reference_url};
+use crate::pages::parts::{section, shell_command, shorten};
+use crate::pages::table::{Row, table};
+use crate::pages::{addresses, findings, volumes};
+use crate::widgets;
+
+/// Maximum number of findings on the page.
+const MAX_FINDINGS: usize = 10;
+/// Maximum number of services, and of volumes, on the page.
+const MAX_ROWS: usize = 200;
+
+/// Renders one tab of an app's page.
+///
+/// # Errors
+/// 404 if the user sees no such app or tab.
+pub async fn page(context: &Context<'_>, namespace: &str, name: &str, tab: &[&str]) -> Result<Content, Failure> {
+    let app = context.viewer.app(name, namespace)?;
+    let has_logs = context.viewer.may("get", &POD, "log", namespace, "");
+    let summary = context.viewer.summarize(std::slice::from_ref(&app)).await.remove(0);
+    let body = match tab {
+        [] => overview(context, &summary),
+        ["logs"] if has_logs => widgets::app_logs(&app),
+        _ => return Err(Failure::new(StatusCode::NOT_FOUND, format!("{name} has no such page that you may open"))),
+    };
+    let body = html! {
+        div.heading {
+            div {
+                p.crumbs { a href="/" { "Apps" } " · " (app.source) @if app.namespace != app.name { " in " (app.namespace) } }
+                div.title { h1 tabindex="-1" { (app.name) } (badge(summary.state)) }
+            }
+            div.buttons { (actions::buttons(context, &summary)) }
+        }
+        nav.tabs aria-label="App" {
+            a href=(app_url(&app)) aria-current=[tab.is_empty().then_some("page")] { "Overview" }
+            @if has_logs { a href={ (app_url(&app)) "/logs" } aria-current=[(!tab.is_empty()).then_some("page")] { "Logs" } }
+        }
+        (body)
+    };
+    Ok(Content::new(&app.name, body))
+}
+
+fn overview(context: &Context<'_>, summary: &Summary) -> Markup {
+    let mut problems = context.viewer.with_scope(|scope| why::of_app(scope, &summary.app)).folded().findings;
+    problems.retain(|finding| finding.severity != Severity::Info);
+    problems.truncate(MAX_FINDINGS);
+    let answers = summary.safety.as_ref().map_or([None; 3], |it| it.answers().map(Some));
+    let services = Vec::from_iter(summary.services.iter().take(MAX_ROWS).map(|it| service(context, it)));
+    let claims = Vec::from_iter(summary.volumes.iter().take(MAX_ROWS).filter_map(|it| volume(context, summary, it)));
+    html! {
+        @if !problems.is_empty() { (section("What is wrong now", findings::list(context, &problems, true))) }
+        (section("Is it safe?", html! {
+            div.answers { @for (question, it) in Safety::QUESTIONS.into_iter().zip(answers) { (answer(question, it)) } }
+        }))
+        @if !summary.urls.is_empty() {
+            (section("Addresses", html! { div.panel.padded { @for url in &summary.urls {
+                div.entry { (addresses::link(url)) @if url.is_of_node { span.muted { " (a node's own address)" } } }
+            } } }))
+        }
+        @if !services.is_empty() {
+            (section("Services", table("Services", &["Service", "Status", "Image", "Nodes", "Host paths"], &services)))
+        }
+        @if !claims.is_empty() {
+            (section("Volumes", table("Volumes", &["Volume", "Status", "Size", "Node", "Replicas"], &claims)))
+        }
+    }
+}
+
+fn answer(question: &str, answer: Option<&Answer>) -> Markup {
+    html! {
+        div.panel.padded data-key=(question) {
+            h3 { (question) }
+            @if let Some(answer) = answer {
+                p { (verdict(answer)) " " (answer.terms) }
+                @for cause in &answer.causes { p { (shorten(&cause.summary)) } }
+                @for note in &answer.notes { p.muted { (shorten(note)) } }
+                @for command in BTreeSet::from_iter(answer.causes.iter().flat_map(|it| &it.command)) { (shell_command(command)) }
+            } @else { p { (checking()) } }
+        }
+    }
+}
+
+fn service(context: &Context<'_>, service: &ServiceSummary) -> Row {
+    let url = reference_url(&service.object.resource, &service.object.namespace, &service.object.name);
+    let cells = vec![
+        html! { a href=(url) { (service.name) } },
+        html! { (badge(service.state)) small { (service.ready) " of " (service.wanted) " ready" } },
+        shorten(&service.images.join(", ")).render(),
+        node_list(context, &service.nodes),
+        shorten(&service.paths.join(", ")).render(),
+    ];
+    Row::new(&url, cells)
+}
+
+fn volume(context: &Context<'_>, summary: &Summary, volume: &VolumeSummary) -> Option<Row> {
+    let key = Key::new(&PERSISTENT_VOLUME_CLAIM, summary.app.namespace.as_str(), volume.claim.as_str());
+    let entry = context.viewer.get(&key).ok()?;
+    Some(volumes::row(context, &entry, html! { a href=(object_url(&key)) { (volume.name) } }))
+}

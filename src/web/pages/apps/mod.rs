@@ -1,0 +1,93 @@
+//! The first page, which lists the apps, and the page of each.
+
+mod actions;
+mod detail;
+
+use maud::{Markup, Render as _, html};
+
+use skein_insight::apps::{self, Answer, Safety, State, Summary};
+use skein_insight::text;
+use skein_object::kinds::NODE;
+
+use super::context::{Content, Context, app_url};
+use super::parts::{Badge, Tone, empty, heading, node_reference, none, shorten};
+use super::table::{PAGE_ROWS, Row, filters, nothing, paginate, table};
+use super::{addresses, nodes};
+
+pub use actions::act;
+pub use detail::page as detail;
+
+/// Maximum number of addresses in a row.
+const MAX_URLS: usize = 3;
+
+/// Renders the list of apps.
+pub async fn page(context: &Context<'_>) -> Content {
+    let mut all = context.viewer.with_scope(apps::list);
+    all.retain(|app| {
+        context.namespace().is_none_or(|it| it == app.namespace) && context.matches(&[&app.name, &app.namespace])
+    });
+    let (shown, pager) = paginate(context, &all, PAGE_ROWS);
+    let rows = Vec::from_iter(context.viewer.summarize(shown).await.iter().map(|app| row(context, app)));
+    let columns = [&["App", "Status", "Addresses"][..], &Safety::QUESTIONS].concat();
+    let advice = "Deploy a Compose project, a Helm chart or manifests, and the app appears here.";
+    let body = html! {
+        (heading("Apps", text::count(all.len(), "app")))
+        (failed_nodes(context))
+        (filters(context, ""))
+        @if rows.is_empty() { (nothing(context, empty("No apps yet", advice, Some("agent compose up -d")))) }
+        @else { div.apps { (table("Apps", &columns, &rows)) } (pager) }
+    };
+    Content::new("Apps", body)
+}
+
+fn failed_nodes(context: &Context<'_>) -> Markup {
+    let all = if context.can_list(&NODE) { context.viewer.list(&NODE, None).unwrap_or_default() } else { Vec::new() };
+    let badges = all.iter().map(|node| (&node.key.name, nodes::badge(&node.value())));
+    html! {
+        @for (name, badge) in badges.filter(|(_, badge)| badge.tone == Tone::Bad) {
+            p.panel.clear data-key=(name) { (badge) " Node " (node_reference(context, Some(name))) " does not work." }
+        }
+    }
+}
+
+fn row(context: &Context<'_>, Summary { app, state, urls, nodes, safety, .. }: &Summary) -> Row {
+    let mut cells = vec![
+        html! { a href=(app_url(app)) { (app.name) } small { (app.source) @if app.namespace != app.name { " · " (app.namespace) } } },
+        html! { (badge(*state)) small { (node_list(context, nodes)) } },
+        html! {
+            @for url in urls.iter().take(MAX_URLS) { div.entry { (addresses::link(url)) } }
+            @if urls.len() > MAX_URLS { small { "and " (urls.len() - MAX_URLS) " more" } }
+            @if urls.is_empty() { (none()) }
+        },
+    ];
+    let cell = |answer: &Answer| html! { (verdict(answer)) small { (shorten(answer.causes.first().map_or(&answer.terms, |it| &it.summary))) } };
+    cells.extend(safety.as_ref().map_or_else(|| [(); 3].map(|()| checking()), |it| it.answers().map(cell)));
+    Row::new(&app_url(app), cells)
+}
+
+fn node_list(context: &Context<'_>, nodes: &[String]) -> Markup {
+    html! { @for (index, node) in nodes.iter().enumerate() { @if index > 0 { ", " } (node_reference(context, Some(node))) } }
+}
+
+fn badge(state: State) -> Badge {
+    let tone = match state {
+        State::Down | State::Degraded => Tone::Bad,
+        State::Starting => Tone::Warn,
+        State::Running => Tone::Ok,
+        State::Stopped | State::Idle => Tone::Idle,
+    };
+    Badge::new(tone, format!("{state:?}"))
+}
+
+fn verdict(answer: &Answer) -> Markup {
+    match answer.yes {
+        Some(true) => Badge::new(Tone::Ok, "Yes"),
+        Some(false) => Badge::new(Tone::Warn, "No"),
+        None => Badge::new(Tone::Idle, "Unknown"),
+    }
+    .render()
+}
+
+fn checking() -> Markup {
+    html! { span.muted { "Checking…" } }
+}

@@ -1,0 +1,155 @@
+//! Backups: the schedules with their last runs, the drills, and the buttons that back up and restore.
+
+use hyper::{Method, StatusCode};
+use maud::{Markup, Render as _, html};
+use serde_json::json;
+
+use skein_object::Key;
+use skein_object::kinds::SECRET;
+use skein_recovery::backups::{self, Schedule};
+use skein_recovery::drill::record;
+
+use super::context::{Content, Context, Fields};
+use super::parts::{Badge, Tone, ago, empty, form, heading, section, shorten};
+use super::table::{Row, table};
+use crate::backend::{Failure, object_path};
+use crate::viewer::Viewer;
+
+skein_object::views! {
+    /// The answer to a restore or its dry run.
+    struct Restored {
+        "output" => output: &'a str,
+        "generation" => generation: &'a str,
+    }
+}
+
+/// Renders the page of all schedules.
+///
+/// # Errors
+/// 403 unless the user is an administrator.
+pub fn page(context: &Context<'_>) -> Result<Content, Failure> {
+    let all = schedules(context.viewer)?;
+    let rows = Vec::from_iter(all.iter().map(|(name, schedule)| match schedule {
+        Ok(schedule) => row(context, schedule),
+        Err(why) => Row::new(name, vec![name.render(), html! { (Badge::new(Tone::Bad, "Invalid")) small { (why) } }]),
+    }));
+    let records = context.viewer.get(&record::key()).map(|it| it.value()).unwrap_or_default();
+    let drills = Vec::from_iter(all.iter().flat_map(|(name, _)| {
+        record::of_schedule(&records, name).into_iter().map(move |(app, record)| {
+            let verdict = record
+                .last
+                .as_ref()
+                .map(ToString::to_string)
+                .or(record.skipped.map(|it| it.reason))
+                .unwrap_or_default();
+            Row::new(
+                &record::entry(name, &app),
+                vec![html! { (app) small { (name) } }, ago(record.last_success), shorten(&verdict).render()],
+            )
+        })
+    }));
+    let controls = html! {
+        input name="ns" required placeholder="App or namespace" aria-label="App or namespace" autocapitalize="off";
+        select name="schedule" aria-label="Schedule" { @for (name, _) in &all { option { (name) } } }
+        input name="generation" placeholder="Newest generation" aria-label="Generation" autocapitalize="off";
+        button.danger { "Restore" }
+    };
+    let body = html! {
+        (heading("Backups", "A backup has the objects and the data of all apps."))
+        @if all.is_empty() {
+            (empty("No backups yet", "Create a schedule on a node.", Some("agent backup schedule --help")))
+        } @else {
+            (table("Schedules", &["Schedule", "Status", "Last complete", "Next", "Action"], &rows))
+            (section("Restore an app, also a deleted one", html! { div.panel.padded { (form("restore", &[], controls)) } }))
+            (section("Drills", html! {
+                @if drills.is_empty() { (empty("No restore was tested", "A drill starts a copy of an app from its backup.", Some("agent backup drill --help"))) }
+                @else { (table("Drills", &["App", "Last worked", "Last drill"], &drills)) }
+            }))
+        }
+    };
+    Ok(Content::new("Backups", body))
+}
+
+/// A schedule's name, and the schedule or the reason why it is invalid.
+type Named = (String, Result<Schedule, String>);
+
+fn schedules(viewer: &Viewer) -> Result<Vec<Named>, Failure> {
+    viewer.require_admin()?;
+    let secrets = viewer.list(&SECRET, Some(backups::NAMESPACE))?;
+    let secrets = secrets.iter().filter(|it| backups::is_schedule(it)).map(|it| it.value());
+    Ok(secrets
+        .map(|it| {
+            (backups::name_of(&it).unwrap_or_default().to_owned(), Schedule::of(&it).map_err(|why| why.to_string()))
+        })
+        .collect())
+}
+
+fn row(context: &Context<'_>, schedule: &Schedule) -> Row {
+    let (Schedule { name, settings, status, .. }, now) = (schedule, context.viewer.now());
+    let outcome = status.last.as_ref().map(|last| &last.outcome);
+    let badge = match outcome {
+        _ if status.running.is_some() => Badge::new(Tone::Warn, "Running"),
+        Some(it) if it.generation.is_none() => Badge::new(Tone::Bad, "Failed"),
+        Some(it) if it.is_partial => Badge::new(Tone::Bad, "Partial"),
+        _ if schedule.overdue(now).is_some() => Badge::new(Tone::Bad, "Overdue"),
+        Some(it) if !it.uncovered.is_empty() => Badge::new(Tone::Warn, "Leaves data out"),
+        Some(_) => Badge::new(Tone::Ok, "Complete"),
+        None => Badge::new(Tone::Idle, "Never run"),
+    };
+    let remarks = outcome.into_iter().flat_map(|it| it.problems.iter().cloned().chain(it.all_warnings()));
+    let cells = vec![
+        html! { (name) small { (settings.access.location) @if let Some(node) = &settings.node { " on " (node) } } },
+        html! { (badge) @for line in remarks { small { (shorten(&line)) } } },
+        ago(status.last_success),
+        ago(Some(settings.next(now))),
+        form("backup", &[("schedule", name)], html! { button { "Back up" } }),
+    ];
+    Row::new(name, cells)
+}
+
+/// Renders an app's buttons, which use the schedule that has succeeded last.
+pub fn buttons(context: &Context<'_>, namespace: &str) -> Markup {
+    let valid = schedules(context.viewer).unwrap_or_default().into_iter().filter_map(|(_, schedule)| schedule.ok());
+    html! {
+        @if let Some(Schedule { name, .. }) = valid.max_by_key(|it| it.status.last_success) {
+            (form("backup", &[("schedule", &name)], html! { button { "Back up" } }))
+            (form("restore", &[("schedule", &name), ("ns", namespace)], html! { button.danger { "Restore" } }))
+        }
+    }
+}
+
+/// Asks, and then requests a run of a schedule.
+///
+/// # Errors
+/// 428 with the question, 409 for an invalid schedule, or the API's error.
+pub async fn run(viewer: &Viewer, fields: &Fields) -> Result<String, Failure> {
+    let key = Key::new(&SECRET, backups::NAMESPACE, format!("{}{}", backups::PREFIX, fields.get("schedule")));
+    let schedule =
+        Schedule::of(&viewer.get(&key)?.value()).map_err(|why| Failure::new(StatusCode::CONFLICT, why.to_string()))?;
+    if fields.get("accepted") != schedule.name {
+        let effect = format!("Backs up all apps to {} now.", schedule.settings.access.location);
+        let cost = "Each pauses briefly. Old generations are then removed, as after every run.";
+        return Err(Failure::question([effect.as_str(), cost], &schedule.name));
+    }
+    let patch = json!({"metadata": {"annotations": {backups::REQUEST: viewer.now().0.to_string()}}});
+    viewer.request(Method::PATCH, &object_path(&key), Some(&patch)).await?;
+    Ok("The backup is starting. The page Backups shows its result.".into())
+}
+
+/// Asks with the plan of a namespace's restore, and then restores the generation of that plan.
+///
+/// # Errors
+/// 428 with the plan, or the API's error.
+pub async fn restore(viewer: &Viewer, fields: &Fields) -> Result<String, Failure> {
+    let given = |name| Some(fields.get(name)).filter(|it| !it.is_empty());
+    let (namespace, accepted) = (fields.get("ns").replace('_', "-"), given("accepted"));
+    let request = json!({"namespace": namespace, "schedule": given("schedule"), "dryRun": accepted.is_none(),
+        "generation": accepted.or(given("generation"))});
+    let answer = viewer.request(Method::POST, "/skein.dev/admin/restore", Some(&request)).await?;
+    let answer = Restored::of(&answer);
+    if accepted.is_some() {
+        return Ok(format!("{namespace} is restored from generation {}.", answer.generation()));
+    }
+    let effect = format!("Everything in the namespace {namespace} goes back to this backup, without the writes since.");
+    Err(Failure::question([effect.as_str()].into_iter().chain(answer.output().lines()), answer.generation()))
+}

@@ -72,7 +72,7 @@ export function mount(root, signal) {
   control("previous").onchange = read;
   control("wrap").onchange = ({ target }) => list.classList.toggle("wrap", target.checked);
   control("follow").onchange = ({ target }) => target.checked && scrollToEnd();
-  control("save").onclick = () => save(list, object.split("/")[1]);
+  control("save").onclick = () => save(list, object.split(/[/:]/)[1]);
   list.onscroll = () => {
     if (list.scrollHeight - list.scrollTop - list.clientHeight < 8) control("follow").checked = true;
     else if (list.scrollTop < followedTo) control("follow").checked = false;

@@ -74,7 +74,7 @@ async fn scale(viewer: &Viewer, key: &Key, replicas: &str, accepted: &str) -> Re
     let (path, patch) = (format!("{}/scale", object_path(key)), json!({"spec": {"replicas": replicas}}));
     if accepted != replicas.to_string() && viewer.may("patch", key.kind, "scale", &key.namespace, &key.name) {
         let question = format!("Scale {} to {replicas}?", text::name(key));
-        let warning = (replicas > 1 && shares_data(&viewer.get(key)?.value())).then_some(SHARED_DATA);
+        let warning = (replicas > 1 && viewer.get(key).is_ok_and(|it| shares_data(&it.value()))).then_some(SHARED_DATA);
         return Err(Failure::question([question.as_str()].into_iter().chain(warning), &replicas.to_string()));
     }
     viewer.request(Method::PATCH, &path, Some(&patch)).await?;

@@ -123,11 +123,17 @@ class Answers(unittest.TestCase):
         projects["bound"].edit("./config:/config", f"./config:/config, ./uploads:/uploads, {WORK}/media:/media")
         projects["bound"]("up", "-d")
         causes = answer("bound", "backedUp", "NotYetBackedUp", "BackupUncovered")["causes"]
-        self.assertRegex(str(causes), r"media is left out.*older than \./uploads\.")
+        self.assertRegex(str(causes), r"media is left out.*to have \./uploads\.")
         projects["bound"]("exec", "-T", "my_web", "sh", "-c", "echo a >/uploads/upload; echo a >/media/film")
         schedule.run()
         answer("bound", "backedUp", "BackupUncovered")
         self.assertEqual({"upload", "film"} & set(schedule.files("bound")), {"upload"})
+        projects["bound"].edit("restart: always", f"restart: always\n    x-skein: {{backup-include: [{WORK}/media]}}")
+        projects["bound"]("up", "-d")
+        answer("bound", "backedUp", "NotYetBackedUp")
+        schedule.run()
+        answer("bound", "backedUp")
+        self.assertIn("film", schedule.files("bound"))
 
 
 if __name__ == "__main__":

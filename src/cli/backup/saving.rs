@@ -130,7 +130,10 @@ impl Saving<'_> {
         let (socket, deadline) = (&volumes_socket(self.dir), Instant::now() + self.time_left() / 4);
         Prober { socket, node: &self.contents.node, location: self.location, members, deadline }
             .settle(&mut found, &self.backup);
-        self.contents.directories = Some(found.iter().map(|it| it.directory.clone()).collect());
+        let surveyed = self.contents.directories.take().unwrap_or_default();
+        let settled = self.contents.directories.insert(found.iter().map(|it| it.directory.clone()).collect());
+        self.outcome.covered =
+            backups::Covered::of(volumes.iter().map(|it| it.saved.volume.as_str()), &surveyed, settled);
         for found in &found {
             let Some(uncovered) = Uncovered::of(&found.directory) else { continue };
             self.outcome.uncovered.push(uncovered);

@@ -5,8 +5,8 @@ use std::time::Duration;
 use skein_base::time::Wall;
 use skein_object::typed::Metadata;
 use skein_object::{Key, kinds};
-use skein_recovery::backups::directories::{Directory, Place};
-use skein_recovery::backups::{self, Location, Schedule};
+use skein_recovery::backups::directories::Directory;
+use skein_recovery::backups::{self, Covered, Location, Schedule};
 use skein_recovery::drill::{Record, record};
 use skein_state::store::Entry;
 
@@ -57,9 +57,9 @@ impl Backups {
         } else if schedule.status.failures > 0 {
             answer.note("A later backup has failed or is partial: see `agent why`.".into());
         }
-        let new = self.add_data(scope, parts, time, &mut answer);
+        let new = self.add_data(scope, parts, (time, &schedule.status.covered), &mut answer);
         if !new.is_empty() {
-            let summary = format!("The last complete backup is older than {}.", new.join(", "));
+            let summary = format!("The last complete backup is not known to have {}.", new.join(", "));
             answer.deny(problem("NotYetBackedUp", &summary).command("agent backup run"));
         }
         let holder = schedule
@@ -68,27 +68,30 @@ impl Backups {
             .as_ref()
             .filter(|_| matches!(schedule.settings.access.location, Location::Directory(_)));
         let holds_data = |node: &&String| parts.volumes.iter().flat_map(|it| &it.local).any(|it| it.primary == **node);
-        if let Some(node) =
-            holder.filter(holds_data).filter(|_| scope.may_list(&kinds::SECRET, Some(backups::NAMESPACE)))
-        {
-            answer.note(format!("The repository is a directory on {node}, where the data is too."));
-        }
+        let holder = holder.filter(holds_data).filter(|_| scope.may_list(&kinds::SECRET, Some(backups::NAMESPACE)));
+        let place = holder.map(|node| format!(", on the data's own node {node}")).unwrap_or_default();
         let restored = match self.add_drills(parts, &mut answer) {
             Some(time) => format!("restored {} ago", duration(scope.now.since(time))),
             None => "restore untested".into(),
         };
-        answer.conclude(format!("{age} ago, {restored}"))
+        answer.conclude(format!("{age} ago{place}, {restored}"))
     }
 
-    /// Adds the data that backups leave out. Returns the names of what came after the backup at `time`.
-    fn add_data(&self, scope: &Scope<'_>, parts: &Parts<'_>, time: Wall, answer: &mut Answer) -> Vec<String> {
+    /// Adds the data that backups leave out. Returns the names of the other data that the backup at `time` lacks.
+    fn add_data(
+        &self,
+        scope: &Scope<'_>,
+        parts: &Parts<'_>,
+        (time, covered): (Wall, &Covered),
+        answer: &mut Answer,
+    ) -> Vec<String> {
         let key = Key::cluster(&kinds::NAMESPACE, &parts.app.namespace);
         let namespace = scope.snapshot.get(&key).map(|it| it.value()).unwrap_or_default();
         let (mut new, mut excluded) = (Vec::new(), Vec::new());
         for volume in &parts.volumes {
             if !backups::is_included(&volume.claim.object, &namespace) {
                 excluded.push(volume.name.clone());
-            } else if volume.persistent(scope).is_some_and(|it| created(it) > time) {
+            } else if volume.local.as_ref().is_some_and(|it| !covered.has_volume(&it.volume)) {
                 new.push(volume.name.clone());
             }
         }
@@ -99,7 +102,7 @@ impl Backups {
                 let cause =
                     Finding::problem("BackupUncovered", &key, format!("{name} is left out: {}.", uncovered.reason));
                 answer.deny(cause.command(format!("agent why {}", parts.app.arguments())));
-            } else if found.is_wanted() && first_mounted(scope, &found.directory) > Some(time) {
+            } else if !found.directory.is_read_only && !covered.has(&found.directory) {
                 new.push(name);
             }
         }
@@ -147,15 +150,6 @@ fn name_in(parts: &Parts<'_>, Directory { claim, place, .. }: &Directory) -> Opt
     let is_own = parts.services.iter().flat_map(|it| it.places()).any(|(it, _)| it == *place)
         || parts.remembered_paths().any(|(path, _)| place.host_path() == Some(path));
     is_own.then(|| parts.name_of(place))
-}
-
-/// Returns the creation of the oldest pod or revision that mounts a directory. Neither can gain a mount later.
-fn first_mounted(scope: &Scope<'_>, directory: &Directory) -> Option<Wall> {
-    let (Place::Host { path } | Place::Nfs { path, .. }) = &directory.place else { return None };
-    let spellings = [path.clone(), format!("{path}/")].map(|it| serde_json::Value::from(it).to_string());
-    let all = [&kinds::POD, &kinds::REPLICA_SET, &kinds::CONTROLLER_REVISION].into_iter();
-    let all = all.flat_map(|kind| scope.snapshot.list(kind, Some(&directory.namespace)));
-    all.filter(|it| spellings.iter().any(|text| it.mentions(text))).map(|it| created(it)).min()
 }
 
 fn created(entry: &Entry) -> Wall {

@@ -1,9 +1,13 @@
 //! Answers whether an app survives the loss of any one node, from a simulation of each loss.
 
+use std::path::Path;
 use std::sync::Arc;
 use std::time::Duration;
 
 use skein_object::kinds;
+use skein_object::typed::Pod;
+use skein_recovery::backups::directories::Place;
+use skein_recovery::backups::paths::{is_on_every_host, may_be_backed_up};
 use skein_recovery::restore::pins;
 use skein_state::storage::{VolumeBinding, disk, replicas};
 use skein_state::store::Entry;
@@ -72,10 +76,13 @@ impl<'a> Tally<'a> {
     fn add_pins(&mut self, service: &Service<'_>) {
         let (name, key, node) = (&service.name, &service.entry.key, pins::node_of(service.template().json()));
         let node = node.filter(|_| *key.kind != kinds::POD);
-        let places = service
-            .places()
-            .filter(|(place, is_written)| place.host_path().is_some() && (*is_written || node.is_some()));
-        let paths = Vec::from_iter(places.map(|(place, _)| self.parts.name_of(&place))).join(", ");
+        let mounted = service.template().spec().volumes().filter_map(|volume| Some(volume.host_path()?.path()));
+        let is_unique = |path: &&str| {
+            let path = Path::new(path);
+            !is_on_every_host(path) && (node.is_some() || may_be_backed_up(path) || path.starts_with("/dev"))
+        };
+        let paths = mounted.filter(is_unique).map(|path| self.parts.name_of(&Place::Host { path: path.into() }));
+        let paths = Vec::from_iter(paths).join(", ");
         let is_placed = service.pods.iter().any(|pod| self.is_up(pod));
         match node {
             Some(node) if paths.is_empty() => {
@@ -85,7 +92,7 @@ impl<'a> Tally<'a> {
                 self.deny(Finding::problem("Pinned", key, format!("{name} is pinned to {node} by {paths}.")), "protect")
             }
             None if !paths.is_empty() => {
-                let summary = format!("{name} would start on another node without its files in {paths}.");
+                let summary = format!("{name} mounts {paths} of its node, which another node may lack.");
                 self.answer.deny(Finding::problem("HostPath", key, summary));
             }
             None if !is_placed && !service.is_stopped() && !service.is_task() => {
@@ -177,7 +184,7 @@ impl<'a> Tally<'a> {
 
     fn add_service(&mut self, outage: &Outage<'_>, service: &Service<'_>) {
         let goes_on =
-            |pod: &&Arc<Entry>| !outage.has_stopped(pod) && pod.phase.as_deref() == Some("Running") && self.is_up(pod);
+            |pod: &&Arc<Entry>| !outage.has_stopped(pod) && Pod::of(&pod.value()).is_ready() && self.is_up(pod);
         if !service.pods.iter().any(|pod| outage.has_stopped(pod)) || service.pods.iter().any(goes_on) {
             return;
         }

@@ -9,6 +9,7 @@ pub mod paths;
 pub mod shares;
 pub mod survey;
 
+mod covered;
 mod decide;
 mod hook;
 mod settings;
@@ -27,6 +28,7 @@ use skein_state::store::{Entry, Snapshot};
 use skein_updates::views::Verbatim;
 use skein_updates::{Invalid, annotation};
 
+pub use covered::Covered;
 pub use decide::{Action, REQUEST, Schedule};
 pub use hook::{HOOK, Hook, MAX_HOOK_TIMEOUT};
 pub use settings::{Access, BadSetting, Keep, Location, Settings, set_setting, setting};

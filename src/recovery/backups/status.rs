@@ -9,8 +9,8 @@ use skein_base::time::Wall;
 use skein_updates::annotation;
 use skein_updates::edit::annotate;
 
-use super::Location;
 use super::directories::{Directory, State};
+use super::{Covered, Location};
 
 const STATUS: &str = "skein.dev/backup-status";
 /// The annotation with the repository's id and location, separated by a space.
@@ -31,6 +31,9 @@ pub struct Status {
     pub last: Option<Finished>,
     /// The start of the last run that saved a complete generation.
     pub last_success: Option<Wall>,
+    /// The data in that generation. A released build leaves it empty.
+    #[serde(skip_serializing_if = "Covered::is_empty")]
+    pub covered: Covered,
     /// The number of runs since then.
     pub failures: u32,
     /// The progress of the run in progress.
@@ -123,6 +126,9 @@ pub struct Outcome {
     /// The writable data that the generation lacks without being partial.
     #[serde(skip_serializing_if = "Vec::is_empty")]
     pub uncovered: Vec<Uncovered>,
+    /// The data that the generation has unless it is partial. The status keeps only that of the last complete one.
+    #[serde(skip_serializing_if = "Covered::is_empty")]
+    pub covered: Covered,
     /// The other things to know about a generation that may be complete.
     #[serde(skip_serializing_if = "Vec::is_empty")]
     pub warnings: Vec<String>,
@@ -148,13 +154,14 @@ impl Status {
         // Another run would not help with a failed prune.
         if outcome.generation.is_some() && !outcome.is_partial {
             (self.last_success, self.failures) = (Some(run.started), 0);
+            self.covered.clone_from(&outcome.covered);
         } else {
             self.failures = self.failures.saturating_add(1);
         }
         let first = outcome.problems.iter().take(MAX_PROBLEMS).map(|problem| format!("{problem:.MAX_PROBLEM_CHARS$}"));
         let omitted = outcome.problems.len().saturating_sub(MAX_PROBLEMS);
         let problems = first.chain((omitted > 0).then(|| format!("and {omitted} more problems"))).collect();
-        let mut outcome = Outcome { problems, ..outcome.clone() };
+        let mut outcome = Outcome { problems, covered: Covered::default(), ..outcome.clone() };
         let unnamed =
             outcome.uncovered.len().saturating_sub(MAX_NAMED) + outcome.warnings.len().saturating_sub(MAX_NAMED);
         outcome.uncovered.truncate(MAX_NAMED);

@@ -139,3 +139,14 @@ fn a_hook_is_an_array_or_a_shell_command_on_the_pod() {
     }
     assert!(validate(&kinds::DEPLOYMENT, &pod("sync")).is_err());
 }
+
+#[test]
+fn only_a_complete_run_changes_what_is_covered() {
+    let with = |volume| Outcome { covered: super::Covered::of([volume].into_iter(), &[], &[]), ..saved() };
+    let mut status = super::Status::default();
+    for outcome in [with("a"), with("b"), Outcome { is_partial: true, ..with("c") }, Outcome::failed("full".into())] {
+        status.running = Some(super::Run { node: "n1".into(), started: minute(0), request: None });
+        status.finish(&outcome, minute(1));
+    }
+    assert_eq!(["a", "b", "c"].map(|volume| status.covered.has_volume(volume)), [false, true, false]);
+}

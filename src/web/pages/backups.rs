@@ -152,7 +152,13 @@ pub async fn restore(viewer: &Viewer, fields: &Fields) -> Result<String, Failure
         return Ok(format!("{namespace} is restored from generation {}.", answer.generation()));
     }
     let effect = format!("Everything in the namespace {namespace} goes back to this backup, without the writes since.");
-    let names = Vec::from_iter(viewer.with_scope(apps::list).into_iter().filter(|it| it.namespace == namespace).map(|it| it.name));
-    let shared = (names.len() > 1).then(|| format!("Warning: That includes the data of all its apps: {}.", names.join(", ")));
-    Err(Failure::question([effect.as_str()].into_iter().chain(shared.as_deref()).chain(answer.output().lines()), answer.generation()))
+    let names = Vec::from_iter(
+        viewer.with_scope(apps::list).into_iter().filter(|it| it.namespace == namespace).map(|it| it.name),
+    );
+    let shared =
+        (names.len() > 1).then(|| format!("Warning: That includes the data of all its apps: {}.", names.join(", ")));
+    Err(Failure::question(
+        [effect.as_str()].into_iter().chain(shared.as_deref()).chain(answer.output().lines()),
+        answer.generation(),
+    ))
 }

@@ -46,6 +46,7 @@ LIST = "find . | sort | xargs stat -c '%N %F %a'; find . -type f | sort | xargs 
 def setUpModule():
     boot("--bare", "--nodes", "2")
     root = web_root("box")
+    (root / "tmp").chmod(0o1777)
     Path(f"{root}.changes").unlink(missing_ok=True)
     testnet("image", "box:1", root)
     judge.start("box:1", root)
@@ -251,6 +252,7 @@ class Stacks(Case):
 
     def test_what_is_not_as_in_swarm_is_named(self):
         for keys, expected in [({"container_name": "one", "deploy": {"mode": "global"}}, "Swarm would restart it"),
+                               ({"deploy": {"update_config": {"order": "start-first"}}}, "it stays exited"),
                                ({"hostname": '{{index .Service.Labels "a"}}'}, "stay as they are"),
                                ({"volumes": ["/srv/{{.Task.Slot}}:/data"]}, "write to the same data"),
                                ({"hostname": "a{{.Task.Slot}}", "deploy": {"replicas": 2, "update_config": {"parallelism": 1}}}, "same slot")]:

@@ -13,7 +13,7 @@ pub enum Dialect {
     Compose,
     /// Swarm.
     Swarm,
-    /// It has keys that only Swarm heeds, and keys that only Compose heeds.
+    /// It could be either.
     Mixed,
 }
 
@@ -22,12 +22,13 @@ impl Dialect {
     pub fn of(project: &Project) -> Self {
         let any = |test: fn(model::Service<'_>) -> bool| project.all_services().any(|(_, spec)| test(spec));
         let has_overlay = project.view().networks().iter().any(|(_, network)| network.driver() == "overlay");
+        let is_stack = has_overlay || any(needs_swarm);
         match project.view().settings().swarm() {
             Some(true) => Self::Swarm,
             Some(false) => Self::Compose,
-            None if !has_overlay && !any(needs_swarm) => Self::Compose,
-            None if any(needs_compose) => Self::Mixed,
-            None => Self::Swarm,
+            None if is_stack && !any(needs_compose) => Self::Swarm,
+            None if is_stack || any(needs_cluster) => Self::Mixed,
+            None => Self::Compose,
         }
     }
 
@@ -42,11 +43,14 @@ fn needs_swarm(spec: model::Service<'_>) -> bool {
     let mut values = spec.environment().iter().filter_map(|(_, value)| value.as_str());
     !matches!(deploy.mode(), "" | "replicated")
         || !deploy.endpoint_mode().is_empty()
-        || is_set(deploy.placement().json())
-        || is_set(deploy.update_config().json())
         || is_template(spec.hostname())
         // The templates of other programs have a `.Service.Name` too.
         || values.any(|value| is_template(value) && (value.contains(".Task.") || value.contains(".Node.Hostname")))
+}
+
+/// These keys are also added to a Compose file for Skein, whose services that run once must not start to repeat.
+fn needs_cluster(spec: model::Service<'_>) -> bool {
+    is_set(spec.deploy().placement().json()) || is_set(spec.deploy().update_config().json())
 }
 
 fn needs_compose(spec: model::Service<'_>) -> bool {

@@ -2,7 +2,7 @@
 
 use super::context::{Context, Service};
 use super::dialect::{Dialect, is_template};
-use super::report::{note, warn};
+use super::report::warn;
 use super::services::replicas;
 use super::value::{is_set, scalar};
 use crate::model;
@@ -33,11 +33,11 @@ pub fn report(cx: &mut Context<'_>, service: &Service<'_>, is_job: bool) {
         return;
     }
     if chosen.is_none() && lacks_restart_policy(spec) {
-        let choice = "set `restart`, or `swarm` in the top-level x-skein";
+        let choice = "set deploy.restart_policy, or `swarm` in the top-level x-skein";
         match cx.dialect {
             Dialect::Compose => {}
             Dialect::Swarm => {
-                note(
+                warn(
                     cx,
                     service,
                     "restart",

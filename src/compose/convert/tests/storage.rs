@@ -208,7 +208,7 @@ volumes:
 
 #[test]
 fn volumes_that_go_with_their_pod_are_named() {
-    for keys in ["volumes: [/data]", "restart: 'no'", "deploy: {update_config: {parallelism: 1}}"] {
+    for keys in ["volumes: [/data]", "restart: 'no'", "restart: always, deploy: {update_config: {parallelism: 1}}"] {
         let losses =
             |scale: u32| converted(&format!("services:\n  db: {{image: i, scale: {scale}, {keys}}}")).losses().concat();
         assert!(losses(2).contains(r#"compose.yaml:2: service "db": with several replicas"#), "{keys}");

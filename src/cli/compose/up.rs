@@ -104,7 +104,9 @@ pub async fn run_for(session: &Session, args: &Up, mut one_off: Option<&mut OneO
     replicas::configure_image_volumes(&run.namespace, &run.selection, &conversion).await?;
     let up = async |must_wait: bool| run.apply(&plan, &host_paths, must_wait).await;
     adoption.run(client, &docker, &conversion, up, async || run.undo().await).await?;
-    try_join_all(edits.iter().map(Edits::commit)).await?;
+    // The next `up` has to find the edits whose services have not restarted.
+    let settled = edits.iter().filter(|it| !args.no_recreate || it.services().is_empty());
+    try_join_all(settled.map(Edits::commit)).await?;
     if one_off.is_some() {
         return Ok(0);
     }

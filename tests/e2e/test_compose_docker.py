@@ -244,7 +244,8 @@ class Stacks(Case):
     def test_an_unhealthy_update_is_rolled_back_before_the_deadline(self):
         site = IDLE | {"environment": {"VERSION": "good"}, "healthcheck": {"test": "[ $$VERSION != bad ]", "interval": "2s", "retries": 2},
                        "deploy": {"update_config": {"failure_action": "rollback", "monitor": "5s"}}}
-        project = self.project("sick", {"site": site})
+        # A rollback asks for the image's ID, and each node has imported the image under another.
+        project = self.project("sick", {"site": site | {"x-skein": {"node": "n1"}}})
         project("up", "-d", "--wait")
         project.edit("good", "bad")
         project.refused("up", "-d", timeout=WAIT)
@@ -309,6 +310,16 @@ class OnTheCluster(Case):
         self.assertNotIn("KUBERNETES", project("exec", "app", "env"))
         self.assertEqual(project("exec", "app", "hostname"), "earlier-app-1\n")
         project("exec", "asks", "sh", "-c", "[ $KUBERNETES_SERVICE_HOST ] && [ -s /var/run/secrets/kubernetes.io/serviceaccount/token ]")
+
+    def test_a_restored_copy_has_the_host_name_but_not_the_name_or_the_labels(self):
+        app = IDLE | {"container_name": "broker", "labels": {"own": "1"}, "x-skein": {"container-name": True}}
+        project = self.project("original", {"app": app})
+        project("up", "-d", "--wait")
+        on("n1", AGENT, "backup", "--volumes", project.dir / "saved")
+        on("n1", AGENT, "restore", project.dir / "saved", "namespace/original", "--as", "twin", "--yes")
+        self.addCleanup(kubectl, "delete", "namespace", "twin", "--wait=false")
+        (found,) = eventually("the copy", lambda: [inspected(it) for it in pods("", "twin").values()], WAIT)
+        self.assertEqual((found["Config"]["Hostname"], found["Name"][:5], found["Config"]["Labels"].get("own")), ("broker", "/k8s_", None))
 
     def test_a_running_container_sees_its_folder_change(self):
         files = {"conf/kept": "old", "conf/gone": "1", "conf/swap/inner": "2"}

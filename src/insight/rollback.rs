@@ -152,29 +152,54 @@ pub fn history_kind(workload: &Kind) -> &'static Kind {
 /// Returns those of an app's workloads that its last update changed, or none if that is uncertain.
 pub(crate) fn last_updated(scope: &Scope<'_>, workloads: &[&Arc<Entry>]) -> Vec<ObjectRef> {
     let created = |entry: &Entry| Metadata::of_object(&entry.value()).creation_timestamp().unwrap_or(scope.now);
-    let (mut fresh, mut reused) = (Vec::new(), Vec::new());
+    let (mut fresh, mut unclear) = (Vec::new(), Vec::new());
     for workload in workloads.iter().filter(|it| scope.may_list(history_kind(it.key.kind), Some(&it.key.namespace))) {
         let history = History::of(scope.snapshot, workload);
         let Some(current) = history.latest(&[]) else { continue };
-        let time = created(&current.entry);
+        let (time, content) = (created(&current.entry), without_restart(&current.template));
+        let pods = scope.pods_of(workload);
         if history.0.iter().all(|it| created(&it.entry) <= time) {
-            fresh.push((time, &workload.key, history.0.len() > 1));
+            let changed =
+                history.0.iter().filter(|it| without_restart(&it.template) != content).map(|it| it.number).max();
+            let first = history.0.iter().filter(|it| Some(it.number) > changed).min_by_key(|it| it.number);
+            match first.filter(|first| first.number != current.number) {
+                // A rollback would take back only the restart.
+                Some(first) => unclear.push(created(&first.entry)),
+                // A service that has done its work, such as a migration, is not run again.
+                None => {
+                    fresh.push((time, &workload.key, changed.is_some() && !pods.iter().any(|pod| has_completed(pod))))
+                }
+            }
         } else {
             // A revision that is used again keeps its age. It came back before its pods did.
-            let pods = scope.pods_of(workload);
-            reused.push(pods.iter().map(|pod| created(pod)).max().unwrap_or(scope.now));
+            unclear.push(pods.iter().map(|pod| created(pod)).max().unwrap_or(scope.now));
         }
     }
     let Some(newest) = fresh.iter().map(|(time, ..)| *time).max() else { return Vec::new() };
     let is_last = |time: Wall| time + MAX_UPDATE_SPREAD >= newest;
-    if reused.into_iter().any(is_last) {
+    if unclear.into_iter().any(is_last) {
         return Vec::new();
     }
     fresh
         .into_iter()
-        .filter(|(time, _, has_earlier)| *has_earlier && is_last(*time))
+        .filter(|(time, _, goes_back)| *goes_back && is_last(*time))
         .map(|(_, key, _)| key.into())
         .collect()
+}
+
+/// Returns the version of a template, apart from the time of its last restart.
+fn without_restart(template: &Value) -> String {
+    let mut template = template.clone();
+    template["metadata"]["annotations"]["kubectl.kubernetes.io/restartedAt"] = "any".into();
+    rollback::version(&template)
+}
+
+fn has_completed(pod: &Entry) -> bool {
+    let object = pod.value();
+    let mut statuses = Pod::of(&object).status().container_statuses();
+    !pod.terminating
+        && !statuses.is_empty()
+        && statuses.all(|it| it.state().terminated().is_some_and(|exit| exit.exit_code() == Some(0)))
 }
 
 /// Plans the `action` `spec`, `data`, `keep` or `retry`.

@@ -89,7 +89,7 @@ class Names(unittest.TestCase):
             self.assertEqual(document("why", *name)["findings"][0]["object"]["name"], "mqtt-broker")
         self.assertIn("mqtt_broker", laptop("why", "my_home/typo", code=1))
         self.assertIn('no app "typo"', laptop("why", "typo", code=1))
-        self.assertRegex(laptop("--help"), r"Run apps:\n  compose ")
+        self.assertRegex(said(AGENT, "--help")[1], r"Run apps:\n  compose ")
 
     def test_2_what_if_counts_no_generated_service(self):
         findings = document("what-if", "lose", "n1", "--app", "my_home", code=4)["findings"]

@@ -1,5 +1,6 @@
 //! `agent access`, `agent remove`, `agent leave` and `agent pace`.
 
+use std::io::IsTerminal as _;
 use std::path::Path;
 use std::time::{Duration, Instant};
 
@@ -66,6 +67,9 @@ impl From<Command> for AdminCommand {
 pub fn run(dir: &Path, command: &AdminCommand) -> anyhow::Result<()> {
     join_token::ensure_trusted(dir)?;
     println!("{}", admin_socket::request(dir, command)?);
+    if matches!(command, AdminCommand::Revoke(_) | AdminCommand::RevokeUser(_)) && std::io::stderr().is_terminal() {
+        eprintln!("An administrator's join tokens stay valid: look for /skein.dev/admin/token in the audit logs.");
+    }
     Ok(())
 }
 

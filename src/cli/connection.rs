@@ -112,14 +112,16 @@ pub fn require_node(dir: PathBuf) -> anyhow::Result<PathBuf> {
     Ok(dir)
 }
 
-/// Returns whether the user has a kubeconfig, and can see no agent's data in `dir`.
+/// Returns whether the user has a kubeconfig, and `dir` is missing or empty.
 fn is_away(dir: &Path) -> bool {
     let has_kubeconfig = match std::env::var_os("KUBECONFIG").filter(|list| !list.is_empty()) {
         // A node's own is missing until its agent has started.
         Some(list) => std::env::split_paths(&list).any(|file| !file.starts_with(dir)),
         None => in_home().is_some(),
     };
-    has_kubeconfig && !std::fs::read_dir(dir).is_ok_and(|mut entries| entries.next().is_some())
+    // Whoever forgets sudo on a node must not act on the cluster of some other kubeconfig.
+    let is_missing = |error: std::io::Error| error.kind() == std::io::ErrorKind::NotFound;
+    has_kubeconfig && std::fs::read_dir(dir).map_or_else(is_missing, |mut entries| entries.next().is_none())
 }
 
 fn in_home() -> Option<PathBuf> {

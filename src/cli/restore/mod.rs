@@ -182,6 +182,7 @@ fn restore_object(args: &Args, wanted: Wanted, dir: &Path) -> anyhow::Result<()>
         }
     };
     let request = &request;
+    naming::check_alone(args.object.as_deref().unwrap_or_default(), &request.target, &source.objects)?;
     let live = cluster.survey(&request.to, &source.selection.items)?;
     let nodes = Directories(volumes_socket(dir));
     let mut plan = source.plan(request, &live, &join_token::identity(dir)?.name, &nodes)?;

@@ -1,8 +1,9 @@
 //! Resolves the name of an app, a service or a volume. The app may be deleted, so the backup decides.
 
+use std::collections::BTreeSet;
 use std::path::Path;
 
-use anyhow::{Context as _, bail};
+use anyhow::{Context as _, bail, ensure};
 
 use skein_agent::admin::backup::generation::SavedGeneration;
 use skein_agent::admin::backup::objects;
@@ -88,6 +89,12 @@ impl Wanted {
 
 impl Part {
     fn find(&self, objects: &Objects) -> anyhow::Result<Option<Key>> {
+        ensure!(
+            !releases(objects, &self.namespace).contains(self.name.as_str()),
+            "{:?} is a Helm release: restore all of namespace/{}, or its workloads as KIND/NAME",
+            self.name,
+            self.namespace
+        );
         let called = objects.iter().filter(|(key, object)| {
             let own = match key.kind {
                 kind if *kind == PERSISTENT_VOLUME_CLAIM => apps::volume_name_of(Metadata::of_object(object)),
@@ -105,6 +112,25 @@ impl Part {
         }
         Ok(keys.pop())
     }
+}
+
+/// Fails if the name of one app would restore the others in its namespace too.
+pub fn check_alone(text: &str, target: &Key, objects: &Objects) -> anyhow::Result<()> {
+    if *target.kind != NAMESPACE || parse_target(text, "").is_some() {
+        return Ok(());
+    }
+    let others = Vec::from_iter(releases(objects, &target.name).into_iter().filter(|it| *it != target.name));
+    ensure!(
+        others.is_empty(),
+        "app {text:?} shares its namespace with the Helm releases {others:?}: to restore all, write namespace/{}",
+        target.name
+    );
+    Ok(())
+}
+
+fn releases<'a>(objects: &'a Objects, namespace: &str) -> BTreeSet<&'a str> {
+    let own = objects.iter().filter(|(key, _)| key.namespace == namespace);
+    own.filter_map(|(_, object)| Metadata::of_object(object).annotation("meta.helm.sh/release-name")).collect()
 }
 
 fn unknown(text: &str) -> String {

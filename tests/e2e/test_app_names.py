@@ -27,6 +27,7 @@ HOME = """
         <<: *idle
         environment: {WEB: one}
         volumes: ["web_data:/data"]
+      stateless: *idle
       once: {image: "web:1", command: ["true"]}
     volumes: {broker_data: {}, web_data: {}}
 """
@@ -188,7 +189,7 @@ class Names(unittest.TestCase):
         self.assertIn("failed to reach", laptop("why", kubeconfig=changed_kubeconfig("others", distrust), code=1))
         self.assertIn("failed to reach", laptop("why", "--context", "n1", code=1))
         testnet("cut", "n1")
-        eventually("the loss", lambda: "counts as lost" in laptop("why"), WAIT, every=2)
+        eventually("the loss", lambda: "stateless are ready on other nodes" in laptop("why"), WAIT, every=2)
         for subject in ([], ["my_home"]):
             findings = document("why", *subject)["findings"]
             self.assertEqual([it["object"]["name"] for it in findings if "causedBy" not in it], ["n1"], findings)

@@ -6,7 +6,7 @@ use skein_object::kinds::{NODE, PERSISTENT_VOLUME_CLAIM, POD};
 use skein_state::storage::{Claim, VolumeBinding, replicas};
 use skein_state::store::{Entry, UNREACHABLE};
 
-use super::workloads::owners;
+use super::workloads::{is_ready, owners};
 use super::{advice, cluster, storage, support};
 use crate::{Finding, Scope, Severity, apps, origin};
 
@@ -22,6 +22,7 @@ enum Effect {
     Promotable,
     Stranded,
     Unprotected,
+    ServesElsewhere,
 }
 
 /// Sets [`Finding::caused_by`], and adds the node's finding if only its consequences are listed.
@@ -79,6 +80,7 @@ fn consequences(scope: &Scope<'_>, findings: &mut [Finding], root: &Finding) -> 
                     support::list(&paths)
                 )
             }
+            Effect::ServesElsewhere => format!("In {namespace}, pods of {names} are ready on other nodes."),
             Effect::Promotable => format!("In {namespace}, the data of {names} is on {node}, and has a replica."),
             Effect::Stranded => {
                 format!(
@@ -103,7 +105,8 @@ fn effect(scope: &Scope<'_>, entry: &Entry, cause: &str, node: &str) -> Option<(
         "NodeUnreachable" => scope.pods_of(entry).iter().any(|pod| is_on_node(pod)),
         _ => advice::PLACEMENT.contains(&cause) && effect != Effect::Down,
     };
-    is_explained.then(|| (effect, apps::service_name(entry)))
+    let serves = || scope.pods_of(entry).iter().any(|pod| !is_on_node(pod) && is_ready(pod));
+    is_explained.then(|| (if serves() { Effect::ServesElsewhere } else { effect }, apps::service_name(entry)))
 }
 
 fn of_workload(workload: &Entry, node: &str) -> Effect {

@@ -12,7 +12,7 @@ use skein_object::{Key, Quantity, kinds};
 use skein_state::storage::damage::{self, Cause};
 use skein_state::storage::disk::StorageNode;
 use skein_state::storage::requests::Promotion;
-use skein_state::storage::{Claim, Volume, VolumeBinding, VolumeKind, replicas as model};
+use skein_state::storage::{Claim, PROMOTE, Volume, VolumeBinding, VolumeKind, replicas as model};
 
 use crate::finding::Finding;
 use crate::scope::Scope;
@@ -149,7 +149,11 @@ fn with_remedy(scope: &Scope<'_>, finding: Finding, claim: &Claim, binding: &Vol
         .evidence(automatic.unwrap_or_default())
         .evidence(if replica.is_synchronous { "It may be stale, so only you can promote it." } else { "" })
         .evidence(needs)
-        .command(format!("agent volume promote {} -n {}", text::quote(&key.name), text::quote(&key.namespace)))
+        .command(match scope.may_list(&kinds::PERSISTENT_VOLUME, None) {
+            true => format!("agent volume promote {} -n {}", text::quote(&key.name), text::quote(&key.namespace)),
+            // That command reads the volumes, which a namespace's users may not.
+            false => format!("kubectl annotate {} {PROMOTE}=true --overwrite", text::arguments(key)),
+        })
 }
 
 fn full_disk(scope: &Scope<'_>, key: &Key, host: &StorageNode) -> Option<Finding> {

@@ -142,6 +142,9 @@ class Protect(Case):
         blog("up", "-d")
         self.assertEqual(served(shared, 8080, seconds=60).text, "two")
         self.assertEqual(shell(blog, "web", "cat /data/link/row"), "after")
+        blog.write("compose.yaml", BLOG + "x-skein: {address: false}")
+        self.assertIn("service/web-floating removed", blog("up", "-d"))
+        self.assertIn("nothing to change", protect(blog, "--dry-run"))
 
     def test_paths_that_others_may_use_stay_and_no_edit_is_deployed(self):
         text = BASE + """
@@ -163,6 +166,7 @@ class Protect(Case):
         self.assertIn("survives the loss of a node: no", said)
         self.assertEqual(list(modes("mixed").values()), [("1", None, None)], "a pinned service gains nothing from waiting")
         self.assertEqual(shell(app, "other", "echo $B"), "b")
+        self.assertNotIn(str(app.dir / "own"), json.dumps(get("replicasets", "-n", "mixed")), "no rollback returns to the stale original")
 
     def test_a_copy_that_differs_is_given_up(self):
         app = self.project("busy", BASE + "  app: {<<: *idle, volumes: [./data:/data]}\nx-skein: {rollback: true}", files={"data/log": ""})

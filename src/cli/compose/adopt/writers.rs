@@ -72,7 +72,8 @@ fn listed(list: &Value) -> &[Value] {
     ObjectList::of(list).items().json()
 }
 
-fn mounts(pod: &Value, dir: &Path) -> bool {
+/// Whether a pod or a template mounts `dir`, or a part of it, from its node.
+pub fn mounts(pod: &Value, dir: &Path) -> bool {
     let mut paths = Pod::of(pod).spec().volumes().filter_map(|volume| Some(volume.host_path()?.path()));
     paths.any(|path| Path::new(path).starts_with(dir))
 }

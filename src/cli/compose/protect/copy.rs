@@ -104,6 +104,10 @@ impl<'a> Migration<'a> {
                         `agent compose up`.";
             plan.warnings.push(cost.into());
         }
+        if self.conversion.objects.iter().any(updates::rolls_back) {
+            let cost = "This counts as an update. Rolling it back returns to the originals, without the later writes.";
+            plan.warnings.push(cost.into());
+        }
         plan.effects.splice(..0, effects);
     }
 
@@ -136,7 +140,23 @@ impl<'a> Migration<'a> {
         });
         let goals = wait::goals(Some(&selection.project), &self.services(), Goal::Started);
         updates::follow(namespace, &mut updates, &goals, false, Some(START_TIMEOUT)).await?;
-        wait::until(namespace, &goals, Some(START_TIMEOUT)).await
+        wait::until(namespace, &goals, Some(START_TIMEOUT)).await?;
+        self.drop_revisions().await
+    }
+
+    /// Deletes the revisions that a rollback would start on a stale original. A watched update still needs its own.
+    async fn drop_revisions(&self) -> anyhow::Result<()> {
+        let changed = self.conversion.objects.iter().filter(|object| !updates::rolls_back(object));
+        let owners = Vec::from_iter(changed.filter_map(|object| deployed(&self.run, object)).map(objects::uid));
+        for revision in &self.run.survey.snapshot.revisions {
+            let is_stale = |import: &Import| writers::mounts(objects::template(revision), &import.source);
+            if objects::owner(revision).is_some_and(|uid| owners.contains(&uid))
+                && self.conversion.imports.iter().any(is_stale)
+            {
+                self.run.namespace.delete(revision, None).await?;
+            }
+        }
+        Ok(())
     }
 
     async fn copy(&self, protection: &apps::Plan) -> anyhow::Result<()> {

@@ -11,7 +11,7 @@ use super::replicas;
 use crate::convert::context::{Context, Service};
 use crate::convert::conversion::WorkloadKind;
 use crate::convert::dialect::Dialect;
-use crate::convert::names::{MAX_LABEL_BYTES, Names, is_service_name};
+use crate::convert::names::{FLOATING, MAX_LABEL_BYTES, Names, is_service_name};
 use crate::convert::pod::lifecycle;
 use crate::convert::value::{items, text};
 use crate::convert::{services, stack};
@@ -124,6 +124,10 @@ pub(super) fn add_published(cx: &mut Context<'_>, owner: &Service<'_>, ports: &[
     let everywhere = ports.iter().filter(|port| port.address.is_none() && !port.is_local);
     if let Some(mut service) = with_ports(cx, owner, "published", everywhere.clone(), true, taken) {
         service["metadata"]["annotations"][NODE_ADDRESSES] = "true".into();
+        // Otherwise `agent protect` would add what the next `up` removes.
+        if *cx.project.view().settings().address() == false {
+            service["metadata"]["annotations"][FLOATING] = "false".into();
+        }
         service["spec"]["type"] = "LoadBalancer".into();
         service["spec"]["allocateLoadBalancerNodePorts"] = false.into();
         cx.objects.push(service);

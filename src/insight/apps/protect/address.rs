@@ -85,7 +85,7 @@ fn twin(app: &App, entry: &Entry) -> Option<(Key, Value)> {
     // Compose's NodePorts are random, so no client is configured with one.
     let is_node_port = spec.kind() == "NodePort" && !is_composed(app, entry);
     let is_on_nodes = spec.kind() == "LoadBalancer" && metadata.annotation(NODE_ADDRESSES) == Some("true");
-    if !(is_node_port || is_on_nodes) || spec.selector().is_empty() {
+    if !(is_node_port || is_on_nodes) || spec.selector().is_empty() || metadata.annotation(FLOATING) == Some("false") {
         return None;
     }
     let port = |it: ServicePort<'_>| {

@@ -18,24 +18,26 @@ use libp2p::{Multiaddr, PeerId, dcutr};
 
 use super::link::Link;
 use super::punch;
-use super::source_port::{self, SourcePorts};
+use super::tcp_dial::{self, DialSettings, PunchDial};
 
 /// The hole punching behaviour.
 pub(super) struct Puncher {
     inner: dcutr::Behaviour,
     me: PeerId,
     candidates: Vec<SocketAddr>,
-    ports: SourcePorts,
-    /// The circuits that offer a fresh port, and the dials that are about to leave from one.
+    dials: DialSettings,
+    /// The circuits that offer a fresh port.
     fresh: BTreeMap<ConnectionId, u16>,
     /// The circuit of the last event. The swarm polls for the resulting dial before it delivers another.
     last_circuit: Option<ConnectionId>,
+    /// The dial that was last asked of the swarm.
+    requested: Option<(ConnectionId, PunchDial)>,
 }
 
 impl Puncher {
-    pub(super) fn new(me: PeerId, ports: SourcePorts) -> Self {
-        let (candidates, fresh, last_circuit) = Default::default();
-        Self { inner: punch::behaviour(me, &[], &[]), me, candidates, ports, fresh, last_circuit }
+    pub(super) fn new(me: PeerId, dials: DialSettings) -> Self {
+        let (candidates, fresh, last_circuit, requested) = Default::default();
+        Self { inner: punch::behaviour(me, &[], &[]), me, candidates, dials, fresh, last_circuit, requested }
     }
 
     /// Forgets all attempts, and offers `candidates` from now on.
@@ -45,7 +47,7 @@ impl Puncher {
 
     /// Makes a circuit that is being dialed punch from a fresh port.
     pub(super) fn use_fresh_port(&mut self, circuit: ConnectionId) {
-        self.fresh.extend(source_port::unused().map(|port| (circuit, port)));
+        self.fresh.extend(tcp_dial::unused_port().map(|port| (circuit, port)));
     }
 }
 
@@ -70,7 +72,7 @@ impl NetworkBehaviour for Puncher {
         _: &[Multiaddr],
         _: Endpoint,
     ) -> Result<Vec<Multiaddr>, ConnectionDenied> {
-        self.ports.substitute(self.fresh.remove(&id));
+        self.dials.announce(self.requested.filter(|(own, _)| *own == id).map(|(_, dial)| dial));
         Ok(Vec::new())
     }
 
@@ -108,10 +110,9 @@ impl NetworkBehaviour for Puncher {
 
     fn poll(&mut self, cx: &mut Context<'_>) -> Poll<ToSwarm<dcutr::Event, THandlerInEvent<Self>>> {
         let event = ready!(self.inner.poll(cx));
-        if let ToSwarm::Dial { opts } = &event
-            && let Some(port) = self.last_circuit.and_then(|circuit| self.fresh.get(&circuit).copied())
-        {
-            self.fresh.insert(opts.connection_id(), port);
+        if let ToSwarm::Dial { opts } = &event {
+            let port = self.last_circuit.and_then(|circuit| self.fresh.get(&circuit).copied());
+            self.requested = Some((opts.connection_id(), PunchDial { port }));
         }
         Poll::Ready(event)
     }

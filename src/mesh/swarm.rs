@@ -34,8 +34,8 @@ use super::member::Member;
 use super::overload::Lag;
 use super::puncher::Puncher;
 use super::relay::{self, Reservations};
-use super::source_port::SourcePorts;
 use super::surroundings::{self, Surroundings};
+use super::tcp_dial::DialSettings;
 use super::{Config, Directory, Event, MeshError, Roster, Shared, dial_error, identity, limits, resolve, transport};
 
 /// A request to dial a peer by address, whether or not it is a member.
@@ -98,8 +98,8 @@ impl SwarmTask {
         // bind first.
         drop(std::net::TcpListener::bind(config.listen).map_err(|e| failed(e.to_string()))?);
         let (key, handshakes) = (identity::keypair(&config.key), Arc::<Handshakes>::default());
-        let ports = SourcePorts::new(config.listen.port());
-        let (transport, circuits) = transport::build(&key, ports.clone(), handshakes.clone(), events.clone())
+        let dials = DialSettings::new(config.listen.port());
+        let (transport, circuits) = transport::build(&key, dials.clone(), handshakes.clone(), events.clone())
             .map_err(|e| failed(e.to_string()))?;
         let (tasks, me) = (TaskTracker::new(), PeerId::from(key.public()));
         let gate = Gate::new(shared.me, events.clone(), tasks.clone(), shutdown.clone());
@@ -107,7 +107,7 @@ impl SwarmTask {
             gate,
             relay: relay::server(me, &shared),
             circuits,
-            punch: Puncher::new(me, ports),
+            punch: Puncher::new(me, dials),
             mdns: Toggle::from(discovery(config, me)),
         };
         let settings = libp2p::swarm::Config::with_tokio_executor()

@@ -16,7 +16,7 @@ use tokio::sync::mpsc;
 use super::coalesce::CoalescingUpgrade;
 use super::handshakes::{Evicting, Handshakes};
 use super::secure::Secure;
-use super::source_port::{FromPorts, SourcePorts};
+use super::tcp_dial::{DialSettings, PunchingTcp};
 use super::{Event, limits};
 
 /// The first byte of a TLS handshake record. libp2p's negotiation never starts with it.
@@ -29,7 +29,7 @@ const DIVERTED: [u8; 2] = [TUNNEL_FIRST_BYTE, skein_io::LINK_FIRST_BYTE];
 /// Fails if the key cannot sign.
 pub(super) fn build(
     key: &Keypair,
-    ports: SourcePorts,
+    dials: DialSettings,
     handshakes: Arc<Handshakes>,
     events: mpsc::Sender<Event>,
 ) -> io::Result<(Boxed<(PeerId, StreamMuxerBox)>, relay::client::Behaviour)> {
@@ -37,7 +37,7 @@ pub(super) fn build(
     let mut streams = yamux::Config::default();
     streams.set_max_num_streams(limits::MAX_STREAMS);
     let (circuits, client) = relay::client::new(key.public().to_peer_id());
-    let tcp = FromPorts(tcp::tokio::Transport::new(tcp::Config::new().nodelay(true)), ports);
+    let tcp = PunchingTcp(tcp::tokio::Transport::new(tcp::Config::new().nodelay(true)), dials);
     let tcp = TransportTimeout::with_outgoing_timeout(tcp, limits::DIAL_TIMEOUT)
         .map_err(|error| match error {
             TransportTimeoutError::Other(error) | TransportTimeoutError::TimerError(error) => error,

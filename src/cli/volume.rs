@@ -6,6 +6,7 @@ use std::time::Duration;
 use anyhow::{Context as _, bail};
 use percent_encoding::{NON_ALPHANUMERIC, utf8_percent_encode};
 
+use skein_base::features::Feature;
 use skein_insight::naming::Part;
 use skein_state::storage::requests::Promotion;
 use skein_state::storage::{PRIMARY, PROMOTE, items, replicas, text};
@@ -220,6 +221,12 @@ fn promote(agent: &Agent, namespace: &str, name: &str, to: Option<&str>, force: 
             break;
         }
         claim = fetch()?.0;
+    }
+    if force && agent.level().is_ok_and(|level| !Feature::Relocation.is_enabled(level)) {
+        eprintln!(
+            "warning: a leader that is not upgraded yet ignores --force, but promotes in any case after: kubectl \
+             annotate --overwrite -n {namespace} pvc {name} {PROMOTE}=true"
+        );
     }
     for _ in 0..150 {
         std::thread::sleep(Duration::from_millis(200));

@@ -189,6 +189,7 @@ class Relocation(unittest.TestCase):
         [other] = {"n1", "n3"} - set(replicas(app)["db_data"])
         kubectl("annotate", "pvc", "logs", "-n", "pair", f"skein.dev/copies-on=kubernetes.io/hostname={other}")
         eventually("both replicas", lambda: replicas(app)["db_data"] == replicas(app)["logs"] == [other], 120)
+        self.assertIn("logs can keep only 0 of 1 replicas", agent("move", "pair", "--to", other, "--dry-run"))
         lose("n2")
         eventually("the failover", lambda: "n2" not in primaries(app) and summary(app)["state"] == "Running", 180)
 

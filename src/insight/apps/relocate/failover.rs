@@ -4,6 +4,7 @@ use std::collections::BTreeMap;
 
 use serde_json::json;
 
+use skein_base::features::Feature;
 use skein_control::controllers::{Candidate, failover_candidates};
 use skein_object::{hold, kinds};
 use skein_recovery::restore::pins::node_of;
@@ -29,6 +30,9 @@ struct Unserved<'a> {
 pub fn fail_over(scope: &Scope<'_>, app: &App, node: Option<&str>, force: bool) -> Plan {
     if let Err(why) = check_rights(scope, app) {
         return Plan::refused(why);
+    }
+    if force && !Feature::Relocation.is_enabled(scope.trust.level) {
+        return Plan::refused("--force needs all nodes to be upgraded; until then, use `agent volume promote --force`");
     }
     let parts = Parts::of(scope, app);
     let unserved = unserved(scope, &parts, node, force);

@@ -8,7 +8,7 @@ use skein_control::scheduler::{self, Reason, View};
 use skein_object::{Quantity, fit, kinds};
 use skein_state::storage::disk::{self, StorageNode};
 use skein_state::storage::requests::{MOVE, Move};
-use skein_state::storage::{VolumeBinding, replicas, synchronous, users};
+use skein_state::storage::{Claim, VolumeBinding, replicas, synchronous, users};
 
 use super::{Departure, Outcome, check_rights, lasting, pins, request_holder};
 use crate::Scope;
@@ -184,11 +184,30 @@ impl Planner<'_> {
         Ok(())
     }
 
+    /// Says if the volume would be less protected on the target, or its commits slower.
+    fn replica_warning(&self, name: &str, claim: &Claim, binding: &VolumeBinding) -> Option<String> {
+        let (view, now, to) = (self.scope.snapshot, self.scope.now, &self.request.to);
+        let mut moved = VolumeBinding::new(&binding.volume, binding.kind, binding.claim, to);
+        moved.handed_over_by = Some(binding.primary.clone());
+        let (possible, wanted) =
+            (replicas::wanted(view, claim, &moved, now).len(), claim.replica_policy(view).replicas);
+        if possible < wanted {
+            let cause = "too few other nodes match its copies-on and have room";
+            return Some(format!(
+                "On {to}, the volume {name} can keep only {possible} of {wanted} replicas current: {cause}."
+            ));
+        }
+        let replica = StorageNode::of(view, &replicas::wanted_synchronous(view, claim, &moved, now)?)?;
+        (replica.entry.labels.get(replicas::SITE)? != self.target.entry.labels.get(replicas::SITE)?)
+            .then(|| format!("Each commit to the volume {name} will wait for {}, at another site.", replica.name()))
+    }
+
     /// Adds the effects and the warnings. Returns whether anything moves.
     fn describe(&self, plan: &mut Plan) -> bool {
         let to = &self.request.to;
         for (Volume { name, claim, .. }, binding) in self.volumes.iter().copied() {
             plan.effects.push(format!("Moves the volume {name} from {} to {to}, with every write.", binding.primary));
+            plan.warnings.extend(self.replica_warning(name, claim, binding));
             if synchronous::is_wanted(self.scope.snapshot, claim) && !self.scope.is_in_sync(binding, to) {
                 let cost = "so it is copied whole while its services are stopped";
                 plan.warnings.push(format!("The synchronous volume {name} has no replica on {to}, {cost}."));

@@ -91,7 +91,7 @@ class Answers(unittest.TestCase):
         self.assertEqual([page(name, "last") for name in ("synced", "promoted")], ["kept"] * 2)
         for name in APPS:
             app = summary(name)
-            self.assertEqual(app["state"], "Running" if name in back else "Down", name)
+            self.assertEqual((app["state"], HOME in app["nodes"]), ("Running", False) if name in back else ("Down", True), name)
             # A second loss would take the leader, without which no volume moves.
             self.assertEqual(app["safety"]["survives"]["yes"], name == "stateless", app)
 

@@ -6,7 +6,7 @@ use serde::{Deserialize, Serialize};
 
 use skein_object::typed::{ContainerStatus, Pod};
 use skein_object::{Kind, kinds};
-use skein_state::storage::replicas;
+use skein_state::storage::{disk, replicas};
 
 use super::backups::Backups;
 use super::parts::{Parts, Service, Volume};
@@ -157,7 +157,7 @@ impl Safety {
 
 impl Summary {
     fn of(scope: &Scope<'_>, parts: &Parts<'_>) -> Self {
-        let services = Vec::from_iter(parts.services.iter().map(|it| ServiceSummary::of(parts, it)));
+        let services = Vec::from_iter(parts.services.iter().map(|it| ServiceSummary::of(scope, parts, it)));
         let volumes = Vec::from_iter(parts.volumes.iter().map(|it| VolumeSummary::of(scope, it)));
         let nodes = services.iter().flat_map(|it| &it.nodes).chain(volumes.iter().flat_map(|it| &it.node));
         let nodes = BTreeSet::from_iter(nodes).into_iter().cloned().collect();
@@ -181,7 +181,7 @@ fn urls(scope: &Scope<'_>, parts: &Parts<'_>) -> Vec<Address> {
 }
 
 impl ServiceSummary {
-    fn of(parts: &Parts<'_>, service: &Service<'_>) -> Self {
+    fn of(scope: &Scope<'_>, parts: &Parts<'_>, service: &Service<'_>) -> Self {
         let workload = service.workload();
         // The pods know best, since nobody writes a workload's status without a leader.
         let objects = Vec::from_iter(service.pods.iter().take(MAX_PARSED_PODS).map(|it| it.value()));
@@ -205,7 +205,11 @@ impl ServiceSummary {
             () if ready > 0 => State::Degraded,
             () => State::Down,
         };
-        let nodes = BTreeSet::from_iter(service.pods.iter().filter_map(|pod| pod.node.clone()));
+        let mut nodes = BTreeSet::from_iter(service.pods.iter().filter_map(|pod| pod.node.clone()));
+        // A pod that was replaced stays listed until its lost node returns.
+        if state == State::Running && service.pods.len() as u64 > ready {
+            nodes.retain(|node| disk::is_reachable(scope.snapshot, node));
+        }
         Self {
             name: service.name.clone(),
             object: (&service.entry.key).into(),

@@ -45,9 +45,6 @@ impl<'a> Tally<'a> {
     /// Starts with the causes that a simulation would miss: it knows no files, and sees only what a loss changes.
     fn new(scope: &'a Scope<'a>, parts: &'a Parts<'a>) -> Self {
         let mut tally = Self { scope, parts, answer: Answer::default(), delay: Duration::ZERO, loss: Duration::ZERO };
-        for service in parts.services.iter().filter(|it| *it.entry.key.kind != kinds::DAEMON_SET && !it.is_finished()) {
-            tally.add_pins(service);
-        }
         if let Some((_, path)) = parts.remembered_paths().next().filter(|_| parts.services.is_empty()) {
             tally.answer.deny(Finding::problem(
                 "HostPath",
@@ -69,6 +66,9 @@ impl<'a> Tally<'a> {
                 let summary = format!("Volume {name} is on {}, which is unreachable now.", binding.primary);
                 tally.deny(Finding::problem("NodeLost", key, summary), "why");
             }
+        }
+        for service in parts.services.iter().filter(|it| *it.entry.key.kind != kinds::DAEMON_SET && !it.is_finished()) {
+            tally.add_pins(service);
         }
         tally
     }
@@ -95,7 +95,7 @@ impl<'a> Tally<'a> {
                 let summary = format!("{name} mounts {paths} of its node, which another node may lack.");
                 self.answer.deny(Finding::problem("HostPath", key, summary));
             }
-            None if !is_placed && !service.is_stopped() && !service.is_task() => {
+            None if self.answer.causes.is_empty() && !is_placed && !service.is_stopped() && !service.is_task() => {
                 self.deny(Finding::problem("NotRunning", key, format!("{name} runs on no node now.")), "why");
             }
             None => {}

@@ -31,7 +31,7 @@ def shop(db_node):
                          extra_hosts=["host.docker.internal:host-gateway"]),
             "app": web("n1", ports=["127.0.0.1:8081:80"], networks=["default", "back"], external_links=["pg:database"], hostname="app-host",
                        dns=["172.29.7.34"]),
-            "My_DB": web(db_node, networks={"back": {"aliases": ["sql.v1"], **fixed(34)}}, container_name="pg",
+            "My_DB": web(db_node, networks={"back": {"aliases": ["sql.v1"], **fixed(34)}}, container_name="pg", hostname=f"db-{db_node}",
                          healthcheck={"test": ["CMD", "test", "-e", "/never"], "interval": "1h"}),
             "off": web("n2", network_mode="none"),
         },
@@ -40,7 +40,7 @@ def shop(db_node):
 
 
 def blog(*ports):
-    return {"services": {"wiki": web("n2", networks=["shared"], container_name="app", ports=list(ports), dns=[lan(253)])},
+    return {"services": {"wiki": web("n2", networks=["shared"], container_name="app", hostname="wiki-host", ports=list(ports), dns=[lan(253)])},
             "networks": {"shared": {"external": True, "name": "proxy"}}}
 
 
@@ -125,12 +125,12 @@ def setUpModule():
 
 class Networks(unittest.TestCase):
     def test_1_every_name_reaches_an_unready_pod_on_an_undeclared_port(self):
-        addresses = {reached("app", f"http://{name}", "my-db-") for name in ("My_DB", "pg", "sql.v1", "database", "pg.shop_back")}
+        addresses = {reached("app", f"http://{name}", "db-n2") for name in ("My_DB", "pg", "sql.v1", "database", "pg.shop_back")}
         self.assertEqual(len(addresses), 1)
         self.assertEqual(curl("app", "http://pg:81")[0], 7, "a closed port is refused")
         self.assertEqual(reached("app", "http://app", "app-host"), running("app")["status"]["podIP"])
         reached("front", "http://shop-app-1", "app-host")
-        reached("front", "http://host.docker.internal:8080", "front-")
+        reached("front", "http://host.docker.internal:8080", "shop-front-1")
 
     def test_2_networks_are_isolated(self):
         db, app, front = (running(name)["status"]["podIP"] for name in ("my-db", "app", "front"))
@@ -141,8 +141,8 @@ class Networks(unittest.TestCase):
             self.assertEqual(curl(service, f"http://{address}", project, 0.5)[0], 28, (service, address))
 
     def test_3_an_external_network_joins_projects_but_own_names_come_first(self):
-        reached("front", "http://wiki", "wiki-")
-        reached("wiki", "http://front", "front-", "blog")
+        reached("front", "http://wiki", "wiki-host")
+        reached("wiki", "http://front", "shop-front-1", "blog")
         reached("front", "http://app", "app-host")
 
     def test_4_other_names_go_to_the_services_own_server(self):
@@ -155,7 +155,7 @@ class Networks(unittest.TestCase):
 
     def test_5_published_ports_answer_on_every_node_and_loopback_on_one(self):
         for node in (1, 2):
-            self.assertIn(" on front-", served(lan(node), 8080).text)
+            self.assertIn(" on shop-front-1", served(lan(node), 8080).text)
             self.assertRaises(ConnectionRefusedError, socket.create_connection, (lan(node), 8081), 2)
         server = datagrams(network_of("front"), ("", 5300))
         arrives(datagrams(within("/proc/self/ns/net")), (lan(2), 5300), server)
@@ -187,15 +187,15 @@ class Networks(unittest.TestCase):
         self.assertEqual((code, text.count("warning: network")), (0, 1), text)
         self.assertIn('network "proxy" reaches no other project', text)
         for name in ("my_db", "my_db.tenant_default", "172.29.7.34"):
-            reached("client", f"http://{name}", running("my-db", "tenant")["metadata"]["name"], "tenant")
-        reached("app", "http://172.29.7.34", running("my-db")["metadata"]["name"])
+            reached("client", f"http://{name}", "tenant-my-db-1", "tenant")
+        reached("app", "http://172.29.7.34", "db-n2")
         self.assertEqual(curl("client", f"http://{running('wiki', 'blog')['status']['podIP']}", "tenant", 0.5)[0], 28)
 
     def test_7_a_fixed_address_answers_on_its_network_only(self):
-        reached("app", "http://172.29.7.34", "my-db-")
-        reached("my-db", "http://172.29.7.34", "my-db-")
-        reached("app", "http://172.29.7.2", "front-")
-        reached("wiki", "http://172.29.7.18", "front-", "blog")
+        reached("app", "http://172.29.7.34", "db-n2")
+        reached("my-db", "http://172.29.7.34", "db-n2")
+        reached("app", "http://172.29.7.2", "shop-front-1")
+        reached("wiki", "http://172.29.7.18", "shop-front-1", "blog")
         server = datagrams(network_of("my-db"), ("", 53))
         curl("app", "http://outside.example", seconds=0.5)
         self.assertIn(b"\x07outside\x07example\0", server.recv(512))
@@ -212,13 +212,13 @@ class Networks(unittest.TestCase):
             arrives(client, server.getsockname(), server)
 
     def test_8_names_and_fixed_addresses_follow_a_pod_that_moves(self):
-        address, client = reached("app", "http://pg", "my-db-"), datagrams(network_of("app"))
+        address, client = reached("app", "http://pg", "db-n2"), datagrams(network_of("app"))
         self.assertEqual(arrives(client, (address, 7), datagrams(network_of("my-db"), ("", 7))), running("app")["status"]["podIP"])
         arrives(client, ("172.29.7.34", 8), datagrams(network_of("my-db"), ("", 8)))
         code, text = up("shop", shop("n1"))
         self.assertEqual(code, 0, text)
-        moved = running("my-db", node="n1")["metadata"]["name"]
-        self.assertEqual(reached("app", "http://pg", moved), address)
+        running("my-db", node="n1")
+        self.assertEqual(reached("app", "http://pg", "db-n1"), address)
         arrives(client, (address, 7), datagrams(network_of("my-db"), ("", 7)))
         arrives(client, ("172.29.7.34", 8), datagrams(network_of("my-db"), ("", 8)))
 

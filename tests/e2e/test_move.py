@@ -11,10 +11,10 @@ import unittest
 from pathlib import Path
 
 sys.path.insert(0, str(Path(__file__).resolve().parents[1] / "lib"))
-from commands import check_bound, eventually, said
+from commands import check_bound, eventually, said, sh
 from compose_lab import Project, web_image
 from synchronous_lab import MISSING_DEVICES, pull_plug, repair
-from testnet import AGENT, NODES, RUN, address, boot, create, get, kubectl, on
+from testnet import AGENT, NODES, RUN, address, boot, container_of, docker, get, kubectl, on
 
 # On SIGTERM it writes once more, which only a sync after the stop can carry.
 WRITER = """
@@ -87,6 +87,19 @@ def lose(node):
     eventually("a leader", lambda: "needs a leader" not in said(*LAPTOP, "failover", "--node", node, "--dry-run")[1], 60)
 
 
+def client_in_pod(app, doomed):
+    """Takes the service cache off a node. Returns a command that asks db from its network, as an app asks its database."""
+    def cache():
+        return next(it for it in get("pods", "-n", app.name)["items"] if it["metadata"]["name"].startswith("cache"))
+
+    kubectl("cordon", doomed)
+    kubectl("delete", "pod", cache()["metadata"]["name"], "-n", app.name)
+    target = eventually("db", lambda: app("exec", "-T", "cache", "curl", "-sm3", "-o/dev/null", "-w%{remote_ip}", "db"), 90)
+    kubectl("uncordon", doomed)
+    pid = docker("inspect", "-f", "{{.State.Pid}}", container_of(cache()), node=cache()["spec"]["nodeName"]).strip()
+    return ["nsenter", "-t", pid, "-n", "curl", "-fs", "-m", "70", f"http://{target}/a/log"]
+
+
 class Relocation(unittest.TestCase):
     def setUp(self):
         repair()
@@ -146,7 +159,7 @@ class Relocation(unittest.TestCase):
         broker = self.deploy("broker", BROKER, COPIES + ", when-lost: promote-after=1s")
         self.assertIn("./config", agent("move", "broker", "--to", "n3", "--yes", code=1))
         self.assertIn("./config", said(*LAPTOP, "why", "-n", "broker")[1])
-        self.assertIn("./config", agent("what-if", "lose", "n2", code=1))
+        self.assertIn("./config", agent("what-if", "lose", "n2", code=4))
         # A move leaves nothing that would keep the app from failing over.
         self.assert_moves(shop, "n3")
         self.assert_moves(shop, "n2")
@@ -176,7 +189,7 @@ class Relocation(unittest.TestCase):
         agent("failover", "forced", "--force", "--yes", code=1)
         self.assertNotEqual(primaries(forced), {"n2"})
         edited.edit(', "./config:/config"', "")
-        edited("up", "-d")
+        self.assertIn("lost node n2", edited.refused("up", "-d"))
         eventually("the pin to go", lambda: "stays" not in agent("failover", "edited", "--dry-run"))
         self.assertIn("edited runs again", agent("failover", "edited", "--yes"))
         repair()
@@ -197,26 +210,32 @@ class Relocation(unittest.TestCase):
     def test_6_a_synchronous_app_moves_and_its_address_survives_the_plug(self):
         floating = address().rpartition(".")[0] + ".240"
         on("n1", "agent", "settings", "set", "lan-addresses", floating)
-        app = self.deploy("safe", SHOP, "copies: 1, copy-mode: sync")
+        text = SHOP.replace("db: {<<: *writer,", 'db: {<<: *writer, ports: ["8080:80"],')
+        app = self.deploy("safe", text, "copies: 1, copy-mode: sync, address: auto")
+        url = f"http://{floating}:8080/a/log"
         self.assert_moves(app, "n3")
-        selector = get("deployment", "db", "-n", "safe")["spec"]["selector"]["matchLabels"]
-        create(apiVersion="v1", kind="Service", metadata={"name": "lan", "namespace": "safe"},
-               spec={"type": "LoadBalancer", "externalTrafficPolicy": "Local", "selector": selector, "ports": [{"port": 80}]})
-
-        def served():
-            # A patient client, which notices a connection that hangs.
-            code, text = said("curl", "-fsS", "-m", 100, f"http://{floating}/a/log", timeout=110)
-            assert code == 0, text
-            return text.split()
-
+        eventually("the address", lambda: sh("curl", "-fsS", "-m", 3, url), 60)
+        # The plug takes the address, the pods and the volumes at once.
+        lines = [(line, node) for node in NODES for path in (RUN / node).glob("*.log") for line in path.read_text().splitlines()]
+        _, holder = max(it for it in lines if "now announcing LAN address" in it[0])
+        agent("move", "safe", "--to", holder, "--yes")
         eventually("the replicas", lambda: all(it["synchronous"] for it in summary(app)["volumes"]), 120)
         # The last line may not have been synced.
-        before = eventually("the address", served, 60)[:-1]
-        began = time.monotonic()
-        pull_plug("n3")
-        self.assertEqual(eventually("the address", served, 150)[:len(before)], before)
-        print(f"served again after {time.monotonic() - began:.1f} s")
-        check_bound(self, "seconds until the address serves", time.monotonic() - began, 30)
+        before = eventually("the address", lambda: sh("curl", "-fsS", "-m", 3, url), 60).split()[:-1]
+        commands = [["curl", "-fs", "-m", "70", url], client_in_pod(app, holder)]
+        self.addCleanup(repair)
+        began, clients = time.monotonic(), []
+        pull_plug(holder)
+        while not any(it.poll() == 0 for it in clients[::2]):
+            self.assertLess(time.monotonic() - began, 150)
+            clients += [self.enterContext(subprocess.Popen(it, stdout=subprocess.PIPE, text=True)) for it in commands]
+            time.sleep(0.5)
+        seconds = time.monotonic() - began
+        answers = [it.communicate()[0] for it in clients]
+        print(f"served again after {seconds:.1f} s; curl's exit codes: {[it.returncode for it in clients]}")
+        self.assertEqual(max(answers, key=len).split()[:len(before)], before)
+        check_bound(self, "seconds until the address serves", seconds, 30)
+        check_bound(self, "seconds until no client hangs", time.monotonic() - began, 45)
 
 
 if __name__ == "__main__":

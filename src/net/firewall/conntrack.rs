@@ -1,8 +1,9 @@
 //! Deletes stale UDP conntrack entries whose destination no rule leads to any more. A client that keeps sending keeps
 //! its entry alive and would talk to a deleted pod forever.
 //!
-//! A TCP entry is stale only if its SYN came before the rules of a LAN address, as it can from a client that has the
-//! address in its ARP cache. Retransmissions would match that entry and never be translated.
+//! A TCP entry is stale if its SYN came before the rules of a LAN address, as it can from a client that has the address
+//! in its ARP cache, or if it went unanswered to a pod that has left the Service since, as on a dead node.
+//! Retransmissions would match that entry until the client gives up.
 
 use std::collections::BTreeSet;
 use std::io;
@@ -10,7 +11,7 @@ use std::net::{IpAddr, Ipv4Addr, SocketAddrV4, UdpSocket};
 
 use futures_util::StreamExt;
 use netlink_packet_netfilter::conntrack::{
-    self, ConntrackAttribute as Attribute, ConntrackMessage, IPTuple, ProtoTuple, Tuple,
+    self, ConntrackAttribute as Attribute, ConntrackMessage, IPTuple, ProtoTuple, Status, Tuple,
 };
 use netlink_packet_netfilter::{NetfilterHeader, NetfilterMessage, NetfilterMessageInner, NetfilterProtoFamily};
 use rtnetlink::packet_core::{NLM_F_ACK, NLM_F_DUMP, NLM_F_REQUEST, NetlinkMessage, NetlinkPayload};
@@ -21,6 +22,16 @@ use skein_base::transport::Protocol;
 
 use super::table::Rules;
 
+/// A conntrack entry.
+#[derive(Clone, Copy)]
+struct Flow {
+    protocol: Protocol,
+    client: Ipv4Addr,
+    destination: SocketAddrV4,
+    reply_source: SocketAddrV4,
+    is_unanswered: bool,
+}
+
 pub(super) async fn delete_stale(old: &Rules, new: &Rules) {
     let (before, now) = (&old.dnat, &new.dnat);
     let all: BTreeSet<_> = before.keys().chain(now.keys()).collect();
@@ -28,13 +39,13 @@ pub(super) async fn delete_stale(old: &Rules, new: &Rules) {
         all.into_iter().filter(|listen| listen.parts().0 == Protocol::Udp && before.get(listen) != now.get(listen));
     let changed: Vec<_> = changed.map(|listen| (listen.parts().1, now.get(listen))).collect();
     let added: Vec<Ipv4Addr> = new.lan.iter().copied().filter(|address| !old.lan.contains(address)).collect();
-    let is_stale = |protocol: Protocol, client: Ipv4Addr, destination: SocketAddrV4, reply_source: SocketAddrV4| {
+    let is_stale = |Flow { protocol, client, destination, reply_source, is_unanswered }: Flow| {
+        let pods = pods_behind(new, client, *destination.ip());
+        if (protocol == Protocol::Udp || is_unanswered) && pods != pods_behind(old, client, *destination.ip()) {
+            return pods.is_none_or(|pods| !pods.contains(reply_source.ip()));
+        }
         if protocol == Protocol::Tcp {
             return destination == reply_source && added.contains(destination.ip());
-        }
-        let pods = pods_behind(new, client, *destination.ip());
-        if pods != pods_behind(old, client, *destination.ip()) {
-            return pods.is_none_or(|pods| !pods.contains(reply_source.ip()));
         }
         changed.iter().any(|(at, target)| {
             let is_own = || {
@@ -58,7 +69,7 @@ fn pods_behind(rules: &Rules, client: Ipv4Addr, address: Ipv4Addr) -> Option<&Ve
     rules.all_ports.get(&address).or_else(|| rules.all_ports.get(rules.fixed.get(&(client, address))?))
 }
 
-async fn delete_matching(is_stale: impl Fn(Protocol, Ipv4Addr, SocketAddrV4, SocketAddrV4) -> bool) -> io::Result<()> {
+async fn delete_matching(is_stale: impl Fn(Flow) -> bool) -> io::Result<()> {
     let (connection, kernel, _) = rtnetlink::proto::new_connection::<NetfilterMessage>(NETLINK_NETFILTER)?;
     let _connection = AbortOnDropHandle::new(tokio::spawn(connection));
     let request_fn = |message: ConntrackMessage, flags| {
@@ -75,7 +86,13 @@ async fn delete_matching(is_stale: impl Fn(Protocol, Ipv4Addr, SocketAddrV4, Soc
             && let [Attribute::CtaTupleOrig(original), Attribute::CtaTupleReply(reply), ..] = &*flow
             && let (Some((protocol, client, destination)), Some((_, reply_source, _))) =
                 (parse_tuple(original), parse_tuple(reply))
-            && is_stale(protocol, *client.ip(), destination, reply_source)
+            && is_stale(Flow {
+                protocol,
+                client: *client.ip(),
+                destination,
+                reply_source,
+                is_unanswered: is_unanswered(&flow),
+            })
         {
             stale.push(Attribute::CtaTupleOrig(original.clone()));
         }
@@ -85,6 +102,10 @@ async fn delete_matching(is_stale: impl Fn(Protocol, Ipv4Addr, SocketAddrV4, Soc
         request_fn(ConntrackMessage::Delete(vec![flow]), NLM_F_ACK)?.next().await;
     }
     Ok(())
+}
+
+fn is_unanswered(flow: &[Attribute]) -> bool {
+    flow.iter().any(|it| matches!(it, Attribute::CtaStatus(status) if !status.contains(Status::SeenReply)))
 }
 
 /// Returns the protocol, source and destination of a TCP or UDP tuple, relying on the kernel's attribute order.

@@ -18,7 +18,7 @@ from testnet import AGENT, NODES, RUN, address, boot, get, kubectl, on, testnet 
 from traffic import ask, lan, served  # noqa: E402
 
 BASE = """
-x-idle: &idle {image: 'web:1', entrypoint: sleep 9000, stop_signal: SIGKILL, restart: always}
+x-idle: &idle {image: 'web:1', entrypoint: sleep 9000, stop_signal: SIGKILL}
 x-web: &web {<<: *idle, entrypoint: httpd -f -p 80 -h /config}
 services:
 """
@@ -183,6 +183,29 @@ class Protect(Case):
         self.assertEqual(shell(app, "app", "cat /data/row"), "live")
         kubectl("rollout", "undo", "deployment/app", "-n", "busy")
         self.assertIn("may be stale", app.refused("up", "-d"))
+
+    def test_a_volume_that_cannot_be_converted_is_asynchronous(self):
+        app = self.project("task", BASE + "  job: {<<: *idle, restart: 'no', volumes: ['data:/data']}\nvolumes: {data: {}}")
+        app("up", "-d")
+        self.assertIn("gets an asynchronous replica instead", protect(app, "--yes"))
+        self.assertEqual(modes("task"), {"data": ("1", None, None)})
+
+    def test_a_stale_checkout_and_a_restore_undo_nothing(self):
+        text = BASE + "  web: {<<: *web, ports: ['8081:80'], volumes: [./config:/config]}\nname: shop"
+        shop = self.project("shop", text, files={"config/index.html": "one"})
+        shop("up", "-d")
+        protect(shop, "shop", "--yes")
+        laptop = Project("checkout", text, node=None, files={"config/index.html": "two"})
+        laptop("up", "-d")
+        self.assertIn("a newer version has been sent", shop("up", "-d"))
+        on("n1", AGENT, "backup", "--volumes", RUN / "saved")
+        kubectl("delete", "namespace", "shop")
+        on("n1", AGENT, "restore", RUN / "saved", "namespace/shop", "--yes")
+        self.assertEqual(shell(shop, "web", "cat /config/index.html"), "two")
+        laptop.write("config/index.html", "three")
+        laptop("up", "--wait")
+        self.assertEqual(served(floating("shop", "web"), 8081).text, "three")
+        self.assertEqual(list(modes("shop").values()), [("1", "sync", None)])
 
     def test_a_release_is_protected_only_as_far_as_the_cluster_allows(self):
         laptop = self.project("charts", "", node=None)

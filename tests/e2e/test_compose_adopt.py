@@ -154,7 +154,8 @@ class Story(unittest.TestCase):
         for note in ("first", "second"):
             (HOME / "laptop/data/note").write_text(note)
             self.succeeds(from_laptop("laptop", "up", "--wait"))
-            self.assertEqual(inside("laptop", "cat /data/note"), "first")
+            self.assertEqual(inside("laptop", "cat /data/note; echo app >>/data/big"), note)
+        self.assertEqual(inside("laptop", "stat -c %s /data/big"), "3000008", "only the edited file is sent again")
         self.assertEqual(get("pods", "-n", "laptop")["items"][0]["spec"]["nodeName"], "n2")
 
     def test_6_an_import_needs_the_right_to_patch_its_claim(self):
@@ -165,6 +166,7 @@ class Story(unittest.TestCase):
         self.succeeds(kubectl_said("--as=jane", "get", "--raw", "/skein.dev/import/default/mine"))
         for path in ("default/other", "shop/mine"):
             self.fails(kubectl_said("--as=jane", "get", "--raw", f"/skein.dev/import/{path}"), "cannot patch")
+        self.fails(kubectl_said("--as=jane", "get", "--raw", "/skein.dev/files/default/mine"), "cannot create")
 
     def test_7_an_image_is_built_when_missing_or_asked_for(self):
         build = {"dockerfile_inline": "FROM old:1 AS run\nARG WORD\nCOPY note /\nRUN echo $$WORD >>/note\nFROM missing\n",

@@ -155,7 +155,7 @@ class Story(unittest.TestCase):
             (HOME / "laptop/data/note").write_text(note)
             self.succeeds(from_laptop("laptop", "up", "--wait"))
             self.assertEqual(inside("laptop", "cat /data/note; echo app >>/data/big"), note)
-        self.assertEqual(inside("laptop", "stat -c %s /data/big"), "3000008", "only the edited file is sent again")
+        self.assertEqual(inside("laptop", "stat -c %s /data/big"), "3000008\n", "only the edited file is sent again")
         self.assertEqual(get("pods", "-n", "laptop")["items"][0]["spec"]["nodeName"], "n2")
 
     def test_6_an_import_needs_the_right_to_patch_its_claim(self):

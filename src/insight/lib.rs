@@ -6,6 +6,7 @@
 pub mod addresses;
 pub mod apps;
 mod coverage;
+mod displaced_image;
 pub mod doctor;
 pub mod finding;
 pub mod naming;

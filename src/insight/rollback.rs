@@ -47,6 +47,9 @@ pub struct Progress {
     /// The writable data that the checkpoints of the watched update lack.
     #[serde(default)]
     pub uncovered: Vec<String>,
+    /// The warning that the failed image has kept the name of the good one.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub displaced_image: Option<String>,
 }
 
 impl Progress {
@@ -69,6 +72,7 @@ impl Progress {
         Self {
             uncovered: uncovered
                 .map_or_else(Vec::new, |(it, saved)| loss::uncovered(view, workload, &it.template, saved)),
+            displaced_image: crate::displaced_image::describe(scope, workload),
             phase: record.phase,
             serial: record.serial,
             wanted,

@@ -38,12 +38,19 @@ class Week:
     def url(self):
         return summary(self.name)["urls"][0]["url"]
 
+    def other_node(self):
+        return min(set(NODES) - set(summary(self.name)["nodes"]))
+
     def add(self, note):
         self.write(note)
         self.notes.add(note)
 
     def check(self, url=None):
-        self.assertEqual(eventually("the app's notes", lambda: self.read(url or self.url()), 300, every=0.5), self.notes)
+        try:
+            self.assertEqual(eventually("the app's notes", lambda: self.read(url or self.url()), 180, every=0.5), self.notes)
+        except AssertionError:
+            print(laptop("why", self.name, code=None))
+            raise
 
     def up(self, *flags):
         return self.project("up", "-d", "--wait", "--wait-timeout", "600", *flags, timeout=1200)
@@ -85,18 +92,27 @@ class Week:
         done = self.project.run("up", "-d", "--build", "--wait", timeout=1200)
         self.assertEqual((done.returncode, "migrated=0" in done.stderr), (1, True), done.stderr)
         self.check()
+        self.assertIn("still names the failed image", done.stderr)
+        answer(self.name, "survives", "ImageDisplaced", seconds=300)
+        self.assertIn("still names the failed image", laptop("move", self.name, "--to", self.other_node(), "--yes", code=1))
+        laptop("backup", "run", timeout=1200)
+        self.assertIn("had been rolled back, and would start", laptop("restore", self.name, "--dry-run"))
+        self.project.edit("CMD [", 'CMD ["sh", "/start"]\n# [', self.dockerfile)
+        self.up("--build")
+        self.check()
 
     def test_5_move(self):
         answer(self.name, "survives", seconds=300)
         self.add("friday")
-        target = next(it for it in NODES if it not in summary(self.name)["nodes"])
+        target = self.other_node()
         self.move(target)
         eventually("the move", lambda: summary(self.name)["nodes"] == [target], 400, every=1)
         self.check()
 
     def test_6_delete_and_restore(self):
+        before = summary(self.name)["safety"]["backedUp"].get("lastBackup")
         self.back_up()
-        answer(self.name, "backedUp", seconds=900)
+        eventually("the backup", lambda: answer(self.name, "backedUp")["lastBackup"] != before, 900)
         self.write("sunday")
         self.project("down", "-v", timeout=300)
         self.restore()
@@ -137,7 +153,7 @@ class CommandLine(Week, unittest.TestCase):
 
 class InChromium(Week, unittest.TestCase):
     name, dockerfile = "blog", "images/wordpress/Dockerfile"
-    migration = """php -r 'require "/var/www/html/wp-load.php"; exit($wpdb->query("rename table wp_posts to gone") ? 0 : 1);'"""
+    migration = """php -r 'require "/var/www/html/wp-load.php"; exit((int) ($wpdb->query("rename table wp_posts to gone") === false));'"""
 
     @classmethod
     def setUpClass(cls):
@@ -204,8 +220,7 @@ class InChromium(Week, unittest.TestCase):
             self.browser.click(f"tr[data-key*='{volume}'] button" if button == "Undelete" else "tbody tr:last-child button", button)
             self.browser.click("#confirm-yes")
             self.browser.wait(result, "#toasts", 120)
-        self.project.edit("CMD [", 'CMD ["sh", "/start"]\n# [', self.dockerfile)
-        self.up("--build")
+        self.up()
         self.check()
 
     def test_8_add_a_node(self):

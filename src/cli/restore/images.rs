@@ -14,10 +14,11 @@ use serde_json::{Value, json};
 use skein_agent::admin::backup::images::{Stored, socket};
 use skein_images::{Digest, Image, LocalClient, Sighting};
 use skein_insight::text::printable;
-use skein_object::typed::ObjectList;
+use skein_object::typed::{Metadata, ObjectList};
 use skein_object::{Key, kinds};
 use skein_recovery::backups::images::{self, Change, Present, SavedImage};
 use skein_recovery::restore::{Action, Objects, Plan, Request};
+use skein_updates::rollback::images::{RAN, ran};
 
 use super::cluster::Cluster;
 use super::source::Source;
@@ -45,6 +46,17 @@ struct Step {
     /// Whether it goes to the catalog, and not to this node's Docker.
     is_push: bool,
     note: String,
+}
+
+/// Returns whether a saved pod that names the image `name` was kept from running it under one of its `ids`.
+fn was_rolled_back(objects: &Objects, name: &str, ids: [&String; 2]) -> bool {
+    objects.iter().any(|(key, object)| {
+        let Some(pin) = Metadata::of_object(object).annotation(RAN) else { return false };
+        let users = images::containers(key, object).into_iter().filter(|(image, _)| image == name);
+        users
+            .filter_map(|(_, container)| ran(pin, container.name()))
+            .any(|it| ids.iter().any(|id| it.failed.contains(id)))
+    })
 }
 
 impl Images {
@@ -87,6 +99,14 @@ impl Images {
                 let has_data = !plan.directories.is_empty() || plan.steps.iter().any(|it| it.transfer.is_some());
                 if change == Change::Move || change == Change::Keep && has_data && !has_layers {
                     plan.warnings.push(format!("image {name}: {}", step.note));
+                }
+                if change != Change::Keep
+                    && was_rolled_back(&source.objects, &name, [&saved.id, &step.stored.description.source])
+                {
+                    plan.warnings.push(format!(
+                        "the saved image {name} had been rolled back, and would start on the restored data: first build \
+                         or push a working one, or choose an earlier generation"
+                    ));
                 }
                 this.steps.push(step);
             }

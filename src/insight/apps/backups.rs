@@ -57,6 +57,7 @@ impl Backups {
         } else if schedule.status.failures > 0 {
             answer.note("A later backup has failed or is partial: see `agent why`.".into());
         }
+        parts.displaced_images(scope).into_iter().for_each(|cause| answer.deny(cause));
         let new = self.add_data(scope, parts, (time, &schedule.status.covered), &mut answer);
         if !new.is_empty() {
             let summary = format!("The last complete backup is not known to have {}.", new.join(", "));

@@ -16,7 +16,7 @@ use skein_updates::views::is_written;
 use super::app::pods_of;
 use super::names::{service_name_of, volume_name_of};
 use super::{App, STOPPED};
-use crate::Scope;
+use crate::{Finding, Scope, displaced_image};
 
 /// An app with its services and volumes.
 pub(super) struct Parts<'a> {
@@ -62,6 +62,14 @@ impl<'a> Parts<'a> {
     pub fn remembered_paths(&self) -> impl Iterator<Item = (&str, &str)> {
         let services = Entries::<Remembered<'_>>::from_json(&self.remembered).iter();
         services.flat_map(|(_, it)| it.mounts().iter()).filter_map(|(_, it)| Some((it.path()?, it.written())))
+    }
+
+    /// Lists the services whose image neither another node nor a backup can get.
+    pub fn displaced_images(&self, scope: &Scope<'_>) -> Vec<Finding> {
+        let finding = |it: &Service<'_>| {
+            Some(Finding::problem("ImageDisplaced", &it.entry.key, displaced_image::describe(scope, it.entry)? + "."))
+        };
+        self.services.iter().filter_map(finding).collect()
     }
 
     /// Names a place as the user wrote it.

@@ -70,6 +70,7 @@ impl<'a> Tally<'a> {
         for service in parts.services.iter().filter(|it| *it.entry.key.kind != kinds::DAEMON_SET && !it.is_finished()) {
             tally.add_pins(service);
         }
+        parts.displaced_images(scope).into_iter().for_each(|cause| tally.answer.deny(cause));
         tally
     }
 

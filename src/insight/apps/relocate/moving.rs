@@ -104,6 +104,11 @@ impl Planner<'_> {
     }
 
     fn check_services(&self) -> Result<(), String> {
+        // Otherwise the app would stop here and not start there.
+        let mut running = self.parts.services.iter().filter(|it| is_movable(it) && self.is_elsewhere(it));
+        if let Some(limit) = running.find_map(|it| crate::displaced_image::describe(self.scope, it.entry)) {
+            return Err(limit);
+        }
         let to = self.target.name();
         let mut causes = Vec::from_iter(self.parts.services.iter().filter(|it| is_movable(it)).filter_map(|service| {
             let spec = PodSpec::deserialize(service.template().spec().json()).unwrap_or_default();

@@ -1,0 +1,35 @@
+//! Finds a workload that was rolled back to an image whose name the failed image has taken.
+//!
+//! Nodes fetch images and backups save them by name, so the good image is then only on the nodes that had it.
+
+use skein_base::image::Reference;
+use skein_node::images::catalog;
+use skein_object::typed::{Container, Pod};
+use skein_state::store::Entry;
+use skein_updates::rollback::{History, Record, images};
+
+use crate::Scope;
+use crate::apps::service_name;
+
+/// Describes the limit and its remedy, without a full stop, if `workload` has such an image.
+pub fn describe(scope: &Scope<'_>, workload: &Entry) -> Option<String> {
+    let record = Record::of(scope.snapshot, workload.uid).filter(|it| !it.images.failed.is_empty())?;
+    let (pin, history) = (record.images.pin()?, History::of(scope.snapshot, workload));
+    let failed = record.failure.as_ref().and_then(|failure| history.find(&failure.version));
+    let is_displaced = |container: &Container<'_>| {
+        let ids = images::ran(&pin, container.name()).unwrap_or_default().failed;
+        let pushed = catalog::named(scope.snapshot, &Reference::parse(container.image()).canonical());
+        if !pushed.is_empty() {
+            return pushed.iter().any(|image| ids.iter().any(|id| id == image.id() || *id == image.source));
+        }
+        let mut named = failed.iter().flat_map(|it| Pod::of(&it.template).spec().all_containers());
+        !ids.is_empty() && named.any(|it| it.image() == container.image())
+    };
+    let good = history.find(&record.good)?;
+    let (name, image) =
+        (service_name(workload), Pod::of(&good.template).spec().all_containers().find(is_displaced)?.image());
+    Some(format!(
+        "{name} was rolled back, but {image} still names the failed image, so another node or a restore may not get \
+         the good one: build or name a working version"
+    ))
+}

@@ -9,6 +9,7 @@ use serde::{Deserialize, Serialize};
 use skein_object::typed::{Data, Metadata, Workload};
 use skein_object::{Key, Kind, kinds};
 use skein_recovery::backups::survey::RECORD;
+use skein_recovery::restore::staging::REPLACED;
 use skein_state::store::Entry;
 
 use crate::Scope;
@@ -162,14 +163,16 @@ impl App {
         self.workloads(scope).into_iter().flat_map(|workload| pods_of(scope, workload)).collect()
     }
 
-    /// Lists the claims, whether or not a pod mounts them now.
+    /// Lists the claims, whether or not a pod mounts them now. The data that a restore has set aside is no part of the app.
     pub fn claims<'a>(&self, scope: &Scope<'a>) -> Vec<&'a Arc<Entry>> {
         let mut claims = scope.list(&kinds::PERSISTENT_VOLUME_CLAIM, Some(&self.namespace));
         if !claims.is_empty() {
             let (workloads, pods) = (top_workloads(scope, &self.namespace), self.pods(scope));
             let mounted = BTreeSet::from_iter(pods.iter().flat_map(|pod| pod.ties.iter()));
             claims.retain(|it| {
-                mounted.contains(&it.key.name) || self.has_release(release_of_claim(it, &workloads).as_deref())
+                mounted.contains(&it.key.name)
+                    || !it.labels.contains_key(REPLACED)
+                        && self.has_release(release_of_claim(it, &workloads).as_deref())
             });
         }
         claims

@@ -171,7 +171,7 @@ pub(crate) fn last_updated(scope: &Scope<'_>, workloads: &[&Arc<Entry>]) -> Vec<
                 Some(first) => unclear.push(created(&first.entry)),
                 // A service that has done its work, such as a migration, is not run again.
                 None => {
-                    fresh.push((time, &workload.key, changed.is_some() && !pods.iter().any(|pod| has_completed(pod))))
+                    fresh.push((time, &workload.key, changed.is_some() && !pods.iter().any(|pod| has_completed(pod))));
                 }
             }
         } else {

@@ -195,7 +195,7 @@ class Relocation(unittest.TestCase):
         repair()
         # The volume follows its pinned service back.
         runs_on(forced, "n2")
-        self.assertEqual([log(app)[:len(it)] for app, it in zip((forced, edited), before)], before)
+        self.assertEqual([log(app)[:len(it)] for app, it in zip((forced, edited), before, strict=True)], before)
 
     def test_5_replicas_that_share_a_pod_come_together(self):
         app = self.deploy("pair", SHOP, COPIES + ", when-lost: promote-after=1s")

@@ -87,10 +87,13 @@ impl<'a> Tally<'a> {
         let is_placed = service.pods.iter().any(|pod| self.is_up(pod));
         match node {
             Some(node) if paths.is_empty() => {
-                self.answer.deny(Finding::problem("Pinned", key, format!("{name} may run only on {node}.")))
+                self.answer.deny(Finding::problem("Pinned", key, format!("{name} may run only on {node}.")));
             }
             Some(node) => {
-                self.deny(Finding::problem("Pinned", key, format!("{name} is pinned to {node} by {paths}.")), "protect")
+                self.deny(
+                    Finding::problem("Pinned", key, format!("{name} is pinned to {node} by {paths}.")),
+                    "protect",
+                );
             }
             None if !paths.is_empty() => {
                 let summary = format!("{name} mounts {paths} of its node, which another node may lack.");
@@ -167,7 +170,7 @@ impl<'a> Tally<'a> {
         match () {
             () if policy.replicas == 0 => self.deny(problem("VolumeWithoutReplica", "has no replica"), "protect"),
             () if usable.is_empty() => {
-                self.deny(problem("VolumeWithoutReplica", "has no complete replica on a working node"), "why")
+                self.deny(problem("VolumeWithoutReplica", "has no complete replica on a working node"), "why");
             }
             () if !outage.has_leader() => self.answer.deny(no_quorum()),
             () if policy.promote_after.is_some()

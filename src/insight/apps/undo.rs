@@ -31,7 +31,7 @@ pub(super) fn answer(scope: &Scope<'_>, parts: &Parts<'_>) -> Answer {
             }
             Ok(saved) => members.push(Member { service, policy, saved }),
             Err(reason) => {
-                answer.deny(Finding::problem("UpdateBlocked", key, format!("{name} cannot be updated: {reason}.")))
+                answer.deny(Finding::problem("UpdateBlocked", key, format!("{name} cannot be updated: {reason}.")));
             }
         }
     }

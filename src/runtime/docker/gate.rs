@@ -50,10 +50,8 @@ pub fn suits(spec: &ContainerSpec) -> bool {
     let has_own_profile = [&security.seccomp, &security.apparmor].iter().any(|p| matches!(p, Profile::Named(_)));
     let mounts_in_dev = spec.mounts.iter().any(|mount| Path::new("/").join(&mount.path).starts_with("/dev"));
     let joins_others = security.host_ipc || security.host_pid || spec.pid_namespace_of.is_some();
-    keeps_capabilities
-        && !spec.awaits_attach
-        && !spec.options.is_set()
-        && !(may_change_namespaces || has_own_profile || mounts_in_dev || joins_others)
+    let is_plain = keeps_capabilities && !spec.awaits_attach && !spec.options.is_set();
+    is_plain && !(may_change_namespaces || has_own_profile || mounts_in_dev || joins_others)
 }
 
 /// Returns whether the gate in `dir` was created and never opened. It must have been created since the last boot.

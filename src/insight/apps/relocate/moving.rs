@@ -214,7 +214,8 @@ impl Planner<'_> {
             plan.effects.push(format!("Moves the volume {name} from {} to {to}, with every write.", binding.primary));
             plan.warnings.extend(self.replica_warning(name, claim, binding));
             if synchronous::is_wanted(self.scope.snapshot, claim) && !self.scope.is_in_sync(binding, to) {
-                let cost = "so it is copied whole while its services are stopped";
+                let cost = "so it is copied whole while its services are stopped, and then cannot fail over until its \
+                            replica is built again";
                 plan.warnings.push(format!("The synchronous volume {name} has no replica on {to}, {cost}."));
             }
         }

@@ -69,6 +69,7 @@ pub async fn run_for(session: &Session, args: &Up, mut one_off: Option<&mut OneO
     report::warnings(&conversion.warnings);
     run.note_issuer(&conversion);
     adopt::writers::check_current(&conversion, &run.survey.contents)?;
+    adopt::writers::warn_of_stale(&conversion, &run.survey.contents);
     let host_paths = run.target.remember(&run.selection.project, &conversion);
     adoption.check_nodes(&run.selection.project, &host_paths, run.target.local_node.as_deref())?;
     networks::check_tenant(&run.namespace, &run.survey, &run.selection.project, &conversion).await?;
@@ -100,6 +101,11 @@ pub async fn run_for(session: &Session, args: &Up, mut one_off: Option<&mut OneO
     plan.open(&run.namespace).await?;
     for edits in &edits {
         edits.send().await?;
+    }
+    if !updates.is_empty() && edits.iter().any(|it| !it.services().is_empty()) {
+        report::progress(
+            "note: a rollback does not take back the edited files; if a service fails, mend them and run `up`",
+        );
     }
     replicas::configure_image_volumes(&run.namespace, &run.selection, &conversion).await?;
     let up = async |must_wait: bool| run.apply(&plan, &host_paths, must_wait).await;

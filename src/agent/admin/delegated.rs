@@ -78,7 +78,9 @@ pub(super) fn list_backups(dir: &Path, schedule: &str, as_json: bool) -> anyhow:
 
 fn command(dir: &Path, words: &[&str]) -> Command {
     let mut command = Command::new("/proc/self/exe");
-    command.arg0("agent").args(words).arg("--data").arg(dir).stdin(Stdio::null());
+    let dir = std::path::absolute(dir).unwrap_or_else(|_| dir.to_owned());
+    // A restore saves the objects that it replaces in its working directory.
+    command.arg0("agent").args(words).arg("--data").arg(&dir).current_dir(&dir).stdin(Stdio::null());
     command
 }
 

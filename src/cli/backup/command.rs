@@ -110,7 +110,7 @@ pub fn run(args: Args, settings_file: Option<PathBuf>) -> anyhow::Result<()> {
         Some(Command::Verify { repository, quick }) => {
             generations::verify(&agent_for(&repository)?, &repository, quick)
         }
-        Some(Command::Drill(args)) => drill::run(&dir()?, &args),
+        Some(Command::Drill(args)) => drill::run(&connection.node_dir(settings_file)?, &args),
     }
 }
 

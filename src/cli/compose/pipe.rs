@@ -64,7 +64,7 @@ impl Shell<'_> {
                 match frame.split_first() {
                     Some((&STDOUT, bytes)) => output.write_all(bytes)?,
                     Some((&STDERR, bytes)) => {
-                        complaint.extend(bytes.iter().take(MAX_COMPLAINT_BYTES - complaint.len()))
+                        complaint.extend(bytes.iter().take(MAX_COMPLAINT_BYTES - complaint.len()));
                     }
                     Some((&STATUS, status)) if !status.is_empty() => {
                         let code = exec::exit_code(Outcome::of(&serde_json::from_slice(status)?))?;

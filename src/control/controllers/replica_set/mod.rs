@@ -77,8 +77,11 @@ fn reconcile_with(view: &Snapshot, key: &Key, now: Now, leaderless: bool) -> Pla
     // Only one pod per exclusive slot may run, so count slots rather than pods.
     let holder = create::holder(entry, &set);
     let counted = if holder.is_some() { create::slots(&replicas) } else { replicas.len() };
+    let named_node = spec.template.as_ref().and_then(|it| it.spec.as_ref()?.node_name.as_ref());
     if entry.terminating {
         // The garbage collector handles the dependents.
+    } else if counted < wanted && lost.iter().any(|it| it.entry.node.as_ref() == named_node) {
+        // A replacement would be lost at once too, and so on without end.
     } else if counted < wanted && is_namespace_active(view, &key.namespace) {
         match backoff::remaining(view, entry, spec, now) {
             Duration::ZERO => {

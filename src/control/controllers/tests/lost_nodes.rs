@@ -247,6 +247,18 @@ fn a_pods_own_toleration_delays_its_loss() {
 }
 
 #[test]
+fn a_template_that_names_a_lost_node_gets_no_further_pods() {
+    let (mut c, key, _) = running(4, deployment("web", 3, "nginx:1"));
+    c.edit(&key, |web| web["spec"]["template"]["spec"]["nodeName"] = "n2".into());
+    c.settle();
+    let all = c.pod_names();
+    assert_eq!((all.len(), on(&c, "n2").len()), (3, 3));
+    PartitionedNode::unreachable(&mut c, "n2").lost(&mut c);
+    c.wait(60);
+    assert_eq!(c.pod_names(), all);
+}
+
+#[test]
 fn a_pod_that_tolerates_for_ever_is_never_lost() {
     let mut web = deployment("web", 3, "nginx:1");
     web["spec"]["template"]["spec"]["tolerations"] = json!([{"key": UNREACHABLE, "operator": "Exists"}]);

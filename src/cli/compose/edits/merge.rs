@@ -59,3 +59,31 @@ fn judge(change: &Change, is_live: bool) -> Verdict {
         Verdict::Send
     }
 }
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    /// Returns an edit of a text file to "mine".
+    fn edit(sent: Option<&str>, remote: Option<&str>) -> Change {
+        let version = |digest: &str| Version { digest: digest.into(), ..Version::default() };
+        let (name, sent, local, remote) = (String::new(), sent.map(version), version("mine"), remote.map(Into::into));
+        Change { name, sent, local, remote, is_too_large: false, may_be_data: false, is_forced: false }
+    }
+
+    #[test]
+    fn only_overwrite_replaces_what_the_app_has_changed() {
+        for (sent, remote) in [(Some("old"), Some("app")), (Some("old"), None), (None, Some("app"))] {
+            assert!(matches!(judge(&edit(sent, remote), true), Verdict::Held(_)), "{sent:?} {remote:?}");
+            assert_eq!(judge(&Change { is_forced: true, ..edit(sent, remote) }, true), Verdict::Send);
+        }
+        let untouched = [edit(None, None), edit(Some("old"), Some("old")), edit(None, Some("mine"))];
+        assert_eq!(decide(&untouched, true), [Verdict::Send, Verdict::Send, Verdict::Present]);
+    }
+
+    #[test]
+    fn a_stale_database_file_holds_back_its_whole_directory() {
+        let changes = [Change { may_be_data: true, ..edit(Some("old"), Some("old")) }, edit(None, None)];
+        assert!(decide(&changes, false).iter().all(|it| matches!(it, Verdict::Held(_))));
+    }
+}

@@ -203,7 +203,10 @@ async fn pages_stay_small_with_thousands_of_pods() {
     let cluster = Cluster::new();
     cluster.deploy("shop/web", 2_000);
     for url in LISTS.into_iter().chain([WEB, "/nodes", "/nodes/n1", "/nodes/n1/drain"]) {
-        let size = html(&cluster.admin(), url).await.len();
+        let viewer = cluster.admin();
+        // The answers about an app are bounded, and would take a simulation of all these pods.
+        *crate::backend::lock(&viewer.draft) = crate::viewer::Draft::Allowed;
+        let size = html(&viewer, url).await.len();
         assert!(size < 50_000, "{url} has {size} bytes");
     }
 }

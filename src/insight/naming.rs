@@ -14,7 +14,7 @@ use skein_state::store::Entry;
 use crate::apps::{self, App, UnknownApp};
 use crate::{ObjectRef, Scope, reference};
 
-/// What a command acts on.
+/// The target of a command.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "lowercase")]
 pub enum Part {
@@ -36,7 +36,7 @@ pub struct Name {
     pub namespace: Option<String>,
     /// The namespace of objects otherwise.
     pub default_namespace: String,
-    /// What it has to name.
+    /// The kind of target that it has to name.
     pub part: Part,
 }
 

@@ -17,7 +17,7 @@ pub const GENERATION_PREFIX: &str = "generation=";
 #[derive(Clone, Debug, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase", deny_unknown_fields)]
 pub struct Restore {
-    /// What to restore. The default is the whole `namespace`.
+    /// The object to restore. The default is the whole `namespace`.
     pub object: Option<String>,
     /// The namespace in the backup.
     pub namespace: Option<String>,

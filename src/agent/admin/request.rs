@@ -110,7 +110,7 @@ enum RoleName {
     Worker,
 }
 
-/// What only a node's data directory says.
+/// The facts that only a node's data directory has.
 #[derive(Debug, Default, Serialize, Deserialize)]
 #[serde(default)]
 pub struct NodeFacts {

@@ -40,7 +40,7 @@ pub struct Cp {
     index: Option<usize>,
 }
 
-/// What a container has at a path.
+/// The entry at a path in a container.
 struct Stat {
     exists: bool,
     is_dir: bool,

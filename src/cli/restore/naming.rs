@@ -17,7 +17,7 @@ use skein_recovery::restore::{Objects, parse_target};
 
 use super::source::{self, Lineage, STATE};
 
-/// What the user asks to restore.
+/// The target of a restore, as the user names it.
 pub enum Wanted {
     /// An object, or a whole app as its namespace.
     Object(Key),

@@ -13,7 +13,7 @@ use crate::{Finding, Scope, Severity, apps, origin};
 /// Maximum number of lines about consequences, which leaves room for the node's own evidence.
 const MAX_LINES: usize = 14;
 
-/// What the loss of a node means for an object.
+/// The effect of a node's loss on an object.
 #[derive(PartialEq, Eq, PartialOrd, Ord)]
 enum Effect {
     Down,

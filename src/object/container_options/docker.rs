@@ -24,7 +24,7 @@ const RESERVED_LABELS: [&str; 8] = [
     "com.centurylinklabs.watchtower.enable",
 ];
 
-/// What a pod's processes see. Even if this is empty, their mounted files are no links, and they get Kubernetes'
+/// A pod as its processes see it. Even if this is empty, their mounted files are no links, and they get Kubernetes'
 /// variables only together with a token.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default)]
@@ -43,7 +43,7 @@ pub struct Behaviour {
     pub attached: Option<String>,
 }
 
-/// What Docker's socket shows of one container.
+/// One container as Docker's socket shows it.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default)]
 pub struct Metadata {

@@ -53,7 +53,7 @@ pub fn hostname(cx: &Context<'_>, owner: &Service<'_>) -> Option<String> {
     if cx.dialect.expands(spec.hostname()) {
         return Some(spec.hostname().to_owned());
     }
-    // An old and a new pod with one name could write to the same files. Swarm names each task anew too.
+    // An old and a new pod with one name could write to the same files. Swarm gives each task a new name too.
     let overlaps = update.order() == "start-first" || is_set(update.json()) && replicas(cx, owner) > 1;
     if overlaps || !spec.hostname().is_empty() || !spec.domainname().is_empty() {
         return None;

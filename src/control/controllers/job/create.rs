@@ -37,6 +37,11 @@ pub fn manage(sync: &mut Sync<'_>) {
     if missing == 0 || !is_namespace_active(sync.view, &sync.entry.key.namespace) {
         return;
     }
+    let named_node = sync.spec.template.spec.as_ref().and_then(|it| it.node_name.as_ref());
+    if sync.attempts.iter().any(|a| a.state == State::Lost && a.entry.node.as_ref() == named_node) {
+        // A replacement would be lost at once too, and so on without end.
+        return;
+    }
     let free: Vec<(Option<i32>, Option<Failures>)> = if limits::is_per_index(sync) {
         limits::due_indexes(sync)
             .into_iter()

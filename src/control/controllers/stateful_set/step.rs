@@ -3,6 +3,7 @@
 use std::ops::Range;
 use std::time::Duration;
 
+use skein_object::typed::Workload;
 use skein_object::{Key, NoteType};
 use skein_state::store::{Change, DeleteOptions, Entry, Precondition, Snapshot};
 
@@ -88,7 +89,10 @@ impl StatefulSetSync<'_, '_> {
     /// waiting.
     fn sync_pod(&mut self, ordinal: u64, member: &Member) -> bool {
         if member.is_replaceable {
-            self.delete(member, Some(0));
+            // On the node that the template names, a replacement would be lost at once too, and so on without end.
+            if Workload::of(&self.entry.value()).pod_spec().node_name() != member.entry.node.as_deref() {
+                self.delete(member, Some(0));
+            }
         } else if member.entry.terminating {
             // The name becomes free once the pod is gone.
         } else if member.is_finished() {

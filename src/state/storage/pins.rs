@@ -32,6 +32,9 @@ pub enum Trigger {
     Request,
 }
 
+/// A test for whether a volume's replica on a node still holds writes that a rollback has undone.
+pub type IsOutdated = fn(&VolumeBinding, &str) -> bool;
+
 /// A claim with the workloads and other claims that must be on the same node, because they share pods.
 pub struct Group<'a> {
     view: &'a Snapshot,
@@ -46,7 +49,7 @@ pub struct Group<'a> {
 
 /// Returns the reason why the claim's volume would never fail over to `host` by itself.
 pub fn on(view: &Snapshot, claim: &Claim, host: &StorageNode) -> Option<Pin> {
-    Group::of(view, claim).follows(host, Trigger::Automatic).err()
+    Group::of(view, claim).follows(host, Trigger::Automatic, |_, _| false).err()
 }
 
 impl<'a> Group<'a> {
@@ -90,17 +93,24 @@ impl<'a> Group<'a> {
     ///
     /// # Errors
     /// Returns the reason why it never could.
-    pub fn follows(&self, host: &StorageNode, trigger: Trigger) -> Result<Duration, Pin> {
+    pub fn follows(&self, host: &StorageNode, trigger: Trigger, is_outdated: IsOutdated) -> Result<Duration, Pin> {
         if let Some(pin) = self.exclusion(host) {
             return Err(pin);
         }
         self.others.iter().try_fold(Duration::ZERO, |longest, (other, binding)| {
-            let delay = self.delay(other, binding, host, trigger);
+            let delay = self.delay(other, binding, host, trigger, is_outdated);
             delay.map(|delay| longest.max(delay)).ok_or_else(|| Pin::Claim(other.entry.key.clone()))
         })
     }
 
-    fn delay(&self, other: &Claim, binding: &VolumeBinding, host: &StorageNode, trigger: Trigger) -> Option<Duration> {
+    fn delay(
+        &self,
+        other: &Claim,
+        binding: &VolumeBinding,
+        host: &StorageNode,
+        trigger: Trigger,
+        is_outdated: IsOutdated,
+    ) -> Option<Duration> {
         let policy = other.replica_policy(self.view);
         // The scheduler gathers a pod's volumes from several nodes, unless other pods have started on them there.
         let needs_all = |user: &User| [self.claim, other].iter().all(|it| user.claims.contains(&it.entry.key.name));
@@ -116,9 +126,14 @@ impl<'a> Group<'a> {
             return Some(Duration::ZERO);
         }
         let is_requested = trigger == Trigger::Request || other.promotion().is_some();
+        // Only a user can have an outdated replica promoted, by naming its node.
+        let named = other.promotion().and_then(|it| it.node);
         replicas::known(other)
             .iter()
             .filter(|it| it.as_of.is_some() && !it.is_missing && it.node != binding.primary)
+            .filter(|it| {
+                trigger == Trigger::Request || named == Some(it.node.as_str()) || !is_outdated(binding, &it.node)
+            })
             .find(|it| (is_requested || !it.is_synchronous) && is_usable(&it.node))?;
         if is_requested { Some(Duration::ZERO) } else { policy.promote_after }
     }

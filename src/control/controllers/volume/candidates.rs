@@ -46,7 +46,7 @@ pub fn candidates(
         let is_missing = known.iter().any(|it| it.node == *node && it.is_missing);
         let lacks_runtime = host.runtime_failure().is_some();
         let is_fit = if as_of.is_some() { !lacks_runtime || request.is_some() } else { !lacks_runtime && !is_missing };
-        let follows = group.follows(&host, trigger);
+        let follows = group.follows(&host, trigger, is_outdated);
         is_fit.then(|| (lacks_runtime, Candidate { node: node.clone(), as_of, is_missing, follows }))
     }));
     let heeds_pins = request.is_none_or(|it| !it.ignores_pins);

@@ -52,10 +52,15 @@ impl<'a> Parts<'a> {
             Some(Volume { name: volume_name_of(Metadata::of_object(&claim.object)), claim, local })
         };
         let volumes = app.claims(scope).into_iter().filter_map(volume).collect();
+        Self { services: Service::all(scope, app), volumes, ..Self::paths_only(scope, app) }
+    }
+
+    /// Reads only what [`Self::name_of`] needs, and no service or volume.
+    pub fn paths_only(scope: &Scope<'a>, app: &'a App) -> Self {
         let record = scope.get(&Key::new(&kinds::CONFIG_MAP, app.namespace.as_str(), RECORD)).found();
         let record = record.filter(|it| app.owns(it)).map(|it| it.value()).unwrap_or_default();
         let remembered = Data::of(&record).data().get(HOST_PATHS).and_then(|it| serde_json::from_str(it).ok());
-        Self { app, services: Service::all(scope, app), volumes, remembered: remembered.unwrap_or_default() }
+        Self { app, services: Vec::new(), volumes: Vec::new(), remembered: remembered.unwrap_or_default() }
     }
 
     /// Lists the remembered host paths, each as it is on its node and as the Compose file has it.

@@ -30,14 +30,18 @@ pub struct User {
 impl User {
     /// Returns whether its next pod may run on `host`, once that is ready and not cordoned.
     pub fn may_run_on(&self, host: &StorageNode) -> bool {
-        let is_lasting = |it: &&Taint| {
-            it.effect != "PreferNoSchedule" && it.key != RETURNING && !it.key.starts_with("node.kubernetes.io/")
-        };
-        let is_tolerated = |taint: &Taint| self.spec.tolerations.iter().flatten().any(|it| fit::tolerates(it, taint));
-        fit::matches_node(&self.spec, &host.node)
+        selects(&self.spec, host)
             && self.spec.node_name.as_deref().is_none_or(|node| node.is_empty() || node == host.name())
-            && host.taints().filter(is_lasting).all(is_tolerated)
     }
+}
+
+/// Returns whether a pod's selector, affinity and tolerations allow `host`, once that is ready and not cordoned.
+pub fn selects(spec: &PodSpec, host: &StorageNode) -> bool {
+    let is_lasting = |it: &&Taint| {
+        it.effect != "PreferNoSchedule" && it.key != RETURNING && !it.key.starts_with("node.kubernetes.io/")
+    };
+    let is_tolerated = |taint: &Taint| spec.tolerations.iter().flatten().any(|it| fit::tolerates(it, taint));
+    fit::matches_node(spec, &host.node) && host.taints().filter(is_lasting).all(is_tolerated)
 }
 
 /// Lists the users of a claim. A workload without replicas counts only if nothing else needs the claim.

@@ -9,13 +9,13 @@ use serde_json::{Value, json};
 use skein_object::typed::{Service, ServicePort};
 use skein_object::{Key, kinds};
 use skein_state::reader::Reader;
+use skein_state::storage::replicas::site_of;
 use skein_state::store::Entry;
 use skein_topology::members;
 use skein_topology::pool::Pool;
 
 use super::super::parts::Parts;
 use super::super::{App, Patch, Plan, Source};
-use super::replicas::site;
 use crate::{Scope, addresses, reference};
 
 const FLOATING: &str = "skein.dev/floating";
@@ -32,7 +32,7 @@ const FIELDS: [&str; 5] =
 pub fn add(scope: &Scope<'_>, parts: &Parts<'_>, plan: &mut Plan) {
     let (app, members) = (parts.app, Reader::track(scope.snapshot, members::all).0);
     let nodes = parts.services.iter().flat_map(|it| &it.pods).filter_map(|pod| pod.node.as_deref());
-    let sites = Vec::from_iter(BTreeSet::from_iter(nodes.filter_map(|node| site(scope, node))));
+    let sites = Vec::from_iter(BTreeSet::from_iter(nodes.filter_map(|node| site_of(scope.snapshot, node).cloned())));
     let home = if let [only] = &sites[..] { Some(only.as_str()) } else { None };
     let pool = home.map_or_else(|| Pool::of(&members), |home| Pool::at(&members, Some(home)));
     warn_of_host_ports(parts, plan);

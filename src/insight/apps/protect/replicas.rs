@@ -9,13 +9,13 @@ use serde::Deserialize as _;
 use serde_json::{Value, json};
 
 use skein_base::features::Feature;
+use skein_object::kinds;
 use skein_object::replication::{PREFIX, ReplicaPolicy};
 use skein_object::typed::Metadata;
-use skein_object::{fit, kinds};
 use skein_state::storage::disk::{self, StorageNode};
-use skein_state::storage::replicas::{self, SITE};
+use skein_state::storage::replicas::{self, OTHER_SITE, site_of};
 use skein_state::storage::synchronous::{self, ASYNC, MODE, SYNC};
-use skein_state::storage::{Claim, VolumeKind};
+use skein_state::storage::{Claim, VolumeKind, users};
 use skein_updates::rollback::{Phase, Record};
 
 use super::super::Plan;
@@ -27,7 +27,6 @@ use crate::what_if::keeps_leader;
 
 const COPIES: &str = "skein.dev/copies";
 const COPIES_ON: &str = "skein.dev/copies-on";
-const OTHER_SITE: &str = "skein.dev/other-site";
 
 /// A local volume, or a host path that is about to become one.
 struct Data<'a> {
@@ -138,7 +137,7 @@ impl<'a> Data<'a> {
         let Some(primary) = self.node.filter(|node| disk::is_reachable(view, node)) else {
             return Some("it is on no working node now".into());
         };
-        let is_near = |node: &str| site(scope, node) == site(scope, primary);
+        let is_near = |node: &str| site_of(scope.snapshot, node) == site_of(scope.snapshot, primary);
         let away = self.claim.iter().flat_map(|it| replicas::known(it)).filter(|it| !is_near(&it.node)).count();
         let mut hosts = Vec::from_iter(StorageNode::eligible(view).filter(|it| it.name() != primary));
         if self.policy.replicas <= 1 {
@@ -168,7 +167,10 @@ impl<'a> Data<'a> {
         } else {
             added.insert(MODE.to_owned(), SYNC.to_owned());
             // Otherwise a lost replica could be rebuilt at another site.
-            if count <= 1 && !self.is_placed(scope) && self.node.is_some_and(|node| site(scope, node).is_some()) {
+            if count <= 1
+                && !self.is_placed(scope)
+                && self.node.is_some_and(|node| site_of(scope.snapshot, node).is_some())
+            {
                 added.insert(COPIES_ON.to_owned(), format!("!{OTHER_SITE}"));
             }
             plan.effects.push(format!("Volume {name} gets a synchronous replica, which takes over by itself."));
@@ -187,9 +189,7 @@ impl<'a> Data<'a> {
     }
 
     fn selects(&self, host: &StorageNode, is_near: bool) -> bool {
-        let mut labels = BTreeMap::clone(&host.entry.labels);
-        labels.extend((!is_near).then(|| (OTHER_SITE.to_owned(), "true".to_owned())));
-        self.policy.node_selector.matches(&labels)
+        self.policy.node_selector.matches(&replicas::selectable_labels(&host.entry, !is_near))
     }
 
     fn is_synchronous(&self, scope: &Scope<'_>) -> bool {
@@ -207,10 +207,5 @@ fn can_move(service: &Service<'_>, host: &StorageNode) -> bool {
     *service.entry.key.kind != kinds::DAEMON_SET
         && (spec.node_name().is_none() || service.entry.controller.is_some())
         && service.places().all(|(place, _)| place.host_path().is_none())
-        && PodSpec::deserialize(spec.json()).is_ok_and(|it| fit::matches_node(&it, &host.node))
-}
-
-/// Returns a node's site, if the cluster has several.
-pub fn site(scope: &Scope<'_>, node: &str) -> Option<String> {
-    scope.snapshot.get(&skein_object::Key::cluster(&kinds::NODE, node))?.labels.get(SITE).cloned()
+        && PodSpec::deserialize(spec.json()).is_ok_and(|it| users::selects(&it, host))
 }

@@ -17,7 +17,7 @@ pub fn explain(scope: &Scope<'_>, pin: &Pin, node: &str) -> String {
     }
     let app = App { name: key.namespace.clone(), namespace: key.namespace.clone(), source: Source::Namespace };
     let service = Service { name: service_name(entry), entry, object: entry.value(), pods: Vec::new() };
-    placement(&Parts::of(scope, &app), &service, node)
+    placement(&Parts::paths_only(scope, &app), &service, node)
 }
 
 /// Returns a clause that explains why a service does not select `node`.

@@ -96,13 +96,16 @@ impl Replicator {
             // Its helper keeps the synchronous replica, which needs only the checkpoints from here.
             let is_linked =
                 is_file && [&synchronous, &binding.sync.in_sync, &binding.to].contains(&&Some(node.clone()));
+            let is_kept = is_file
+                && synchronous.is_some()
+                && replicas::awaits_successor(&manager.handle.snapshot(), claim, &node);
             let state = self.replicas.entry(node.clone()).or_default();
             let is_due = state.wait(policy.sync_interval).is_zero();
             // A checkpoint goes before the writes that followed it, but after a replica's first sync.
             if replicas::known(claim).iter().any(|replica| replica.node == node && replica.as_of.is_some()) {
                 state.checkpoints.update(manager, binding, &node, is_due).await;
             }
-            if is_due && is_linked {
+            if is_due && (is_linked || is_kept) {
                 self.replicas.entry(node.clone()).or_default().last = Some((Instant::now(), Duration::ZERO));
             } else if is_due {
                 // A failure is reported in the claim.

@@ -384,7 +384,11 @@ impl VolumeWorker {
             let Some(finished) = self.served.finish(&binding, to).await? else { return Ok(()) };
             binding = finished;
         }
-        if self.manager.commit(binding.hand_over(to)).await? {
+        // A worker may not name itself as the replica of another node's volume.
+        let keeps_record =
+            is_file && self.manager.handle.trust_state().members.trusted().any(|it| it.name == binding.primary);
+        let change = if keeps_record { synchronous::swap_roles(&binding, to) } else { binding.hand_over(to) };
+        if self.manager.commit(change).await? {
             self.emit_event(
                 Normal,
                 "Moved",
@@ -427,8 +431,15 @@ impl VolumeWorker {
         let (me, now) = (&self.manager.config.node, (self.manager.clock)());
         let volume_uid = Volume::named(&self.manager.handle.snapshot(), &self.name).map(|volume| volume.entry.uid);
         match self.with_dir(move |volume_dir| volume_dir.demote(generation, volume_uid)).await {
-            // The primary reports a synchronous replica.
-            Ok(()) if self.volume_dir.replica().file().is_some() => Ok(()),
+            // From its first record on, the primary reports a synchronous replica.
+            Ok(()) if self.volume_dir.replica().file().is_some() => {
+                let reported = self.manager.write(|view| {
+                    let binding = VolumeBinding::of(view, &self.name)?;
+                    synchronous::predecessor(&binding).filter(|node| *node == me.as_str())?;
+                    replicas::synchronous(&Claim::by_uid(view, binding.claim?)?, me, replicas::Synchrony::InSync, now)
+                });
+                reported.await
+            }
             Ok(()) => {
                 self.report(|claim| replicas::synced(claim, me, now, "this node was the primary until then")).await
             }

@@ -79,11 +79,10 @@ fn duration(text: &str) -> Result<Duration, &'static str> {
     DurationSyntax::Skein.parse(text).ok_or("expected a duration such as 90s or 10m")
 }
 
-/// Plans a move, asks, starts it, and waits until the app runs on the target.
+/// Plans a move, asks, starts it, and waits until the app runs on the target and can fail over again.
 pub fn run_move(MoveArgs { app, to, common, .. }: &MoveArgs, settings_file: Option<PathBuf>) -> anyhow::Result<()> {
     let session = Session::new(common.connection.client(settings_file)?)?;
-    let before = session.apps(Some(app), common.namespace.as_deref())?.pop().context("the server has sent no app")?;
-    let app = before.app.clone();
+    let app = session.apps(Some(app), common.namespace.as_deref())?.pop().context("the server has sent no app")?.app;
     let action =
         [("action", if to.is_some() { "move" } else { "cancel-move" }), ("to", to.as_deref().unwrap_or_default())];
     let plan = session.plan(&app, &action)?;
@@ -98,15 +97,7 @@ pub fn run_move(MoveArgs { app, to, common, .. }: &MoveArgs, settings_file: Opti
     let (Some(to), Some(outcome)) = (to, &plan.outcome) else { return Ok(()) };
     session.await_move(&app, outcome, to)?;
     session.await_outcome(&app, outcome, common.timeout)?;
-    let in_sync =
-        |summary: &skein_insight::apps::Summary| summary.volumes.iter().filter(|it| it.synchronous.is_some()).count();
-    if session.apps(Some(&app.name), Some(&app.namespace))?.iter().any(|now| in_sync(now) < in_sync(&before)) {
-        let command = format!("agent apps {}", app.arguments());
-        eprintln!(
-            "warning: its replicas are not in sync yet, so it cannot fail over; `{}` says when it can",
-            printable(&command)
-        );
-    }
+    session.await_replicas(&app, outcome, common.timeout)?;
     println!("{} is on {to}.", printable(&app.name));
     Ok(())
 }

@@ -96,6 +96,21 @@ impl Session {
         bail!("{} still waits for {awaited} after {timeout:?}; see `agent why {}`", app.name, app.arguments())
     }
 
+    /// Waits until the synchronous volumes have their replicas in sync.
+    pub fn await_replicas(&self, app: &App, outcome: &Outcome, timeout: Duration) -> anyhow::Result<()> {
+        let awaited = self.poll(app, timeout, |summary| {
+            let volumes = summary.volumes.iter().filter(|it| outcome.synchronous.contains(&it.claim));
+            volumes.filter(|it| it.synchronous.is_none()).map(|it| it.name.clone()).collect()
+        })?;
+        let Some(awaited) = awaited else { return Ok(()) };
+        bail!(
+            "{} has moved, but cannot fail over by itself yet: no replica of {awaited} is in sync after {timeout:?}; see \
+             `agent why {}`",
+            app.name,
+            app.arguments()
+        )
+    }
+
     /// Polls until `awaited` lists nothing. Returns what it still lists after `timeout`.
     fn poll(
         &self,

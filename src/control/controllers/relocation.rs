@@ -30,6 +30,9 @@ use super::{MAX_DEPENDENTS_PER_PLAN, Plan, edit, note};
 const COMPONENT: &str = "relocation-controller";
 /// Interval at which a move is checked. Moves are rare, so that is cheaper than watching all pods, claims and nodes.
 const POLL_INTERVAL: Duration = Duration::from_secs(1);
+/// Time in which a primary clears its bitmap of the regions that a new replica has received. Those that are left are
+/// compared again while the pods are stopped.
+const BITMAP_DELAY: Duration = Duration::from_secs(32);
 /// Maximum duration of a switchover, unless a volume is still being handed over.
 const SWITCHOVER_TIMEOUT: Duration = Duration::from_secs(600);
 
@@ -136,17 +139,30 @@ impl<'a> Moving<'a> {
         all.filter(move |pod| self.request.workload_of(self.view, pod).is_some() == is_own)
     }
 
+    /// Returns whether the target has all of a volume that it can get while the pods run.
+    fn is_prepared(&self, claim: &Claim, binding: &VolumeBinding, now: Wall) -> bool {
+        let (to, known) = (&self.request.to, replicas::known(claim));
+        if !binding.is_served(self.view) {
+            return false;
+        }
+        if !synchronous::is_wanted(self.view, claim) || known.iter().all(|it| !it.is_synchronous) {
+            // A volume whose pod cannot be frozen is copied once the pod has stopped.
+            return self.condition(claim).is_some_and(|it| it.status() == "True" || it.reason() == replicas::BEHIND);
+        }
+        let in_sync_since =
+            known.iter().find(|it| it.node == *to && it.is_synchronous && it.is_healthy).and_then(|it| it.as_of);
+        binding.sync.in_sync.as_ref() == Some(to)
+            && in_sync_since.is_some_and(|since| now < since || now >= since + BITMAP_DELAY)
+    }
+
     fn start_switchover(&self, now: Wall) -> Plan {
-        // A synchronous volume, or one whose pod cannot be frozen, is copied once the pod has stopped.
-        let is_prepared = |(claim, binding): &(Claim, VolumeBinding)| {
-            let is_copied = |it: Condition<'_>| it.status() == "True" || it.reason() == replicas::BEHIND;
-            binding.is_served(self.view)
-                && (synchronous::is_wanted(self.view, claim) || self.condition(claim).is_some_and(is_copied))
-        };
         // The app would be down for as long as another pod, such as a Job's, holds a volume.
         let is_held = self.elsewhere(false).any(|pod| self.request.has_claim_of(self.view, pod));
         let is_reachable = StorageNode::of(self.view, &self.request.to).is_some_and(|it| it.is_reachable());
-        if is_held || !is_reachable || !self.volumes.iter().all(is_prepared) {
+        if is_held
+            || !is_reachable
+            || !self.volumes.iter().all(|(claim, binding)| self.is_prepared(claim, binding, now))
+        {
             return Plan::default();
         }
         let switchover = Some(Switchover { since: now, pods: self.elsewhere(true).map(|pod| pod.uid).collect() });

@@ -85,14 +85,14 @@ pub fn wanted(view: &Snapshot, claim: &Claim, binding: &VolumeBinding, now: Wall
     let is_eligible = |host: &StorageNode, is_away| {
         first.as_deref() != Some(host.name()) && policy.node_selector.matches(&selectable_labels(&host.entry, is_away))
     };
-    let target = Move::of_claim(view, &claim.entry).map(|it| it.to);
-    let target = target.filter(|node| *node != binding.primary && !synchronous::is_wanted(view, claim));
+    let target = move_target(view, claim, binding);
     let mut all = Vec::from_iter(first.clone());
     if count > 0 {
         let known = known(claim);
         // The previous primary has a replica too, even if it has not reported it yet.
         let mut holders = Vec::from_iter(known.iter().map(|it| it.node.clone()).chain(binding.handed_over_by.clone()));
-        holders.sort_by_key(|node| Some(node) == target.as_ref());
+        let was_synchronous = |node: &String| known.iter().any(|it| it.node == *node && it.is_synchronous);
+        holders.sort_by_key(|node| (Some(node) == target.as_ref(), first.is_some() && was_synchronous(node)));
         let preference = Preference::of(view, claim, &binding.primary);
         let ranked = |host: &StorageNode, is_away| is_eligible(host, is_away).then(|| preference.rank(host));
         let best = choose(view, claim, binding, now, &holders, &ranked, count);
@@ -111,14 +111,21 @@ pub fn wanted(view: &Snapshot, claim: &Claim, binding: &VolumeBinding, now: Wall
 }
 
 /// Returns the node that should hold the synchronous replica. Beside other replicas it is at the primary's site, and
-/// `copies-on` places only the others.
+/// `copies-on` places only the others. During a move it is on the target, so that the pods stop only to swap the roles.
 pub fn wanted_synchronous(view: &Snapshot, claim: &Claim, binding: &VolumeBinding, now: Wall) -> Option<String> {
     let policy = synchronous::is_wanted(view, claim).then(|| claim.replica_policy(view))?;
+    if let Some(target) = move_target(view, claim, binding) {
+        return Some(target);
+    }
     let is_eligible = |host: &StorageNode, is_away: bool| match policy.replicas {
         1 => policy.node_selector.matches(&selectable_labels(&host.entry, is_away)),
         _ => !is_away,
     };
-    let recorded = [&binding.sync.in_sync, &binding.handed_over_by, &binding.sync.succeeds];
+    // Going back to the previous replica would overwrite the only complete one.
+    let catching_up = items(&claim.object["status"]["conditions"])
+        .filter(|condition| condition["reason"] == CATCHING_UP)
+        .find_map(|condition| text(&condition["type"]).strip_prefix(REPLICA_CONDITION_PREFIX).map(str::to_owned));
+    let recorded = [&binding.sync.in_sync, &catching_up, &binding.handed_over_by, &binding.sync.succeeds];
     let reported = known(claim).into_iter().filter(|replica| replica.is_synchronous || policy.replicas == 1);
     let holders = Vec::from_iter(recorded.into_iter().flatten().cloned().chain(reported.map(|replica| replica.node)));
     // The nodes that `copies-on` selects are left for the other replicas, and one that cannot keep this one is the last
@@ -137,6 +144,19 @@ pub fn wanted_synchronous(view: &Snapshot, claim: &Claim, binding: &VolumeBindin
         let ranked = |host: &StorageNode, is_away| is_eligible(host, is_away).then(|| preference.rank(host));
         choose(view, claim, binding, now, &holders, &ranked, 1).pop()
     })
+}
+
+fn move_target(view: &Snapshot, claim: &Claim, binding: &VolumeBinding) -> Option<String> {
+    Move::of_claim(view, &claim.entry).map(|it| it.to).filter(|node| *node != binding.primary)
+}
+
+/// Returns whether `node` has a complete synchronous replica that must stay as it is, since no other is in sync yet.
+pub fn awaits_successor(view: &Snapshot, claim: &Claim, node: &str) -> bool {
+    let (own, others): (Vec<_>, Vec<_>) =
+        known(claim).into_iter().filter(|it| it.is_synchronous).partition(|it| it.node == node);
+    own.iter().any(|it| it.as_of.is_some())
+        && others.iter().all(|it| !it.is_healthy)
+        && synchronous::is_wanted(view, claim)
 }
 
 /// Returns the `count` best nodes; among equals, the `holders` first. Volumes with the same namespace and primary prefer
@@ -217,7 +237,7 @@ pub fn surplus(view: &Snapshot, claim: &Claim, primary: &str, wanted: &[String])
         .into_iter()
         .filter(|it| !is_remembered(it))
         .map(|replica| replica.node)
-        .filter(|node| enough || node == primary)
+        .filter(|node| node == primary || enough && !awaits_successor(view, claim, node))
         .collect()
 }
 

@@ -78,6 +78,19 @@ pub fn is_in_sync(binding: &VolumeBinding, node: &str, recovery: Option<Uid>) ->
     binding.sync.in_sync.as_deref() == Some(node) && binding.sync.recovery == recovery
 }
 
+/// Returns the change with which a stopped primary swaps roles with its replica, which is in sync. The record stays
+/// true, since the new primary completes no flush alone before it has withdrawn it.
+pub fn swap_roles(binding: &VolumeBinding, to: &str) -> Change {
+    let giver = Some(binding.primary.clone());
+    let sync = SyncRecord { in_sync: giver.clone(), recovery: binding.sync.recovery, ..SyncRecord::default() };
+    VolumeBinding { handed_over_by: giver, sync, ..binding.moved(to) }.write()
+}
+
+/// Returns the node that has handed the volume over, until the new primary writes a record. It has all synced writes.
+pub fn predecessor(binding: &VolumeBinding) -> Option<&str> {
+    binding.handed_over_by.as_deref().filter(|_| binding.sync.serial == 0)
+}
+
 /// The answer of a synchronous replica's node to a failover.
 pub enum Succession {
     /// It takes over, and no synced write is lost.

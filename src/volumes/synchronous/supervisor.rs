@@ -43,6 +43,10 @@ const POLL_INTERVAL: Duration = Duration::from_secs(1);
 const URGENT_POLL_INTERVAL: Duration = Duration::from_millis(100);
 /// Time in which a replica may catch up before the volume goes on without it.
 const GRACE: Duration = Duration::from_secs(1);
+/// Time in which the previous primary may link after a handover, and in which it may then catch up. The pods wait, since
+/// going on alone would leave its replica unusable meanwhile.
+const HANDOVER_LINK_GRACE: Duration = Duration::from_secs(10);
+const HANDOVER_GRACE: Duration = Duration::from_secs(300);
 /// The failures in a row after which a replica is reported as failing.
 const MAX_LINK_FAILURES: u32 = 6;
 const MIN_COMMIT_TIMEOUT: Duration = Duration::from_millis(750);
@@ -61,6 +65,7 @@ pub struct Seen {
     pub is_stalled: bool,
 }
 
+type Link = (OwnedFd, Key);
 type Request = (Command, oneshot::Sender<()>);
 
 /// The means to reach a supervisor. It has ended if `requests` is closed.
@@ -151,6 +156,7 @@ impl VolumeManager {
             background: JoinSet::new(),
             commit_timeout: MIN_COMMIT_TIMEOUT,
             link_target: None,
+            is_probed: false,
             link_at: Instant::now(),
             link_failures: 0,
             link_failure: None,
@@ -173,12 +179,15 @@ struct Supervisor {
     seen: watch::Sender<Seen>,
     commands: u64,
     report: Report,
-    linking: JoinSet<(String, io::Result<(OwnedFd, Key)>)>,
+    /// The link that is being opened. It yields nothing if it was only a probe.
+    linking: JoinSet<(String, io::Result<Option<Link>>)>,
     /// The reports and checks that may be slow.
     background: JoinSet<()>,
     commit_timeout: Duration,
-    /// The node that the next three fields are about.
+    /// The node that the next four fields are about.
     link_target: Option<String>,
+    /// Whether it has accepted a link that was only a probe.
+    is_probed: bool,
     link_at: Instant,
     link_failures: u32,
     /// The reason why the last link could not be opened.
@@ -252,30 +261,40 @@ impl Supervisor {
         let stays = (is_working && !disk::is_reachable(&view, &peer)).then(|| peer.clone());
         let node = binding.to.clone().or(stays).or_else(wanted).filter(|node| disk::is_reachable(&view, node));
         drop(view);
+        if node.is_some() && node != self.link_target {
+            self.link_target.clone_from(&node);
+            (self.is_probed, self.link_at, self.link_failures, self.link_failure) = (false, Instant::now(), 0, None);
+        }
         let target = node.as_ref().map_or(Target::None, |it| if *it == peer { Target::Linked } else { Target::Other });
+        // A replica that is in sync is given up only for a node that has shown that it can keep one.
+        let is_probing = is_working && target == Target::Other && !self.is_probed;
+        let target = if is_probing { Target::Linked } else { target };
+        let predecessor = synchronous::predecessor(&binding);
         let record = match &binding.sync.in_sync {
             _ if binding.forced => Record::Frozen,
             None => Record::None,
-            Some(_) if synchronous::is_in_sync(&binding, &peer, recovery) => Record::Linked,
+            Some(_) if predecessor.is_none() && synchronous::is_in_sync(&binding, &peer, recovery) => Record::Linked,
             Some(_) => Record::Other,
         };
-        if node.is_some() && node != self.link_target {
-            self.link_target.clone_from(&node);
-            (self.link_at, self.link_failures, self.link_failure) = (Instant::now(), 0, None);
-        }
         self.waiting_since = (!status.can_flush()).then(|| self.waiting_since.unwrap_or_else(Instant::now));
-        let waited = self.waiting_since.map_or(Duration::ZERO, |since| since.elapsed());
+        let excused = match predecessor.filter(|it| node.as_deref() == Some(*it) && !status.is_blocked) {
+            Some(_) if status.phase >= Phase::Sweeping => HANDOVER_GRACE,
+            Some(_) => HANDOVER_LINK_GRACE,
+            None => Duration::ZERO,
+        };
+        let waited = self.waiting_since.map_or(Duration::ZERO, |since| since.elapsed().saturating_sub(excused));
         let is_overdue = waited >= GRACE || self.report.header.pair == 0;
         let is_protected = status.phase == Phase::InSync && record == Record::Linked;
         let is_settled = is_protected || status.is_alone && (node.is_none() || self.link_failures > 0);
         self.seen.send_replace(Seen { report: self.report.clone(), is_settled, is_stalled: false });
 
-        let failing =
-            node.clone().filter(|_| self.link_failures >= MAX_LINK_FAILURES && status.phase == Phase::Unlinked);
+        let failing = node
+            .clone()
+            .filter(|_| self.link_failures >= MAX_LINK_FAILURES && (is_probing || status.phase == Phase::Unlinked));
         // After `go-alone` the record is false. Another replica would hide that this file is ahead of the one on record.
         let is_held = binding.forced || status.is_alone && record != Record::None && node != binding.sync.in_sync;
-        if let Some(node) = node.filter(|_| supervise::should_link(&status, target) && !is_held) {
-            self.start_link(&binding, node);
+        if let Some(node) = node.filter(|_| (is_probing || supervise::should_link(&status, target)) && !is_held) {
+            self.start_link(&binding, node, is_probing);
         }
         if let Some(step) = supervise::next(&status, record, target, is_overdue) {
             let change = synchronous::record(&binding, (step == Step::Record).then_some(&peer), recovery);
@@ -290,7 +309,7 @@ impl Supervisor {
             }
         }
         if let Some(claim) = claim {
-            self.warn(&claim, waited, is_protected, record == Record::None, failing.as_deref());
+            self.warn(&claim, waited, is_protected && !is_probing, record == Record::None, failing.as_deref());
             self.compare(&claim, is_protected).await?;
         }
         self.start_background(binding, is_protected, failing);
@@ -309,7 +328,7 @@ impl Supervisor {
         matches!(committed, Ok(Ok(true)))
     }
 
-    fn start_link(&mut self, binding: &VolumeBinding, node: String) {
+    fn start_link(&mut self, binding: &VolumeBinding, node: String, is_probe: bool) {
         if !self.linking.is_empty() || Instant::now() < self.link_at {
             return;
         }
@@ -317,16 +336,20 @@ impl Supervisor {
         let (manager, binding) = (Arc::clone(&self.manager), binding.clone());
         self.linking.spawn(async move {
             let link = manager.open_link(&binding, &node, offer).await;
-            (node, link)
+            (node, link.map(|link| (!is_probe).then_some(link)))
         });
     }
 
-    async fn hand_over_link(&mut self, node: String, link: io::Result<(OwnedFd, Key)>) -> io::Result<()> {
+    async fn hand_over_link(&mut self, node: String, link: io::Result<Option<Link>>) -> io::Result<()> {
         // A link that opens and then fails counts too. The count ends when the replica is in sync.
         let backoff = MAX_LINK_BACKOFF.min(URGENT_POLL_INTERVAL * (1 << self.link_failures.min(10)));
         self.link_at = Instant::now() + backoff;
         match link {
-            Ok((socket, key)) => {
+            Ok(None) => {
+                self.is_probed = self.link_target == Some(node);
+                Ok(())
+            }
+            Ok(Some((socket, key))) => {
                 self.link_failure = None;
                 self.link_failures = if self.report.peer == node { self.link_failures + 1 } else { 0 };
                 self.ask(&Command::Link(node, key), Some(&socket)).await

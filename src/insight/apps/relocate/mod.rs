@@ -31,6 +31,9 @@ pub struct Outcome {
     pub volumes: Vec<Departure>,
     /// The services and volumes that stay unavailable.
     pub stranded: Vec<String>,
+    /// The claims that have a replica in sync then.
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    pub synchronous: Vec<String>,
 }
 
 /// A volume that leaves a node.

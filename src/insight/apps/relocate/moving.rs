@@ -29,6 +29,15 @@ pub fn cancel_move(scope: &Scope<'_>, app: &App) -> Plan {
         (Ok(_), None) => plan.effects.push(format!("{} is not being moved.", app.name)),
         (Ok(namespace), Some(request)) => {
             plan.effects.push(format!("Ends the move to {}. What is already there stays there.", request.to));
+            let mut claims = request.claims.iter().filter_map(|uid| Claim::by_uid(scope.snapshot, *uid));
+            if claims.any(|it| synchronous::is_wanted(scope.snapshot, &it)) {
+                plan.warnings.push(format!(
+                    "A synchronous replica that has begun to move stays on {}, or is built again if it may not be \
+                     there. `agent apps {}` says when it can take over.",
+                    request.to,
+                    app.arguments()
+                ));
+            }
             plan.patch(namespace, json!({"metadata": {"annotations": {MOVE: null}}}));
         }
     }
@@ -43,11 +52,14 @@ fn plan(scope: &Scope<'_>, app: &App, to: &str) -> Result<Plan, String> {
     let workloads = services.iter().map(|it| it.entry.uid).collect();
     let claims = volumes.iter().map(|(it, _)| it.claim.entry.uid).collect();
     let request = Move { to: to.to_owned(), workloads, claims, switchover: None };
+    let synchronous = volumes.iter().filter(|(it, binding)| stays_synchronous(scope, &it.claim, binding, to));
+    let synchronous = synchronous.map(|(it, _)| it.claim.entry.key.name.clone()).collect();
     volumes.retain(|(_, binding)| binding.primary != to);
     let outcome = Outcome {
         services: services.iter().filter(|it| !it.is_stopped()).map(|it| it.name.clone()).collect(),
         volumes: volumes.iter().map(|(volume, binding)| Departure::of(volume, binding, to)).collect(),
         stranded: Vec::new(),
+        synchronous,
     };
     let mut plan = Plan { outcome: Some(outcome), ..Plan::default() };
     if let Some(other) = Move::of(scope.snapshot, &app.namespace) {
@@ -82,6 +94,23 @@ fn target(scope: &Scope<'_>, name: &str) -> Result<StorageNode, String> {
         () => return Ok(node),
     };
     Err(obstacle.into())
+}
+
+/// Returns the binding as it is once the volume is on node `to`.
+fn moved(binding: &VolumeBinding, to: &str) -> VolumeBinding {
+    let handed_over_by = Some(binding.primary.clone());
+    VolumeBinding { handed_over_by, ..VolumeBinding::new(&binding.volume, binding.kind, binding.claim, to) }
+}
+
+/// Returns the working node that holds the synchronous replica once the volume is on node `to`.
+fn next_replica(scope: &Scope<'_>, claim: &Claim, binding: &VolumeBinding, to: &str) -> Option<String> {
+    replicas::wanted_synchronous(scope.snapshot, claim, &moved(binding, to), scope.now)
+        .filter(|node| disk::is_reachable(scope.snapshot, node))
+}
+
+fn stays_synchronous(scope: &Scope<'_>, claim: &Claim, binding: &VolumeBinding, to: &str) -> bool {
+    replicas::known(claim).iter().any(|it| it.is_synchronous && !it.is_failing)
+        && next_replica(scope, claim, binding, to).is_some()
 }
 
 /// Returns whether a deleted pod of the service is replaced by one that the scheduler places.
@@ -192,8 +221,7 @@ impl Planner<'_> {
     /// Says if the volume would be less protected on the target, or its commits slower.
     fn replica_warning(&self, name: &str, claim: &Claim, binding: &VolumeBinding) -> Option<String> {
         let (view, now, to) = (self.scope.snapshot, self.scope.now, &self.request.to);
-        let mut moved = VolumeBinding::new(&binding.volume, binding.kind, binding.claim, to);
-        moved.handed_over_by = Some(binding.primary.clone());
+        let moved = moved(binding, to);
         let (possible, wanted) =
             (replicas::wanted(view, claim, &moved, now).len(), claim.replica_policy(view).replicas);
         if possible < wanted {
@@ -207,17 +235,31 @@ impl Planner<'_> {
             .then(|| format!("Each commit to the volume {name} will wait for {}, at another site.", replica.name()))
     }
 
+    /// Names the times in which a synchronous volume has no replica in sync, since it can link only one.
+    fn unprotected_times(&self, name: &str, claim: &Claim, binding: &VolumeBinding) -> Vec<String> {
+        let (from, to) = (&binding.primary, &self.request.to);
+        let risk = |primary: &str, old: &str| {
+            format!(
+                "If {primary} is lost during that copy, it takes `agent failover` to go on from {old}, without the \
+                 writes since the copy began."
+            )
+        };
+        let before = binding.sync.in_sync.as_ref().filter(|old| *old != to).map(|old| {
+            format!("The synchronous replica of {name} first moves from {old} to {to}. {}", risk(from, old))
+        });
+        let after = next_replica(self.scope, claim, binding, to).filter(|next| next != from).map(|next| {
+            format!("After the move, the synchronous replica of {name} is built on {next}. {}", risk(to, from))
+        });
+        before.into_iter().chain(after).collect()
+    }
+
     /// Adds the effects and the warnings. Returns whether anything moves.
     fn describe(&self, plan: &mut Plan) -> bool {
         let to = &self.request.to;
         for (Volume { name, claim, .. }, binding) in self.volumes.iter().copied() {
             plan.effects.push(format!("Moves the volume {name} from {} to {to}, with every write.", binding.primary));
             plan.warnings.extend(self.replica_warning(name, claim, binding));
-            if synchronous::is_wanted(self.scope.snapshot, claim) && !self.scope.is_in_sync(binding, to) {
-                let cost = "so it is copied whole while its services are stopped, and then cannot fail over until its \
-                            replica is built again";
-                plan.warnings.push(format!("The synchronous volume {name} has no replica on {to}, {cost}."));
-            }
+            plan.warnings.extend(self.unprotected_times(name, claim, binding));
         }
         let mut names = Vec::new();
         for service in self.parts.services.iter().filter(|it| self.is_elsewhere(it)) {

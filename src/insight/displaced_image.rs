@@ -1,11 +1,13 @@
 //! Finds a workload that was rolled back to an image whose name the failed image has taken.
 //!
-//! Nodes fetch images and backups save them by name, so the good image is then only on the nodes that had it.
+//! Nodes fetch images and backups save them by name. A pushed image has a [`Retained`] one, but any other is then only
+//! on the nodes that had it.
 
 use skein_base::image::Reference;
 use skein_node::images::catalog;
 use skein_object::typed::{Container, Pod};
 use skein_state::store::Entry;
+use skein_updates::rollback::retained::Retained;
 use skein_updates::rollback::{History, Record, images};
 
 use crate::Scope;
@@ -25,9 +27,10 @@ pub fn describe(scope: &Scope<'_>, workload: &Entry) -> Option<String> {
         let mut named = failed.iter().flat_map(|it| Pod::of(&it.template).spec().all_containers());
         !ids.is_empty() && named.any(|it| it.image() == container.image())
     };
-    let good = history.find(&record.good)?;
+    let mut good = history.find(&record.good)?.template.clone();
+    Retained::present(scope.snapshot, workload.uid, &good).iter().for_each(|image| image.apply(&mut good));
     let (name, image) =
-        (service_name(workload), Pod::of(&good.template).spec().all_containers().find(is_displaced)?.image());
+        (service_name(workload), Pod::of(&good).spec().all_containers().find(is_displaced)?.image());
     Some(format!(
         "{name} was rolled back, but {image} still names the failed image, so another node or a restore may not get \
          the good one: build or name a working version"

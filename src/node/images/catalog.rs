@@ -12,12 +12,10 @@ use skein_base::ids::{Revision, Uid};
 use skein_object::{Key, Selector, kinds};
 use skein_state::storage::{self, disk, items, text};
 use skein_state::store::{Change, Entry, Snapshot};
+use skein_updates::rollback::retained::{NAME_LABEL, NAMESPACE, name_hash};
 
-const NAMESPACE: &str = "kube-system";
 /// The label of every entry, with the value `true`.
 const LABEL: &str = "skein.dev/pushed-image";
-/// The label that holds a hash of the image's name.
-const NAME_LABEL: &str = "skein.dev/image-name";
 /// The start of the key by which a node reports a copy. The value is the ID of the image.
 const HOLDER_PREFIX: &str = "kept-by.";
 /// Number of trusted members that keep each image.
@@ -158,8 +156,4 @@ pub(super) fn is_short_of_disk(node: &Entry) -> bool {
 fn labelled(view: &Snapshot, label: &str, value: &str) -> Vec<PushedImage> {
     let entries = view.selected(&kinds::CONFIG_MAP, Some(NAMESPACE), &Selector::of_labels([(label, value)]));
     entries.into_iter().filter_map(PushedImage::read).collect()
-}
-
-fn name_hash(name: &str) -> String {
-    Uid::derived(&[name.as_bytes()]).to_string()
 }

@@ -10,6 +10,7 @@ use skein_base::image::Reference;
 use skein_object::typed::{Container, Metadata, Pod};
 use skein_object::{Key, kinds};
 use skein_updates::annotation;
+use skein_updates::rollback::retained;
 
 use super::{BACKUP, NAMESPACE};
 use crate::restore::{Objects, template_pointer};
@@ -75,7 +76,7 @@ pub fn wanted(objects: &Objects, pushed: &[String]) -> Vec<Wanted> {
     // A worker writes its mirror pods itself, and a restore leaves them out.
     let is_mirror = |object| Metadata::of_object(object).annotation("kubernetes.io/config.mirror").is_some();
     for (key, object) in objects.iter().filter(|(_, object)| !is_mirror(object)) {
-        for (name, _) in containers(key, object) {
+        for name in containers(key, object).into_iter().flat_map(|(name, _)| with_retained(name, pushed)) {
             unused.remove(&name);
             if !is_covered(objects, &key.namespace) {
                 continue;
@@ -93,6 +94,13 @@ pub fn wanted(objects: &Objects, pushed: &[String]) -> Vec<Wanted> {
     }
     let by_turn = BTreeMap::from_iter(found.into_iter().map(|(name, (turn, wanted))| ((turn, name), wanted)));
     by_turn.into_values().collect()
+}
+
+/// Lists a name and its retained names, which a workload that is stopped needs although no pod has them.
+fn with_retained(name: String, pushed: &[String]) -> Vec<String> {
+    let mut names = Vec::from_iter(pushed.iter().filter(|it| retained::declared(it) == Some(&name)).cloned());
+    names.push(name);
+    names
 }
 
 /// Returns whether the images of a namespace have not opted out.

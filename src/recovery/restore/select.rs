@@ -9,7 +9,7 @@ use skein_updates::views::ServiceAccount;
 use super::claims::is_local;
 use super::references::{Workload, policy_selector, template_pointer};
 use super::staging::REPLACED;
-use super::versions::Fit;
+use super::versions::{self, Fit};
 use super::{Objects, Request, RestoreError, as_claims, built_in, copy, manifest, namespace_key, volume_of};
 
 /// The annotation of a Secret with a certificate that Skein renews.
@@ -95,7 +95,7 @@ pub fn select(backup: &Objects, request: &Request) -> Result<Selection, RestoreE
         };
         match (policy, reason_to_leave_out(key, object)) {
             (Some(_), Some(reason)) => selection.left_out.push((key.clone(), reason)),
-            (Some(policy), None) => match Fit::of(backup, key, object).apply(object) {
+            (Some(policy), None) => match versions::fitted(backup, key, object) {
                 Ok((object, note)) => {
                     selection
                         .items

@@ -16,6 +16,7 @@ use skein_state::store::Entry;
 use skein_updates::annotation;
 use skein_updates::images::updated_images;
 use skein_updates::rollback::images::{COMPOSE_IDS, Ids, Images};
+use skein_updates::rollback::retained::{self, Retained};
 use skein_updates::rollback::{self, Phase, Policy, Record, Revision, UPDATE_BLOCKED, loss, template_of};
 
 use super::references::Workload;
@@ -68,6 +69,29 @@ impl Fit {
         };
         Ok((object, note))
     }
+}
+
+/// Does [`Fit::apply`], and names the retained images in the template, from which a new workload could not derive them.
+pub fn fitted(backup: &Objects, key: &Key, saved: &Value) -> Result<(Value, String), &'static str> {
+    let (mut object, note) = Fit::of(backup, key, saved).apply(saved)?;
+    let mut notes = Vec::from_iter(Some(note).filter(|note| !note.is_empty()));
+    for image in retained_images(backup, key, saved, template_of(&object)) {
+        image.apply(&mut object["spec"]["template"]);
+        notes.push(format!("with the image that it ran, {}, in place of {}", image.name, image.declared));
+    }
+    notes.dedup();
+    Ok((object, notes.join("; ")))
+}
+
+/// Lists the retained images of a workload's template that the catalog among `objects` has.
+fn retained_images(objects: &Objects, key: &Key, workload: &Value, template: &Value) -> Vec<Retained> {
+    let is_listed = |image: &Retained| {
+        let hash = retained::name_hash(&image.name);
+        let mut system = objects.iter().filter(|(key, _)| key.namespace == retained::NAMESPACE);
+        system.any(|(_, object)| Metadata::of_object(object).label(retained::NAME_LABEL) == Some(&hash))
+    };
+    let uid = Metadata::of_object(workload).uid().parse().ok().filter(|_| rolls_back(key, workload));
+    uid.into_iter().flat_map(|uid| Retained::all(uid, template)).filter(is_listed).collect()
 }
 
 /// Describes each way in which `steps` may bring code and data of different versions together.
@@ -143,6 +167,7 @@ fn open_update(steps: &[Step], live: &Objects, key: &Key, object: &Value, action
 struct Version<'a> {
     template: Value,
     pods: Vec<Pod<'a>>,
+    retained: Vec<Retained>,
     rolls_back: bool,
 }
 
@@ -156,7 +181,8 @@ impl<'a> Version<'a> {
         let own = || dependents(objects, key, object);
         let all = own().chain(own().flat_map(|(key, set)| dependents(objects, key, set)));
         let pods = all.filter(|(key, _)| *key.kind == kinds::POD).map(|(_, pod)| Pod::of(pod)).collect();
-        Some(Self { template, pods, rolls_back: rolls_back(key, object) })
+        let retained = retained_images(objects, key, object, &template);
+        Some(Self { template, pods, retained, rolls_back: rolls_back(key, object) })
     }
 
     fn has_other_images(&self, later: &Version<'_>) -> bool {
@@ -174,7 +200,7 @@ impl<'a> Version<'a> {
         let (pinned, is_built) = (updated_images(&self.template), annotation::get(&self.template, COMPOSE_IDS));
         Pod::of(&self.template).spec().containers().find_map(|container| {
             let (image, ran) = (container.image(), self.ids(container));
-            let is_fixed = image.contains('@') || pinned.iter().any(|(declared, _)| *declared == image);
+            let is_fixed = image.contains('@') || pinned.iter().any(|(declared, _)| *declared == image) || self.retained.iter().any(|it| it.container == container.name());
             let has_moved = present.is_some_and(|present| !present.ids(container).is_subset(&ran));
             let may_move = self.rolls_back && (container.image_pull_policy() == "Always" || is_built.is_some());
             let is_restored = is_exact(&Reference::parse(image).canonical());

@@ -14,6 +14,7 @@ mod ownership;
 mod policy;
 pub mod pull;
 mod record;
+pub mod retained;
 
 use serde_json::Value;
 

@@ -4,6 +4,7 @@
 //! the image, and a `PUT` to `blobs` for each blob that the answer lists as missing, until none is.
 
 mod push;
+mod retain;
 mod upload;
 
 use axum::body::Body;

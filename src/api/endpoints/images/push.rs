@@ -12,6 +12,7 @@ use skein_node::images::catalog::{self, PushedImage};
 use skein_state::storage::text;
 use skein_state::store::{Rejected, Snapshot};
 
+use super::retain;
 use crate::endpoints::images_store::{ImageStore, failed};
 use crate::serving::body;
 use crate::serving::clock::now;
@@ -162,8 +163,18 @@ async fn commit(api: &Api, user: &str, entry: &mut PushedImage) -> Result<(), St
         let view = api.handle.snapshot();
         entry.holders = stored(&view, entry).map(|stored| stored.holders).unwrap_or_default();
         entry.holders.push(api.node.clone());
-        match api.handle.commit_for(user, entry.entered(&view), false).await {
-            Ok(_) => return Ok(()),
+        // An older leader would not give pods the retained names.
+        let may_retain = Feature::Relocation.is_enabled(api.handle.trust_state().level);
+        let mut changes = if may_retain { retain::changes(&view, entry) } else { Vec::new() };
+        changes.push(entry.entered(&view));
+        let commit_all = async {
+            for change in changes {
+                api.handle.commit_for(user, change, false).await?;
+            }
+            Ok(())
+        };
+        match commit_all.await {
+            Ok(()) => return Ok(()),
             Err(Rejected::Stale { .. } | Rejected::AlreadyExists { .. } | Rejected::NotFound { .. }) => {}
             Err(error) => return Err(Status::unavailable(format!("failed to record {:?}: {error}", entry.name))),
         }

@@ -10,6 +10,7 @@ use skein_object::typed::{ClaimSource, Pod, Workload, has_rollouts};
 use skein_object::{Key, kinds};
 use skein_state::store::{Change, Entry, Snapshot, WatchEvent};
 use skein_updates::rollback::images::RAN;
+use skein_updates::rollback::retained::Retained;
 use skein_updates::rollback::{self, History, Phase, Policy, REPORT_LOG, Record, Revision};
 
 use super::super::{Plan, edit};
@@ -99,6 +100,7 @@ pub fn restrict(view: &Snapshot, key: &Key, mut plan: Plan, now: Wall) -> Plan {
         return plan;
     }
     annotate_pods(record.as_ref(), owner, &mut plan.changes);
+    name_retained_images(view, owner, &mut plan.changes);
     let may_create = record.is_none_or(|record| may_create(&record, owner)) && !jobs::is_held(view, owner, now);
     let active = Record::active(view, &key.namespace).into_iter().filter_map(|lease| Record::read(lease));
     let stopped: Vec<Record> = active.filter(Record::is_stopped).collect();
@@ -128,6 +130,23 @@ fn annotate_pods(record: Option<&Record>, owner: &Arc<Entry>, changes: &mut [Cha
         if let Some(pin) = &pin {
             edit::annotate(object, RAN, pin);
         }
+    }
+}
+
+/// Gives new pods the pushed images of their version. A restored cluster has no record yet, so none is needed.
+fn name_retained_images(view: &Snapshot, owner: &Arc<Entry>, changes: &mut [Change]) {
+    let Some(workload) = rollback::workload_of(view, owner.uid).filter(|it| rollback::may_opt_in(it)) else { return };
+    if matches!(Policy::of(&workload.value()), Ok(None)) {
+        return;
+    }
+    let history = History::of(view, workload);
+    for change in changes.iter_mut().filter(|change| new_pod(change).is_some()) {
+        let Change::Create { key, object } = change else { continue };
+        let version = history.version_of(&Entry::of(key.clone(), owner.revision, object));
+        // A StatefulSet or a DaemonSet may create a revision together with its first pod.
+        let template = version.and_then(|it| history.find(it)).map(|it| it.template.clone());
+        let template = template.unwrap_or_else(|| rollback::template_of(&owner.value()).clone());
+        Retained::present(view, workload.uid, &template).iter().for_each(|image| image.apply(object));
     }
 }
 

@@ -1,5 +1,6 @@
 //! The steps before a new version runs. Any of them can be abandoned, because the data is still untouched.
 
+use std::collections::BTreeSet;
 use std::time::Duration;
 
 use skein_base::ids::Uid;
@@ -11,6 +12,7 @@ use skein_updates::checkpoint::{self, Outcome, Step};
 use skein_updates::rollback::claims::other_users;
 use skein_updates::rollback::images::Ids;
 use skein_updates::rollback::pull::{self, Pull};
+use skein_updates::rollback::retained::{self, Retained};
 use skein_updates::rollback::{
     self, DEADLINE, Failure, Phase, Policy, ROLLBACK, Record, UPDATE_BLOCKED, Watch, dependencies,
 };
@@ -59,6 +61,7 @@ impl Update<'_> {
         self.repeat_lost_revert();
         self.note_good_images();
         self.note_data();
+        self.release_wanted_images();
         if self.wanted == self.record.good || self.is_paused() || self.join() {
             return;
         }
@@ -88,6 +91,18 @@ impl Update<'_> {
             }
         }
         self.record.images.is_pinned |= self.wanted != self.record.good;
+    }
+
+    /// Removes the retained names of an earlier template that is applied again. That is an update like any other, and
+    /// must not start an old image on the present data. Compose's templates say which image they mean.
+    fn release_wanted_images(&mut self) {
+        let template = rollback::template_of(&self.object);
+        if self.wanted != self.record.good && self.wanted == rollback::version(template) {
+            let own = Retained::all(self.entry.uid, template).into_iter().filter(|it| it.compose_ids.is_none());
+            let names = BTreeSet::from_iter(own.map(|it| it.name));
+            let entries = names.iter().flat_map(|name| retained::entries(self.view, name));
+            self.plan.changes.extend(entries.map(|entry| storage::delete(entry)));
+        }
     }
 
     /// Returns whether the update of a dependency outside the group goes first. The new pods would wait for its new

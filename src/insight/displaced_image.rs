@@ -29,8 +29,7 @@ pub fn describe(scope: &Scope<'_>, workload: &Entry) -> Option<String> {
     };
     let mut good = history.find(&record.good)?.template.clone();
     Retained::present(scope.snapshot, workload.uid, &good).iter().for_each(|image| image.apply(&mut good));
-    let (name, image) =
-        (service_name(workload), Pod::of(&good).spec().all_containers().find(is_displaced)?.image());
+    let (name, image) = (service_name(workload), Pod::of(&good).spec().all_containers().find(is_displaced)?.image());
     Some(format!(
         "{name} was rolled back, but {image} still names the failed image, so another node or a restore may not get \
          the good one: build or name a working version"

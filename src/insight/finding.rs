@@ -13,6 +13,8 @@ const MAX_LINE_CHARS: usize = 1_000;
 
 /// The start of a line of evidence that quotes a container's log.
 pub const LOG_PREFIX: &str = "Log: ";
+/// The start of the evidence that quotes a termination message, which may be the end of the log.
+pub(crate) const LAST_MESSAGE_PREFIX: &str = "Its last message: ";
 
 /// The answer to one question.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
@@ -127,6 +129,14 @@ impl From<&Key> for ObjectRef {
 }
 
 impl Finding {
+    /// Removes what containers have printed, also where the evidence quotes a rollback's condition or Event.
+    pub(crate) fn remove_logs(&mut self) {
+        self.evidence.retain(|line| !line.starts_with(LOG_PREFIX) && !line.starts_with(LAST_MESSAGE_PREFIX));
+        for line in self.evidence.iter_mut().chain([&mut self.summary]) {
+            line.truncate(line.find(skein_updates::rollback::LOG_HEADING).unwrap_or(line.len()));
+        }
+    }
+
     /// Creates a finding about something that does not work.
     pub fn problem(cause: &str, object: impl Into<ObjectRef>, summary: impl Into<String>) -> Self {
         Self::new(cause, Severity::Problem, object.into(), summary.into())

@@ -3,7 +3,7 @@
 use serde::{Deserialize, Serialize};
 use serde_json::json;
 
-use crate::finding::{Finding, LOG_PREFIX, ObjectRef, Severity};
+use crate::finding::{Finding, ObjectRef, Severity};
 use crate::text::{count, printable};
 
 use super::webhook::Format;
@@ -15,8 +15,6 @@ const MAX_TEXT_BYTES: usize = 1_800;
 const MAX_DISCORD_CHARS: usize = 2_000;
 /// Maximum bytes of the lines about one problem.
 const MAX_ENTRY_BYTES: usize = 600;
-/// Maximum bytes of the log lines of one problem.
-const MAX_LOG_BYTES: usize = 500;
 
 /// The problems that have lasted and those that have ended since the last message.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
@@ -94,7 +92,7 @@ impl Message {
     fn text(&self, node: &str, escape: fn(&str) -> String) -> String {
         let firing = self.firing.iter().map(|finding| {
             let command = finding.command.as_ref().map(|command| format!("\nTry: {}", escape(command)));
-            let summary = cut(escape(&finding.summary)) + &log_tail(finding, escape);
+            let summary = cut(escape(&finding.summary));
             // A command that is cut could do something else.
             summary + &command.filter(|command| command.len() <= MAX_ENTRY_BYTES).unwrap_or_default()
         });
@@ -111,19 +109,6 @@ impl Message {
         }
         format!("{text}(sent by {node})")
     }
-}
-
-/// Returns the last of a finding's log lines that fit, each after a line break.
-fn log_tail(finding: &Finding, escape: fn(&str) -> String) -> String {
-    let mut tail = String::new();
-    for line in finding.evidence.iter().rev().filter(|line| line.starts_with(LOG_PREFIX)) {
-        let line = format!("\n{}", escape(line));
-        if !tail.is_empty() && tail.len() + line.len() > MAX_LOG_BYTES {
-            break;
-        }
-        tail.insert_str(0, &line[..line.floor_char_boundary(MAX_LOG_BYTES)]);
-    }
-    tail
 }
 
 fn cut(mut line: String) -> String {

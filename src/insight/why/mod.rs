@@ -125,6 +125,7 @@ pub fn to_announce(scope: &Scope<'_>) -> Vec<Finding> {
     let mut findings = all_problems(scope, None);
     findings.retain(storage::kept::is_announced);
     findings.extend(workloads::superseded_rollbacks(scope));
+    findings.iter_mut().for_each(Finding::remove_logs);
     findings
 }
 

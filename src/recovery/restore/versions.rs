@@ -200,7 +200,9 @@ impl<'a> Version<'a> {
         let (pinned, is_built) = (updated_images(&self.template), annotation::get(&self.template, COMPOSE_IDS));
         Pod::of(&self.template).spec().containers().find_map(|container| {
             let (image, ran) = (container.image(), self.ids(container));
-            let is_fixed = image.contains('@') || pinned.iter().any(|(declared, _)| *declared == image) || self.retained.iter().any(|it| it.container == container.name());
+            let is_fixed = image.contains('@')
+                || pinned.iter().any(|(declared, _)| *declared == image)
+                || self.retained.iter().any(|it| it.container == container.name());
             let has_moved = present.is_some_and(|present| !present.ids(container).is_subset(&ran));
             let may_move = self.rolls_back && (container.image_pull_policy() == "Always" || is_built.is_some());
             let is_restored = is_exact(&Reference::parse(image).canonical());

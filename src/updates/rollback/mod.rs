@@ -26,7 +26,9 @@ pub use history::{History, Revision, pods, version, workload_of};
 pub use manual::{Manual, annotation_patch, manual};
 pub use ownership::restore_template;
 pub use policy::{CLAIMS, DEADLINE, Policy, REQUEST, RETRY, ROLLBACK, STRICT, WATCH, may_opt_in, validate};
-pub use record::{Checkpoints, Declared, Failure, Health, Hold, Phase, Previous, Record, SavedClaim, Watch};
+pub use record::{
+    Checkpoints, Declared, Failure, Health, Hold, LOG_HEADING, Phase, Previous, Record, SavedClaim, Watch,
+};
 
 /// Condition type and Event reason of a workload that was rolled back.
 pub const ROLLED_BACK: &str = "RolledBack";

@@ -19,6 +19,9 @@ use crate::annotation;
 use super::group::Group;
 use super::images::{Ids, Images};
 
+/// The text before the log lines in [`Failure::message`].
+pub const LOG_HEADING: &str = " Last log lines:";
+
 const NAMESPACE: &str = "kube-system";
 const PREFIX: &str = "skein-rollback-";
 const ANNOTATION: &str = "skein.dev/rollback-record";
@@ -408,7 +411,7 @@ impl Failure {
                 self.uncovered.join(", ")
             ),
         };
-        if self.log.is_empty() { summary } else { format!("{summary}. Last log lines:\n{}", self.log) }
+        if self.log.is_empty() { summary } else { format!("{summary}.{LOG_HEADING}\n{}", self.log) }
     }
 }
 

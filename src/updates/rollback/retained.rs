@@ -51,7 +51,12 @@ impl Retained {
             let (declared, compose_ids) = (Reference::parse(container.image()).canonical(), ids.get(container.name()));
             let hash = name_hash(compose_ids.unwrap_or(&own)).replace('-', "");
             let (name, container) = (format!("{declared}{INFIX}{hash:.HASH_LEN$}"), container.name().to_owned());
-            Reference::parse(&name).is_valid().then(|| Self { container, declared, name, compose_ids: compose_ids.cloned() })
+            Reference::parse(&name).is_valid().then(|| Self {
+                container,
+                declared,
+                name,
+                compose_ids: compose_ids.cloned(),
+            })
         };
         Pod::of(template).spec().all_containers().filter_map(of).collect()
     }

@@ -29,7 +29,8 @@ pub fn changes(view: &Snapshot, new: &PushedImage) -> Vec<Change> {
         changes.extend(copies.filter(|copy| view.get(&copy.key()).is_none()).map(|copy| copy.entered(view)));
     }
     for old in catalog::all(view).iter().filter(|it| retained::declared(&it.name) == Some(&new.name)) {
-        if !needed.contains_key(&old.name) && !workloads().chain(view.list(&POD, None)).any(|it| it.mentions(&old.name)) {
+        if !needed.contains_key(&old.name) && !workloads().chain(view.list(&POD, None)).any(|it| it.mentions(&old.name))
+        {
             changes.extend(view.get(&old.key()).map(|entry| storage::delete(entry)));
         }
     }

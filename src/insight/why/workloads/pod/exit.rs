@@ -15,6 +15,7 @@ use skein_object::typed::Terminated;
 use super::docker::StartError;
 use super::start::runtime_error;
 use super::subject::{Container, Pod, probe_action, probe_timing};
+use crate::finding::LAST_MESSAGE_PREFIX;
 use crate::finding::{LogRef, Severity};
 use crate::text;
 use crate::why::workloads::cause::{BLOCKED, Cause, RESTARTED, RESTARTING, State, UNREADY, kubectl};
@@ -74,7 +75,7 @@ pub fn explain(pod: &Pod<'_>, container: &Container<'_>, exit: Terminated<'_>, s
     } else {
         killed_by_kubelet(pod, container, exit, state).unwrap_or_else(|| by_code(pod, container, exit, state))
     };
-    let last_words = if message.is_empty() { String::new() } else { format!("Its last message: {message}") };
+    let last_words = if message.is_empty() { String::new() } else { format!("{LAST_MESSAGE_PREFIX}{message}") };
     cause.evidence(history(pod, container, exit)).evidence(last_words)
 }
 

@@ -30,7 +30,7 @@ pub use skein_agent::admin::backup::STATE;
 pub struct Source {
     /// Identifies the backup, also for the user.
     pub name: String,
-    /// The objects of the requested namespace, and those without a namespace.
+    /// The objects of the requested namespace, those without a namespace, and the catalog of pushed images.
     pub objects: Objects,
     pub selection: Selection,
     /// The selected claims whose data the backup has.

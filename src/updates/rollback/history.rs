@@ -14,7 +14,8 @@ use crate::annotation;
 use crate::edit::remove;
 
 const TEMPLATE_HASH: &str = "pod-template-hash";
-const REVISION_HASH: &str = "controller-revision-hash";
+/// The label that names the revision of a StatefulSet's or a DaemonSet's pod.
+pub const REVISION_HASH: &str = "controller-revision-hash";
 const REVISION_NUMBER: &str = "deployment.kubernetes.io/revision";
 
 /// The revisions of one workload, in no order.
@@ -55,13 +56,18 @@ impl History {
 
     /// Returns the version of one of the workload's pods.
     pub fn version_of(&self, pod: &Entry) -> Option<&str> {
+        self.source_of(pod.controller, pod.labels.get(REVISION_HASH).map(String::as_str)).map(|it| it.version.as_str())
+    }
+
+    /// Finds the revision of a pod by its controller and its label [`REVISION_HASH`].
+    pub fn source_of(&self, controller: Option<Uid>, hash: Option<&str>) -> Option<&Revision> {
         // A StatefulSet labels its pods with the revision's name, and a DaemonSet with its hash.
-        let is_source = |it: &Entry| match pod.labels.get(REVISION_HASH) {
-            _ if *it.key.kind == kinds::REPLICA_SET => pod.controller == Some(it.uid),
-            Some(label) => *label == it.key.name || it.labels.get(REVISION_HASH) == Some(label),
+        let is_source = |it: &Entry| match hash {
+            _ if *it.key.kind == kinds::REPLICA_SET => controller == Some(it.uid),
+            Some(label) => label == it.key.name || it.labels.get(REVISION_HASH).is_some_and(|own| own == label),
             None => false,
         };
-        self.0.iter().find(|it| is_source(&it.entry)).map(|it| it.version.as_str())
+        self.0.iter().find(|it| is_source(&it.entry))
     }
 }
 

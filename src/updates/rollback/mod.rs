@@ -22,7 +22,7 @@ use skein_object::typed::{Condition, Workload};
 use skein_state::store::{Entry, Snapshot};
 
 pub use crate::views::{is_staged, template_of};
-pub use history::{History, Revision, pods, version, workload_of};
+pub use history::{History, REVISION_HASH, Revision, pods, version, workload_of};
 pub use manual::{Manual, annotation_patch, manual};
 pub use ownership::restore_template;
 pub use policy::{CLAIMS, DEADLINE, Policy, REQUEST, RETRY, ROLLBACK, STRICT, WATCH, may_opt_in, validate};

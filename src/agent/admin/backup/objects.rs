@@ -8,12 +8,14 @@ use ed25519_dalek::SigningKey;
 use skein_base::features;
 use skein_base::ids::NodeId;
 use skein_host::clock;
+use skein_node::images::catalog;
 use skein_recovery::restore::Objects;
 use skein_state::store::{self, SecretKeys, Store};
 
 use super::{Header, file, keys};
 
-/// Returns the objects of one namespace and those without a namespace. Secrets are decrypted with the backup's keys.
+/// Returns the objects of one namespace, those without a namespace, and the catalog of pushed images. Secrets are
+/// decrypted with the backup's keys.
 ///
 /// # Errors
 /// Fails if the backup is damaged or too new, or needs another `key` file.
@@ -32,7 +34,8 @@ pub fn read(bytes: &[u8], key: Option<&Path>, namespace: &str) -> anyhow::Result
         bail!("its keys do not decrypt {key}");
     }
     let mut objects = Objects::new();
-    for entry in view.all().filter(|entry| ["", namespace].contains(&entry.key.namespace.as_str())) {
+    let pushed = catalog::all(&view).into_iter().filter_map(|image| view.get(&image.key()));
+    for entry in view.all().filter(|entry| ["", namespace].contains(&entry.key.namespace.as_str())).chain(pushed) {
         objects.insert(entry.key.clone(), entry.value());
     }
     Ok((header, objects))

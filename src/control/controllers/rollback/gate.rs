@@ -141,11 +141,10 @@ fn name_retained_images(view: &Snapshot, owner: &Arc<Entry>, changes: &mut [Chan
     }
     let history = History::of(view, workload);
     for change in changes.iter_mut().filter(|change| new_pod(change).is_some()) {
-        let Change::Create { key, object } = change else { continue };
-        let version = history.version_of(&Entry::of(key.clone(), owner.revision, object));
+        let Change::Create { object, .. } = change else { continue };
         // A StatefulSet or a DaemonSet may create a revision together with its first pod.
-        let template = version.and_then(|it| history.find(it)).map(|it| it.template.clone());
-        let template = template.unwrap_or_else(|| rollback::template_of(&owner.value()).clone());
+        let template = history.source_of(Some(owner.uid), Pod::of(object).metadata().label(rollback::REVISION_HASH));
+        let template = template.map_or_else(|| rollback::template_of(&owner.value()).clone(), |it| it.template.clone());
         Retained::present(view, workload.uid, &template).iter().for_each(|image| image.apply(object));
     }
 }

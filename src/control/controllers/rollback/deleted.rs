@@ -181,6 +181,11 @@ impl Update<'_> {
             record.images.is_pinned |= images::was_updated(&record.declared.good);
             record.good.clone_from(&self.wanted);
         }
+        // A version that a user took back has not failed, and holding it now would leave no pod at all.
+        let withdrawn = record.failure.as_ref().filter(|it| it.is_manual && it.not_reverted.is_none());
+        if matches!(self.policy, Ok(Some(_))) {
+            record.hold.take_if(|hold| withdrawn.is_some_and(|it| it.version == hold.version));
+        }
         let Some(hold) = &mut record.hold else { return };
         // The annotations and the configuration are new objects, which is no request to try again.
         (hold.retry, hold.config) = (retry_hash(&self.object), None);

@@ -92,14 +92,7 @@ class Week:
         done = self.project.run("up", "-d", "--build", "--wait", timeout=1200)
         self.assertEqual((done.returncode, "migrated=0" in done.stderr), (1, True), done.stderr)
         self.check()
-        self.assertIn("still names the failed image", done.stderr)
-        answer(self.name, "survives", "ImageDisplaced", seconds=300)
-        self.assertIn("still names the failed image", laptop("move", self.name, "--to", self.other_node(), "--yes", code=1))
-        laptop("backup", "run", timeout=1200)
-        self.assertIn("had been rolled back, and would start", laptop("restore", self.name, "--dry-run"))
-        self.project.edit("CMD [", 'CMD ["sh", "/start"]\n# [', self.dockerfile)
-        self.up("--build")
-        self.check()
+        self.assertNotIn("still names the failed image", done.stderr)
 
     def test_5_move(self):
         answer(self.name, "survives", seconds=300)
@@ -220,7 +213,9 @@ class InChromium(Week, unittest.TestCase):
             self.browser.click(f"tr[data-key*='{volume}'] button" if button == "Undelete" else "tbody tr:last-child button", button)
             self.browser.click("#confirm-yes")
             self.browser.wait(result, "#toasts", 120)
-        self.up()
+        # `up` deploys the last build, which is still the bad one.
+        self.project.edit("CMD [", 'CMD ["sh", "/start"]\n# [', self.dockerfile)
+        self.up("--build")
         self.check()
 
     def test_8_add_a_node(self):

@@ -207,10 +207,11 @@ class Compose(Case):
         self.runs("v3: v1 v3")
 
     def test_5_each_automatic_rollback_was_announced_once(self):
-        expected = ["Log: migrated to v2"] * 2 + ["web:404"] if os.environ.get("SKEIN_LONG") else ["Log: migrated to v2"]
+        expected = ["was rolled back with its data"] * 2 + ["web:404"] if os.environ.get("SKEIN_LONG") else ["was rolled back with its data"]
         eventually("the announcements", lambda: len(announced()) >= len(expected))
         for words, text in zip(expected, announced(), strict=True):
             self.assertIn(words, text)
+        self.assertNotIn("migrated to", RECEIVED.read_text())
 
     @long
     def test_6_the_ui_rolls_back_with_the_data(self):

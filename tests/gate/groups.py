@@ -121,7 +121,7 @@ LONG = {
     ],
     "backups": [
         python("backup_targets"),
-        *whole_modules("backup_paths backup_images disaster drills"),
+        *whole_modules("backup_paths backup_images rollback_images disaster drills"),
     ],
     "faults": [*whole_modules("volume_faults fencing"), python("damage", SKEIN_DAMAGE="20"), python("slow_disk", lane=Lane.ALONE)],
     "synchronous": [

@@ -30,14 +30,7 @@ def ready(name, seconds=90):
 
 def inside(name, script):
     ready(name)
-    for tries_left in reversed(range(10)):
-        try:
-            return kubectl("exec", name, "--", "sh", "-c", script).strip()
-        except AssertionError as error:
-            # runc starts nothing while a sync has frozen the pod.
-            if not tries_left or "cannot exec in a paused container" not in str(error):
-                raise
-            time.sleep(0.5)
+    return kubectl("exec", name, "--", "sh", "-c", script).strip()
 
 
 def shelf(name, node):

@@ -326,17 +326,10 @@ impl Client {
         chunks.map(move |chunk| chunk.map_err(|e| Error::classify(&socket, e))).boxed()
     }
 
-    /// Runs a command in a container. Returns its exit code and at most `max_bytes` of its output.
-    pub async fn exec(&self, container: &str, command: &[String], max_bytes: usize) -> Result<(i64, Vec<u8>), Error> {
-        use bollard::exec::{CreateExecOptions, StartExecResults};
-        let options = CreateExecOptions {
-            cmd: Some(command.to_vec()),
-            attach_stdout: Some(true),
-            attach_stderr: Some(true),
-            ..Default::default()
-        };
-        let exec = self.call("prepare a command", READ_TIMEOUT, self.docker.create_exec(container, options)).await?;
-        let started = self.call("run a command", WRITE_TIMEOUT, self.docker.start_exec(&exec.id, None)).await?;
+    /// Runs an exec instance. Returns its exit code and at most `max_bytes` of its output.
+    pub async fn run_exec(&self, id: &str, max_bytes: usize) -> Result<(i64, Vec<u8>), Error> {
+        use bollard::exec::StartExecResults;
+        let started = self.call("run a command", WRITE_TIMEOUT, self.docker.start_exec(id, None)).await?;
         let mut written = Vec::new();
         if let StartExecResults::Attached { mut output, .. } = started {
             while let Some(chunk) = output.next().await {
@@ -345,7 +338,7 @@ impl Client {
                 written.extend_from_slice(&chunk[..chunk.len().min(remaining)]);
             }
         }
-        let ended = self.call("return a command's exit code", READ_TIMEOUT, self.docker.inspect_exec(&exec.id)).await?;
+        let ended = self.call("return a command's exit code", READ_TIMEOUT, self.docker.inspect_exec(id)).await?;
         let code =
             ended.exit_code.ok_or_else(|| Error::InvalidResponse("a command exited without an exit code".into()))?;
         Ok((code, written))
@@ -395,6 +388,12 @@ impl Client {
         let found = self.call("return a command's exit code", READ_TIMEOUT, self.docker.inspect_exec(id)).await?;
         // Podman reports 0 until then.
         Ok(found.exit_code.filter(|_| !self.is_podman || found.running != Some(true)))
+    }
+
+    /// Returns whether a command has no process yet. Docker reports it as running before that.
+    pub async fn is_exec_starting(&self, id: &str) -> Result<bool, Error> {
+        let found = self.call("return a command's state", READ_TIMEOUT, self.docker.inspect_exec(id)).await?;
+        Ok(found.exit_code.is_none() && found.pid.is_none_or(|pid| pid == 0))
     }
 
     /// Sets the size of a command's terminal, in characters.

@@ -30,8 +30,13 @@ use super::{Docker, Engine, body, lock, worker};
 
 /// Maximum duration of a freeze, however slow the disk is.
 const MAX_FREEZE: Duration = Duration::from_secs(5);
-/// Time that Docker may take to start an exec after acknowledging it.
+/// Usual time in which Docker starts an exec after acknowledging it, and the interval at which it is asked.
 const EXEC_START_DELAY: Duration = Duration::from_millis(300);
+/// Maximum further time for which an exec that has not started delays a freeze.
+const MAX_EXEC_START: Duration = Duration::from_secs(5);
+
+/// Takes the ID of an exec instance, and keeps freezes away until that has started.
+pub(super) type Thawed = oneshot::Sender<String>;
 
 impl Writers for Docker {
     fn is_in_use(&self, dir: PathBuf) -> BoxFuture<'_, Result<bool, String>> {
@@ -176,11 +181,21 @@ impl Engine {
     }
 
     /// Waits until nothing is frozen and briefly blocks new freezes. Docker cannot start an exec in a frozen container.
-    pub(super) async fn wait_for_thaw(self: &Arc<Self>) {
+    pub(super) async fn wait_for_thaw(self: &Arc<Self>) -> Thawed {
         let lock_guard = Arc::clone(&self.freeze_lock).read_owned().await;
+        let ((thawed, exec), client) = (oneshot::channel::<String>(), self.client().ok());
+        let started = async move {
+            if let (Ok(id), Some(client)) = (exec.await, client) {
+                while client.is_exec_starting(&id).await.unwrap_or(false) {
+                    sleep(EXEC_START_DELAY).await;
+                }
+            }
+        };
         worker::spawn(self, async move {
             sleep(EXEC_START_DELAY).await;
+            timeout(MAX_EXEC_START, started).await.ok();
             drop(lock_guard);
         });
+        thawed
     }
 }

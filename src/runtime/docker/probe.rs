@@ -8,9 +8,11 @@ use tokio::runtime::Handle;
 use tokio::sync::{OwnedSemaphorePermit, Semaphore};
 use tokio::time::{Instant, timeout};
 
+use skein_io::Streams;
 use skein_kubelet::action::{Observation, PodEvent, PodRef, ProbeHandler, ProbeKind, ProbeSpec};
 
 use super::error::Error;
+use super::freezer::Thawed;
 use super::probe_dial::{dial, join_host_port};
 use super::{Engine, lock, options, probe_grpc, probe_http};
 
@@ -72,17 +74,16 @@ async fn run(engine: &Arc<Engine>, pod: PodRef, spec: ProbeSpec) {
     let hook = is_hook(spec.id.probe);
     // The disk may hang, and the thread of an `Executor` must not.
     let may_freeze = async || tokio::fs::try_exists(engine.dir(pod.uid).persistent()).await.unwrap_or(false);
-    if (hook || engine.freeze_lock.try_read().is_err()) && may_freeze().await {
-        engine.wait_for_thaw().await;
-    }
+    let waits = (hook || engine.freeze_lock.try_read().is_err()) && may_freeze().await;
+    let thawed = if waits { Some(engine.wait_for_thaw().await) } else { None };
     let freezes = engine.freezes.load(Ordering::Relaxed);
     let mut started = Instant::now();
-    let mut tried = try_once(engine, &spec).await;
+    let mut tried = try_once(engine, &spec, thawed).await;
     // Retry a failure that a concurrent freeze may have caused.
     if tried.is_err() && !hook && engine.freezes.load(Ordering::Relaxed) != freezes && may_freeze().await {
-        engine.wait_for_thaw().await;
+        let thawed = engine.wait_for_thaw().await;
         started = Instant::now();
-        tried = try_once(engine, &spec).await;
+        tried = try_once(engine, &spec, Some(thawed)).await;
     }
     let (ok, message) = match tried {
         Ok(message) => (true, message),
@@ -118,7 +119,8 @@ enum Failure {
     Daemon(Error),
 }
 
-async fn try_once(engine: &Engine, spec: &ProbeSpec) -> Result<String, Failure> {
+async fn try_once(engine: &Engine, spec: &ProbeSpec, thawed: Option<Thawed>) -> Result<String, Failure> {
+    let thawed = thawed.filter(|_| matches!(spec.handler, ProbeHandler::Exec { .. }));
     let result = match &spec.handler {
         ProbeHandler::Http { https, host, port, path, headers } => {
             let url = probe_http::Url { https: *https, host: host.clone(), port: *port, path: path.clone() };
@@ -132,7 +134,7 @@ async fn try_once(engine: &Engine, spec: &ProbeSpec) -> Result<String, Failure> 
         ProbeHandler::Grpc { host, port, service } => {
             Box::pin(probe_grpc::check(host, *port, service, spec.timeout)).await
         }
-        ProbeHandler::Exec { command } => return Box::pin(exec(engine, &spec.container, command, spec.timeout)).await,
+        ProbeHandler::Exec { command } => return Box::pin(exec(engine, spec, command, thawed)).await,
         ProbeHandler::ImageHealthcheck => Err("a lookup is not a probe".into()),
     };
     result.map_err(Failure::Container)
@@ -145,9 +147,17 @@ async fn tcp(host: &str, port: u16, limit: Duration) -> Result<String, String> {
     }
 }
 
-async fn exec(engine: &Engine, container: &str, command: &[String], limit: Duration) -> Result<String, Failure> {
+async fn exec(engine: &Engine, spec: &ProbeSpec, command: &[String], thawed: Option<Thawed>) -> Result<String, Failure> {
     let client = engine.client().map_err(Failure::Daemon)?;
-    match timeout(limit, client.exec(container, command, OUTPUT_LIMIT)).await {
+    let (limit, streams) = (spec.timeout, Streams { stdout: true, stderr: true, ..Streams::default() });
+    let run = async {
+        let id = client.create_exec(&spec.container, command.to_vec(), streams).await?;
+        if let Some(thawed) = thawed {
+            thawed.send(id.clone()).ok();
+        }
+        client.run_exec(&id, OUTPUT_LIMIT).await
+    };
+    match timeout(limit, run).await {
         Ok(Ok((code, output))) => {
             let output = String::from_utf8_lossy(&output).into_owned();
             if code == 0 { Ok(output) } else { Err(Failure::Container(output)) }

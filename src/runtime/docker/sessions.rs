@@ -70,9 +70,10 @@ async fn exec(
     streams: Streams,
 ) -> Result<SessionChannel, Error> {
     let (client, _) = running(engine, container).await?;
-    engine.wait_for_thaw().await;
+    let thawed = engine.wait_for_thaw().await;
     let id = client.create_exec(container, command, streams).await?;
     let stream = client.start_exec(&id, streams.tty).await?;
+    thawed.send(id.clone()).ok();
     let (client_end, server_end) = session_pair();
     engine.spawn(relay_process(stream, streams, server_end, Process::Command(client, id)));
     Ok(client_end)

@@ -85,13 +85,6 @@ pub fn target(text: &str, namespace: &str) -> anyhow::Result<Key> {
     Ok(if kind.namespaced { Key::new(kind, namespace, name) } else { Key::cluster(kind, name) })
 }
 
-/// Returns the object's API path.
-pub fn path(key: &Key) -> String {
-    let root = if key.kind.group.is_empty() { "/api" } else { "/apis" };
-    let scope = if key.kind.namespaced { format!("/namespaces/{}", key.namespace) } else { String::new() };
-    format!("{root}/{}{scope}/{}/{}", key.kind.api_version(), key.kind.plural, key.name)
-}
-
 /// Reads the history of an object.
 ///
 /// # Errors

@@ -1,5 +1,6 @@
 """Holds the three answers of `agent apps` against what then happens: a pulled plug, a bad update and a restore."""
 
+import json
 import sys
 import tempfile
 import time
@@ -9,10 +10,11 @@ from pathlib import Path
 sys.path.insert(0, str(Path(__file__).resolve().parents[1] / "lib"))
 from apps_lab import answer, laptop, read, summary
 from backup_lab import Schedule, agent
-from commands import eventually
+from browser import Browser
+from commands import eventually, sh
 from compose_lab import Project, web_image
 from synchronous_lab import pull_plug, repair
-from testnet import address, boot, kubectl
+from testnet import RUN, address, boot, function, kubectl, testnet
 
 WORK = Path(unittest.enterModuleContext(tempfile.TemporaryDirectory()))
 HOME = "n3"
@@ -134,6 +136,55 @@ class Answers(unittest.TestCase):
         schedule.run()
         answer("bound", "backedUp")
         self.assertIn("film", schedule.files("bound"))
+
+
+class HelmRelease(unittest.TestCase):
+    """A chart with a claim that asks for asynchronous replicas, so that a failover needs a person."""
+
+    def helm(self, version):
+        pod = {"terminationGracePeriodSeconds": 0, "volumes": [{"name": "data", "persistentVolumeClaim": {"claimName": "pages"}}],
+               "containers": [{"name": "web", "image": f"web:{version}", "command": ["sh", "-c", SERVE],
+                               "volumeMounts": [{"name": "data", "mountPath": "/data"}]}]}
+        objects = [
+            {"apiVersion": "v1", "kind": "PersistentVolumeClaim",
+             "metadata": {"name": "pages", "annotations": {"skein.dev/copy-mode": "async", "skein.dev/copy-every": "3s"}},
+             "spec": {"accessModes": ["ReadWriteOnce"], "resources": {"requests": {"storage": "10Mi"}}}},
+            {"apiVersion": "apps/v1", "kind": "Deployment", "metadata": {"name": "web"},
+             "spec": {"selector": {"matchLabels": {"app": "wiki"}}, "template": {"metadata": {"labels": {"app": "wiki"}}, "spec": pod}}},
+            {"apiVersion": "v1", "kind": "Service", "metadata": {"name": "web"},
+             "spec": {"type": "NodePort", "selector": {"app": "wiki"}, "ports": [{"port": 80, "nodePort": 30111}]}},
+        ]
+        chart = WORK / "chart"
+        (chart / "templates").mkdir(parents=True, exist_ok=True)
+        (chart / "Chart.yaml").write_text(f"{{apiVersion: v2, name: wiki, version: {version}.0.0}}")
+        for it in objects:
+            (chart / f"templates/{it['kind']}.yaml").write_text(json.dumps(it))
+        sh("env", f"HOME={RUN}", RUN / "bin/helm", f"--kubeconfig={RUN}/kubeconfig", "upgrade", "--install", "--wait", "wiki", chart, timeout=330)
+
+    def test_an_upgrade_keeps_the_protection_and_the_button_fails_it_over(self):
+        testnet("tools", "--all")
+        kubectl("cordon", "n1", "n2")
+        self.helm(1)
+        kubectl("uncordon", "n1", "n2")
+        kubectl("exec", "deploy/web", "--", "sh", "-c", "echo kept >/data/page")
+        self.assertEqual([summary("wiki")[it] for it in ("source", "namespace", "nodes")], ["helm", "default", [HOME]])
+        answer("wiki", "survives", "VolumeWithoutReplica")
+        print(laptop("protect", "wiki", "--yes"))
+        self.helm(2)
+        answer("wiki", "survives", "VolumeNeedsPromotion")
+
+        function("make_host", "n5")
+        browser = self.enterContext(Browser(function("ns", "n5")))
+        self.addCleanup(repair)
+        pull_plug(HOME)
+        eventually("the outage", lambda: summary("wiki")["state"] == "Down", 90, every=1)
+        browser.open(next(it for it in laptop("ui").split() if it.startswith("https://")))
+        browser.click("main th a", "wiki")
+        browser.click("main button", "Fail over")
+        browser.wait("gives up the writes after", "#confirm[open]", 60)
+        browser.click("#confirm-yes")
+        browser.wait("under way", "#toasts", 60)
+        self.assertEqual(eventually("the app", lambda: read(f"http://{address()}:30111/page"), 120).strip(), "kept")
 
 
 if __name__ == "__main__":

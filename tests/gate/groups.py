@@ -114,7 +114,7 @@ GATE = {
 }
 
 LONG = {
-    "apps": modules("apps protect move app_names compose_docker first_week", lane=Lane.ALONE),
+    "apps": modules("apps protect move app_names compose_docker first_week first_week_home", lane=Lane.ALONE),
     "data": [
         python("random_updates", SKEIN_SEED=str(DRAWN_SEED)),
         *whole_modules("rollback restore scheduled_backups updates update_groups image_updates trash checkpoints compose_storage"),

@@ -132,6 +132,7 @@ pub struct Backend {
     usage: Mutex<BTreeMap<Meter, Measured>>,
     links: Mutex<Option<Links>>,
     pub(crate) inventories: Mutex<BTreeMap<String, crate::inventory::Cached>>,
+    pub(crate) survival: Mutex<Vec<crate::survival::Cached>>,
     /// Counts the measurements that have arrived.
     pub(crate) measurements: watch::Sender<u64>,
     recent_histories: Mutex<VecDeque<ReadHistory>>,
@@ -150,6 +151,7 @@ impl Backend {
             usage: Mutex::default(),
             links: Mutex::default(),
             inventories: Mutex::default(),
+            survival: Mutex::default(),
             measurements: watch::Sender::new(0),
             recent_histories: Mutex::default(),
             history_permit: Arc::new(Semaphore::new(1)),

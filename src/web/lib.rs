@@ -30,6 +30,7 @@ mod screen;
 mod server;
 mod shell;
 mod streams;
+mod survival;
 mod terminal;
 mod viewer;
 mod widgets;

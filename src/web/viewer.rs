@@ -171,18 +171,17 @@ impl Viewer {
         app.map_err(|error| Failure::new(StatusCode::NOT_FOUND, error.to_string()))
     }
 
-    /// Describes each of `apps`. A draft lacks the three answers, which take a simulation for each node.
+    /// Describes each of `apps`. A draft may lack the answer that takes a simulation for each node.
     pub async fn summarize(&self, apps: &[App]) -> Vec<Summary> {
         self.record_path(APPS_PATH);
-        if *lock(&self.draft) == Draft::Forbidden {
+        let mut survival = self.backend.known_survival(self.user());
+        if survival.is_none() && *lock(&self.draft) == Draft::Forbidden {
             drop(lock(&self.render_permit).take());
-            if let Some(listing) = self.backend.api.assess(self.user(), apps.to_vec()).await {
-                return listing.apps;
-            }
-        } else {
+            survival = self.backend.simulate_survival(self.user()).await;
+        } else if survival.is_none() {
             *lock(&self.draft) = Draft::Rendered;
         }
-        self.with_scope(|scope| apps::summarize(scope, apps, None)).apps
+        self.with_scope(|scope| apps::summarize(scope, apps, Some(&survival.unwrap_or_default()))).apps
     }
 
     /// Checks that the user is an administrator.

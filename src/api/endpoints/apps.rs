@@ -6,7 +6,7 @@ use serde_json::to_value;
 
 use skein_auth::trust::User;
 use skein_insight::Scope;
-use skein_insight::apps::{self, Action, App, Listing, UnknownApp};
+use skein_insight::apps::{self, Action, App, Survival, UnknownApp};
 
 use super::{insight, what_if};
 use crate::serving::params::Params;
@@ -60,7 +60,8 @@ pub async fn list(api: &Api, user: &User, params: &Params) -> Result<Response<Bo
         return insight::answer(api, user, Box::new(question)).await;
     }
     let listing = what_if::simulate(api, user, move |scope, server| {
-        Ok(apps::summarize(scope, &selection.all(scope)?, Some(server)))
+        let selected = selection.all(scope)?;
+        Ok(apps::summarize(scope, &selected, Some(&Survival::of(scope, &selected, server))))
     });
     Ok(respond::value(&to_value(listing.await?).map_err(Status::internal)?))
 }
@@ -80,8 +81,8 @@ pub async fn plan(api: &Api, user: &User, params: &Params) -> Result<Response<Bo
 }
 
 impl Api {
-    /// Describes apps with their three answers, or returns `None` while this node is too busy. The caller audits that.
-    pub async fn assess(&self, user: &User, apps: Vec<App>) -> Option<Listing> {
-        what_if::simulate(self, user, move |scope, server| Ok(apps::summarize(scope, &apps, Some(server)))).await.ok()
+    /// Answers which of a user's apps survive, or returns `None` while this node is too busy. The caller audits that.
+    pub async fn survival(&self, user: &User) -> Option<Survival> {
+        what_if::simulate(self, user, |scope, server| Ok(Survival::of(scope, &apps::list(scope), server))).await.ok()
     }
 }

@@ -57,6 +57,11 @@ impl Answer {
         Self { yes: Some(is_yes), terms: if is_yes { terms.into() } else { String::new() }, ..self }
     }
 
+    /// Returns whether the question has not been looked at yet.
+    pub fn is_pending(&self) -> bool {
+        self.yes.is_none() && self.terms.is_empty()
+    }
+
     /// Returns `yes`, `no` or `unknown`.
     pub fn word(&self) -> &'static str {
         self.yes.map_or("unknown", |is_yes| if is_yes { "yes" } else { "no" })

@@ -27,3 +27,4 @@ pub use protect::Copies;
 pub(crate) use relocate::explain_pin;
 pub use relocate::{Departure, Outcome};
 pub use summary::{Listing, Safety, ServiceSummary, State, Summary, VolumeSummary, summarize};
+pub use survival::Survival;

@@ -10,9 +10,8 @@ use skein_state::storage::{disk, replicas};
 
 use super::backups::Backups;
 use super::parts::{Parts, Service, Volume};
-use super::{Answer, App, survival, undo};
+use super::{Answer, App, Survival, undo};
 use crate::addresses::{self, Address};
-use crate::what_if::ApiServer;
 use crate::{ObjectRef, Scope};
 
 /// Maximum number of addresses of an app.
@@ -122,13 +121,14 @@ pub struct VolumeSummary {
     pub synchronous: Option<String>,
 }
 
-/// Describes `apps`. The three answers need `server`, on which the loss of each node is played.
-pub fn summarize(scope: &Scope<'_>, apps: &[App], server: Option<&mut dyn ApiServer>) -> Listing {
+/// Describes `apps`. Without `survival` it leaves out all three answers.
+pub fn summarize(scope: &Scope<'_>, apps: &[App], survival: Option<&Survival>) -> Listing {
     let all = Vec::from_iter(apps.iter().map(|app| Parts::of(scope, app)));
     let mut summaries = Vec::from_iter(all.iter().map(|parts| Summary::of(scope, parts)));
-    if let Some(server) = server.filter(|_| !apps.is_empty()) {
+    if let Some(survival) = survival.filter(|_| !apps.is_empty()) {
         let backups = Backups::of(scope, if let [only] = apps { Some(&only.namespace) } else { None });
-        for ((summary, parts), survives) in summaries.iter_mut().zip(&all).zip(survival::answers(scope, &all, server)) {
+        for (summary, parts) in summaries.iter_mut().zip(&all) {
+            let survives = survival.answer(parts.app);
             summary.safety = Some(match JUDGED.iter().find(|kind| !scope.may_list(kind, Some(&parts.app.namespace))) {
                 Some(kind) => Safety::unknown(&format!("you may not list {kind}")),
                 None => {

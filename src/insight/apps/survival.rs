@@ -1,5 +1,6 @@
 //! Answers whether an app survives the loss of any one node, from a simulation of each loss.
 
+use std::collections::BTreeMap;
 use std::path::Path;
 use std::sync::Arc;
 use std::time::Duration;
@@ -12,8 +13,8 @@ use skein_recovery::restore::pins;
 use skein_state::storage::{VolumeBinding, disk, replicas};
 use skein_state::store::Entry;
 
-use super::Answer;
 use super::parts::{Parts, Service, Volume};
+use super::{Answer, App};
 use crate::text::duration;
 use crate::what_if::{ApiServer, Outage};
 use crate::{Finding, ObjectRef, Scope};
@@ -30,15 +31,32 @@ struct Tally<'a> {
     loss: Duration,
 }
 
-/// Returns one answer for each app. All share the simulations, and so compete for the room that is left.
-pub(super) fn answers<'a>(scope: &'a Scope<'a>, apps: &'a [Parts<'a>], server: &mut dyn ApiServer) -> Vec<Answer> {
-    let mut tallies = Vec::from_iter(apps.iter().map(|parts| Tally::new(scope, parts)));
-    let played = Outage::for_each(scope, server, &mut |outage| tallies.iter_mut().for_each(|it| it.add(outage)));
-    let finish = |tally: Tally<'_>| match played {
-        Err(_) if tally.answer.causes.is_empty() => Answer::unknown("the cluster is too large to simulate"),
-        _ => tally.finish(),
-    };
-    tallies.into_iter().map(finish).collect()
+/// The answers of some apps.
+#[derive(Debug, Default)]
+pub struct Survival(BTreeMap<App, Answer>);
+
+impl Survival {
+    /// Plays the loss of each node on `server`. All apps of the cluster compete for the room that is left.
+    pub fn of(scope: &Scope<'_>, apps: &[App], server: &mut dyn ApiServer) -> Self {
+        if apps.is_empty() {
+            return Self::default();
+        }
+        let all = Vec::from_iter(apps.iter().map(|app| Parts::of(scope, app)));
+        let mut tallies = Vec::from_iter(all.iter().map(|parts| Tally::new(scope, parts)));
+        let played = Outage::for_each(scope, server, &mut |outage| tallies.iter_mut().for_each(|it| it.add(outage)));
+        let finish = |tally: Tally<'_>| match played {
+            Err(_) if tally.answer.causes.is_empty() => {
+                Answer::unknown("the cluster is too large, or this node too busy, to simulate it")
+            }
+            _ => tally.finish(),
+        };
+        Self(apps.iter().cloned().zip(tallies.into_iter().map(finish)).collect())
+    }
+
+    /// Returns a [pending](Answer::is_pending) answer for an app that was not simulated.
+    pub(super) fn answer(&self, app: &App) -> Answer {
+        self.0.get(app).cloned().unwrap_or_default()
+    }
 }
 
 impl<'a> Tally<'a> {

@@ -147,7 +147,12 @@ async fn tcp(host: &str, port: u16, limit: Duration) -> Result<String, String> {
     }
 }
 
-async fn exec(engine: &Engine, spec: &ProbeSpec, command: &[String], thawed: Option<Thawed>) -> Result<String, Failure> {
+async fn exec(
+    engine: &Engine,
+    spec: &ProbeSpec,
+    command: &[String],
+    thawed: Option<Thawed>,
+) -> Result<String, Failure> {
     let client = engine.client().map_err(Failure::Daemon)?;
     let (limit, streams) = (spec.timeout, Streams { stdout: true, stderr: true, ..Streams::default() });
     let run = async {

@@ -10,7 +10,7 @@ use skein_insight::{Severity, why};
 use skein_object::Key;
 use skein_object::kinds::{PERSISTENT_VOLUME_CLAIM, POD};
 
-use super::{actions, badge, checking, node_list, verdict};
+use super::{actions, badge, node_list, verdict};
 use crate::backend::Failure;
 use crate::pages::context::{Content, Context, app_url, object_url, reference_url};
 use crate::pages::parts::{section, shell_command, shorten};
@@ -57,7 +57,7 @@ fn overview(context: &Context<'_>, summary: &Summary) -> Markup {
     let mut problems = context.viewer.with_scope(|scope| why::of_app(scope, &summary.app)).folded().findings;
     problems.retain(|finding| finding.severity != Severity::Info);
     problems.truncate(MAX_FINDINGS);
-    let answers = summary.safety.as_ref().map_or([None; 3], |it| it.answers().map(Some));
+    let answers = summary.safety.iter().flat_map(Safety::answers);
     let services = Vec::from_iter(summary.services.iter().take(MAX_ROWS).map(|it| service(context, it)));
     let claims = Vec::from_iter(summary.volumes.iter().take(MAX_ROWS).filter_map(|it| volume(context, summary, it)));
     html! {
@@ -79,16 +79,14 @@ fn overview(context: &Context<'_>, summary: &Summary) -> Markup {
     }
 }
 
-fn answer(question: &str, answer: Option<&Answer>) -> Markup {
+fn answer(question: &str, answer: &Answer) -> Markup {
     html! {
         div.panel.padded data-key=(question) {
             h3 { (question) }
-            @if let Some(answer) = answer {
-                p { (verdict(answer)) " " (answer.terms) }
-                @for cause in &answer.causes { p { (shorten(&cause.summary)) } }
-                @for note in &answer.notes { p.muted { (shorten(note)) } }
-                @for command in BTreeSet::from_iter(answer.causes.iter().flat_map(|it| &it.command)) { (shell_command(command)) }
-            } @else { p { (checking()) } }
+            p { (verdict(answer)) " " (answer.terms) }
+            @for cause in &answer.causes { p { (shorten(&cause.summary)) } }
+            @for note in &answer.notes { p.muted { (shorten(note)) } }
+            @for command in BTreeSet::from_iter(answer.causes.iter().flat_map(|it| &it.command)) { (shell_command(command)) }
         }
     }
 }

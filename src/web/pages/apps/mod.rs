@@ -61,7 +61,7 @@ fn row(context: &Context<'_>, Summary { app, state, urls, nodes, safety, .. }: &
         },
     ];
     let cell = |answer: &Answer| html! { (verdict(answer)) small { (shorten(answer.causes.first().map_or(&answer.terms, |it| &it.summary))) } };
-    cells.extend(safety.as_ref().map_or_else(|| [(); 3].map(|()| checking()), |it| it.answers().map(cell)));
+    cells.extend(safety.iter().flat_map(Safety::answers).map(cell));
     Row::new(&app_url(app), cells)
 }
 
@@ -83,11 +83,8 @@ fn verdict(answer: &Answer) -> Markup {
     match answer.yes {
         Some(true) => Badge::new(Tone::Ok, "Yes"),
         Some(false) => Badge::new(Tone::Warn, "No"),
+        None if answer.is_pending() => return html! { span.muted { "Checking…" } },
         None => Badge::new(Tone::Idle, "Unknown"),
     }
     .render()
-}
-
-fn checking() -> Markup {
-    html! { span.muted { "Checking…" } }
 }

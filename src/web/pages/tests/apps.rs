@@ -74,13 +74,18 @@ async fn a_project_cannot_take_the_name_of_another() {
 }
 
 #[tokio::test]
-async fn only_a_draft_lacks_the_answers() {
+async fn a_simulation_serves_the_pages_of_its_user_until_the_cluster_changes() {
     let cluster = Cluster::new();
     cluster.deploy("shop/web", 1);
-    let viewer = cluster.admin();
+    let (viewer, tenant) = (cluster.admin(), cluster.tenant(&["list"]));
     assert_has(&html(&viewer, "/").await, &["/apps/shop/shop", "Running", "no second node", "no backup schedule"]);
-    *lock(&viewer.draft) = Draft::Allowed;
-    assert_has(&html(&viewer, "/").await, &["Running", "Checking…"]);
+    for it in [&viewer, &tenant] {
+        *lock(&it.draft) = Draft::Allowed;
+    }
+    assert_has(&html(&viewer, "/apps/shop/shop").await, &["no second node"]);
+    assert_has(&html(&tenant, "/").await, &["Checking…"]);
+    cluster.add(&kinds::NODE, "n2", json!({}));
+    assert_has(&html(&viewer, "/").await, &["Running", "Checking…", "no backup schedule"]);
     assert!(*lock(&viewer.draft) == Draft::Rendered);
 }
 

@@ -3,7 +3,10 @@
 Each service appends lines to its volumes, so a lost write is a line that was read and is missing later.
 """
 
+import contextlib
 import json
+import os
+import signal
 import subprocess
 import sys
 import time
@@ -11,10 +14,12 @@ import unittest
 from pathlib import Path
 
 sys.path.insert(0, str(Path(__file__).resolve().parents[1] / "lib"))
+import agents
 from commands import check_bound, eventually, said, sh
 from compose_lab import Project, web_image
+from shop import apply
 from synchronous_lab import MISSING_DEVICES, pull_plug, repair
-from testnet import AGENT, NODES, RUN, address, boot, container_of, docker, get, kubectl, on
+from testnet import AGENT, NODES, ROOT, RUN, address, all_ready, boot, container_of, docker, get, kubectl, on
 
 # On SIGTERM it writes once more, which only a sync after the stop can carry.
 WRITER = """
@@ -46,6 +51,12 @@ services:
   db: {<<: *writer, volumes: ["data:/v/a", "./config:/config"]}
 volumes: {data: {}}
 """
+DATABASE = WRITER + """
+x-skein: {SETTINGS}
+services:
+  db: {<<: *writer, volumes: ["data:/v/a", "logs:/v/b"]}
+volumes: {data: {}, logs: {}}
+"""
 COPIES = "copies: 1, copy-every: 2s"
 LAPTOP = ["env", "SKEIN_CONFIG=/dev/null", f"SKEIN_DATA={RUN}/none", f"KUBECONFIG={RUN}/kubeconfig", str(AGENT)]
 
@@ -55,8 +66,8 @@ def setUpModule():
     web_image()
 
 
-def agent(*args, code=0):
-    status, text = said(*LAPTOP, *args, stdin="", timeout=400)
+def agent(*args, code=0, kubeconfig=RUN / "kubeconfig"):
+    status, text = said(*LAPTOP[:-1], f"KUBECONFIG={kubeconfig}", LAPTOP[-1], *args, stdin="", timeout=400)
     assert status == code, f"agent {' '.join(args)} exited {status}:\n{text}"
     return " ".join(text.split())
 
@@ -71,6 +82,25 @@ def primaries(app):
 
 def replicas(app):
     return {it["name"]: it["replicas"] for it in summary(app)["volumes"]}
+
+
+def in_sync(app):
+    return {it["synchronous"] for it in summary(app)["volumes"]}
+
+
+def states(app):
+    """The state of each replica of the volume data, by node."""
+    conditions = get("pvc", "data", "-n", app.name)["status"]["conditions"]
+    return {it["type"].removeprefix("CopyOn-"): it["reason"] for it in conditions}
+
+
+@contextlib.contextmanager
+def moving(app, node):
+    with subprocess.Popen([*LAPTOP, "move", app.name, "--to", node, "--yes"]) as command:
+        try:
+            yield command
+        finally:
+            command.kill()
 
 
 def log(app, service="db", volume="a"):
@@ -100,7 +130,7 @@ def client_in_pod(app, doomed):
     return ["nsenter", "-t", pid, "-n", "curl", "-fs", "-m", "70", f"http://{target}/a/log"]
 
 
-class Relocation(unittest.TestCase):
+class Case(unittest.TestCase):
     def setUp(self):
         repair()
 
@@ -116,6 +146,8 @@ class Relocation(unittest.TestCase):
             eventually("the replicas", lambda: all(replicas(app).values()), 120)
         return app
 
+
+class Relocation(Case):
     def assert_moves(self, app, node):
         volumes = {("db", "a"): 1, ("db", "b"): 1, ("web", "a"): 2}
         before = {it: log(app, *it) for it in volumes}
@@ -219,7 +251,7 @@ class Relocation(unittest.TestCase):
         lines = [(line, node) for node in NODES for path in (RUN / node).glob("*.log") for line in path.read_text().splitlines()]
         _, holder = max(it for it in lines if "now announcing LAN address" in it[0])
         agent("move", "safe", "--to", holder, "--yes")
-        eventually("the replicas", lambda: all(it["synchronous"] for it in summary(app)["volumes"]), 120)
+        self.assertNotIn(None, in_sync(app))
         # The last line may not have been synced.
         before = eventually("the address", lambda: sh("curl", "-fsS", "-m", 3, url), 60).split()[:-1]
         commands = [["curl", "-fs", "-m", "70", url], client_in_pod(app, holder)]
@@ -236,6 +268,123 @@ class Relocation(unittest.TestCase):
         self.assertEqual(max(answers, key=len).split()[:len(before)], before)
         check_bound(self, "seconds until the address serves", seconds, 30)
         check_bound(self, "seconds until no client hangs", time.monotonic() - began, 45)
+
+    def test_7_a_stateful_set_moves_with_the_claim_of_each_pod(self):
+        kubectl("create", "namespace", "set")
+        self.addCleanup(kubectl, "delete", "namespace", "set", "--wait=false")
+        container = {"name": "c", "image": "web:1", "command": ["sh", "-c", "hostname >>/v/log; sleep 10000"],
+                     "volumeMounts": [{"name": "v", "mountPath": "/v"}]}
+        pod = {"metadata": {"labels": {"app": "db"}}, "spec": {"containers": [container], "terminationGracePeriodSeconds": 1}}
+        claim = {"metadata": {"name": "v"}, "spec": {"accessModes": ["ReadWriteOnce"], "resources": {"requests": {"storage": "10Mi"}}}}
+        kubectl("cordon", "n3")
+        apply({"apiVersion": "apps/v1", "kind": "StatefulSet", "metadata": {"name": "db", "namespace": "set"},
+               "spec": {"replicas": 2, "selector": {"matchLabels": {"app": "db"}}, "template": pod, "volumeClaimTemplates": [claim]}})
+        eventually("both pods", lambda: get("statefulset", "db", "-n", "set")["status"].get("readyReplicas") == 2, 180)
+        kubectl("uncordon", "n3")
+        self.assertIn("set is on n3.", agent("move", "set", "--to", "n3", "--yes"))
+        for name in ("db-0", "db-1"):
+            self.assertEqual(get("pod", name, "-n", "set")["spec"]["nodeName"], "n3")
+            self.assertEqual(kubectl("exec", name, "-n", "set", "--", "cat", "/v/log").split(), [name] * 2)
+
+    @unittest.skipIf(MISSING_DEVICES, "synchronous volumes need FUSE and loop devices")
+    def test_8_a_tenant_may_protect_but_not_move_or_fail_over(self):
+        app = self.deploy("tenant", DATABASE)
+        config = json.loads(kubectl("config", "view", "--raw", "-o", "json"))
+        config["contexts"] = [it | {"context": it["context"] | {"namespace": "tenant"}} for it in config["contexts"]]
+        for role in ("view", "edit"):
+            kubectl("create", "serviceaccount", role, "-n", "tenant")
+            kubectl("create", "rolebinding", role, "-n", "tenant", f"--clusterrole={role}", f"--serviceaccount=tenant:{role}")
+            config["users"][0]["user"] = {"token": kubectl("create", "token", role, "-n", "tenant").strip()}
+            (app.dir / role).write_text(json.dumps(config))
+        for command in ("move tenant --to n3", "move tenant --cancel", "failover tenant"):
+            self.assertIn("this needs the right to", agent(*command.split(), "--yes", kubeconfig=app.dir / "edit", code=1))
+        self.assertRegex(agent("protect", "tenant", "--yes", kubeconfig=app.dir / "view", code=1), "forbidden|may not")
+        self.assertNotRegex(kubectl("get", "namespace/tenant", "pvc/data", "pvc/logs", "-n", "tenant", "-ojson"), "dev/(move|failover|copies)")
+        agent("protect", "tenant", "--yes", kubeconfig=app.dir / "edit")
+        self.assertNotIn(None, in_sync(app))
+
+
+@unittest.skipIf(MISSING_DEVICES, "synchronous volumes need FUSE and loop devices")
+class PastTheReplica(Case):
+    """Moves from n2 to n3 while the synchronous replicas are on n1. A second node has a complete copy at all times."""
+
+    def protected(self, name, mebibytes=100):
+        app = self.deploy(name, DATABASE, 'copy-mode: sync, copies-on: "kubernetes.io/hostname=n1"')
+        eventually("the replicas", lambda: in_sync(app) == {"n1"}, 120)
+        kubectl("annotate", "pvc", "--all", "-n", name, "skein.dev/copies-on-")
+        app("exec", "-T", "db", "sh", "-c", f"dd if=/dev/urandom of=/v/a/big bs=1M count={mebibytes}; md5sum /v/a/big >/v/b/sum; sync -f /v/*")
+        return app
+
+    def watch(self, app, is_done):
+        """Waits, and fails if a volume lacks a complete replica for longer than a report of one may take."""
+        began = covered = time.monotonic()
+        while not is_done():
+            if all(replicas(app).values()):
+                covered = time.monotonic()
+            self.assertLess(time.monotonic() - covered, 3, states(app))
+            self.assertLess(time.monotonic() - began, 400, states(app))
+            time.sleep(0.1)
+
+    def assert_has(self, app, node, lines):
+        runs_on(app, node)
+        self.assertEqual(log(app)[:len(lines)], lines)
+        app("exec", "-T", "db", "md5sum", "-c", "/v/b/sum")
+
+    def test_1_a_plug_right_after_the_move_needs_no_command(self):
+        app = self.protected("after")
+        self.assertIn("replica of data first moves from n1 to n3", agent("move", "after", "--to", "n3", "--dry-run"))
+        with moving(app, "n3") as command:
+            self.watch(app, lambda: command.poll() is not None)
+        self.assertEqual((command.returncode, in_sync(app)), (0, {"n2"}))
+        lines = app("exec", "-T", "db", "sh", "-c", "echo moved >>/v/a/log; cat /v/a/log; sync -f /v/a").split()
+        pull_plug("n3")
+        self.assert_has(app, "n2", lines)
+
+    def test_2_a_plug_at_the_handover_needs_no_command(self):
+        app = self.protected("handover", 1)
+        lines = log(app)
+        with moving(app, "n3"):
+            self.watch(app, lambda: "n3" in primaries(app))
+            pull_plug("n3")
+        self.assert_has(app, "n2", lines)
+        self.assertIn("stopped", log(app))
+
+    def test_3_a_plug_during_the_copy_leaves_the_old_replica(self):
+        app = self.protected("during", 400)
+        lines = log(app)[:-1]
+        with moving(app, "n3"):
+            self.watch(app, lambda: states(app).get("n3") == "CatchingUp")
+            lose("n2")
+        self.assertIn("data over from n2 to n1, and gives up the writes after", agent("failover", "during", "--yes"))
+        [node] = primaries(app)
+        self.assert_has(app, node, lines)
+
+    def test_4_a_cancelled_move_completes_the_new_replica(self):
+        app = self.protected("cancelled", 400)
+        with moving(app, "n3") as command:
+            self.watch(app, lambda: states(app).get("n3") == "CatchingUp")
+            self.assertIn("Ends the move to n3", agent("move", "cancelled", "--cancel", "--yes"))
+            self.watch(app, lambda: in_sync(app) == {"n3"})
+            self.assertEqual(command.wait(60), 1)
+        self.assertIn("is not being moved", agent("move", "cancelled", "--cancel"))
+        runs_on(app, "n2")
+        self.assertNotIn("stopped", log(app))
+
+    def test_5_a_target_that_cannot_keep_a_replica_leaves_the_old_one_in_sync(self):
+        def restart(*wrapper):
+            os.kill(agents.pid_of("n3"), signal.SIGTERM)
+            agents.gone(agents.pid_of("n3"))
+            sh(*wrapper, ROOT / "testnet/start", "n3")
+            all_ready()
+
+        self.addCleanup(restart)
+        restart("unshare", "--mount", "--propagation=unchanged", "sh", "-ec",
+                'mount --make-rprivate /dev; mount --bind -o nodev /dev/fuse /dev/fuse; exec "$@"', "sh")
+        app = self.protected("unable", 1)
+        with moving(app, "n3") as command:
+            self.watch(app, lambda: in_sync(app) != {"n1"} or command.poll() is not None)
+        self.assertEqual((command.returncode, in_sync(app)), (1, {"n1"}))
+        self.assertNotIn("stopped", log(app))
 
 
 if __name__ == "__main__":

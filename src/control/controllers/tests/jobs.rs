@@ -286,6 +286,15 @@ fn index_over_backoff_limit_fails_and_others_continue() {
 }
 
 #[test]
+fn a_lost_pod_is_not_replaced_on_the_node_that_its_template_names() {
+    let mut c = Cluster::new(1);
+    start(&mut c, &json!({"template": {"spec": {"nodeName": "n2"}}}));
+    super::lost_nodes::PartitionedNode::unreachable(&mut c, "n2").lost(&mut c);
+    c.wait(60);
+    assert_eq!(c.pod_names().len(), 1);
+}
+
+#[test]
 fn job_fails_above_max_failed_indexes() {
     let rules = json!([{"action": "FailIndex", "onExitCodes": {"operator": "In", "values": [42]}},
         {"action": "Ignore", "onExitCodes": {"operator": "In", "values": [7]}}]);

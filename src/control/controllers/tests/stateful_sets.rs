@@ -464,6 +464,16 @@ fn with_a_lost_pod(mut set: Value) -> (Cluster, Key, PartitionedNode, Key, Value
 }
 
 #[test]
+fn a_lost_pod_is_not_replaced_on_the_node_that_its_template_names() {
+    let mut set = stateful_set("db", 1);
+    set["spec"]["template"]["metadata"]["annotations"] = json!({"skein.dev/partition": "hold"});
+    set["spec"]["template"]["spec"]["nodeName"] = "n2".into();
+    let (mut c, _, _, lost, uid) = with_a_lost_pod(set);
+    c.wait(600);
+    assert_eq!(c.value(&lost)["metadata"]["uid"], uid);
+}
+
+#[test]
 fn a_lost_pod_may_run_and_keeps_its_name() {
     let (mut c, key, partitioned, lost, uid) = with_a_lost_pod(stateful_set("db", 3));
     c.wait(600);

@@ -326,6 +326,33 @@ fn neither_time_nor_a_plain_request_promotes_a_replica_that_the_pods_cannot_foll
     }
 }
 
+#[test]
+fn time_promotes_no_volume_whose_sibling_has_not_been_synced_since_a_rollback() {
+    let (mut c, key, name) = with_local();
+    let logs = claim(&mut c, "logs", "1Gi", json!({"storageClassName": "local"}));
+    let volumes = ["data", "logs"].map(|name| json!({"name": name, "persistentVolumeClaim": {"claimName": name}}));
+    c.create(json!({"apiVersion": "v1", "kind": "Pod", "metadata": {"name": "both", "namespace": "shop"},
+        "spec": {"nodeName": "n1", "restartPolicy": "Always", "containers": [], "volumes": volumes}}));
+    c.settle();
+    let annotations = json!({"skein.dev/copies": "1", "skein.dev/when-lost": "promote-after=1s"});
+    for key in [&key, &logs] {
+        c.edit(key, |claim| json_patch::merge(&mut claim["metadata"]["annotations"], &annotations));
+        let claim = Claim::named(&c.view, "shop", &key.name).unwrap();
+        c.apply(replicas::synced(&claim, "n2", c.now.wall, "").unwrap()).unwrap();
+    }
+    let sibling = VolumeBinding::of_claim(&c.view, c.view.get(&logs).unwrap().uid).unwrap();
+    let lost = json!([{"key": UNREACHABLE, "effect": "NoExecute", "timeAdded": c.now.wall.to_string()}]);
+    c.edit(&Key::cluster(&kinds::NODE, "n1"), |node| node["spec"]["taints"] = lost);
+    for (resynced, is_promoted) in [("n1", false), ("n2", true)] {
+        let record = json!({"serial": 1, "checkpoints": [], "resynced": [resynced]}).to_string();
+        c.edit(&VolumeBinding::key(&sibling.volume), |lease| {
+            lease["metadata"]["annotations"][skein_updates::checkpoint::ANNOTATION] = record.into();
+        });
+        c.wait(10);
+        assert_eq!(VolumeBinding::of(&c.view, &name).unwrap().forced, is_promoted, "{resynced}");
+    }
+}
+
 fn needs_zigbee(c: &mut Cluster) {
     let volume = json!({"name": "v", "persistentVolumeClaim": {"claimName": "data"}});
     let pod = json!({"nodeSelector": {"usb": "zigbee"}, "volumes": [volume]});

@@ -6,10 +6,12 @@ use std::time::Duration;
 
 use tokio::time::Instant;
 
-use skein_auth::trust::User;
+use skein_auth::trust::{TrustState, User};
 use skein_insight::apps::Survival;
+use skein_node::partition::Partition;
 use skein_object::kinds::{EVENT, LEASE};
 use skein_state::storage::VolumeBinding;
+use skein_updates::rollback::Record;
 
 use super::backend::{Backend, lock};
 
@@ -19,9 +21,24 @@ const MAX_AGE: Duration = Duration::from_secs(25);
 /// The answers for one user, whose rights decide what they name.
 pub struct Cached {
     user: User,
-    inputs: u64,
+    inputs: Inputs,
     at: Instant,
     answers: Arc<Survival>,
+}
+
+/// The version of all that a simulation reads.
+struct Inputs {
+    objects: u64,
+    partitions: Arc<Vec<Partition>>,
+    trust: Arc<TrustState>,
+}
+
+impl PartialEq for Inputs {
+    fn eq(&self, other: &Self) -> bool {
+        self.objects == other.objects
+            && Arc::ptr_eq(&self.partitions, &other.partitions)
+            && Arc::ptr_eq(&self.trust, &other.trust)
+    }
 }
 
 impl Backend {
@@ -40,16 +57,17 @@ impl Backend {
         Some(answers)
     }
 
-    /// Hashes the versions of all objects but Events and renewed Leases, which change in an idle cluster.
-    fn survival_inputs(&self) -> u64 {
+    /// Leaves out Events and renewed Leases, which change in an idle cluster.
+    fn survival_inputs(&self) -> Inputs {
         let (snapshot, mut hasher) = (self.handle.snapshot(), DefaultHasher::new());
         for kind in snapshot.kinds().filter(|kind| ![&EVENT, &LEASE].contains(kind)) {
             snapshot.last_change(kind).hash(&mut hasher);
         }
-        for binding in snapshot.list(&LEASE, None).filter(|it| VolumeBinding::is_key(&it.key)) {
-            binding.revision.hash(&mut hasher);
+        for lease in snapshot.list(&LEASE, None) {
+            if VolumeBinding::is_key(&lease.key) || Record::workload(&lease.key).is_some() {
+                lease.revision.hash(&mut hasher);
+            }
         }
-        (Arc::as_ptr(&self.handle.partitions()), Arc::as_ptr(&self.handle.trust_state())).hash(&mut hasher);
-        hasher.finish()
+        Inputs { objects: hasher.finish(), partitions: self.handle.partitions(), trust: self.handle.trust_state() }
     }
 }

@@ -76,7 +76,7 @@ def setUpModule():
 class Data(unittest.TestCase):
     def test_an_app_goes_back_with_its_data_and_can_be_deployed_again(self):
         wiki = Project("my_wiki", """
-            x-skein: {copies: 1, rollback: true, rollback-watch: 5s}
+            x-skein: {copies: 1, rollback: true, rollback-watch: 5s, volumes: {./config: {copies: 1}}}
             x-idle: &idle {image: "web:1", command: [sleep, "9999"], restart: always, stop_grace_period: 0s, environment: {VERSION: one}}
             services:
               web: {<<: *idle, volumes: ["pages:/data", "./config:/config"]}

@@ -18,7 +18,7 @@ from testnet import RUN, create, docker, get, kubectl
 WAIT = 240
 COMMAND = ["/bin/busybox", "sh", "-c", "/bin/busybox grep bad /version >>/data/note && exit 1; exec /bin/busybox sleep 9999"]
 BLOG = f"""
-    x-skein: {{rollback: true, rollback-watch: 15s, copies: 1}}
+    x-skein: {{rollback: true, rollback-watch: 15s, copies: 1, volumes: {{./config: {{copies: 1}}}}}}
     services:
       web: {{build: {CONTEXT}, command: {json.dumps(COMMAND)}, restart: always, stop_grace_period: 0s, volumes: ["data:/data", "./config:/config"]}}
     volumes: {{data: {{}}}}

@@ -19,6 +19,7 @@ use skein_object::{Key, kinds};
 use skein_recovery::backups::images::{self, Change, Present, SavedImage};
 use skein_recovery::restore::{Action, Objects, Plan, Request};
 use skein_updates::rollback::images::{RAN, ran};
+use skein_updates::rollback::retained;
 
 use super::cluster::Cluster;
 use super::source::Source;
@@ -68,6 +69,13 @@ impl Images {
         live: &Objects,
         plan: &mut Plan,
     ) -> anyhow::Result<Self> {
+        for name in needed(plan).into_keys().filter(|name| retained::declared(name).is_some()) {
+            if source.contents.images.iter().all(|saved| saved.name != name) {
+                plan.warnings.push(format!(
+                    "the backup lacks the image {name}: unless `agent image ls` lists it, push a working one under that name"
+                ));
+            }
+        }
         let Some(from) = source.generation() else { return Ok(Self::default()) };
         let (mut this, all) = (Self { dir: dir.into(), steps: Vec::new() }, &source.contents.images);
         for (name, is_never_pulled) in needed(plan) {

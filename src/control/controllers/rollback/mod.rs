@@ -181,6 +181,8 @@ impl<'a> Update<'a> {
             self.delete_strays();
             self.await_other_users();
         }
+        let had_started =
+            matches!(self.record.phase, Phase::Watching | Phase::Reverting).then(|| self.record.candidate.clone());
         if !self.keep_in_step() && !self.join_restore() {
             match self.record.phase {
                 Phase::Idle => self.idle(),
@@ -188,6 +190,10 @@ impl<'a> Update<'a> {
                 Phase::Watching => self.watch(),
                 Phase::Reverting => self.revert(),
             }
+        }
+        let Record { phase, good, candidate, .. } = &self.record;
+        if *phase == Phase::Watching && candidate != good && had_started.as_ref() != Some(candidate) {
+            self.release_candidate_images();
         }
         self.note_declared();
     }

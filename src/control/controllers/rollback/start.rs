@@ -5,6 +5,7 @@ use std::time::Duration;
 
 use skein_base::ids::Uid;
 use skein_object::NoteType;
+use skein_object::kinds::{DAEMON_SET, DEPLOYMENT, STATEFUL_SET};
 use skein_object::typed::{Pod, Workload};
 use skein_state::storage;
 use skein_state::store::Entry;
@@ -61,7 +62,6 @@ impl Update<'_> {
         self.repeat_lost_revert();
         self.note_good_images();
         self.note_data();
-        self.release_wanted_images();
         if self.wanted == self.record.good || self.is_paused() || self.join() {
             return;
         }
@@ -93,15 +93,21 @@ impl Update<'_> {
         self.record.images.is_pinned |= self.wanted != self.record.good;
     }
 
-    /// Removes the retained names of an earlier template that is applied again. That is an update like any other, and
+    /// Removes the retained names of an earlier template that starts again. That is an update like any other, and
     /// must not start an old image on the present data. Compose's templates say which image they mean.
-    fn release_wanted_images(&mut self) {
-        let template = rollback::template_of(&self.object);
-        if self.wanted != self.record.good && self.wanted == rollback::version(template) {
-            let own = Retained::all(self.entry.uid, template).into_iter().filter(|it| it.compose_ids.is_none());
-            let names = BTreeSet::from_iter(own.map(|it| it.name));
-            let entries = names.iter().flat_map(|name| retained::entries(self.view, name));
-            self.plan.changes.extend(entries.map(|entry| storage::delete(entry)));
+    pub(super) fn release_candidate_images(&mut self) {
+        let (view, known) = (self.view, self.history.find(&self.record.candidate));
+        let spec =
+            Some(rollback::template_of(&self.object)).filter(|it| rollback::version(it) == self.record.candidate);
+        let Some(template) = known.map(|it| &it.template).or(spec) else { return };
+        let own = Retained::present(view, self.entry.uid, template).into_iter().filter(|it| it.compose_ids.is_none());
+        for name in BTreeSet::from_iter(own.map(|it| it.name)) {
+            // A restored copy has the name in its template.
+            let mut workloads =
+                [&DEPLOYMENT, &STATEFUL_SET, &DAEMON_SET].into_iter().flat_map(|it| view.list(it, None));
+            if !workloads.any(|it| it.mentions(&name)) {
+                self.plan.changes.extend(retained::entries(view, &name).into_iter().map(|it| storage::delete(it)));
+            }
         }
     }
 

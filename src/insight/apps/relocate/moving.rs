@@ -244,9 +244,17 @@ impl Planner<'_> {
                  writes since the copy began."
             )
         };
-        let before = binding.sync.in_sync.as_ref().filter(|old| *old != to).map(|old| {
-            format!("The synchronous replica of {name} first moves from {old} to {to}. {}", risk(from, old))
-        });
+        let before = match &binding.sync.in_sync {
+            Some(old) if old == to => None,
+            Some(old) => Some(format!(
+                "The synchronous replica of {name} first moves from {old} to {to}. {} To risk no write, stop the app \
+                 first, or move it to {old}.",
+                risk(from, old)
+            )),
+            None => synchronous::is_wanted(self.scope.snapshot, claim).then(|| {
+                format!("The volume {name} has no replica in sync, and cannot fail over by itself until {to} has all of it.")
+            }),
+        };
         let after = next_replica(self.scope, claim, binding, to).filter(|next| next != from).map(|next| {
             format!("After the move, the synchronous replica of {name} is built on {next}. {}", risk(to, from))
         });

@@ -117,7 +117,7 @@ class RolledBack(unittest.TestCase):
 
     def test_6_an_earlier_template_that_is_applied_again_gets_the_present_image(self):
         lab.build("shop:1", "second", "n1")
-        agent("image", "push", "shop:1")
+        self.assertIn("keeps its earlier image", agent("image", "push", "shop:1"))
         for value in ("A=1", "A-"):
             kubectl("set", "env", "-n", "shop", "sts/web", value)
             kubectl("rollout", "status", "-n", "shop", "sts/web", "--timeout=100s")

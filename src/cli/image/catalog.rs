@@ -7,7 +7,9 @@ use hyper::Method;
 use percent_encoding::{NON_ALPHANUMERIC, utf8_percent_encode};
 use serde_json::Value;
 
+use skein_base::image::Reference;
 use skein_insight::text::{items, string};
+use skein_updates::rollback::retained;
 
 use crate::client::Client;
 
@@ -19,6 +21,17 @@ const REQUEST_TIMEOUT: Duration = Duration::from_secs(30);
 /// Lists the entries of a name, or all if it is empty.
 pub async fn list(client: &Client, name: &str) -> anyhow::Result<Vec<Value>> {
     Ok(items(&ask(client, Method::GET, name).await?["items"]).to_vec())
+}
+
+/// Returns whether an earlier image of a name is known to be retained for a rollback.
+pub async fn has_retained(client: &Client, name: &str) -> bool {
+    #[derive(serde::Deserialize)]
+    struct Named {
+        name: String,
+    }
+    let canonical = |name: &str| Reference::parse(name).canonical();
+    let all = list(client, "").await.unwrap_or_default().into_iter().flat_map(serde_json::from_value::<Named>);
+    all.filter_map(|it| retained::declared(&it.name).map(canonical)).any(|it| it == canonical(name))
 }
 
 /// Sends a request about a name.

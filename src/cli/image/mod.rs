@@ -70,6 +70,12 @@ pub fn run(args: &Args, settings_file: Option<PathBuf>) -> anyhow::Result<()> {
                 for name in names {
                     let id = push(&client, &docker, name, name, &mut report).await?;
                     report(&format!("{} is {}", printable(name), printable(&id)));
+                    if catalog::has_retained(&client, name).await {
+                        eprintln!(
+                            "note: a workload with rollbacks keeps its earlier image until its next update, such as \
+                             `agent compose up` or `kubectl rollout restart`"
+                        );
+                    }
                 }
                 Ok(())
             }))

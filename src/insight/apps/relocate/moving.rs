@@ -252,7 +252,9 @@ impl Planner<'_> {
                 risk(from, old)
             )),
             None => synchronous::is_wanted(self.scope.snapshot, claim).then(|| {
-                format!("The volume {name} has no replica in sync, and cannot fail over by itself until {to} has all of it.")
+                format!(
+                    "The volume {name} has no replica in sync, and cannot fail over by itself until {to} has all of it."
+                )
             }),
         };
         let after = next_replica(self.scope, claim, binding, to).filter(|next| next != from).map(|next| {

@@ -8,7 +8,7 @@ from urllib.parse import urlsplit
 sys.path.insert(0, str(Path(__file__).resolve().parents[1] / "lib"))
 import real_home
 import test_first_week as week
-from apps_lab import laptop, read, summary
+from apps_lab import answer, laptop, read, summary
 from commands import eventually, said
 from synchronous_lab import pull_plug, repair
 from testnet import address
@@ -48,10 +48,12 @@ class Home(week.CommandLine):
 
     def test_7_edit_the_config(self):
         self.project.edit("listener 1883", "listener 1883\nlistener 1884", "config/mosquitto.conf")
-        self.up()
+        self.project.edit("CMD [", 'CMD ["sh", "/start"]\n# [', self.dockerfile)
+        self.up("--build")
         eventually("the new listener", lambda: ":1884" in self.project("exec", "-T", "mosquitto", "netstat", "-ltn"), 60, every=1)
         self.add("edited")
         self.check()
+        self.assertIn("of node-red leaves the data of mosquitto", str(answer(self.name, "undoable")["notes"]))
 
 
 class Media(unittest.TestCase):

@@ -56,9 +56,27 @@ pub(super) fn answer(scope: &Scope<'_>, parts: &Parts<'_>) -> Answer {
         add_unsaved(parts, member, &mut answer);
         if unguarded.is_empty() {
             add_shared(scope, parts, member, &members, &mut answer);
+            note_dependencies(scope, member, &members, &mut answer);
         }
     }
-    answer.conclude(if has_data { "with its data" } else { "it has no data" })
+    let terms = if answer.notes.is_empty() { "with its data" } else { "with the updated service's data" };
+    answer.conclude(if has_data { terms } else { "it has no data" })
+}
+
+/// Names the services that a member uses, and whose data its rollback would report as not restored.
+fn note_dependencies(scope: &Scope<'_>, member: &Member<'_>, all: &[Member<'_>], answer: &mut Answer) {
+    let (Service { name, entry, .. }, template) = (member.service, member.service.template().json());
+    let leaves = dependencies::leaves(scope.snapshot, &entry.key.namespace, template);
+    let mut used = dependencies::used(scope.snapshot, &entry.key.namespace, template);
+    used.retain(|it| !dependencies::is_database(it) || leaves.iter().all(|leaf| leaf.uid != it.uid));
+    for other in all.iter().filter(|other| used.iter().any(|it| it.uid == other.service.entry.uid)) {
+        if other.saved.iter().any(|claim| member.saved.iter().all(|it| it.uid != claim.uid)) {
+            answer.note(format!(
+                "A rollback of {name} leaves the data of {} as it is, unless `rollback-volumes` names it.",
+                other.service.name
+            ));
+        }
+    }
 }
 
 /// Adds the data that a service writes and no checkpoint has.

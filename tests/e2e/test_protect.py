@@ -205,6 +205,9 @@ class Protect(Case):
         laptop.write("config/index.html", "three")
         laptop("up", "--wait")
         self.assertEqual(served(floating("shop", "web"), 8081).text, "three")
+        on("n1", "env", "-C", RUN, AGENT, "restore", RUN / "saved", "namespace/shop", "--yes", timeout=300)
+        self.assertIn("./config/index.html sent", laptop("up", "--wait"))
+        kubectl("delete", "pvc", "-n", "shop", *(it["metadata"]["name"] for it in get("pvc", "-n", "shop")["items"] if "replaced" in it["metadata"]["name"]))
         self.assertEqual(list(modes("shop").values()), [("1", "sync", None)])
 
     def test_a_release_is_protected_only_as_far_as_the_cluster_allows(self):

@@ -38,10 +38,10 @@ MOSQUITTO_CONFIG = """
 NODE_RED_START = """
     [ -e /data/flows.json ] || cp /etc/flows.json /data
     touch /data/notes
-    exec node /opt/node_modules/node-red/red.js --userDir /data flows.json
+    exec node /opt/node_modules/node-red/red.js --userDir /data -D mqttReconnectTime=1000 flows.json
 """
 # Appends each MQTT message to a file, and serves that.
-FLOWS = [{"id": "tab", "type": "tab"}, {"id": "broker", "type": "mqtt-broker", "broker": "mosquitto", "port": 1883}] + [
+FLOWS = [{"id": "tab", "type": "tab"}, {"id": "broker", "type": "mqtt-broker", "broker": "mosquitto", "port": 1883, "keepalive": 2}] + [
     {"z": "tab", "x": 0, "y": 0, "wires": []} | node for node in (
         {"id": "sensor", "type": "mqtt in", "broker": "broker", "topic": "notes", "qos": "1", "datatype": "utf8", "wires": [["append"]]},
         {"id": "append", "type": "file", "filename": "/data/notes", "appendNewline": True, "overwriteFile": "false"},
@@ -86,7 +86,7 @@ def home(node):
 
 def media(node):
     project = Project("media", MEDIA, node)
-    image, tree = Image(project, "minidlna", "exec minidlnad -S -f /etc/minidlna.conf -P /tmp/pid"), unpacked("minidlna")
+    image, tree = Image(project, "minidlna", "exec minidlnad -S -f /etc/minidlna.conf -P /tmp/pid"), unpacked("minidlna", "ocl-icd-libopencl1")
     image.add_program(tree / "usr/sbin/minidlnad", "usr/sbin/minidlnad", tree)
     image.write("etc/minidlna.conf", MINIDLNA_CONFIG)
     (project.dir / "music").mkdir()

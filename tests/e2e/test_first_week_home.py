@@ -1,6 +1,7 @@
 """The first week of Node-RED with Mosquitto, which `./config` pins, and of MiniDLNA, which has to stay with its media."""
 
 import sys
+import time
 import unittest
 from pathlib import Path
 from urllib.parse import urlsplit
@@ -32,19 +33,25 @@ class Home(week.CommandLine):
     def install(self):
         """Node-RED needs no setup."""
 
-    def write(self, note):
-        """Publishes as a sensor does, which knows one address."""
-        url = self.url()
-
+    def publish(self, note, url):
+        """Sends a message as a sensor does, which knows one address."""
         def has_arrived():
             read(f"mqtt://{urlsplit(url).hostname}/notes", "-d", note)
-            return note in self.read(url)
+            return note in read(url + "/notes").split()
 
-        eventually("the message", has_arrived, 120, every=1)
+        eventually("the message", has_arrived, 180, every=1)
+
+    def check(self, url=None):
+        # Node-RED serves its notes without the broker too.
+        self.publish(f"ping-{time.time()}", url or self.url())
+        super().check(url)
+
+    def write(self, note):
+        self.publish(note, self.url())
         self.project("exec", "-T", "node-red", "sh", "-c", ": | dd of=/data/notes conv=notrunc,fsync")
 
     def read(self, url):
-        return set(read(url + "/notes", seconds=5).split())
+        return {it for it in read(url + "/notes", seconds=5).split() if it.isalpha()}
 
     def test_7_edit_the_config(self):
         self.project.edit("listener 1883", "listener 1883\nlistener 1884", "config/mosquitto.conf")

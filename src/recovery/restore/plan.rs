@@ -141,7 +141,8 @@ fn action(Item { key, manifest, policy, .. }: &Item, live: Option<&Value>) -> Ac
 /// The garbage collector deletes what a replaced claim owns, so the restore has to create that again.
 fn replace_dependents_of_claims(steps: &mut [Step], live: &Objects) {
     let metadata = |step: &Step| live.get(&step.item.key).map(Metadata::of_object);
-    let replaced = Vec::from_iter(steps.iter().filter(|it| it.transfer.is_some()).filter_map(metadata).map(Metadata::uid));
+    let replaced =
+        Vec::from_iter(steps.iter().filter(|it| it.transfer.is_some()).filter_map(metadata).map(Metadata::uid));
     let kinds = [&kinds::CONFIG_MAP, &kinds::SECRET];
     for step in steps.iter_mut().filter(|it| kinds.contains(&it.item.key.kind)) {
         if metadata(step).is_some_and(|it| it.owner_references().any(|owner| replaced.contains(&owner.uid()))) {

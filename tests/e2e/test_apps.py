@@ -76,6 +76,14 @@ class Answers(unittest.TestCase):
     def test_2_exactly_the_apps_that_are_said_to_survive_do_and_within_their_terms(self):
         said = {name: answer(name, "survives", *causes) for name, (_, _, causes) in APPS.items()}
         print(laptop("apps"))
+        # As after a drain. The volume then fails over to that node, and moves on.
+        holder = summary("synced")["volumes"][0]["synchronous"]
+        kubectl("cordon", holder)
+        try:
+            self.assertTrue(summary("synced")["safety"]["survives"]["yes"])
+            self.assertRegex(laptop("what-if", "lose", HOME, code=None), f"synced.* would fail over to its replica on {holder}")
+        finally:
+            kubectl("uncordon", holder)
         self.assertEqual([said[name]["lossSeconds"] for name in ("synced", "promoted")], [0, 3])
         write("promoted", "last", "kept")
         time.sleep(3 * said["promoted"]["lossSeconds"])

@@ -173,8 +173,7 @@ impl<'a> Tally<'a> {
         }
         let (policy, mut usable) = (volume.claim.replica_policy(self.scope.snapshot), replicas::known(&volume.claim));
         usable.retain(|it| it.as_of.is_some() && !it.is_missing && disk::is_reachable(outage.view(), &it.node));
-        let primary = VolumeBinding::of(outage.view(), &binding.volume).map(|it| it.primary);
-        if let Some(promoted) = usable.iter().find(|it| Some(&it.node) == primary.as_ref()) {
+        if let Some(promoted) = usable.iter().find(|it| Some(&it.node) == outage.promoted(&binding.volume)) {
             // An idle replica's time is refreshed seldom, so it says nothing while the syncs succeed.
             self.loss = self.loss.max(match promoted.as_of {
                 _ if self.scope.is_in_sync(binding, &promoted.node) => Duration::ZERO,

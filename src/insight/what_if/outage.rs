@@ -50,6 +50,11 @@ impl Outage<'_> {
         self.simulation.authority != Authority::Nobody
     }
 
+    /// Returns the node whose replica has taken a volume over.
+    pub fn promoted(&self, volume: &str) -> Option<&String> {
+        self.simulation.nodes.promoted.get(volume)
+    }
+
     /// Returns whether the loss has ended a pod of the real state, on its node or on another.
     pub fn has_stopped(&self, pod: &Entry) -> bool {
         self.simulation.nodes.displaced.contains(&pod.uid)

@@ -23,8 +23,9 @@ pub fn of_nodes(reporter: &mut Reporter<'_>, simulation: &Simulation<'_>, lost: 
             let Some(claim) = binding.claim.and_then(|uid| Claim::by_uid(before, uid)) else { continue };
             let moved =
                 VolumeBinding::of(after, &binding.volume).map(|binding| binding.primary).filter(|to| to != node);
+            let promoted = simulation.nodes.promoted.get(&binding.volume).or(moved.as_ref());
             let finding = match drained.is_empty() {
-                true => of_lost_node(reporter, simulation, &claim, &binding, moved.as_deref()),
+                true => of_lost_node(reporter, simulation, &claim, &binding, promoted.map(String::as_str)),
                 false => of_drained_node(reporter, &claim, node, moved.as_deref()),
             };
             reporter.add(&claim.entry.key, finding);

@@ -39,6 +39,8 @@ pub struct Nodes {
     pub blocked: BTreeMap<Uid, String>,
     /// The pods that the scenario itself has stopped or evicted.
     pub displaced: BTreeSet<Uid>,
+    /// The node whose replica took each volume over. From a cordoned one the volume moves on.
+    pub promoted: BTreeMap<String, String>,
 }
 
 impl Nodes {
@@ -108,7 +110,9 @@ impl Nodes {
                 None => provision_externally(sandbox.view(), &entry),
             };
             if let Some(change) = change {
-                sandbox.commit(change).ok();
+                let is_committed = sandbox.commit(change).is_ok();
+                let failover = VolumeBinding::read(&entry).filter(|it| it.forced && is_committed);
+                self.promoted.extend(failover.and_then(|it| Some((it.volume, it.to?))));
             }
         }
     }

@@ -226,6 +226,9 @@ async fn follow(subject: &Subject<'_>, proposal: &Proposal, timeout: Duration) -
                 let (is_done, state) = judge(proposal, &now).map_err(|error| error.context(object.clone()))?;
                 if is_done || is_late && !proposal.is_request && now.is_on_trial() {
                     now.failure_since(&proposal.before).map(|it| say(&describe(it))).transpose()?;
+                    if let Some(limit) = &now.unreplicated {
+                        eprintln!("warning: {}", printable(limit));
+                    }
                     return say(&format!("{object} {state}."));
                 }
                 // A request is not held up by the reason why the next update is.

@@ -7,10 +7,13 @@ use serde::{Deserialize, Serialize};
 use serde_json::{Value, json};
 
 use skein_base::time::Wall;
+use skein_control::controllers::failover_candidates;
 use skein_object::Kind;
-use skein_object::kinds::{CONTROLLER_REVISION, DEPLOYMENT, REPLICA_SET};
+use skein_object::kinds::{CONTROLLER_REVISION, DEPLOYMENT, PERSISTENT_VOLUME_CLAIM, REPLICA_SET};
 use skein_object::typed::{Container, Metadata, Pod, Workload};
+use skein_state::storage::{Claim, VolumeBinding};
 use skein_state::store::Entry;
+use skein_updates::checkpoint::replicas::was_restored;
 use skein_updates::images::pin_pod;
 use skein_updates::rollback::loss::{self, Warning, WayBack};
 use skein_updates::rollback::{self, Failure, History, Phase, Policy, REQUEST, RETRY, Record, UPDATE_BLOCKED};
@@ -50,6 +53,24 @@ pub struct Progress {
     /// The warning that the failed image has kept the name of the good one.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub displaced_image: Option<String>,
+    /// The warning that volumes have had no usable replica since a rollback.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub unreplicated: Option<String>,
+}
+
+/// Looks at the whole namespace, since a rollback also restores the volumes of other workloads.
+fn describe_unreplicated(scope: &Scope<'_>, namespace: &str) -> Option<String> {
+    let view = scope.snapshot;
+    let unreplicated = |entry: &Arc<Entry>| {
+        let binding = VolumeBinding::of_claim(view, entry.uid).filter(was_restored)?;
+        let claim = Claim::by_uid(view, entry.uid).filter(|it| it.replica_policy(view).replicas > 0)?;
+        failover_candidates(view, &binding, &claim, None).is_empty().then(|| crate::apps::volume_name(entry))
+    };
+    let claims = scope.list(&PERSISTENT_VOLUME_CLAIM, Some(namespace));
+    let names = Vec::from_iter(claims.into_iter().filter_map(unreplicated)).join(", ");
+    (!names.is_empty()).then(|| {
+        format!("{names} cannot fail over until a replica has the restored data; `agent apps -n {namespace}` says when")
+    })
 }
 
 impl Progress {
@@ -73,6 +94,7 @@ impl Progress {
             uncovered: uncovered
                 .map_or_else(Vec::new, |(it, saved)| loss::uncovered(view, workload, &it.template, saved)),
             displaced_image: crate::displaced_image::describe(scope, workload),
+            unreplicated: record.failure.as_ref().and_then(|_| describe_unreplicated(scope, &workload.key.namespace)),
             phase: record.phase,
             serial: record.serial,
             wanted,

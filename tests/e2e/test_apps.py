@@ -109,10 +109,19 @@ class Answers(unittest.TestCase):
         for name, causes in (("synced", []), ("lagging", ["NoRollback"])):
             eventually(f"{name} to serve", lambda name=name: page(name), 120)
             promise, project = answer(name, "undoable", *causes), projects[name]
+            answer("synced", "survives")
             write(name, "schema", "old")
             project.edit("web:1", "web:2")
             project.edit(SERVE, "echo new >/data/schema; sync; exit 1")
-            project.refused("up", "-d", timeout=400)
+            # Without the replica's node, the volume is sure to lack a replica when `up` ends.
+            holder = summary(name)["volumes"][0]["synchronous"]
+            if holder:
+                testnet("kill", holder)
+            project.node = summary(name)["nodes"][0]
+            done = project.run("up", "-d", timeout=400)
+            if holder:
+                testnet("start", holder)
+            self.assertEqual((done.returncode, "my_data cannot fail over until" in done.stderr), (1, name == "synced"), done.stderr)
             self.assertEqual(eventually("the old version", lambda name=name: page(name, "schema"), 120), "old" if promise["yes"] else "new")
 
     def test_4_an_app_is_backed_up_only_while_a_restore_would_bring_all_its_data(self):

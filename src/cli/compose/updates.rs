@@ -191,6 +191,7 @@ async fn await_old_versions(updates: &mut [Update<'_>], timeout: Duration) -> St
         }
         if !is_open && !outcomes.values().any(Outcome::is_returning) || start.elapsed() >= timeout {
             outcomes.values().flat_map(|it| &it.now.displaced_image).for_each(|limit| report::warn(limit));
+            outcomes.values().flat_map(|it| &it.now.unreplicated).take(1).for_each(|limit| report::warn(limit));
             return summary(&outcomes.into_values().collect::<Vec<_>>());
         }
         tokio::time::sleep(POLL_INTERVAL).await;

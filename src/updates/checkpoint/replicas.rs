@@ -47,6 +47,11 @@ pub fn is_outdated(binding: &VolumeBinding, node: &str) -> bool {
     Record::of(binding).is_none_or(|record| record.resynced.is_some_and(|nodes| nodes.iter().all(|it| it != node)))
 }
 
+/// Returns whether a checkpoint has been restored, after which each replica needs a sync.
+pub fn was_restored(binding: &VolumeBinding) -> bool {
+    Record::of(binding).is_some_and(|record| record.resynced.is_some())
+}
+
 /// Returns the change that records a complete sync to `node`, if it is the first since a restore.
 pub fn synced(binding: &VolumeBinding, node: &str) -> Option<Change> {
     with_synced(binding, node)?.write(binding)

@@ -10,6 +10,7 @@ use skein_object::{hold, kinds};
 use skein_recovery::restore::pins::node_of;
 use skein_state::storage::disk::{self, StorageNode};
 use skein_state::storage::pins::{Group, Pin};
+use skein_updates::checkpoint::replicas::is_outdated;
 use skein_state::storage::requests::{FAILOVER, Failover, Promotion};
 use skein_state::storage::{PROMOTE, VolumeBinding, replicas};
 
@@ -133,9 +134,16 @@ fn successor(scope: &Scope<'_>, volume: &Volume, binding: &VolumeBinding, force:
     }
     let all = failover_candidates(view, binding, &volume.claim, Some(Promotion { node: None, ignores_pins: force }));
     let Some(best) = all.into_iter().find(|it| !it.is_missing) else {
-        return Err(match replicas::known(&volume.claim).is_empty() {
-            true => "it has no replica, so bring the node back or restore a backup".into(),
-            false => "its replicas are unreachable, incomplete, or older than a rollback".into(),
+        let (known, key) = (replicas::known(&volume.claim), &volume.claim.entry.key);
+        let mut complete = known.iter().filter(|it| it.as_of.is_some() && disk::is_reachable(view, &it.node));
+        return Err(match complete.find(|it| is_outdated(binding, &it.node)).map(|it| &it.node) {
+            Some(node) => format!(
+                "its replica on {node} may have the data of an update that was rolled back. To go on from that: agent \
+                 volume promote {} -n {} --to {node}",
+                key.name, key.namespace
+            ),
+            None if known.is_empty() => "it has no replica, so bring the node back or restore a backup".into(),
+            None => "its replicas are unreachable or incomplete".into(),
         });
     };
     match &best.follows {

@@ -64,7 +64,7 @@ impl Session {
         let mut last = "";
         while let Some(request) = self.pending_move(app).context("failed to watch the move, which goes on")? {
             let phase = match request.switchover {
-                None => "Preparing while the app runs. The move goes on if you interrupt this.",
+                None => "Preparing, which stops nothing. The move goes on if you interrupt this.",
                 Some(_) => "Switching over.",
             };
             if std::mem::replace(&mut last, phase) != phase {

@@ -77,7 +77,10 @@ pub fn fitted(backup: &Objects, key: &Key, saved: &Value) -> Result<(Value, Stri
     let mut notes = Vec::from_iter(Some(note).filter(|note| !note.is_empty()));
     for image in retained_images(backup, key, saved, template_of(&object)) {
         image.apply(&mut object["spec"]["template"]);
-        notes.push(format!("with the image that it ran, {}, in place of {}", image.name, image.declared));
+        notes.push(format!(
+            "with the image that it ran, {}, in place of {}, which your files would deploy again",
+            image.name, image.declared
+        ));
     }
     notes.dedup();
     Ok((object, notes.join("; ")))

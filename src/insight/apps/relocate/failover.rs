@@ -10,9 +10,9 @@ use skein_object::{hold, kinds};
 use skein_recovery::restore::pins::node_of;
 use skein_state::storage::disk::{self, StorageNode};
 use skein_state::storage::pins::{Group, Pin};
-use skein_updates::checkpoint::replicas::is_outdated;
 use skein_state::storage::requests::{FAILOVER, Failover, Promotion};
 use skein_state::storage::{PROMOTE, VolumeBinding, replicas};
+use skein_updates::checkpoint::replicas::is_outdated;
 
 use super::{Departure, Outcome, check_rights, lasting, pins, request_holder};
 use crate::apps::parts::{Parts, Service, Volume};

@@ -246,6 +246,9 @@ impl Planner<'_> {
         };
         let before = match &binding.sync.in_sync {
             Some(old) if old == to => None,
+            Some(old) if self.parts.services.iter().all(|it| it.pods.is_empty()) => Some(format!(
+                "The synchronous replica of {name} first moves from {old} to {to}. Start the app only after the move."
+            )),
             Some(old) => Some(format!(
                 "The synchronous replica of {name} first moves from {old} to {to}. {} To risk no write, stop the app \
                  first, or move it to {old}.",

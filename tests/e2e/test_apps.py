@@ -204,5 +204,36 @@ class HelmRelease(unittest.TestCase):
         self.assertEqual(eventually("the app", lambda: read(f"http://{address()}:30111/page"), 120).strip(), "kept")
 
 
+class RollbackByName(unittest.TestCase):
+    def test_an_app_goes_back_with_its_data_and_can_be_deployed_again(self):
+        wiki = Project("my_wiki", """
+            x-skein: {copies: 1, rollback: true, rollback-watch: 5s, volumes: {./config: {copies: 1}}}
+            x-idle: &idle {image: "web:1", command: [sleep, "9999"], restart: always, stop_grace_period: 0s, environment: {VERSION: one}}
+            services:
+              web: {<<: *idle, volumes: ["pages:/data", "./config:/config"]}
+              search: {<<: *idle, volumes: ["index:/data"]}
+            volumes: {pages: {}, index: {}}
+        """, files={"config/file": ""})
+
+        def note():
+            script = "echo $VERSION >>/data/notes; xargs </data/notes"
+            return {wiki("exec", "-T", service, "sh", "-c", script).strip() for service in ("web", "search")}
+
+        wiki("up", "-d", "--wait", timeout=240)
+        self.addCleanup(kubectl, "delete", "namespace", "my-wiki", timeout=240)
+        note()
+        wiki.edit("VERSION: one", "VERSION: two")
+        wiki("up", "-d", "--wait", timeout=240)
+        self.assertEqual(note(), {"one two"})
+        self.assertRegex(laptop("rollback", "my_wiki", "--with-data", code=1), "(?s)gives up everything written.*--yes")
+        laptop("rollback", "my_wiki", "--with-data", "--yes")
+        self.assertEqual(note(), {"one one"})
+        wiki("down", "-v", timeout=240)
+        for volume in ("pages", "index"):
+            eventually("the trash", lambda volume=volume: "has the data now" in laptop("volume", "undelete", f"my_wiki/{volume}"), 240, every=2)
+        wiki("up", "-d", "--wait", timeout=240)
+        self.assertEqual(note(), {"one one two"})
+
+
 if __name__ == "__main__":
     unittest.main(verbosity=2)

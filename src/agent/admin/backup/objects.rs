@@ -34,7 +34,7 @@ pub fn read(bytes: &[u8], key: Option<&Path>, namespace: &str) -> anyhow::Result
         bail!("its keys do not decrypt {key}");
     }
     let mut objects = Objects::new();
-    let pushed = catalog::all(&view).into_iter().filter_map(|image| view.get(&image.key()));
+    let pushed = catalog::all(view).into_iter().filter_map(|image| view.get(&image.key()));
     for entry in view.all().filter(|entry| ["", namespace].contains(&entry.key.namespace.as_str())).chain(pushed) {
         objects.insert(entry.key.clone(), entry.value());
     }

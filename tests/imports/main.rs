@@ -32,6 +32,7 @@ const SANS_IO: &[&str] = &[
     "node",
     "insight",
     "compose",
+    "sources",
 ];
 
 /// What sans-IO code must not name: clocks, sockets, files, threads, locks and processes.

@@ -1,0 +1,1 @@
+//! Plans and applies Compose projects and manifests.

@@ -1,0 +1,1 @@
+//! Follows git repositories.

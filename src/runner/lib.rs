@@ -1,0 +1,1 @@
+//! Renders and deploys an app's files in a sandbox.

@@ -1,0 +1,1 @@
+//! Git sources, the records of their apps, and the verdicts on commits.

@@ -1,1 +1,9 @@
-//! Git sources, the records of their apps, and the verdicts on commits.
+//! Deploying from git: the [`Source`], the record of each of its [`App`]s, and the [`job`]s that deploy them.
+
+mod app;
+pub mod job;
+mod source;
+pub mod stored;
+
+pub use app::{App, Attempt, Baseline, State};
+pub use source::{Commit, Credentials, Owner, Question, Reference, Remote, Requests, Source, Status};

@@ -1,0 +1,240 @@
+//! The protocol of a job, which deploys one app.
+//!
+//! A job renders the app's files and reports a [`Plan`]. It writes nothing until its caller lets it proceed.
+
+use std::collections::BTreeMap;
+use std::fmt;
+use std::sync::Arc;
+
+use serde::{Deserialize, Serialize};
+
+use skein_object::Key;
+use skein_state::store::{Entry, Snapshot};
+
+/// The field manager of manifests.
+pub const MANAGER: &str = "skein-sync";
+/// The most bytes in the files of a [`Tree`].
+pub const MAX_TREE_BYTES: u64 = 128 << 20;
+/// The most files in a [`Tree`].
+pub const MAX_TREE_FILES: usize = 20_000;
+/// The most objects of one app.
+pub const MAX_OBJECTS: usize = 2_000;
+
+/// The files of a commit or of a form, by their relative paths.
+pub type Tree = BTreeMap<String, File>;
+
+/// An entry of a [`Tree`].
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct File {
+    /// Its type.
+    pub mode: Mode,
+    /// Its contents, the target of a link, or the commit of a submodule.
+    pub bytes: Vec<u8>,
+}
+
+/// The types of file that git knows.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub enum Mode {
+    /// A regular file.
+    Plain,
+    /// A regular file that may be executed.
+    Executable,
+    /// A symbolic link.
+    Link,
+    /// A submodule, whose files are not fetched.
+    Submodule,
+}
+
+/// The way in which a directory describes its app.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub enum Format {
+    /// A Compose project.
+    #[default]
+    Compose,
+    /// Kubernetes objects in YAML or JSON.
+    Manifests,
+    /// A kustomization.
+    Kustomize,
+    /// A Helm chart.
+    Helm,
+}
+
+/// The input of a job, besides its [`Tree`].
+#[derive(Clone, Default, Serialize, Deserialize)]
+pub struct Job {
+    /// The app's name: a DNS label that names its namespace, project and release, unless its files do.
+    pub name: String,
+    /// The app's directory in the tree. It is empty for the root.
+    pub dir: String,
+    /// The app's format.
+    pub format: Format,
+    /// Whether the app is taken down. The tree is then empty.
+    pub is_removal: bool,
+    /// Whether a removal deletes the volumes of a Compose project too.
+    pub deletes_volumes: bool,
+    /// The app's source. `None` for files from the browser.
+    pub source: Option<String>,
+    /// The directory with this cluster's values, such as `clusters/shop-1`.
+    pub values_dir: Option<String>,
+    /// The age identities for SOPS files.
+    pub identities: Vec<String>,
+    /// The key of digests, which would otherwise let their readers test guesses of a secret.
+    pub salt: [u8; 32],
+    /// The [`Plan::digest`] with which the job ends without a plan.
+    pub known_digest: Option<String>,
+    /// The objects of earlier jobs. Those that the files no longer have are pruned, unless they hold data.
+    pub inventory: Vec<Item>,
+    /// Whether [`Change::diff`] is filled.
+    pub wants_diff: bool,
+}
+
+/// An object of an app.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "camelCase")]
+pub struct Item {
+    /// Its API version.
+    pub api_version: String,
+    /// Its kind.
+    pub kind: String,
+    /// Its namespace, or nothing if its kind has none.
+    pub namespace: String,
+    /// Its name.
+    pub name: String,
+    /// Whether deleting it could destroy data. No job of a source does that.
+    pub holds_data: bool,
+}
+
+impl Item {
+    /// Returns what identifies the object in any version of its API.
+    pub fn id(&self) -> [&str; 4] {
+        [self.api_version.split_once('/').map_or("", |it| it.0), &self.kind, &self.namespace, &self.name]
+    }
+
+    /// Whether it is a Namespace, which several apps may share.
+    pub fn is_namespace(&self) -> bool {
+        self.id()[..2] == ["", "Namespace"]
+    }
+
+    /// Looks the object up.
+    pub fn find<'a>(&self, view: &'a Snapshot) -> Option<&'a Arc<Entry>> {
+        view.get(&Key::new(view.kind_of(&self.api_version, &self.kind)?, &self.namespace, &self.name))
+    }
+}
+
+/// Names the object as kubectl does.
+impl fmt::Display for Item {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        write!(f, "{}/{}", self.kind.to_ascii_lowercase(), self.name)
+    }
+}
+
+/// The changes that a job would make. No text in it has a secret value.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "camelCase")]
+pub struct Plan {
+    /// A digest of the rendered app and its mounted files. It does not depend on the cluster's objects.
+    pub digest: String,
+    /// The app's main namespace.
+    pub namespace: String,
+    /// The name of its Compose project.
+    pub project: Option<String>,
+    /// All objects that the files describe.
+    pub inventory: Vec<Item>,
+    /// The objects that change.
+    pub changes: Vec<Change>,
+    /// The claims that the app would start with and that do not exist, also those of a claim template.
+    pub new_claims: Vec<Item>,
+    /// The app's objects with data that the files no longer describe, and that stay.
+    pub kept: Vec<Item>,
+    /// The reasons to ask first.
+    pub concerns: Vec<Concern>,
+    /// The warnings about the files.
+    pub warnings: Vec<Problem>,
+}
+
+/// The change to one object.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Change {
+    /// The object.
+    pub item: Item,
+    /// The kind of change.
+    pub verb: Verb,
+    /// One line for each field or file that changes.
+    pub diff: Vec<String>,
+}
+
+/// The kinds of [`Change`].
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub enum Verb {
+    /// The object is created.
+    Create,
+    /// It changes, and any pods that it has stay.
+    Update,
+    /// It or its pods are replaced.
+    Recreate,
+    /// It is deleted.
+    Delete,
+}
+
+/// A reason to ask before a plan is applied. Each has a sentence that is the same every time.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub enum Concern {
+    /// It takes back a watched image, which restores a checkpoint. This ends with the watch period.
+    GivesUpWrites(String),
+    /// It leaves data behind while a service gets an empty place, or lets a controller delete data.
+    LosesData(String),
+}
+
+impl Concern {
+    /// Returns the sentence.
+    pub fn text(&self) -> &str {
+        let (Self::GivesUpWrites(text) | Self::LosesData(text)) = self;
+        text
+    }
+}
+
+/// A message about the files.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Problem {
+    /// The file's path in the tree, or nothing.
+    pub file: String,
+    /// The line, from 1.
+    pub line: Option<usize>,
+    /// The message.
+    pub message: String,
+}
+
+impl Problem {
+    /// Creates a message about no file in particular.
+    pub fn new(message: impl Into<String>) -> Self {
+        Self { message: message.into(), ..Self::default() }
+    }
+}
+
+impl fmt::Display for Problem {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        match (self.file.as_str(), self.line) {
+            ("", _) => f.write_str(&self.message),
+            (file, None) => write!(f, "{file}: {}", self.message),
+            (file, Some(line)) => write!(f, "{file}:{line}: {}", self.message),
+        }
+    }
+}
+
+/// The failure of a job.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, thiserror::Error)]
+pub enum Error {
+    /// The files are at fault, so only other files can succeed.
+    #[error("{0}")]
+    Invalid(Problem),
+    /// The cluster or the node has refused or failed, and may not do so later.
+    #[error("{0}")]
+    Refused(Problem),
+}
+
+impl Error {
+    /// Creates an [`Error::Refused`] with an error and its causes.
+    pub fn refused(error: impl fmt::Display) -> Self {
+        Self::Refused(Problem::new(format!("{error:#}")))
+    }
+}

@@ -1,0 +1,157 @@
+//! The settings of a source, which users write, and its status, which the node that runs it writes.
+
+use std::collections::BTreeMap;
+
+use serde::{Deserialize, Serialize};
+
+/// A branch or tag that the cluster follows.
+#[derive(Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
+// A setting of a later build may be a guard.
+#[serde(rename_all = "camelCase", deny_unknown_fields)]
+pub struct Source {
+    /// Its name, a DNS label.
+    pub name: String,
+    /// The repository.
+    pub remote: Remote,
+    /// The directories in which apps are looked for. Without any, that is the root.
+    pub paths: Vec<String>,
+    /// The directories in which they are not.
+    pub excluded: Vec<String>,
+    /// The name of this cluster in a fleet.
+    pub cluster: Option<String>,
+    /// The time between two polls.
+    pub interval_seconds: u64,
+    /// The secret that authenticates the webhook.
+    pub webhook_secret: String,
+    /// The user with whose rights it applies.
+    pub owner: Owner,
+    /// The name of the Secret with its age key.
+    pub key_name: String,
+    /// Whether no new commit is fetched or applied.
+    pub is_paused: bool,
+    /// The users' requests.
+    pub requests: Requests,
+}
+
+/// A reference in a repository, and the way to trust it.
+#[derive(Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "camelCase", deny_unknown_fields)]
+pub struct Remote {
+    /// The URL, without a password.
+    pub url: String,
+    /// The branch or tag.
+    pub reference: Reference,
+    /// The client's credentials.
+    pub credentials: Credentials,
+    /// The keys of an SSH server, in the format of `known_hosts`.
+    pub known_hosts: String,
+    /// The certificates to trust instead of the node's, in PEM.
+    pub ca: Option<String>,
+    /// The public SSH or OpenPGP keys of which one must have signed the commit.
+    pub signers: Option<String>,
+}
+
+/// The reference that a source follows.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub enum Reference {
+    /// The repository's default branch.
+    #[default]
+    Head,
+    /// A branch.
+    Branch(String),
+    /// A tag.
+    Tag(String),
+}
+
+/// The credentials for a repository.
+#[derive(Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub enum Credentials {
+    /// None are needed.
+    #[default]
+    None,
+    /// A user name, and a password or token.
+    Basic(String, String),
+    /// A private SSH key.
+    SshKey(String),
+}
+
+/// The user who has added a source.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Owner {
+    /// The user's name.
+    pub name: String,
+    /// The uid of a ServiceAccount.
+    pub uid: String,
+    /// The user's groups at that time.
+    pub groups: Vec<String>,
+    /// The certificate whose revocation stops the source.
+    pub credential: Option<String>,
+}
+
+/// The requests of users to the node that runs a source.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Requests {
+    /// A number that rises to ask for a poll.
+    pub poll: u64,
+    /// By app, a number that rises to have it applied again.
+    pub retries: BTreeMap<String, u64>,
+    /// The [`Question::id`]s that were answered with yes.
+    pub approved: Vec<String>,
+}
+
+/// The progress of a source.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "camelCase", default)]
+pub struct Status {
+    /// The node that runs it.
+    pub node: String,
+    /// The newest commit that was accepted. Only a descendant follows it without consent.
+    pub head: Option<Commit>,
+    /// Whether every app has been compared with `head`.
+    pub is_checked: bool,
+    /// The last [`Requests::poll`] that was served.
+    pub polled: u64,
+    /// The reason why no newer commit can be accepted.
+    pub problem: Option<String>,
+    /// The question about a newer commit.
+    pub question: Option<Question>,
+}
+
+/// A commit.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Commit {
+    /// Its full ID.
+    pub id: String,
+    /// The start of its message.
+    pub subject: String,
+}
+
+impl Commit {
+    /// Returns the start of the ID.
+    pub fn short(&self) -> &str {
+        self.id.get(..8).unwrap_or(&self.id)
+    }
+}
+
+/// A request for consent.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Question {
+    /// A digest of the exact change, so that consent to one never covers another.
+    pub id: String,
+    /// Sentences about what is at stake.
+    pub reasons: Vec<String>,
+}
+
+impl Source {
+    /// Returns the directory with this cluster's values.
+    pub fn values_dir(&self) -> Option<String> {
+        self.cluster.as_ref().map(|name| format!("clusters/{name}"))
+    }
+
+    /// Returns a question about the change that `subject` identifies, unless there is no reason or it has consent.
+    pub fn ask(&self, subject: &[&str], reasons: Vec<String>) -> Option<Question> {
+        let text = serde_json::to_vec(&(subject, &reasons)).expect("strings serialise");
+        let id = blake3::hash(&text).to_hex()[..16].to_owned();
+        (!reasons.is_empty() && !self.requests.approved.contains(&id)).then_some(Question { id, reasons })
+    }
+}

@@ -11,8 +11,8 @@ use serde_json::{Value, json};
 
 use skein_agent::admin::admin_socket::{self, AdminCommand};
 use skein_agent::admin::request::{NodeFacts, Request};
+use skein_client::{self as client, Client, Refusal};
 
-use super::client::{self, Client, Refusal};
 use super::kubeconfig;
 
 /// The way to an agent. Its methods block, so they must not be called in async code.

@@ -9,10 +9,10 @@ use anyhow::Context as _;
 use hyper::Method;
 use serde_json::Value;
 
+use skein_client::Client;
 use skein_insight::apps::{Answer, Listing, Safety, ServiceSummary, Summary, VolumeSummary};
 use skein_insight::text::printable;
 
-use super::client::Client;
 use super::connection::ConnectionArgs;
 use super::findings;
 use super::status::Format;

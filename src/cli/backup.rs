@@ -20,10 +20,10 @@ use anyhow::{Context as _, ensure};
 
 use skein_agent::admin::backup::{self, BackupDir};
 use skein_agent::bootstrap::component_config::volumes_socket;
+use skein_client::{self as client, Client};
 use skein_config::Config;
 use skein_insight::text::printable;
 
-use super::client::{self, Client};
 use super::{kubeconfig, progress, volume};
 
 /// Writes a backup and prints a summary.

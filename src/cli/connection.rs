@@ -4,11 +4,11 @@ use std::path::{Path, PathBuf};
 
 use anyhow::Context as _;
 
+use skein_client::Client;
+use skein_client::ClientConfig;
 use skein_config::{self as config, Settings};
 
 use super::agent::Agent;
-use super::client::Client;
-use super::client_config::ClientConfig;
 use super::kubeconfig;
 
 const NEEDS_NODE: &str = "this command does not work through a kubeconfig: run it as root on a node";

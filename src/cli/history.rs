@@ -6,6 +6,7 @@ use serde_json::Value;
 use skein_agent::admin::history::{self, Change, History};
 use skein_agent::admin::request::Request;
 use skein_base::ids::Revision;
+use skein_client::{self as client, Client};
 use skein_insight::reference;
 use skein_insight::text::printable;
 use skein_object::Key;
@@ -14,7 +15,6 @@ use skein_state::store::Entry;
 use skein_updates::rollback::{Policy, Record, loss, template_of, version};
 
 use super::agent::Agent;
-use super::client::{self, Client};
 use super::prompt;
 use super::rollback::{self, Subject};
 use super::status::Format;

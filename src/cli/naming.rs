@@ -3,10 +3,9 @@
 use anyhow::{Context as _, bail};
 use hyper::{Method, StatusCode};
 
+use skein_client::{self as client, Client};
 use skein_insight::ObjectRef;
 use skein_insight::naming::{Name, Named, Part};
-
-use super::client::{self, Client};
 
 /// Resolves `text`. `namespace` is the argument of `-n`.
 pub fn resolve(client: &Client, text: &str, namespace: Option<&str>, part: Part) -> anyhow::Result<Named> {

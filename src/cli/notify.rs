@@ -8,10 +8,10 @@ use base64::engine::general_purpose::STANDARD;
 use hyper::Method;
 use serde_json::{Value, json};
 
+use skein_client::{self as client, Client};
 use skein_insight::notify::{self, Webhook};
 use skein_insight::text::{duration, items, printable, string};
 
-use super::client::{self, Client};
 use super::connection::ConnectionArgs;
 
 /// The arguments of `agent notify`.

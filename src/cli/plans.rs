@@ -4,10 +4,9 @@ use anyhow::{Context as _, bail};
 use hyper::Method;
 use serde_json::Value;
 
+use skein_client::Client;
 use skein_insight::apps::{Patch, Plan};
 use skein_insight::text::printable;
-
-use super::client::Client;
 
 /// Asks the server for a plan. `parameters` has at least `action`, and the app's `name` and perhaps its `namespace`.
 ///

@@ -2,7 +2,8 @@
 
 use std::path::Path;
 
-use super::client::{self, Client};
+use skein_client::{self as client, Client};
+
 use super::kubeconfig;
 
 /// Asks the agent to continue without the lost voters, and prints what is given up.

@@ -9,13 +9,13 @@ use serde_json::Value;
 
 use skein_agent::admin::join_token;
 use skein_backup::{Repository, RestTarget, S3Target, SftpTarget, Target};
+use skein_client::{self as client, Client};
 use skein_insight::text::items;
 use skein_kubelet::persistent::NfsShare;
 use skein_recovery::backups::{self, Access, LABEL, Location, set_setting, setting};
 use skein_volumes::TempMount;
 
 use super::agent::Agent;
-use super::client::{self, Client};
 use super::{kubeconfig, progress};
 
 /// The API path of the schedules' Secrets.

@@ -7,6 +7,7 @@ use anyhow::{Context as _, bail, ensure};
 use hyper::{Method, StatusCode};
 use serde_json::Value;
 
+use skein_client::{Client, refused_with};
 use skein_insight::ObjectRef;
 use skein_insight::apps::Source;
 use skein_insight::naming::{Named, Part};
@@ -14,7 +15,6 @@ use skein_insight::rollback::{Progress, Proposal};
 use skein_insight::text::{self, printable};
 use skein_updates::rollback::{Failure, Phase, version};
 
-use super::client::{Client, refused_with};
 use super::connection::ConnectionArgs;
 use super::{findings, naming, prompt, token};
 

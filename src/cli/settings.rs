@@ -5,11 +5,11 @@ use clap::builder::{PossibleValuesParser, TypedValueParser};
 
 use skein_agent::admin::request::{NodeFacts, Request};
 use skein_base::features::Feature;
+use skein_client as client;
 use skein_topology::pool::Pool;
 use skein_topology::settings::{NAMESPACE, Setting};
 
 use super::agent::Agent;
-use super::client;
 
 #[derive(clap::Subcommand)]
 pub enum Command {

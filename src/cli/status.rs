@@ -11,10 +11,10 @@ use serde_json::Value;
 use skein_agent::admin::admin_socket::{self, AdminCommand};
 use skein_agent::admin::request::{NodeFacts, Request};
 use skein_agent::{CLOCK_SKEWED, DATA_LOST, Partition};
+use skein_client::{self as client, Client};
 use skein_mesh::LinkStatus;
 
 use super::agent::Agent;
-use super::client::{self, Client};
 use super::kubeconfig;
 
 /// API path of the Leases that show the live nodes and the leader.

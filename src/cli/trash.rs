@@ -8,7 +8,9 @@ use hyper::Method;
 use percent_encoding::{NON_ALPHANUMERIC, utf8_percent_encode};
 use serde_json::{Value, json};
 
+use skein_agent::admin::request::Request as AdminRequest;
 use skein_backup::scheduler::WITNESS_ROLE;
+use skein_client::{Client, wait, wait_for_write};
 use skein_compose::convert::names;
 use skein_insight::apps;
 use skein_insight::naming::Part;
@@ -18,10 +20,7 @@ use skein_object::typed::Metadata;
 use skein_state::storage::{IMPORT, class};
 use skein_volumes::trash::{Item, Request, State};
 
-use skein_agent::admin::request::Request as AdminRequest;
-
 use super::agent::Agent;
-use super::client::{Client, wait, wait_for_write};
 use super::what_if::table;
 use super::{naming, progress};
 

@@ -10,9 +10,9 @@ use serde_json::Value;
 use url::Url;
 
 use skein_api::UI_LOGIN_PATH;
+use skein_client as client;
 use skein_insight::text::printable;
 
-use super::client;
 use super::connection::ConnectionArgs;
 
 /// The arguments of `agent ui`.

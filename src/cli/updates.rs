@@ -9,6 +9,7 @@ use hyper::{Method, StatusCode};
 use percent_encoding::{AsciiSet, NON_ALPHANUMERIC, utf8_percent_encode};
 use serde_json::{Value, json};
 
+use skein_client::{Client, JSON};
 use skein_host::clock;
 use skein_insight::reference;
 use skein_insight::text::{self, items, printable, string};
@@ -17,7 +18,6 @@ use skein_object::custom::Catalog;
 use skein_updates::annotation;
 use skein_updates::images::{self, APPLY, CHECK, KINDS, Reference, Release, Row, State};
 
-use super::client::{Client, JSON};
 use super::connection::ConnectionArgs;
 use super::status::Format;
 use super::what_if::table;

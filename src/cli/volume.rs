@@ -6,17 +6,16 @@ use std::time::Duration;
 use anyhow::{Context as _, bail};
 use percent_encoding::{NON_ALPHANUMERIC, utf8_percent_encode};
 
+use skein_agent::admin::request::Request;
+use skein_agent::bootstrap::component_config::volumes_socket;
 use skein_base::features::Feature;
+use skein_client::{self as client, Client};
 use skein_insight::naming::Part;
 use skein_state::storage::requests::Promotion;
 use skein_state::storage::{PRIMARY, PROMOTE, items, replicas, text};
-
-use skein_agent::admin::request::Request;
-use skein_agent::bootstrap::component_config::volumes_socket;
 use skein_volumes::synchronous;
 
 use super::agent::Agent;
-use super::client::{self, Client};
 use super::connection::ConnectionArgs;
 use super::trash::{Nodes, Scope};
 use super::{kubeconfig, naming};

@@ -9,6 +9,7 @@ use anyhow::{Context as _, ensure};
 use serde_json::Value;
 
 use skein_api::{MAX_BODY, REQUEST_TIMEOUT};
+use skein_client::Client;
 use skein_insight::apps::Source;
 use skein_insight::naming::{Named, Part};
 use skein_insight::text::{count, duration, printable};
@@ -16,7 +17,6 @@ use skein_insight::what_if::{ObjectAction, PodChange, Prediction, Scenario, Verd
 use skein_insight::{Finding, ObjectRef, Severity};
 use skein_object::raw::Raw;
 
-use super::client::Client;
 use super::connection::ConnectionArgs;
 use super::status::Format;
 use super::{findings, naming};

@@ -5,12 +5,12 @@ use std::time::Duration;
 
 use anyhow::Context as _;
 
+use skein_client::{self as client, Client, JSON};
 use skein_insight::finding::{LOG_PREFIX, LogRef};
 use skein_insight::naming::Part;
 use skein_insight::text::{count, shorten};
 use skein_insight::{Finding, Report, Severity};
 
-use super::client::{self, Client, JSON};
 use super::connection::ConnectionArgs;
 use super::status::Format;
 use super::{findings, naming};

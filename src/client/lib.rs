@@ -1,1 +1,11 @@
 //! A client of the API, and its kubeconfig.
+
+mod client;
+mod client_config;
+mod servers;
+
+pub use client::{
+    APPLY_PATCH, Blocking, Body, Client, JSON, Refusal, WebSocket, full, refused_with, streamed, wait, wait_for_write,
+};
+pub use client_config::{ClientConfig, Endpoint};
+pub use servers::Servers;

@@ -12,14 +12,15 @@ use skein_auth::trust::Role;
 use skein_backup::Owner;
 use skein_backup::scheduler::{WITNESS_ROLE, is_reachable};
 use skein_base::features::Feature;
+use skein_client as client;
 use skein_host::clock;
 use skein_insight::text::printable;
 use skein_recovery::backups::{self, LABEL, PREFIX, REQUEST, Schedule, Settings, set_setting, setting};
 
 use super::{meter, uncovered};
 use crate::agent::Agent;
+use crate::progress;
 use crate::repository::{self, CredentialArgs, Opened, SECRETS};
-use crate::{client, progress};
 
 /// Poll interval while waiting for a run.
 const POLL_INTERVAL: Duration = Duration::from_millis(300);

@@ -9,6 +9,7 @@ use serde_json::Value;
 
 use skein_backup::Error;
 use skein_base::ids::{Revision, Uid};
+use skein_client as client;
 use skein_insight::text::{items, string};
 use skein_object::{Key, kinds};
 use skein_state::storage::VolumeBinding;
@@ -16,7 +17,6 @@ use skein_state::store::Entry;
 use skein_updates::checkpoint;
 use skein_updates::rollback::{Phase, Record};
 
-use crate::client;
 use crate::repository::local_client;
 
 /// The updates at the start of a backup.

@@ -10,13 +10,12 @@ use tokio::signal::unix::{SignalKind, signal};
 use tokio::sync::mpsc;
 use tokio_tungstenite::tungstenite::{self, Message};
 
+use skein_client::WebSocket;
 use skein_compose::Project;
 use skein_insight::text::printable;
 use skein_io::MAX_CHUNK_BYTES;
 use skein_io::channel::{CLOSE, RESIZE, STATUS, STDERR, STDIN, STDOUT};
 use skein_object::typed::Outcome;
-
-use crate::client::WebSocket;
 
 use super::args::Exec;
 use super::namespace::Namespace;

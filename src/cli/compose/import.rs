@@ -14,6 +14,7 @@ use tokio::io::{AsyncBufRead, AsyncBufReadExt as _, AsyncReadExt as _, AsyncWrit
 use tokio::sync::mpsc;
 use tokio::time::timeout;
 
+use skein_client::Client;
 use skein_compose::convert::Conversion;
 use skein_compose::convert::names::MANAGER;
 use skein_insight::text::printable;
@@ -22,10 +23,8 @@ use skein_runtime::docker::local::escape;
 use skein_state::storage::IMPORT;
 use skein_volumes::import::{DONE, Packer, READY, pack};
 
-use crate::client::Client;
-use crate::progress::Progress;
-
 use super::objects;
+use crate::progress::Progress;
 
 skein_object::views! {
     /// The server's answer about the import into a claim.

@@ -12,12 +12,11 @@ use http_body_util::BodyExt as _;
 use hyper::Method;
 use jiff::Timestamp;
 
+use skein_client::{self as client, JSON};
 use skein_compose::Project;
 use skein_compose::load::units;
 use skein_insight::text::printable;
 use skein_object::typed::Workload;
-
-use crate::client::{self, JSON};
 
 use super::args::Logs;
 use super::namespace::Namespace;

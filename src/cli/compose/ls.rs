@@ -5,16 +5,15 @@ use std::collections::BTreeMap;
 use futures_util::{StreamExt as _, TryStreamExt as _, stream};
 use serde::Serialize;
 
+use skein_client::Client;
 use skein_compose::convert::names;
 use skein_insight::text::printable;
 use skein_object::typed::Data;
 
-use crate::client::Client;
-use crate::findings;
-
 use super::namespace::{Namespace, list_everywhere};
 use super::snapshot::Snapshot;
 use super::{objects, ps, record};
+use crate::findings;
 
 /// The number of projects that are read at once.
 const MAX_CONCURRENT_READS: usize = 4;

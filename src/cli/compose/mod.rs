@@ -143,14 +143,14 @@ fn run_convert(
     let ask = || {
         let client = args.connection.client(settings_file)?;
         let namespace = Namespace::new(&client, &selection.project.name);
-        let survey = super::client::wait(Survey::read(&namespace))?;
-        let others = super::client::wait(target::others(&client, &selection.project))?;
-        let secrecy = super::client::wait(values::secrecy(&client))?;
+        let survey = skein_client::wait(Survey::read(&namespace))?;
+        let others = skein_client::wait(target::others(&client, &selection.project))?;
+        let secrecy = skein_client::wait(values::secrecy(&client))?;
         let mut target = Target { others, secrecy, is_preview: true, ..survey.target(&selection.project, &data_dir) };
         let workloads: Vec<_> = survey.snapshot.workloads.iter().collect();
         // A fault of the project is reported below, and is no reason to do without the cluster.
         if selection.convert_all(&target).is_ok() {
-            super::client::wait(values::keep_unchanged(
+            skein_client::wait(values::keep_unchanged(
                 &namespace,
                 &selection,
                 &survey.snapshot,

@@ -5,11 +5,10 @@ use futures_util::future::try_join_all;
 use hyper::{Method, StatusCode};
 use serde_json::{Value, json};
 
+use skein_client::{Client, JSON};
 use skein_compose::convert::names;
 use skein_insight::text::quote;
 use skein_object::typed::Metadata;
-
-use crate::client::{Client, JSON};
 
 use super::objects::{self, CLAIM, Kind, POD, SUPPORTING, WORKLOADS};
 use super::record;

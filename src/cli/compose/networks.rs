@@ -4,13 +4,12 @@ use anyhow::bail;
 use hyper::Method;
 use serde_json::{Value, json};
 
+use skein_client::APPLY_PATCH;
 use skein_compose::Project;
 use skein_compose::convert::{self, Conversion, Target, names};
 use skein_object::cause::legacy;
 use skein_object::typed::{Metadata, Outcome, Service, ServicePort};
 use skein_topology::labels::NETWORK_PREFIX;
-
-use crate::client::APPLY_PATCH;
 
 use super::namespace::Namespace;
 use super::source;

@@ -6,12 +6,11 @@ use anyhow::{Context as _, bail, ensure};
 use futures_util::{SinkExt as _, StreamExt as _};
 use tokio_tungstenite::tungstenite::Message;
 
+use skein_client::Client;
 use skein_insight::text::printable;
 use skein_io::MAX_CHUNK_BYTES;
 use skein_io::channel::{CLOSE, STATUS, STDERR, STDIN, STDOUT};
 use skein_object::typed::Outcome;
-
-use crate::client::Client;
 
 use super::import::Archive;
 use super::snapshot::Container;

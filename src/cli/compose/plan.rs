@@ -6,12 +6,11 @@ use futures_util::{StreamExt as _, TryStreamExt as _, stream};
 use hyper::{Method, StatusCode};
 use serde_json::Value;
 
+use skein_client::{APPLY_PATCH, Refusal};
 use skein_compose::convert::names;
 use skein_insight::text::count;
 use skein_object::cause::Cause;
 use skein_object::typed::{Data, Metadata};
-
-use crate::client::{APPLY_PATCH, Refusal};
 
 use super::namespace::Namespace;
 use super::objects::{self, CLAIM};

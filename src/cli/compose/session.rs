@@ -2,12 +2,12 @@
 
 use std::path::{Path, PathBuf};
 
+use skein_client::Client;
 use skein_compose::convert::Target;
 use skein_compose::load::Options;
 use skein_config::Settings;
 use skein_runtime::docker::local::LocalDocker;
 
-use crate::client::Client;
 use crate::connection::ConnectionArgs;
 
 /// The inputs of a command, apart from its own flags.

@@ -5,14 +5,13 @@ use std::path::Path;
 
 use serde_json::Value;
 
+use skein_agent::admin::join_token;
+use skein_client::Client;
 use skein_compose::Project;
 use skein_compose::convert::{Node, Target};
 use skein_object::typed;
 use skein_topology::pool::Pool;
 use skein_topology::settings::{self, Setting};
-
-use crate::client::Client;
-use skein_agent::admin::join_token;
 
 use super::namespace::{Namespace, list_everywhere, list_if_allowed};
 use super::objects::{self, CLAIM};

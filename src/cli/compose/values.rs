@@ -6,12 +6,11 @@ use serde::Deserialize;
 use serde_json::Value;
 
 use skein_base::features::Feature;
+use skein_client::Client;
 use skein_compose::convert::{Secrecy, Target, names};
 use skein_object::container_options::docker::BEHAVIOUR;
 use skein_object::typed::Reference;
 use skein_updates::rollback::{Policy, version};
-
-use crate::client::Client;
 
 use super::namespace::Namespace;
 use super::selection::Selection;

@@ -10,7 +10,7 @@ use http_body_util::BodyExt as _;
 use hyper::Method;
 use serde_json::Value;
 
-use crate::client::{self, JSON};
+use skein_client::{self as client, JSON};
 
 use super::namespace::Namespace;
 use super::objects::{self, Kind};

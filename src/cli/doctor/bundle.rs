@@ -13,6 +13,7 @@ use flate2::write::GzEncoder;
 use serde_json::{Value, json};
 
 use skein_agent::doctor::setup::Setup;
+use skein_client::Client;
 use skein_config::Config;
 use skein_host::clock;
 use skein_insight::doctor::facts::{Agent, Observed};
@@ -21,7 +22,6 @@ use skein_insight::doctor::{Check, Facts};
 
 use super::bounded::{HOST_TIMEOUT, blocking, observe, output};
 use super::render;
-use crate::client::Client;
 use crate::{kubeconfig, status, version};
 
 /// Timeout for reading the kubeconfig.

@@ -8,10 +8,9 @@ use percent_encoding::{NON_ALPHANUMERIC, utf8_percent_encode};
 use serde_json::Value;
 
 use skein_base::image::Reference;
+use skein_client::Client;
 use skein_insight::text::{items, string};
 use skein_updates::rollback::retained;
-
-use crate::client::Client;
 
 /// The API's path of the catalog.
 pub const PATH: &str = "/skein.dev/images";

@@ -8,12 +8,11 @@ use std::path::PathBuf;
 use hyper::Method;
 use serde_json::Value;
 
+use skein_client::Client;
+use skein_config::{self as config, Settings};
 use skein_insight::text::{self, count, items, printable, string};
 use skein_runtime::docker::local::LocalDocker;
 
-use skein_config::{self as config, Settings};
-
-use super::client::Client;
 use super::connection::ConnectionArgs;
 use super::status::Format;
 use super::{findings, what_if};

@@ -12,14 +12,13 @@ use serde_json::{Value, json};
 use tokio::signal::unix::{SignalKind, signal};
 use tokio::sync::Notify;
 
+use skein_client::{self as client, Client};
 use skein_images::{Blob, Blobs, Image, archive};
 use skein_insight::text::{count, items, printable, string};
 use skein_runtime::docker::local::LocalDocker;
 
-use crate::client::{self, Client};
-use crate::progress::Progress;
-
 use super::catalog::{self, PATH, short, size};
+use crate::progress::Progress;
 
 /// Maximum number of times that the cluster may ask for blobs. One is enough, unless it drops some meanwhile.
 const MAX_ROUNDS: usize = 3;

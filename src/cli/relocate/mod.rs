@@ -10,13 +10,12 @@ use clap::builder::NonEmptyStringValueParser;
 
 use skein_agent::admin::request::Request;
 use skein_base::duration::DurationSyntax;
+use skein_client::Client;
 use skein_insight::apps::{App, Outcome, Plan};
 use skein_insight::text::printable;
 
-use super::client::Client;
 use super::connection::ConnectionArgs;
 use super::{plans, prompt};
-
 use session::Session;
 
 /// The arguments of `agent move`.

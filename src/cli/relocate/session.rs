@@ -5,13 +5,13 @@ use std::time::{Duration, Instant};
 use anyhow::{Context as _, bail, ensure};
 use percent_encoding::{NON_ALPHANUMERIC, utf8_percent_encode};
 
+use skein_client::{Blocking, Client};
 use skein_insight::apps::{App, Outcome, Plan, State, Summary};
 use skein_insight::text::printable;
 use skein_object::typed::{Event, Metadata};
 use skein_state::storage::items;
 use skein_state::storage::requests::{MOVE, Move};
 
-use crate::client::{Blocking, Client};
 use crate::{apps, plans};
 
 const POLL_INTERVAL: Duration = Duration::from_millis(500);

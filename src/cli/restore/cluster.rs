@@ -8,12 +8,12 @@ use percent_encoding::{AsciiSet, NON_ALPHANUMERIC, utf8_percent_encode};
 use serde_json::{Value, json};
 use tokio::runtime::Runtime;
 
+use skein_client::{Client, JSON, Refusal};
 use skein_object::cause::Cause;
 use skein_object::typed::{Metadata, Object, ObjectList};
 use skein_object::{Key, Kind, kinds};
 use skein_recovery::restore::{Item, Objects};
 
-use crate::client::{Client, JSON, Refusal};
 use crate::compose::import::{self, Archive};
 use crate::progress::Progress;
 

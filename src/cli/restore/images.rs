@@ -12,6 +12,7 @@ use serde::Deserialize;
 use serde_json::{Value, json};
 
 use skein_agent::admin::backup::images::{Stored, socket};
+use skein_client::{self as client, Client};
 use skein_images::{Digest, Image, LocalClient, Sighting};
 use skein_insight::text::printable;
 use skein_object::typed::{Metadata, ObjectList};
@@ -23,7 +24,6 @@ use skein_updates::rollback::retained;
 
 use super::cluster::Cluster;
 use super::source::Source;
-use crate::client::{self, Client};
 use crate::compose::import;
 use crate::{kubeconfig, progress};
 

@@ -21,6 +21,7 @@ use hyper::Method;
 use serde_json::Value;
 use tokio::signal::unix::{Signal, SignalKind, signal};
 
+use skein_client::Client;
 use skein_compose::Project;
 use skein_compose::convert::{Conversion, Remembered};
 use skein_compose::model::Service;
@@ -28,11 +29,8 @@ use skein_insight::text::quote;
 use skein_object::typed::ObjectList;
 use skein_runtime::docker::local::{LocalDocker, escape};
 
-use crate::client::Client;
-
 use super::import::{Claims, say};
 use super::{build, objects, source};
-
 use containers::Container;
 use plan::Copy;
 use survey::Image;

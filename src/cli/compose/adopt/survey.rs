@@ -5,13 +5,12 @@ use std::time::Duration;
 use anyhow::{Context as _, bail};
 use serde_json::{Value, json};
 
+use skein_client::Client;
 use skein_compose::Project;
 use skein_compose::convert::names::image_name;
 use skein_compose::model::{Mount, Service};
 use skein_runtime::docker::local::LocalDocker;
 use skein_state::storage::IMPORT;
-
-use crate::client::Client;
 
 use super::super::build::pushed;
 use super::super::import::{has_volume, say};

@@ -13,17 +13,16 @@ use anyhow::{Context as _, bail, ensure};
 use serde_json::Value;
 use tokio::io::AsyncWriteExt as _;
 
+use skein_client::Client;
 use skein_compose::Project;
 use skein_compose::convert::names::image_name;
 use skein_compose::model::{Build, Service};
 use skein_insight::text::{printable, quote};
 use skein_runtime::docker::local::LocalDocker;
 
-use crate::client::Client;
-use crate::image;
-
 use super::docker::Image;
 use super::import::say;
+use crate::image;
 
 /// The images to build.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]

@@ -3,10 +3,9 @@
 use serde_json::{Value, json};
 
 use skein_base::time::Wall;
+use skein_client::Client;
 use skein_object::typed::{List, Metadata};
 use skein_runtime::docker::local::escape;
-
-use crate::client::Client;
 
 use super::super::docker::Image;
 use super::super::namespace::{is_allowed, list_if_allowed};

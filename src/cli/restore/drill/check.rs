@@ -8,6 +8,7 @@ use futures_util::StreamExt as _;
 use serde_json::Value;
 use tokio_tungstenite::tungstenite::Message;
 
+use skein_client::Client;
 use skein_insight::text::printable;
 use skein_io::channel::{STATUS, STDERR, STDOUT};
 use skein_object::kinds;
@@ -15,7 +16,6 @@ use skein_object::typed::Outcome;
 use skein_recovery::drill::{self, Check, SealedApp, readiness};
 
 use super::{Args, interrupt};
-use crate::client::Client;
 use crate::progress::Progress;
 use crate::repository::local_client;
 use crate::restore::cluster::Cluster;

@@ -7,6 +7,7 @@ use anyhow::ensure;
 use hyper::Method;
 use serde_json::json;
 
+use skein_client::{self as client, JSON};
 use skein_insight::text::{duration, printable};
 use skein_object::{Key, kinds};
 use skein_recovery::drill::readiness::{self, Pending};
@@ -14,7 +15,6 @@ use skein_recovery::drill::{SEALED_METRIC, SealedApp, Verdict};
 
 use super::app::Judgement;
 use super::{check, interrupt, scratch};
-use crate::client::{self, JSON};
 use crate::progress::Progress;
 use crate::repository::local_client;
 use crate::restore::cluster::Cluster;

@@ -392,7 +392,7 @@ pub fn wait_for_write<T>(request: impl Future<Output = anyhow::Result<T>>) -> an
 }
 
 /// A runtime for several blocking requests. A [`Client`]'s idle connections belong to the runtime that opened them.
-pub(crate) struct Blocking(tokio::runtime::Runtime);
+pub struct Blocking(tokio::runtime::Runtime);
 
 impl Blocking {
     /// Starts a runtime on the current thread.

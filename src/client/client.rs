@@ -29,7 +29,7 @@ use skein_object::cause::Cause;
 use skein_object::typed::{Outcome, OutcomeCause};
 
 use super::client_config::{ClientConfig, Endpoint};
-use super::servers::Servers;
+use super::servers::{Connect, Servers};
 
 /// Timeout for API requests.
 const REQUEST_TIMEOUT: Duration = Duration::from_secs(10);
@@ -124,6 +124,11 @@ impl Client {
         let ClientConfig { server, server_name, others, headers, namespace, .. } = config;
         let server = Arc::new(Servers::new(Endpoint { server, server_name }, others, connector)?);
         Ok(Self { server, namespace, headers, idle: Mutex::default() })
+    }
+
+    /// Creates a client that speaks plain HTTP on the sockets that `connect` returns, and sends no credentials.
+    pub fn over(connect: Connect) -> Self {
+        Self { server: Arc::new(Servers::over(connect)), namespace: None, headers: Vec::new(), idle: Mutex::default() }
     }
 
     /// Returns a client of the same servers without the idle connections, for another runtime.

@@ -8,4 +8,4 @@ pub use client::{
     APPLY_PATCH, Blocking, Body, Client, JSON, Refusal, WebSocket, full, refused_with, streamed, wait, wait_for_write,
 };
 pub use client_config::{ClientConfig, Endpoint};
-pub use servers::Servers;
+pub use servers::{Connect, Servers};

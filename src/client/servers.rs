@@ -2,9 +2,11 @@
 //!
 //! The choice is made while connecting, before a request is sent, so it never repeats a write.
 
-use std::fmt;
+use std::os::unix::net::UnixStream;
+use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering};
 use std::time::Duration;
+use std::{fmt, io};
 
 use anyhow::{Context as _, anyhow};
 use futures_util::StreamExt as _;
@@ -14,6 +16,7 @@ use rustls::pki_types::ServerName;
 use tokio::net::TcpStream;
 use tokio_rustls::TlsConnector;
 use tokio_rustls::client::TlsStream;
+use tokio_util::either::Either;
 use url::{Position, Url};
 
 use super::client_config::Endpoint;
@@ -27,7 +30,19 @@ const KEEPALIVE_SECONDS: u32 = 10;
 pub struct Servers {
     all: Vec<Server>,
     current: AtomicUsize,
-    connector: TlsConnector,
+    transport: Transport,
+}
+
+/// Opens a connection to an API server that knows its caller already.
+pub type Connect = Arc<dyn Fn() -> io::Result<UnixStream> + Send + Sync>;
+
+/// A connection to a server.
+pub type Stream = Either<TlsStream<TcpStream>, tokio::net::UnixStream>;
+
+#[derive(Clone)]
+enum Transport {
+    Tls(TlsConnector),
+    Local(Connect),
 }
 
 #[derive(Clone)]
@@ -50,7 +65,13 @@ impl Servers {
                 all.push(other);
             }
         }
-        Ok(Self { all, current: AtomicUsize::new(0), connector })
+        Ok(Self { all, current: AtomicUsize::new(0), transport: Transport::Tls(connector) })
+    }
+
+    pub(crate) fn over(connect: Connect) -> Self {
+        let server = Server::of(Endpoint { server: "https://localhost".into(), server_name: None });
+        let server = Server { text: "this node".into(), ..server.expect("the URL is valid") };
+        Self { all: vec![server], current: AtomicUsize::new(0), transport: Transport::Local(connect) }
     }
 
     /// Lists each server alone.
@@ -58,7 +79,7 @@ impl Servers {
         self.all.iter().map(|it| Self {
             all: vec![it.clone()],
             current: AtomicUsize::new(0),
-            connector: self.connector.clone(),
+            transport: self.transport.clone(),
         })
     }
 
@@ -81,7 +102,7 @@ impl Servers {
     ///
     /// # Errors
     /// Fails with the error of the server in use, if none answers.
-    pub async fn connect(&self) -> anyhow::Result<TlsStream<TcpStream>> {
+    pub async fn connect(&self) -> anyhow::Result<Stream> {
         let preferred = self.current.load(Ordering::Relaxed);
         let mut attempts = FuturesUnordered::from_iter([self.attempt(preferred)]);
         let mut failure = match tokio::time::timeout(HEAD_START, attempts.next()).await {
@@ -109,8 +130,8 @@ impl Servers {
         Err(if self.all.len() > 1 { anyhow!("{failure}; no other node of the kubeconfig answers") } else { failure })
     }
 
-    async fn attempt(&self, index: usize) -> (usize, anyhow::Result<TlsStream<TcpStream>>) {
-        (index, self.all[index].connect(&self.connector).await)
+    async fn attempt(&self, index: usize) -> (usize, anyhow::Result<Stream>) {
+        (index, self.all[index].connect(&self.transport).await)
     }
 
     fn current(&self) -> &Server {
@@ -133,7 +154,15 @@ impl Server {
         Ok(Self { text: server, url, host, name })
     }
 
-    async fn connect(&self, connector: &TlsConnector) -> anyhow::Result<TlsStream<TcpStream>> {
+    async fn connect(&self, transport: &Transport) -> anyhow::Result<Stream> {
+        let connector = match transport {
+            Transport::Tls(connector) => connector,
+            Transport::Local(connect) => {
+                let stream = connect()?;
+                stream.set_nonblocking(true)?;
+                return Ok(Either::Right(tokio::net::UnixStream::from_std(stream)?));
+            }
+        };
         let port = self.url.port_or_known_default().unwrap_or_default();
         let stream = TcpStream::connect((self.host.as_str(), port)).await?;
         stream.set_nodelay(true)?;
@@ -141,6 +170,6 @@ impl Server {
         setsockopt(&stream, sockopt::KeepAlive, &true)?;
         setsockopt(&stream, sockopt::TcpKeepIdle, &KEEPALIVE_SECONDS)?;
         setsockopt(&stream, sockopt::TcpKeepInterval, &KEEPALIVE_SECONDS)?;
-        Ok(connector.connect(self.name.clone(), stream).await?)
+        Ok(Either::Left(connector.connect(self.name.clone(), stream).await?))
     }
 }

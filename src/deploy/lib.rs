@@ -1,1 +1,3 @@
 //! Plans and applies Compose projects and manifests.
+
+pub mod job;

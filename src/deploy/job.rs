@@ -1,0 +1,28 @@
+//! The surroundings of a running job, whatever the format of its app.
+
+use std::path::Path;
+
+use skein_client::Client;
+use skein_sources::job::{Job, Plan};
+
+/// Everything that a job may use.
+pub struct Context<'a> {
+    /// The API, with the rights of the job's user.
+    pub client: &'a Client,
+    /// The job.
+    pub job: &'a Job,
+    /// The directory of the tree.
+    pub root: &'a Path,
+    /// The files of the tree that were decrypted in place.
+    pub decrypted: &'a [Decrypted],
+    /// Reports the plan, blocks, and returns whether to apply it.
+    pub propose: &'a dyn Fn(&Plan) -> bool,
+}
+
+/// A file that was encrypted in the tree.
+pub struct Decrypted {
+    /// Its path in the tree.
+    pub path: String,
+    /// The values that were encrypted, each after the path of its key.
+    pub values: Vec<(String, String)>,
+}

@@ -1,0 +1,5 @@
+//! Decrypts files of SOPS with age keys.
+
+mod keys;
+
+pub use keys::{generate_identity, recipient};

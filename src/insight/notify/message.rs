@@ -1,7 +1,7 @@
 //! The content of a notification in each format.
 
 use serde::{Deserialize, Serialize};
-use serde_json::json;
+use serde_json::{Value, json};
 
 use crate::finding::{Finding, ObjectRef, Severity};
 use crate::text::{count, printable};
@@ -23,6 +23,19 @@ pub struct Message {
     pub firing: Vec<Finding>,
     /// The announced problems that have ended.
     pub resolved: Vec<Announced>,
+    /// The verdicts on commits.
+    pub verdicts: Vec<Verdict>,
+}
+
+/// The verdict on a commit for one app.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct Verdict {
+    /// Whether nobody needs to act.
+    pub is_good: bool,
+    /// The verdict in words.
+    pub summary: String,
+    /// The verdict for programs.
+    pub document: Value,
 }
 
 /// The record of a problem that was announced.
@@ -48,7 +61,7 @@ pub struct Payload {
 impl Message {
     /// Renders the message as `node` sends it.
     pub fn payload(&self, format: Format, node: &str) -> Payload {
-        let (title, is_firing) = (self.title(), !self.firing.is_empty());
+        let (title, is_firing) = (self.title(), !self.firing.is_empty() || self.bad_verdicts() > 0);
         let document = match format {
             Format::Ntfy => {
                 let (priority, tag) = if is_firing { ("high", "warning") } else { ("default", "white_check_mark") };
@@ -74,14 +87,21 @@ impl Message {
                 json!({
                     "status": if is_firing { "firing" } else { "resolved" }, "title": title, "text": text,
                     "message": text, "sender": node, "firing": self.firing, "resolved": self.resolved,
+                    "verdicts": Vec::from_iter(self.verdicts.iter().map(|it| &it.document)),
                 })
             }
         };
         Payload { headers: vec![("Content-Type", "application/json".into())], body: document.to_string() }
     }
 
+    fn bad_verdicts(&self) -> usize {
+        self.verdicts.iter().filter(|it| !it.is_good).count()
+    }
+
     fn title(&self) -> String {
         match (self.firing.len(), self.resolved.len()) {
+            (0, 0) if self.bad_verdicts() > 0 => format!("Skein: {} not synced", count(self.bad_verdicts(), "app")),
+            (0, 0) => format!("Skein: {} synced", count(self.verdicts.len(), "app")),
             (1, 0) if self.firing[0].severity == Severity::Info => "Skein: test".into(),
             (firing, 0) => format!("Skein: {}", count(firing, "problem")),
             (0, resolved) => format!("Skein: {} resolved", count(resolved, "problem")),
@@ -97,10 +117,12 @@ impl Message {
             summary + &command.filter(|command| command.len() <= MAX_ENTRY_BYTES).unwrap_or_default()
         });
         let entries = firing.chain(self.resolved.iter().map(|it| cut(format!("Resolved: {}", escape(&it.summary)))));
-        let (mut text, mut left) = (String::new(), self.firing.len() + self.resolved.len());
+        let entries = entries.chain(self.verdicts.iter().map(|it| cut(escape(&it.summary))));
+        let command = if self.verdicts.is_empty() { "why" } else { "sync status" };
+        let (mut text, mut left) = (String::new(), self.firing.len() + self.resolved.len() + self.verdicts.len());
         for entry in entries {
             if text.len() + entry.len() > MAX_TEXT_BYTES {
-                text.push_str(&format!("And {left} more: run agent why\n"));
+                text.push_str(&format!("And {left} more: run agent {command}\n"));
                 break;
             }
             text.push_str(&entry);
@@ -128,14 +150,12 @@ fn for_discord(text: &str) -> String {
 
 #[cfg(test)]
 mod tests {
-    use serde_json::Value;
-
     use super::*;
 
     fn firing(summary: &str, count: usize) -> Message {
         Message {
             firing: vec![Finding::problem("A", ObjectRef::cluster(), summary).command("ls"); count],
-            resolved: Vec::new(),
+            ..Message::default()
         }
     }
 
@@ -158,6 +178,17 @@ mod tests {
         assert_eq!(body(Format::Json)["message"], "@all\nTry: ls\n(sent by n1)");
         let content = "Skein: 1 problem\n@all\nTry: ls\n(sent by n1)";
         assert_eq!(body(Format::Discord), json!({"content": content, "allowed_mentions": {"parse": []}}));
+    }
+
+    #[test]
+    fn verdicts_go_out_in_every_format() {
+        let verdict = Verdict { is_good: false, summary: "It failed.".into(), document: json!({"app": "a"}) };
+        let message = Message { verdicts: vec![verdict], ..Message::default() };
+        for format in [Format::Ntfy, Format::Slack, Format::Discord, Format::Json] {
+            assert!(message.payload(format, "n1").body.contains("It failed."), "{format:?}");
+        }
+        let json: Value = serde_json::from_str(&message.payload(Format::Json, "n1").body).unwrap();
+        assert_eq!((&json["status"], &json["verdicts"]), (&json!("firing"), &json!([{"app": "a"}])));
     }
 
     #[test]

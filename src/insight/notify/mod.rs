@@ -13,7 +13,7 @@ use skein_object::{Key, kinds};
 use skein_state::store::Snapshot;
 use skein_state::store::class::NODE_LEASES;
 
-pub use message::{Announced, Message, Payload};
+pub use message::{Announced, Message, Payload, Verdict};
 pub use tracker::Tracker;
 pub use webhook::{BadWebhook, Format, Webhook};
 

@@ -108,7 +108,7 @@ impl Tracker {
         firing.sort_by(|a, b| order(a).cmp(&order(b)));
         let firing = self.admit(firing);
         let is_empty = firing.is_empty() && resolved.is_empty();
-        (!is_empty && self.may_send(now)).then_some(Message { firing, resolved })
+        (!is_empty && self.may_send(now)).then_some(Message { firing, resolved, verdicts: Vec::new() })
     }
 
     /// Notes that the webhook has accepted a message.

@@ -10,6 +10,7 @@ mod locks;
 mod notes;
 mod other;
 mod outage;
+mod sources;
 mod storage;
 pub(crate) mod support;
 pub(crate) mod traffic;
@@ -23,6 +24,8 @@ use skein_state::store::Entry;
 use crate::apps::App;
 use crate::finding::{Finding, Report, Severity};
 use crate::scope::{Lookup, Scope};
+
+pub use sources::is_of_source;
 
 /// Maximum number of findings in a report.
 pub const MAX_FINDINGS: usize = 200;
@@ -110,6 +113,7 @@ pub fn all_problems(scope: &Scope<'_>, namespace: Option<&str>) -> Vec<Finding> 
         traffic::problems,
         image_updates::problems,
         locks::problems,
+        sources::problems,
         other::problems,
     ];
     let findings = areas.iter().flat_map(|problems| problems(scope, namespace));
@@ -123,7 +127,7 @@ pub fn all_problems(scope: &Scope<'_>, namespace: Option<&str>) -> Vec<Finding> 
 /// Lists what notifications are about: all problems, and recent rollbacks that another update has followed.
 pub fn to_announce(scope: &Scope<'_>) -> Vec<Finding> {
     let mut findings = all_problems(scope, None);
-    findings.retain(storage::kept::is_announced);
+    findings.retain(|it| storage::kept::is_announced(it) && it.cause != sources::NOT_DEPLOYED);
     findings.extend(workloads::superseded_rollbacks(scope));
     findings.iter_mut().for_each(Finding::remove_logs);
     findings

@@ -20,7 +20,7 @@ use skein_state::store::Entry;
 use crate::finding::{Finding, Severity};
 use crate::scope::Scope;
 use crate::text;
-use crate::why::{storage, traffic, workloads};
+use crate::why::{sources, storage, traffic, workloads};
 
 pub use limits::kept_data;
 
@@ -73,7 +73,7 @@ pub fn unreachable(scope: &Scope<'_>, entry: &Entry) -> Option<Finding> {
 
 /// Lists the problems within a namespace.
 fn active_namespace(scope: &Scope<'_>, key: &Key) -> Vec<Finding> {
-    let areas = [problems, storage::problems, workloads::problems, traffic::problems];
+    let areas = [problems, storage::problems, workloads::problems, traffic::problems, sources::problems];
     let findings = areas.iter().flat_map(|problems| problems(scope, Some(&key.name)));
     let mut findings: Vec<_> = findings.filter(|finding| finding.severity != Severity::Info).collect();
     if findings.is_empty() {

@@ -7,3 +7,4 @@ pub mod grants;
 pub mod hooks;
 pub mod pod_security;
 pub mod quota;
+pub mod sources;

@@ -5,5 +5,6 @@ pub mod apps;
 pub mod images;
 pub mod images_store;
 pub mod insight;
+pub mod sources;
 pub mod volume_import;
 pub mod what_if;

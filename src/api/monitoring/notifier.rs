@@ -40,6 +40,16 @@ struct Notifier {
 }
 
 impl Api {
+    /// Sends one message from this node. Returns `true` if it was delivered, or if no webhook is configured.
+    pub async fn notify(&self, message: &Message) -> bool {
+        let Some(secret) = self.handle.snapshot().get(&notify::secret()).cloned() else { return true };
+        let sent = match Webhook::of(&secret.value()) {
+            Ok(webhook) => deliver(&webhook, message, &self.node).await,
+            Err(error) => Err(error.to_string()),
+        };
+        sent.map_err(|error| warn(self, &secret, error)).is_ok()
+    }
+
     /// Sends notifications whenever they are configured and `node` is the sender. Returns when the event loop stops.
     pub async fn send_notifications(self: Arc<Self>, node: String) -> Option<()> {
         let (handle, key) = (self.handle.clone(), notify::secret());
@@ -72,7 +82,7 @@ impl Notifier {
         let webhook = match Webhook::of(&secret.value()) {
             Ok(webhook) => webhook,
             Err(error) => {
-                self.warn(secret, error.to_string());
+                warn(&self.api, secret, error.to_string());
                 return MAX_CHECK_INTERVAL;
             }
         };
@@ -88,7 +98,7 @@ impl Notifier {
                     self.tracker.delivered(&message);
                     self.is_unsaved = true;
                 }
-                Err(error) => self.warn(secret, error),
+                Err(error) => warn(&self.api, secret, error),
             }
         }
         if self.is_unsaved {
@@ -104,20 +114,20 @@ impl Notifier {
         let change = Change::Update { key: secret.key.clone(), object, when: Precondition::unchanged(&secret) };
         timeout(SEND_TIMEOUT, self.api.handle.commit(change, false)).await.ok()?.ok().map(drop)
     }
+}
 
-    fn warn(&self, secret: &Entry, error: String) {
-        tracing::warn!(error, "failed to send a notification");
-        self.api.handle.note(Note {
-            regarding: secret.key.clone(),
-            uid: secret.uid,
-            field_path: String::new(),
-            kind: NoteType::Warning,
-            reason: "NotificationFailed",
-            message: error,
-            component: "skein-notifier",
-            cause: None,
-        });
-    }
+fn warn(api: &Api, secret: &Entry, error: String) {
+    tracing::warn!(error, "failed to send a notification");
+    api.handle.note(Note {
+        regarding: secret.key.clone(),
+        uid: secret.uid,
+        field_path: String::new(),
+        kind: NoteType::Warning,
+        reason: "NotificationFailed",
+        message: error,
+        component: "skein-notifier",
+        cause: None,
+    });
 }
 
 /// Sends a test message from this node.
@@ -130,7 +140,7 @@ pub async fn test(api: &Api) -> Result<Response<Body>, Status> {
     let webhook = Webhook::of(&secret).map_err(|error| Status::bad_request(format!("{key}: {error}")))?;
     let node = api.with_scope(&admin(), |scope| scope.node.to_owned());
     let finding = Finding::info("Test", ObjectRef::cluster(), "This is a test: notifications work.");
-    deliver(&webhook, &Message { firing: vec![finding], resolved: Vec::new() }, &node)
+    deliver(&webhook, &Message { firing: vec![finding], ..Message::default() }, &node)
         .await
         .map_err(Status::unavailable)?;
     Ok(respond::value(&json!({"message": format!("{} accepted a test message from {node}", webhook.origin())})))

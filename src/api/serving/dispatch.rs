@@ -53,7 +53,9 @@ impl Api {
         }
         let timer = self.requests.start(&request);
         let (request, unread) = body::Unread::track(request);
-        let limit = if crate::endpoints::images::is_transfer(&method, &path) || crate::endpoints::admin::is_slow(&path)
+        let limit = if crate::endpoints::images::is_transfer(&method, &path)
+            || crate::endpoints::admin::is_slow(&path)
+            || crate::endpoints::sources::is_slow(&path)
         {
             std::time::Duration::MAX
         } else {
@@ -88,7 +90,8 @@ impl Api {
         // Health and version checks must work whatever the state of RBAC, and are not audited. Invalid credentials and
         // impersonation are still rejected on every path.
         let open = matches!(route, Some(Route::Health(_) | Route::Version));
-        let identity = if open {
+        // Anyone can call a webhook, and could push other events out of the audit log.
+        let identity = if open || route.as_ref().is_some_and(Route::is_push_webhook) {
             let user = self.authenticate(client_cert, &head.headers).await?;
             self.impersonated(&user, &head.headers)?.unwrap_or(user)
         } else {
@@ -165,6 +168,7 @@ impl Api {
             }
             Route::Review(..) | Route::Bindings(_) => Err(Status::method_not_allowed()),
             Route::Admin(operation) => crate::endpoints::admin::serve(self, operation, call).await,
+            Route::Sources(path) => crate::endpoints::sources::serve(self, path, call).await,
             Route::Images => crate::endpoints::images::serve(self, call).await,
             Route::ImageBlob => crate::endpoints::images::serve_blob(self, call).await,
             Route::UiLogin => crate::auth::ui_login::issue(&call),

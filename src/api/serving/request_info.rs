@@ -84,6 +84,7 @@ impl RequestInfo {
                 | Route::Recover
                 | Route::Resolve
                 | Route::Admin(_)
+                | Route::Sources(_)
                 | Route::TestNotification
                 | Route::Partitions
                 | Route::Why

@@ -23,6 +23,8 @@ pub enum Route {
     Recover,
     /// `/skein.dev/admin/OPERATION`: an administrator's request to this node's agent.
     Admin(String),
+    /// `/skein.dev/sources/...`: git sources, with the rest of the path.
+    Sources(Vec<String>),
     /// `/skein.dev/resolve`: the objects behind the name of an app, a service or a volume.
     Resolve,
     /// `/skein.dev/notifications/test`: sends a test message to the cluster's webhook.
@@ -99,8 +101,20 @@ impl Route {
     pub fn checks_rights_itself(&self) -> bool {
         matches!(
             self,
-            Self::UiLogin | Self::Why | Self::Rollback | Self::WhatIf | Self::Apps | Self::AppPlan | Self::Resolve
+            Self::UiLogin
+                | Self::Why
+                | Self::Rollback
+                | Self::WhatIf
+                | Self::Apps
+                | Self::AppPlan
+                | Self::Resolve
+                | Self::Sources(_)
         )
+    }
+
+    /// Returns whether this is a source's webhook, which a forge calls with a secret instead of a user's credentials.
+    pub fn is_push_webhook(&self) -> bool {
+        matches!(self, Self::Sources(path) if path.len() == 2 && path[1] == "push")
     }
 
     /// Returns the kind of the targeted objects.
@@ -131,6 +145,7 @@ pub fn parse(path: &str) -> Option<Route> {
         ["stats", "summary"] => Some(Route::Kubelet(Page::Summary)),
         ["skein.dev", "notifications", "test"] => Some(Route::TestNotification),
         ["skein.dev", "admin", operation] => Some(Route::Admin((*operation).to_owned())),
+        ["skein.dev", "sources", rest @ ..] => Some(Route::Sources(rest.iter().map(|it| (*it).to_owned()).collect())),
         ["skein.dev", "resolve"] => Some(Route::Resolve),
         ["skein.dev", "recover"] => Some(Route::Recover),
         ["skein.dev", "import", namespace, claim] => {

@@ -248,6 +248,11 @@ impl Server {
                 let login = LoginRequest::of(codes, &chain, &request);
                 request.extensions_mut().insert(login);
             }
+            if request.uri().path().starts_with(crate::endpoints::sources::PATH)
+                && let Some(credential) = chain.first().and_then(|it| skein_auth::trust::Credential::of_der(it))
+            {
+                request.extensions_mut().insert(credential);
+            }
             let response = self.handler.handle(request, &client_cert);
             async move { Ok::<_, Infallible>(response.await) }
         });

@@ -6,8 +6,9 @@ use std::time::Duration;
 
 use arc_swap::ArcSwapOption;
 use axum::body::Body;
-use axum::http::HeaderMap;
 use axum::http::request::Parts;
+use axum::http::{HeaderMap, StatusCode};
+use futures_util::future::BoxFuture;
 use tokio::sync::Semaphore;
 use tokio_util::sync::CancellationToken;
 
@@ -80,6 +81,8 @@ pub struct Api {
     pub(crate) volume_calls: std::sync::OnceLock<Arc<dyn skein_io::Calls>>,
     /// The agent's side of `/skein.dev/admin`.
     pub(crate) administration: std::sync::OnceLock<Administration>,
+    /// The handler of `/skein.dev/sources`.
+    pub(crate) sources: std::sync::OnceLock<Handler>,
     /// The directory for pushed images.
     pub(crate) images: std::sync::OnceLock<crate::endpoints::images_store::ImageStore>,
     /// This node's name.
@@ -92,6 +95,12 @@ pub struct Api {
 
 /// Runs the named operation of an administrator, with its arguments. It may block.
 pub type Administration = Arc<dyn Fn(&str, serde_json::Value) -> Result<serde_json::Value, String> + Send + Sync>;
+
+/// Answers a request with a document, given the rest of its path.
+type Handler = Box<dyn Fn(&Api, Vec<String>, Call) -> SourcesAnswer + Send + Sync>;
+
+/// The document that answers a request about sources, or the code and message of its refusal.
+pub type SourcesAnswer = BoxFuture<'static, Result<serde_json::Value, (StatusCode, String)>>;
 
 /// The RBAC rules and the versions they were built from.
 pub(crate) type CachedRules = (Versions, Rules);
@@ -150,6 +159,7 @@ impl Api {
             collector: std::sync::OnceLock::new(),
             volume_calls: std::sync::OnceLock::new(),
             administration: std::sync::OnceLock::new(),
+            sources: std::sync::OnceLock::new(),
             images: std::sync::OnceLock::new(),
             node: String::new(),
             rules: ArcSwapOption::empty(),

@@ -224,6 +224,7 @@ impl Request<'_> {
         if proposed.operation == Operation::Create {
             crate::auth::authorize::name_requester(self.user, proposed.key, &mut written.object);
         }
+        crate::admission::sources::check(self.user, proposed.key)?;
         check_annotations(proposed.key, &written.object, current)?;
         self.api.check_limits(proposed, Objects { new: &written.object, old: current })?;
         let warnings =
@@ -294,6 +295,7 @@ pub async fn admit_delete(
     options: &Value,
     entry: &Entry,
 ) -> Result<Option<Vec<String>>, Status> {
+    crate::admission::sources::check(user, key)?;
     let proposed =
         ProposedWrite { operation: Operation::Delete, key, part: Part::Spec, action: None, user, dry_run, options };
     if !api.has_mutators(&proposed) && !api.has_validators(&proposed) {

@@ -1,6 +1,9 @@
 //! Deploying from git: the [`Source`], the record of each of its [`App`]s, and the [`job`]s that deploy them.
 
 mod app;
+pub mod defaults;
+pub mod diff;
+pub mod drift;
 pub mod job;
 mod source;
 pub mod stored;

@@ -1,0 +1,113 @@
+//! The differences between two versions of an object, field by field.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use serde_json::Value;
+
+use skein_insight::text::{printable, shorten};
+use skein_object::managed::LAST_APPLIED;
+use skein_object::typed::Object;
+
+const MAX_LINES: usize = 60;
+const MAX_VALUE_CHARS: usize = 120;
+/// The fields that identify an item of a list, best first.
+const ITEM_KEYS: [&str; 4] = ["mountPath", "name", "containerPort", "port"];
+
+/// Describes each field that is added (`+`), removed (`-`) or changed (`~`). Null stands for a missing object.
+///
+/// The status and the server's metadata are left out, and so is every value of a Secret.
+pub fn lines(old: &Value, new: &Value) -> Vec<String> {
+    let is_secret = [old, new].iter().any(|it| Object::of(it).kind() == "Secret");
+    let [old, new] = [old, new].map(|object| {
+        let mut leaves = BTreeMap::new();
+        content(object).into_iter().for_each(|(path, value)| flatten(path.to_owned(), value, &mut leaves));
+        leaves
+    });
+    let mut lines = Vec::new();
+    for path in BTreeSet::from_iter(old.keys().chain(new.keys())) {
+        let (sign, values) = match (old.get(path), new.get(path)) {
+            (Some(old), Some(new)) if old != new => ('~', change(old, new)),
+            (Some(old), None) => ('-', show(old)),
+            (None, Some(new)) => ('+', show(new)),
+            _ => continue,
+        };
+        lines.push(printable(&format!("{sign} {path}: {}", if is_secret { "(hidden)" } else { &values })));
+    }
+    if lines.len() > MAX_LINES + 1 {
+        let rest = lines.split_off(MAX_LINES).len();
+        lines.push(format!("and {rest} more fields"));
+    }
+    lines
+}
+
+/// Returns the parts of an object that its files decide, by their paths.
+pub fn content(object: &Value) -> Vec<(&str, &Value)> {
+    let metadata = Object::of(object).metadata();
+    let mut parts = Vec::from_iter(object.as_object().into_iter().flatten().map(|(key, it)| (key.as_str(), it)));
+    parts.retain(|(key, _)| !["apiVersion", "kind", "metadata", "status"].contains(key));
+    parts.push(("metadata.labels", metadata.labels().json()));
+    parts.push(("metadata.annotations", metadata.annotations().json()));
+    parts
+}
+
+/// Returns the paths of a list's items. One with a name keeps its path when others come and go.
+pub(crate) fn item_paths(list: &str, items: &[Value]) -> Vec<String> {
+    let mut seen = BTreeSet::new();
+    Vec::from_iter(items.iter().enumerate().map(|(index, item)| {
+        let key = ITEM_KEYS.iter().find_map(|key| item.get(key)).or(item.is_string().then_some(item));
+        let key = key.map(Value::to_string).filter(|it| seen.insert(it.clone()));
+        format!("{list}[{}]", key.unwrap_or_else(|| index.to_string()).trim_matches('"'))
+    }))
+}
+
+fn flatten<'a>(path: String, value: &'a Value, leaves: &mut BTreeMap<String, &'a Value>) {
+    match value {
+        Value::Null => {}
+        Value::Object(fields) if !fields.is_empty() => {
+            for (key, field) in fields.iter().filter(|it| it.0 != LAST_APPLIED) {
+                flatten(format!("{path}.{key}"), field, leaves);
+            }
+        }
+        Value::Array(items) if items.iter().all(Value::is_object) => {
+            item_paths(&path, items).into_iter().zip(items).for_each(|(path, item)| flatten(path, item, leaves));
+        }
+        _ => drop(leaves.insert(path, value)),
+    }
+}
+
+/// Shows both values, or the first line that differs if they are files.
+fn change(old: &Value, new: &Value) -> String {
+    let Some((old, new)) = old.as_str().zip(new.as_str()).filter(|(old, _)| old.trim_end().contains('\n')) else {
+        return format!("{} -> {}", show(old), show(new));
+    };
+    let same = old.split('\n').zip(new.split('\n')).take_while(|(old, new)| old == new).count();
+    let [old, new] = [old, new].map(|text| show(&text.split('\n').nth(same).unwrap_or_default().into()));
+    format!("from line {}, {old} -> {new}", same + 1)
+}
+
+fn show(value: &Value) -> String {
+    shorten(&value.to_string(), MAX_VALUE_CHARS)
+}
+
+#[cfg(test)]
+mod tests {
+    use serde_json::json;
+
+    use super::*;
+
+    #[test]
+    fn items_are_matched_by_name_and_files_by_line() {
+        let old = json!({"env": [{"name": "a"}, {"name": "b", "value": 1}], "file": "x\ny\n", "status": 1});
+        let new = json!({"env": [{"name": "b", "value": 2}], "file": "x\nz\n", "metadata": {"uid": "u"}});
+        let expected = [r#"- env[a].name: "a""#, "~ env[b].value: 1 -> 2", r#"~ file: from line 2, "y" -> "z""#];
+        assert_eq!(lines(&old, &new), expected);
+    }
+
+    #[test]
+    fn no_value_of_a_secret_is_shown() {
+        let [old, new] = ["b2xk", "bmV3"].map(|it| json!({"kind": "Secret", "data": {"a": it}}));
+        assert_eq!(lines(&old, &new), ["~ data.a: (hidden)"]);
+        assert_eq!(lines(&old, &Value::Null), ["- data.a: (hidden)"]);
+        assert_eq!(lines(&Value::Null, &new), ["+ data.a: (hidden)"]);
+    }
+}

@@ -7,6 +7,7 @@ pub mod drift;
 pub mod job;
 mod source;
 pub mod stored;
+pub mod summary;
 
 pub use app::{App, Attempt, Baseline, State};
 pub use source::{Commit, Credentials, Owner, Question, Reference, Remote, Requests, Source, Status};

@@ -1,1 +1,5 @@
 //! Follows git repositories.
+
+#![allow(clippy::disallowed_methods)]
+
+pub mod git;

@@ -3,3 +3,6 @@
 #![allow(clippy::disallowed_methods)]
 
 pub mod git;
+mod context;
+
+pub use context::Context;

@@ -6,7 +6,7 @@ use serde::{Deserialize, Serialize};
 
 use skein_base::time::Wall;
 
-use crate::job::{Format, Item};
+use crate::job::{Error, Format, Item, Plan};
 use crate::source::{Commit, Question};
 
 /// An app of a source.
@@ -45,6 +45,8 @@ pub struct App {
     pub warnings: Vec<String>,
     /// The last request for a retry that was served.
     pub retried: u64,
+    /// The verdicts that the notification webhook has not received.
+    pub unreported: Vec<Verdict>,
 }
 
 /// The verdict on a commit.
@@ -101,13 +103,57 @@ pub struct Attempt {
 pub struct Baseline {
     /// The version of its template.
     pub version: String,
+    /// The version that the attempt has written.
+    pub applied: String,
     /// The time of its last failed update.
     pub failed_at: Option<i64>,
-    /// The hash of the images that it had at the last good commit.
+    /// The hash of the images that it had at the last good commit, or nothing if it is newer.
     pub images: String,
 }
 
+/// The outcome of a commit for one app, as the notification webhook gets it.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Verdict {
+    /// The source.
+    pub source: String,
+    /// The cluster's name in its fleet.
+    pub cluster: Option<String>,
+    /// The app.
+    pub app: String,
+    /// The commit.
+    pub commit: Commit,
+    /// The outcome.
+    pub state: State,
+    /// Its cause.
+    pub message: String,
+    /// The commit that the app runs.
+    pub running: Option<Commit>,
+}
+
+/// The changes that some files would make to one app.
+#[derive(Clone, Debug, Serialize, Deserialize)]
+pub struct Preview {
+    /// The app.
+    pub app: String,
+    /// Its directory.
+    pub dir: String,
+    /// The changes.
+    pub outcome: Result<Plan, Error>,
+    /// The reasons for which they would wait for consent, with the plan's concerns.
+    pub questions: Vec<String>,
+}
+
 impl App {
+    /// Returns the state of the last attempt.
+    pub fn progress(&self) -> Option<State> {
+        self.attempt.as_ref().map(|it| it.state)
+    }
+
+    /// Lists its present objects, and the former ones that hold data.
+    pub fn objects(&self) -> impl Iterator<Item = &Item> {
+        self.inventory.iter().chain(&self.kept)
+    }
+
     /// Returns the commit whose objects the cluster has.
     pub fn running(&self) -> Option<&Commit> {
         let attempt = self.attempt.as_ref().filter(|it| it.state != State::Removed)?;

@@ -9,5 +9,5 @@ mod source;
 pub mod stored;
 pub mod summary;
 
-pub use app::{App, Attempt, Baseline, State};
+pub use app::{App, Attempt, Baseline, Preview, State, Verdict};
 pub use source::{Commit, Credentials, Owner, Question, Reference, Remote, Requests, Source, Status};

@@ -3,6 +3,7 @@
 use std::collections::BTreeMap;
 
 use serde::{Deserialize, Serialize};
+use serde_json::json;
 
 /// A branch or tag that the cluster follows.
 #[derive(Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
@@ -107,6 +108,8 @@ pub struct Status {
     pub node: String,
     /// The newest commit that was accepted. Only a descendant follows it without consent.
     pub head: Option<Commit>,
+    /// The [`Source::selection`] with which it was accepted.
+    pub selection: String,
     /// Whether every app has been compared with `head`.
     pub is_checked: bool,
     /// The last [`Requests::poll`] that was served.
@@ -148,10 +151,15 @@ impl Source {
         self.cluster.as_ref().map(|name| format!("clusters/{name}"))
     }
 
+    /// Returns a digest of the settings that decide whether a commit is accepted, and which apps it has.
+    pub fn selection(&self) -> String {
+        let settings = json!([self.paths, self.excluded, self.cluster, self.remote.signers]);
+        blake3::hash(settings.to_string().as_bytes()).to_hex()[..16].to_owned()
+    }
+
     /// Returns a question about the change that `subject` identifies, unless there is no reason or it has consent.
     pub fn ask(&self, subject: &[&str], reasons: Vec<String>) -> Option<Question> {
-        let text = serde_json::to_vec(&(subject, &reasons)).expect("strings serialise");
-        let id = blake3::hash(&text).to_hex()[..16].to_owned();
+        let id = blake3::hash(json!([subject, reasons]).to_string().as_bytes()).to_hex()[..16].to_owned();
         (!reasons.is_empty() && !self.requests.approved.contains(&id)).then_some(Question { id, reasons })
     }
 }

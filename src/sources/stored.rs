@@ -11,12 +11,14 @@ use serde::Serialize;
 use serde::de::DeserializeOwned;
 use serde_json::{Value, json};
 
+use skein_base::time::Wall;
+use skein_insight::text;
 use skein_object::typed::{Data, Metadata};
 use skein_object::{Key, kinds};
 use skein_state::storage;
 use skein_state::store::{Change, Entry, Snapshot};
 
-use crate::{App, Source, Status};
+use crate::{App, Source, State, Status};
 
 /// The namespace of the objects.
 pub const NAMESPACE: &str = "kube-system";
@@ -29,6 +31,11 @@ pub const IDENTITIES: &str = "keys.txt";
 
 const DOCUMENT: &str = "json";
 const STATUS: &str = "skein.dev/sync-status";
+const RENEWED: &str = "skein.dev/sync-renewed";
+const PROBLEM: &str = "skein.dev/sync-problem";
+const PROBLEM_SOURCE: &str = "skein.dev/sync-source";
+const PROBLEM_NAMESPACE: &str = "skein.dev/sync-namespace";
+const MAX_PROBLEM_CHARS: usize = 1_000;
 
 /// Returns the key of a source's Secret.
 pub fn source_key(source: &str) -> Key {
@@ -98,13 +105,23 @@ pub fn write_app(view: &Snapshot, source: &str, app: &App) -> Change {
     write(view, app_key(source, &app.name), |secret| {
         set_document(secret, app);
         set_owner(secret, view, source);
+        let is_stuck =
+            matches!(app.state, State::RolledBack | State::Failed | State::Invalid | State::Refused | State::Waiting);
+        let problem = format!("Commit {} of {} is {:?}: {}", app.commit.short(), app.name, app.state, app.message);
+        set_problem(secret, source, is_stuck.then_some(problem));
+        secret["metadata"]["annotations"][PROBLEM_NAMESPACE] = app.namespace.as_str().into();
     })
 }
 
 /// Returns the change that stores a status.
-pub fn write_status(view: &Snapshot, source: &str, status: &Status) -> Change {
+pub fn write_status(view: &Snapshot, source: &str, status: &Status, now: Wall) -> Change {
     write(view, status_key(source), |lease| {
-        lease["metadata"]["annotations"] = json!({STATUS: json!(status).to_string()});
+        let question = status.question.as_ref().map(|it| it.reasons.join(" "));
+        set_problem(lease, source, status.problem.clone().or(question));
+        lease["metadata"]["annotations"][STATUS] = json!(status).to_string().into();
+        // A write that changes nothing would not ask the majority.
+        lease["metadata"]["annotations"][RENEWED] = now.0.to_string().into();
+        lease["spec"] = json!({"holderIdentity": status.node});
         set_owner(lease, view, source);
     })
 }
@@ -122,6 +139,13 @@ fn write(view: &Snapshot, key: Key, edit: impl FnOnce(&mut Value)) -> Change {
 fn set_document(secret: &mut Value, document: &impl Serialize) {
     secret["type"] = "Opaque".into();
     secret["data"] = json!({DOCUMENT: BASE64_STANDARD.encode(serde_json::to_vec(document).expect("it is plain data"))});
+}
+
+/// Marks an object for `agent why`.
+fn set_problem(object: &mut Value, source: &str, problem: Option<String>) {
+    object["metadata"]["labels"] = json!({PROBLEM: problem.is_some().to_string()});
+    let problem = text::shorten(&problem.unwrap_or_default(), MAX_PROBLEM_CHARS);
+    object["metadata"]["annotations"] = json!({PROBLEM: problem, PROBLEM_SOURCE: source});
 }
 
 fn set_owner(object: &mut Value, view: &Snapshot, source: &str) {

@@ -1,13 +1,18 @@
 //! Deploying from git: the [`Source`], the record of each of its [`App`]s, and the [`job`]s that deploy them.
 
 mod app;
+pub mod consent;
 pub mod defaults;
 pub mod diff;
 pub mod drift;
 pub mod job;
+pub mod judge;
+pub mod layout;
+pub mod schedule;
 mod source;
 pub mod stored;
 pub mod summary;
+mod transitions;
 
 pub use app::{App, Attempt, Baseline, Preview, State, Verdict};
 pub use source::{Commit, Credentials, Owner, Question, Reference, Remote, Requests, Source, Status};

@@ -5,6 +5,8 @@ use std::collections::BTreeMap;
 use serde::{Deserialize, Serialize};
 use serde_json::json;
 
+use crate::App;
+
 /// A branch or tag that the cluster follows.
 #[derive(Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 // A setting of a later build may be a guard.
@@ -118,6 +120,19 @@ pub struct Status {
     pub problem: Option<String>,
     /// The question about a newer commit.
     pub question: Option<Question>,
+}
+
+impl Status {
+    /// Whether the commit `id` is the accepted one, with this [`Source::selection`].
+    pub fn has(&self, id: &str, selection: &str) -> bool {
+        self.head.as_ref().is_some_and(|head| head.id == id) && self.selection == selection
+    }
+
+    /// Returns the commit that the next one has to follow. A backup has no status, so there the `apps` tell.
+    pub fn newest<'a>(&'a self, apps: &'a [App]) -> Option<&'a Commit> {
+        let last = apps.iter().filter_map(|app| app.attempt.as_ref()).max_by_key(|it| it.began);
+        self.head.as_ref().or(last.map(|it| &it.commit))
+    }
 }
 
 /// A commit.

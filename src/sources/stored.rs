@@ -18,6 +18,8 @@ use skein_object::{Key, kinds};
 use skein_state::storage;
 use skein_state::store::{Change, Entry, Snapshot};
 
+use crate::job::Error;
+use crate::summary::outcome;
 use crate::{App, Source, State, Status};
 
 /// The namespace of the objects.
@@ -77,6 +79,16 @@ pub fn apps(view: &Snapshot, source: &str) -> Vec<App> {
     app_secrets(view, source).into_iter().filter_map(|secret| read(secret)).collect()
 }
 
+/// Reads an app. One that has no record is new.
+///
+/// # Errors
+/// Fails if the record is unreadable, since the app would otherwise be deployed as if it had no data.
+pub fn app(view: &Snapshot, source: &str, name: &str) -> Result<App, Error> {
+    let key = app_key(source, name);
+    let new = || (!view.is_undecryptable(&key)).then(|| App { name: name.into(), ..App::default() });
+    view.get(&key).map_or_else(new, |it| read(it)).ok_or_else(|| Error::refused(format!("{key} is unreadable")))
+}
+
 /// Reads the status of a source.
 pub fn status(view: &Snapshot, source: &str) -> Status {
     let lease = view.get(&status_key(source)).map(|it| it.value()).unwrap_or_default();
@@ -107,7 +119,7 @@ pub fn write_app(view: &Snapshot, source: &str, app: &App) -> Change {
         set_owner(secret, view, source);
         let is_stuck =
             matches!(app.state, State::RolledBack | State::Failed | State::Invalid | State::Refused | State::Waiting);
-        let problem = format!("Commit {} of {} is {:?}: {}", app.commit.short(), app.name, app.state, app.message);
+        let problem = format!("Commit {} of {}: {}. {}", app.commit.short(), app.name, outcome(app.state), app.message);
         set_problem(secret, source, is_stuck.then_some(problem));
         secret["metadata"]["annotations"][PROBLEM_NAMESPACE] = app.namespace.as_str().into();
     })
@@ -117,7 +129,11 @@ pub fn write_app(view: &Snapshot, source: &str, app: &App) -> Change {
 pub fn write_status(view: &Snapshot, source: &str, status: &Status, now: Wall) -> Change {
     write(view, status_key(source), |lease| {
         let question = status.question.as_ref().map(|it| it.reasons.join(" "));
-        set_problem(lease, source, status.problem.clone().or(question));
+        set_problem(
+            lease,
+            source,
+            status.problem.clone().or(question).map(|it| format!("Source {source} is stuck: {it}")),
+        );
         lease["metadata"]["annotations"][STATUS] = json!(status).to_string().into();
         // A write that changes nothing would not ask the majority.
         lease["metadata"]["annotations"][RENEWED] = now.0.to_string().into();

@@ -1,0 +1,162 @@
+//! Finds the apps of a commit, and recognizes those whose directory was renamed.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::ops::Bound;
+
+use skein_compose::convert::names;
+
+use crate::job::{File, Format, Mode, Tree};
+use crate::{App, Source};
+
+/// The most apps of one source.
+pub const MAX_APPS: usize = 200;
+
+/// The files that make their directory an app. The first one decides.
+const MARKERS: [(&str, Format); 8] = [
+    ("compose.yaml", Format::Compose),
+    ("compose.yml", Format::Compose),
+    ("docker-compose.yml", Format::Compose),
+    ("docker-compose.yaml", Format::Compose),
+    ("kustomization.yaml", Format::Kustomize),
+    ("kustomization.yml", Format::Kustomize),
+    ("Kustomization", Format::Kustomize),
+    ("Chart.yaml", Format::Helm),
+];
+/// The names of directories that by convention hold parts of apps.
+const SHARED: [&str; 4] = ["base", "bases", "components", "clusters"];
+/// The deepest directory that can be an app.
+const MAX_DEPTH: usize = 32;
+
+/// The apps of a commit, by name.
+pub type Layout = BTreeMap<String, Directory>;
+
+/// The directory of an app.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub struct Directory {
+    /// Its path in the tree.
+    pub path: String,
+    /// The app's format.
+    pub format: Format,
+    /// A digest of its files.
+    pub contents: String,
+}
+
+/// A commit that a source cannot use.
+#[derive(Debug, PartialEq, Eq, thiserror::Error)]
+pub enum Error {
+    /// A directory that the settings name is missing.
+    #[error("it has no directory {0:?}")]
+    Missing(String),
+    /// There are over [`MAX_APPS`] apps.
+    #[error("it has {0} apps, and the limit is {MAX_APPS}: choose some with --path")]
+    TooMany(usize),
+}
+
+/// Finds and names the apps of `tree`. The `known` ones keep their names.
+///
+/// # Errors
+/// See [`Error`].
+pub fn of(source: &Source, tree: &Tree, known: &[App]) -> Result<Layout, Error> {
+    let mut found = BTreeMap::new();
+    for root in source.paths.iter().map(String::as_str).chain(source.paths.is_empty().then_some("")) {
+        search(source, tree, root, &mut found);
+    }
+    let mut required = source.paths.iter().cloned().chain(source.values_dir());
+    // Consent decides about a commit without any app.
+    if let Some(missing) = required.find(|dir| !has_files(tree, dir)).filter(|_| !found.is_empty()) {
+        return Err(Error::Missing(missing));
+    }
+    if found.len() > MAX_APPS {
+        return Err(Error::TooMany(found.len()));
+    }
+    let directories = found.into_iter().map(|(path, format)| Directory { contents: digest(tree, &path), path, format });
+    Ok(name(source, directories.collect(), known))
+}
+
+/// Whether there is a file, link or submodule at or below `dir`.
+pub fn has_files(tree: &Tree, dir: &str) -> bool {
+    tree.contains_key(dir) || below(tree, dir).next().is_some()
+}
+
+fn search(source: &Source, tree: &Tree, dir: &str, found: &mut BTreeMap<String, Format>) {
+    if source.excluded.iter().any(|it| it == dir) || dir.split('/').count() > MAX_DEPTH {
+        return;
+    }
+    if let Some((_, format)) = MARKERS.iter().find(|(name, _)| tree.contains_key(&join(dir, name))) {
+        found.insert(dir.to_owned(), *format);
+        return;
+    }
+    let mut inner = BTreeMap::new();
+    for child in BTreeSet::from_iter(below(tree, dir).filter_map(|(path, _)| Some(path.split_once('/')?.0))) {
+        if !child.starts_with(['.', '_']) && !SHARED.contains(&child) {
+            search(source, tree, &join(dir, child), &mut inner);
+        }
+    }
+    let has_manifest = || below(tree, dir).any(|(path, file)| !path.contains('/') && is_manifest(path, file));
+    if inner.values().all(|it| *it == Format::Manifests) && has_manifest() {
+        found.insert(dir.to_owned(), Format::Manifests);
+    } else {
+        found.extend(inner);
+    }
+}
+
+/// Does not parse the file, since one with a syntax error must be reported and not taken for a removal.
+fn is_manifest(name: &str, file: &File) -> bool {
+    let text = || String::from_utf8_lossy(&file.bytes);
+    !name.starts_with('.')
+        && [".yaml", ".yml", ".json"].iter().any(|it| name.ends_with(it))
+        && (file.mode == Mode::Link || text().contains("apiVersion") && text().contains("kind"))
+}
+
+fn name(source: &Source, mut open: Vec<Directory>, known: &[App]) -> Layout {
+    let (mut layout, deployed) = (Layout::new(), Vec::from_iter(known.iter().filter(|app| app.attempt.is_some())));
+    let rules: [fn(&App, &Directory) -> bool; 3] = [
+        |app, dir| app.dir == dir.path,
+        |app, dir| app.contents == dir.contents,
+        |app, dir| base_name(&app.dir) == base_name(&dir.path),
+    ];
+    for matches in rules {
+        let left = Vec::from_iter(deployed.iter().filter(|app| !layout.contains_key(&app.name)));
+        for app in &left {
+            if let [index] = Vec::from_iter((0..open.len()).filter(|&index| matches(app, &open[index])))[..]
+                && left.iter().filter(|other| matches(other, &open[index])).count() == 1
+            {
+                layout.insert(app.name.clone(), open.remove(index));
+            }
+        }
+    }
+    let label = |text: &str| names::namespace(&if text.is_empty() { &source.name } else { text }.to_lowercase());
+    let short = Vec::from_iter(open.iter().map(|dir| label(base_name(&dir.path))));
+    for (dir, own) in open.into_iter().zip(&short) {
+        let earlier = known.iter().find(|app| app.dir == dir.path).map(|app| app.name.clone());
+        let unique = (short.iter().filter(|other| *other == own).count() == 1).then(|| own.clone());
+        let is_free = |name: &String| !layout.contains_key(name) && deployed.iter().all(|app| app.name != *name);
+        let numbered = (2..).map(|number| label(&format!("{own}-{number}")));
+        let name = earlier.into_iter().chain(unique).chain([label(&dir.path)]).chain(numbered).find(is_free);
+        layout.insert(name.expect("the numbers do not end"), dir);
+    }
+    layout
+}
+
+fn digest(tree: &Tree, dir: &str) -> String {
+    let mut hasher = blake3::Hasher::new();
+    for (path, file) in below(tree, dir) {
+        hasher.update(format!("{path}\0{}\0", file.bytes.len()).as_bytes()).update(&file.bytes);
+    }
+    hasher.finalize().to_hex()[..32].to_owned()
+}
+
+/// Lists the files below `dir`, by their paths in it.
+fn below<'a>(tree: &'a Tree, dir: &str) -> impl Iterator<Item = (&'a str, &'a File)> {
+    let prefix = join(dir, "");
+    let files = tree.range::<str, _>((Bound::Included(prefix.as_str()), Bound::Unbounded));
+    files.map_while(move |(path, file)| Some((path.strip_prefix(&prefix)?, file)))
+}
+
+fn join(dir: &str, name: &str) -> String {
+    if dir.is_empty() { name.to_owned() } else { format!("{dir}/{name}") }
+}
+
+fn base_name(path: &str) -> &str {
+    path.rsplit('/').next().unwrap_or(path)
+}

@@ -9,6 +9,7 @@ pub mod files;
 pub mod load;
 pub mod model;
 pub mod project;
+pub mod remembered;
 
 pub use diagnostic::{Error, Position, Warning};
 pub use files::Files;

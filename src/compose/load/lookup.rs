@@ -51,6 +51,9 @@ pub fn find(session: &mut Session<'_>) -> Result<Found, Error> {
     if dir != start {
         add_env_files(session, &dir, &mut variables)?;
     }
+    if !files.is_empty() {
+        files.extend(options.last_file.as_deref().map(absolute));
+    }
     Ok(Found { files, dir, variables })
 }
 
@@ -92,7 +95,7 @@ pub fn add_variables(
 
 /// Returns the Compose file of the nearest directory that has one, and its override file.
 fn search(session: &mut Session<'_>, start: &Path) -> Vec<PathBuf> {
-    for dir in start.ancestors() {
+    for dir in start.ancestors().take(if session.options.no_parent_lookup { 1 } else { usize::MAX }) {
         if let Some(file) = first_of(session, dir, &FILE_NAMES) {
             return [Some(file), first_of(session, dir, &OVERRIDE_NAMES)].into_iter().flatten().collect();
         }
@@ -120,9 +123,10 @@ pub fn project_name(session: &mut Session<'_>, found: &Found, documents: &[Node]
         return Err(Error::new(Position::default(), format!("the project name {} {rule}", quoted(name))));
     }
     let written = documents.iter().rev().find(|document| !document.field("name").is_empty());
+    let of_dir = || found.dir.file_name().unwrap_or_default().to_string_lossy().into_owned();
     let (at, name) = match written.and_then(|document| Some((&document.get("name")?.at, document.field("name")))) {
         Some((at, name)) => (at.clone(), template::substitute(session, at, name, &[&found.variables])?),
-        None => (Position::default(), found.dir.file_name().unwrap_or_default().to_string_lossy().into_owned()),
+        None => (Position::default(), session.options.default_name.clone().unwrap_or_else(of_dir)),
     };
     let message = || format!("{} gives no project name; choose one with -p", quoted(&name));
     Some(normalize(&name)).filter(|name| !name.is_empty()).ok_or_else(|| Error::new(at, message()))

@@ -14,6 +14,12 @@ pub struct Options {
     pub stdin: Option<Vec<u8>>,
     /// `-p`.
     pub project_name: Option<String>,
+    /// The name that takes the place of the directory's.
+    pub default_name: Option<String>,
+    /// A file that is read after those that are named or found.
+    pub last_file: Option<PathBuf>,
+    /// Whether the search for files stays out of parent directories.
+    pub no_parent_lookup: bool,
     /// `--project-directory`.
     pub project_dir: Option<PathBuf>,
     /// `--profile`. `*` enables all services.

@@ -7,6 +7,7 @@ use skein_agent::admin::history::{self, Change, History};
 use skein_agent::admin::request::Request;
 use skein_base::ids::Revision;
 use skein_client::{self as client, Client};
+use skein_deploy::rollback::{Subject, warn_of_undo};
 use skein_insight::reference;
 use skein_insight::text::printable;
 use skein_object::Key;
@@ -16,7 +17,7 @@ use skein_updates::rollback::{Policy, Record, loss, template_of, version};
 
 use super::agent::Agent;
 use super::prompt;
-use super::rollback::{self, Subject};
+use super::rollback;
 use super::status::Format;
 
 /// Maximum number of characters printed of a value.
@@ -95,7 +96,7 @@ async fn warn(client: &Client, key: &Key, current: &Value, template: &Value) -> 
         return Ok(None);
     }
     let subject = Subject { client, object: format!("{}/{}", key.kind.singular, key.name), namespace: &key.namespace };
-    let gives_up_writes = rollback::warn_of_undo(&subject.object, &subject.progress().await?, template);
+    let gives_up_writes = warn_of_undo(&subject.object, &subject.progress().await?, template);
     let lease = Record::key(Metadata::of_object(current).uid().parse().ok().context("the object has no uid")?);
     let stored = client.find(&reference::path(&lease)).await?;
     let record = stored.and_then(|stored| Record::read(&Entry::of(lease, Revision(0), &stored)));

@@ -20,7 +20,6 @@ mod logs;
 mod naming;
 mod notify;
 mod plans;
-mod progress;
 mod prompt;
 mod recover;
 mod releases;
@@ -49,6 +48,7 @@ use tracing_subscriber::EnvFilter;
 
 use skein_agent::admin::admin_socket::AdminCommand;
 use skein_config::{Config, Settings};
+use skein_deploy::progress;
 
 use connection::ConnectionArgs;
 

@@ -5,27 +5,21 @@ use std::time::{Duration, Instant};
 
 use anyhow::{Context as _, bail, ensure};
 use hyper::{Method, StatusCode};
-use serde_json::Value;
 
 use skein_client::{Client, refused_with};
+use skein_deploy::rollback::{BLOCKED_TIMEOUT, POLL_INTERVAL, REQUEST_TIMEOUT, Subject, describe};
 use skein_insight::ObjectRef;
 use skein_insight::apps::Source;
 use skein_insight::naming::{Named, Part};
 use skein_insight::rollback::{Progress, Proposal};
-use skein_insight::text::{self, printable};
-use skein_updates::rollback::{Failure, Phase, version};
+use skein_insight::text::printable;
+use skein_updates::rollback::Phase;
 
 use super::connection::ConnectionArgs;
 use super::{findings, naming, prompt, token};
 
-/// Interval between two questions about an update.
-pub const POLL_INTERVAL: Duration = Duration::from_millis(250);
-/// The time after which a blocked update counts as failed. Until then the condition may be that of the former spec.
-pub const BLOCKED_TIMEOUT: Duration = Duration::from_secs(5);
 /// The question before a write that takes a watched update back with its data.
 pub const UNDO_QUESTION: &str = "Give up these writes?";
-/// Timeout of one request.
-const REQUEST_TIMEOUT: Duration = Duration::from_secs(15);
 
 /// The arguments of `agent rollback`.
 #[derive(clap::Args)]
@@ -56,39 +50,6 @@ pub struct Args {
     timeout: Duration,
     #[command(flatten)]
     connection: ConnectionArgs,
-}
-
-/// A workload whose update the API server is asked about.
-pub struct Subject<'a> {
-    /// The connection.
-    pub client: &'a Client,
-    /// The workload as `KIND/NAME`.
-    pub object: String,
-    /// Its namespace.
-    pub namespace: &'a str,
-}
-
-impl Subject<'_> {
-    /// Reads the state of the update.
-    ///
-    /// # Errors
-    /// Fails if the server is unreachable or refuses.
-    pub async fn progress(&self) -> anyhow::Result<Progress> {
-        serde_json::from_value(self.ask("").await?).context("the server's answer is not understood")
-    }
-
-    /// Returns the command that explains the workload.
-    pub fn why(&self) -> String {
-        format!("agent why {} -n {}", text::quote(&self.object), text::quote(self.namespace))
-    }
-
-    async fn ask(&self, action: &str) -> anyhow::Result<Value> {
-        let pairs = [("object", self.object.as_str()), ("namespace", self.namespace), ("action", action)];
-        let query = url::form_urlencoded::Serializer::new(String::new()).extend_pairs(pairs).finish();
-        let path = format!("/skein.dev/rollback?{query}");
-        let answer = tokio::time::timeout(REQUEST_TIMEOUT, self.client.send(Method::GET, &path, &Value::Null)).await;
-        answer.context("the agent did not answer")?
-    }
 }
 
 /// Runs the command.
@@ -169,16 +130,6 @@ async fn plan<'a>(
     Ok(steps)
 }
 
-/// Prints what a write of `template` costs if it takes a watched update back. Returns whether it gives up writes.
-pub fn warn_of_undo(object: &str, progress: &Progress, template: &Value) -> bool {
-    let is_new = version(template) != progress.wanted;
-    let Some(warning) = progress.warning.as_ref().filter(|it| is_new && it.applies_to(template)) else {
-        return false;
-    };
-    eprintln!("warning: {}", printable(&format!("{object}: {}", warning.message)));
-    warning.gives_up_writes
-}
-
 /// Waits until the controller has ended the watch period. The pods of a version that is kept need not be ready.
 async fn await_answer(subject: &Subject<'_>, proposal: &Proposal, timeout: Duration) -> anyhow::Result<()> {
     let start = Instant::now();
@@ -192,11 +143,6 @@ async fn await_answer(subject: &Subject<'_>, proposal: &Proposal, timeout: Durat
         ensure!(start.elapsed() < timeout, "timed out: {} waits for the leader", subject.object);
         tokio::time::sleep(POLL_INTERVAL).await;
     }
-}
-
-/// Formats the outcome of a rollback for a terminal, with the log lines indented.
-pub fn describe(failure: &Failure) -> String {
-    failure.message().lines().map(printable).collect::<Vec<_>>().join("\n  ")
 }
 
 async fn check_unchanged(subject: &Subject<'_>, proposal: &Proposal) -> anyhow::Result<()> {

@@ -1,5 +1,7 @@
 //! A client of the API, and its kubeconfig.
 
+#![allow(clippy::disallowed_methods, clippy::disallowed_types)]
+
 mod client;
 mod client_config;
 mod servers;

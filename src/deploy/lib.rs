@@ -1,3 +1,8 @@
 //! Plans and applies Compose projects and manifests.
 
+#![allow(clippy::disallowed_methods, clippy::disallowed_types)]
+
+pub mod compose;
 pub mod job;
+pub mod progress;
+pub mod rollback;

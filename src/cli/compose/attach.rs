@@ -2,13 +2,14 @@
 
 use tokio::signal::unix::{Signal, SignalKind, signal};
 
+use skein_deploy::compose::namespace::Namespace;
+use skein_deploy::compose::selection::Selection;
+use skein_deploy::compose::snapshot::Snapshot;
+use skein_deploy::compose::wait::{self, Goal};
+use skein_deploy::compose::{lifecycle, report};
+
 use super::args::Up;
 use super::logs::{self, View};
-use super::namespace::Namespace;
-use super::selection::Selection;
-use super::snapshot::Snapshot;
-use super::wait::{self, Goal};
-use super::{lifecycle, report};
 
 /// The exit code after an interrupt, as in a shell.
 pub const INTERRUPTED: u8 = 130;

@@ -6,10 +6,9 @@ use anyhow::Context as _;
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
 
+use skein_deploy::compose::namespace::Namespace;
+use skein_deploy::compose::objects;
 use skein_object::typed::Data;
-
-use super::namespace::Namespace;
-use super::objects;
 
 /// The annotation of the Secrets that the cluster has issued.
 const ISSUED: &str = "skein.dev/issued";

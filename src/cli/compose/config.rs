@@ -9,12 +9,11 @@ use serde_json::json;
 use skein_compose::Project;
 use skein_compose::convert::{self, Conversion, names};
 use skein_compose::load::{self, Format, Options};
-
-use crate::findings;
+use skein_deploy::compose::report;
+use skein_deploy::compose::source;
 
 use super::args::{Config, Output};
-use super::report;
-use super::source;
+use crate::findings;
 
 /// Runs `config`.
 pub fn print_model(options: &Options, args: &Config) -> anyhow::Result<()> {

@@ -7,13 +7,13 @@ use std::path::{Path, PathBuf};
 use anyhow::{Context as _, bail, ensure};
 
 use skein_compose::Project;
+use skein_deploy::compose::import::{Archive, written_by};
+use skein_deploy::compose::namespace::Namespace;
+use skein_deploy::compose::report;
+use skein_deploy::compose::snapshot::{Container, Snapshot};
 use skein_object::typed::Pod;
 
-use super::import::{Archive, written_by};
-use super::namespace::Namespace;
 use super::pipe::Shell;
-use super::report;
-use super::snapshot::{Container, Snapshot};
 
 /// Prints the kind of the path `$1`, and then that path with its links resolved.
 const STAT: &str = r#"if [ -d "$1" ]; then echo directory; elif [ -e "$1" ] || [ -L "$1" ]; then echo file; else echo none; fi

@@ -12,15 +12,15 @@ use tokio_tungstenite::tungstenite::{self, Message};
 
 use skein_client::WebSocket;
 use skein_compose::Project;
+use skein_deploy::compose::namespace::Namespace;
+use skein_deploy::compose::objects;
+use skein_deploy::compose::snapshot::Snapshot;
 use skein_insight::text::printable;
 use skein_io::MAX_CHUNK_BYTES;
 use skein_io::channel::{CLOSE, RESIZE, STATUS, STDERR, STDIN, STDOUT};
 use skein_object::typed::Outcome;
 
 use super::args::Exec;
-use super::namespace::Namespace;
-use super::objects;
-use super::snapshot::Snapshot;
 
 /// The protocol of exec and attach sessions.
 pub const PROTOCOL: &str = "v5.channel.k8s.io";

@@ -15,14 +15,14 @@ use jiff::Timestamp;
 use skein_client::{self as client, JSON};
 use skein_compose::Project;
 use skein_compose::load::units;
+use skein_deploy::compose::namespace::Namespace;
+use skein_deploy::compose::snapshot::{Container, Snapshot};
+use skein_deploy::compose::watch::Watch;
+use skein_deploy::compose::{objects, report};
 use skein_insight::text::printable;
 use skein_object::typed::Workload;
 
 use super::args::Logs;
-use super::namespace::Namespace;
-use super::snapshot::{Container, Snapshot};
-use super::watch::Watch;
-use super::{objects, report};
 
 /// The longest line that is buffered. A longer one is printed in pieces.
 const MAX_LINE_BYTES: usize = 1 << 20;

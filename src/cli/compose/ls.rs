@@ -7,12 +7,13 @@ use serde::Serialize;
 
 use skein_client::Client;
 use skein_compose::convert::names;
+use skein_deploy::compose::namespace::{Namespace, list_everywhere};
+use skein_deploy::compose::snapshot::Snapshot;
+use skein_deploy::compose::{objects, record};
 use skein_insight::text::printable;
 use skein_object::typed::Data;
 
-use super::namespace::{Namespace, list_everywhere};
-use super::snapshot::Snapshot;
-use super::{objects, ps, record};
+use super::ps;
 use crate::findings;
 
 /// The number of projects that are read at once.

@@ -7,46 +7,19 @@ mod args;
 mod attach;
 mod build;
 mod ca;
+mod commands;
 mod config;
 mod cp;
-mod differences;
-mod docker;
-mod down;
-mod edits;
 mod exec;
-mod floating;
-pub(super) mod import;
-mod lifecycle;
 mod logs;
 mod ls;
-mod namespace;
-mod networks;
-mod objects;
-mod one_off;
 mod pipe;
-mod plan;
 pub(super) mod protect;
 mod ps;
-mod pull;
-mod record;
-mod replicas;
-mod report;
 mod run;
-mod selection;
 mod session;
-mod sidecars;
-mod snapshot;
-mod source;
 mod summary;
-mod target;
-#[cfg(test)]
-mod tests;
 mod up;
-mod updates;
-mod values;
-mod views;
-mod wait;
-mod watch;
 
 use std::io::IsTerminal as _;
 use std::path::PathBuf;
@@ -55,12 +28,13 @@ use anyhow::ensure;
 
 use skein_compose::convert::Target;
 use skein_compose::load::Options;
+use skein_deploy::compose::namespace::Namespace;
+use skein_deploy::compose::selection::Selection;
+use skein_deploy::compose::target::Survey;
+use skein_deploy::compose::{report, source, target, values};
 
 use self::args::{Command, Convert};
-use self::namespace::Namespace;
-use self::selection::Selection;
 use self::session::Session;
-use self::target::Survey;
 
 pub use self::args::Args;
 
@@ -69,7 +43,7 @@ pub fn run(args: &Args, settings_file: Option<PathBuf>) -> anyhow::Result<u8> {
     if args.progress.as_deref() == Some("quiet") || matches!(&args.command, Command::Pull(pull) if pull.quiet) {
         report::silence();
     }
-    let options = source::options(&args.project)?;
+    let options = session::options(&args.project)?;
     match &args.command {
         Command::Config(config) => config::print_model(&options, config).map(|()| 0),
         Command::Convert(convert) => run_convert(args, convert, &options, settings_file).map(|()| 0),
@@ -99,7 +73,7 @@ async fn dispatch(session: &Session, command: &Command) -> anyhow::Result<u8> {
         Command::Up(args) => up::run(session, args).await,
         Command::Run(args) => run::run(session, args).await,
         Command::Ls(args) => ls::run(&session.client, args).await.map(|()| 0),
-        Command::Pull(args) => pull::run(session, args).await.map(|()| 0),
+        Command::Pull(args) => commands::run_pull(session, args).await.map(|()| 0),
         Command::Build(args) => up::build(session, args).await.map(|()| 0),
         _ => dispatch_by_name(session, command).await,
     }
@@ -112,14 +86,14 @@ async fn dispatch_by_name(session: &Session, command: &Command) -> anyhow::Resul
     namespace.object().await?;
     match command {
         Command::Exec(args) => return exec::run(namespace, project, args).await,
-        Command::Down(args) => down::run(session, namespace, project, args).await?,
+        Command::Down(args) => commands::run_down(session, namespace, project, args).await?,
         Command::Cp(args) => cp::run(namespace, project, args).await?,
         Command::Ps(args) => ps::run(namespace, project, args).await?,
         Command::Logs(args) => logs::run(namespace, project, args, session.colour).await?,
         Command::Ca => ca::run(namespace).await?,
-        Command::Restart(args) => lifecycle::run_restart(namespace, project, args).await?,
-        Command::Stop(args) => lifecycle::run_stop(namespace, project, args).await?,
-        Command::Start(args) => lifecycle::run_start(namespace, project, args).await?,
+        Command::Restart(args) => commands::run_restart(namespace, project, args).await?,
+        Command::Stop(args) => commands::run_stop(namespace, project, args).await?,
+        Command::Start(args) => commands::run_start(namespace, project, args).await?,
         Command::Up(_)
         | Command::Run(_)
         | Command::Ls(_)
@@ -146,7 +120,8 @@ fn run_convert(
         let survey = skein_client::wait(Survey::read(&namespace))?;
         let others = skein_client::wait(target::others(&client, &selection.project))?;
         let secrecy = skein_client::wait(values::secrecy(&client))?;
-        let mut target = Target { others, secrecy, is_preview: true, ..survey.target(&selection.project, &data_dir) };
+        let local_node = session::local_node(&survey.nodes, &data_dir);
+        let mut target = Target { others, secrecy, is_preview: true, ..survey.target(&selection.project, local_node) };
         let workloads: Vec<_> = survey.snapshot.workloads.iter().collect();
         // A fault of the project is reported below, and is no reason to do without the cluster.
         if selection.convert_all(&target).is_ok() {

@@ -7,14 +7,15 @@ use futures_util::{SinkExt as _, StreamExt as _};
 use tokio_tungstenite::tungstenite::Message;
 
 use skein_client::Client;
+use skein_deploy::compose::import::Archive;
+use skein_deploy::compose::objects;
+use skein_deploy::compose::snapshot::Container;
 use skein_insight::text::printable;
 use skein_io::MAX_CHUNK_BYTES;
 use skein_io::channel::{CLOSE, STATUS, STDERR, STDIN, STDOUT};
 use skein_object::typed::Outcome;
 
-use super::import::Archive;
-use super::snapshot::Container;
-use super::{exec, objects};
+use super::exec;
 
 /// The most bytes of a script's standard error that are quoted.
 const MAX_COMPLAINT_BYTES: usize = 2_048;

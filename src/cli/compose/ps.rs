@@ -7,16 +7,15 @@ use serde_json::{Value, json};
 
 use skein_base::time::Wall;
 use skein_compose::Project;
+use skein_deploy::compose::namespace::Namespace;
+use skein_deploy::compose::objects::{self, SERVICE};
+use skein_deploy::compose::snapshot::{Container, Snapshot};
+use skein_deploy::compose::source;
 use skein_insight::text::{self, printable, string};
 use skein_object::typed::{self, Probe, Running, Service, Terminated};
 
-use crate::findings;
-
 use super::args::Ps;
-use super::namespace::Namespace;
-use super::objects::{self, SERVICE};
-use super::snapshot::{Container, Snapshot};
-use super::source;
+use crate::findings;
 
 /// The template of the default table.
 const TABLE: &str = "{{.Name}}\t{{.Image}}\t{{.Service}}\t{{.Node}}\t{{.Status}}\t{{.Ports}}";

@@ -9,20 +9,20 @@ use serde_json::{Map, Value};
 
 use skein_compose::convert::Secrecy;
 use skein_compose::load::split_command;
+use skein_deploy::compose::namespace::Namespace;
+use skein_deploy::compose::one_off::{self, OneOff};
+use skein_deploy::compose::snapshot::{Container, Poll};
+use skein_deploy::compose::wait::{self, Verdict};
+use skein_deploy::compose::{objects, report, values};
 use skein_insight::text::printable;
 use skein_object::typed::{ContainerStatus, Pod};
-
-use crate::findings;
 
 use super::args::Up;
 use super::attach::{INTERRUPTED, Interrupts};
 use super::exec::{self, RawTerminal};
-use super::namespace::Namespace;
-use super::one_off::{self, OneOff};
 use super::session::Session;
-use super::snapshot::{Container, Poll};
-use super::wait::{self, Verdict};
-use super::{objects, report, up, values};
+use super::up;
+use crate::findings;
 
 /// The time after which the reason of a wait is printed.
 const EXPLAIN_AFTER: Duration = Duration::from_secs(10);

@@ -7,15 +7,14 @@ use anyhow::Context as _;
 
 use skein_compose::Project;
 use skein_compose::convert::{Conversion, shown_path};
+use skein_deploy::compose::namespace::Namespace;
+use skein_deploy::compose::objects::{self, CLAIM};
+use skein_deploy::compose::report;
+use skein_deploy::compose::snapshot::Poll;
 use skein_insight::apps::{State, Summary, volume_name_of};
 use skein_insight::text::printable;
 use skein_object::typed::Metadata;
 use skein_recovery::backups::paths::is_on_every_host;
-
-use super::namespace::Namespace;
-use super::objects::{self, CLAIM};
-use super::report;
-use super::snapshot::Poll;
 
 /// The longest that `up` waits for its summary.
 const SUMMARY_TIMEOUT: Duration = Duration::from_secs(5);

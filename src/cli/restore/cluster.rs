@@ -9,12 +9,12 @@ use serde_json::{Value, json};
 use tokio::runtime::Runtime;
 
 use skein_client::{Client, JSON, Refusal};
+use skein_deploy::compose::import::{self, Archive};
 use skein_object::cause::Cause;
 use skein_object::typed::{Metadata, Object, ObjectList};
 use skein_object::{Key, Kind, kinds};
 use skein_recovery::restore::{Item, Objects};
 
-use crate::compose::import::{self, Archive};
 use crate::progress::Progress;
 
 /// The field manager of a restore's writes.

@@ -13,6 +13,7 @@ use serde_json::{Value, json};
 
 use skein_agent::admin::backup::images::{Stored, socket};
 use skein_client::{self as client, Client};
+use skein_deploy::compose::import;
 use skein_images::{Digest, Image, LocalClient, Sighting};
 use skein_insight::text::printable;
 use skein_object::typed::{Metadata, ObjectList};
@@ -24,7 +25,6 @@ use skein_updates::rollback::retained;
 
 use super::cluster::Cluster;
 use super::source::Source;
-use crate::compose::import;
 use crate::{kubeconfig, progress};
 
 /// The API's path of the catalog.

@@ -9,6 +9,7 @@ use skein_agent::admin::backup::generation::{SavedGeneration, snapshot_name};
 use skein_agent::admin::backup::{BackupDir, objects};
 use skein_agent::admin::join_token;
 use skein_backup::{Claim, Generation, Repository};
+use skein_deploy::compose::import::{self, Archive};
 use skein_insight::text::printable;
 use skein_object::{Key, kinds};
 use skein_recovery::backups::directories::{Directory, Place, State};
@@ -21,7 +22,6 @@ use skein_recovery::restore::{as_claims, is_excluded, select};
 use super::cluster::Cluster;
 use super::directories::Directories;
 use super::images::Images;
-use crate::compose::import::{self, Archive};
 use crate::progress;
 
 pub use skein_agent::admin::backup::STATE;

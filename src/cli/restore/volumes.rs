@@ -4,6 +4,7 @@ use anyhow::{Context as _, ensure};
 use hyper::Method;
 use serde_json::{Value, json};
 
+use skein_deploy::compose::import::Placement;
 use skein_object::typed::{Claim, Metadata, Reference, Volume};
 use skein_object::{Key, kinds};
 use skein_recovery::restore::{Item, Objects, Plan, Transfer, pods_using, staging, volume_of};
@@ -11,7 +12,6 @@ use skein_state::storage::IMPORT;
 
 use super::cluster::{Cluster, wait};
 use super::source::Source;
-use crate::compose::import::Placement;
 use crate::progress;
 
 /// A claim whose data is complete on a node.

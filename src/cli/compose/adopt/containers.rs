@@ -10,11 +10,10 @@ use serde_json::{Value, json};
 use tokio::time::{Instant, sleep};
 
 use skein_compose::model::Service;
+use skein_deploy::compose::docker::{Image, Inspected, Listed};
 use skein_insight::text::{items, quote, string};
 use skein_kubelet::action::labels;
 use skein_runtime::docker::local::{LocalDocker, escape};
-
-use super::super::docker::{Image, Inspected, Listed};
 
 /// Compose's label with the project's name.
 pub const PROJECT: &str = "com.docker.compose.project";

@@ -10,14 +10,15 @@ use serde_json::Value;
 
 use skein_compose::Project;
 use skein_compose::model::{Mount, Service};
+use skein_deploy::compose::adopted::is_same_path;
+use skein_deploy::compose::docker::{Config, Image, MountPoint, PortBinding, Volume};
 use skein_insight::text::{printable, string};
 use skein_object::typed::{Entries, List};
 use skein_runtime::docker::local::LocalDocker;
 
-use super::super::docker::{Config, Image, MountPoint, PortBinding, Volume};
 use super::containers::Container;
 use super::survey::is_anonymous;
-use super::volumes::{self, is_same_path};
+use super::volumes;
 
 const REMEDY: &str = "use the same directory, flags, variables and HOME as for Compose (`sudo -E` keeps the last two)";
 

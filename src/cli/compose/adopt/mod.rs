@@ -12,7 +12,6 @@ mod drift;
 mod plan;
 mod survey;
 mod volumes;
-pub mod writers;
 
 use std::time::Duration;
 
@@ -25,12 +24,13 @@ use skein_client::Client;
 use skein_compose::Project;
 use skein_compose::convert::{Conversion, Remembered};
 use skein_compose::model::Service;
+use skein_deploy::compose::import::{Claims, say};
+use skein_deploy::compose::{adopted, objects, pushed, source};
 use skein_insight::text::quote;
 use skein_object::typed::ObjectList;
 use skein_runtime::docker::local::{LocalDocker, escape};
 
-use super::import::{Claims, say};
-use super::{build, objects, source};
+use super::build;
 use containers::Container;
 use plan::Copy;
 use survey::Image;
@@ -61,13 +61,13 @@ pub async fn inspect(
     is_wanted: bool,
 ) -> anyhow::Result<Adoption> {
     let claims: Vec<_> = contents.iter().filter(|it| objects::kind(it) == objects::CLAIM.1).cloned().collect();
-    survey::add_adopted_volumes(project, &claims);
+    adopted::add_adopted_volumes(project, &claims);
     if !is_wanted {
         return survey::check_unadopted(docker, project, &claims).await.map(|()| Adoption::default());
     }
     let found = find_containers(docker, project).await?;
     ensure!(
-        found.is_empty() || build::pushed::may_push(client).await?,
+        found.is_empty() || pushed::may_push(client).await?,
         "--adopt pushes the containers' images, which needs cluster-wide rights: ask an administrator, or run \
          `docker compose down` first to adopt only the named volumes"
     );

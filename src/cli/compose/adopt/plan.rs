@@ -2,21 +2,21 @@
 
 use std::path::PathBuf;
 
-use anyhow::{Context as _, bail};
+use anyhow::bail;
 use serde_json::{Value, json};
 
 use skein_compose::convert::Origin;
+use skein_deploy::compose::adopted::{ADOPTED, ANONYMOUS};
+use skein_deploy::compose::docker::Volume;
+use skein_deploy::compose::edits;
+use skein_deploy::compose::import::{Claims, due, has_volume, paths, say};
+use skein_deploy::compose::objects::annotation;
+use skein_deploy::compose::writers;
 use skein_runtime::docker::local::LocalDocker;
 use skein_state::storage::IMPORT;
 
-use super::super::docker::Volume;
-use super::super::edits;
-use super::super::import::{Claims, has_volume, say};
-use super::super::objects::annotation;
 use super::containers::Container;
-use super::survey::{ADOPTED, ANONYMOUS};
 use super::volumes::{self, Reader};
-use super::writers;
 
 /// The data for one claim.
 pub struct Copy {
@@ -30,28 +30,13 @@ enum Source {
     Volume(Value, Value),
 }
 
-/// Lists the directories whose claims are new, or still wait for an earlier copy.
+/// Lists the directories that have yet to be copied.
 pub async fn directories(claims: &Claims<'_>) -> anyhow::Result<Vec<Copy>> {
-    let mut copies = Vec::new();
-    for (claim, source) in paths(claims) {
-        let is_due = match claims.client.find(&claims.path(claim)).await? {
-            Some(stored) => !has_volume(&stored) && annotation(&stored, IMPORT).is_some(),
-            None => claims.conversion.imports.iter().any(|import| import.claim == claim),
-        };
-        if is_due {
-            std::fs::File::open(source).with_context(|| format!("failed to read {source:?} for claim {claim}"))?;
-            copies.push(Copy { claim: claim.to_owned(), source: Source::Directory(source.clone()) });
-        }
-    }
-    Ok(copies)
-}
-
-/// Lists the claims that stand for a path of this machine.
-fn paths<'a>(claims: &Claims<'a>) -> impl Iterator<Item = (&'a str, &'a PathBuf)> + use<'a> {
-    claims.conversion.claims.iter().filter_map(|claim| match &claim.origin {
-        Origin::Path(path) => Some((claim.name.as_str(), path)),
-        _ => None,
-    })
+    Ok(due(claims)
+        .await?
+        .into_iter()
+        .map(|it| Copy { claim: it.claim, source: Source::Directory(it.source) })
+        .collect())
 }
 
 /// Lists the Docker volumes that have yet to be copied. Fails if one cannot be, or if its claim has other data.

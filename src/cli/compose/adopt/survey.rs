@@ -3,25 +3,20 @@
 use std::time::Duration;
 
 use anyhow::{Context as _, bail};
-use serde_json::{Value, json};
+use serde_json::Value;
 
 use skein_client::Client;
 use skein_compose::Project;
 use skein_compose::convert::names::image_name;
-use skein_compose::model::{Mount, Service};
+use skein_compose::model::Service;
+use skein_deploy::compose::adopted::{self, add_volume};
+use skein_deploy::compose::docker;
+use skein_deploy::compose::import::say;
+use skein_deploy::compose::pushed;
 use skein_runtime::docker::local::LocalDocker;
-use skein_state::storage::IMPORT;
 
-use super::super::build::pushed;
-use super::super::import::{has_volume, say};
-use super::super::{docker, objects};
 use super::containers::{self, Container};
-use super::volumes::{self, is_same_path};
-
-/// The annotation of a claim that was adopted from an anonymous volume: its service and path, as a JSON list.
-pub const ANONYMOUS: &str = "skein.dev/compose-anonymous";
-/// The start of the [`IMPORT`] annotation of an adopted claim.
-pub const ADOPTED: &str = "Docker volume";
+use super::volumes;
 
 /// The longest that an `up` without `--adopt` waits for a Docker that it may not need.
 const GLANCE_TIMEOUT: Duration = Duration::from_secs(3);
@@ -38,10 +33,7 @@ pub struct Image {
 /// Refuses an `up` without `--adopt` that would run the project twice, or wait for ever.
 pub async fn check_unadopted(docker: &LocalDocker, project: &Project, claims: &[Value]) -> anyhow::Result<()> {
     let (name, hint) = (&project.name, "`agent compose up --adopt`");
-    let is_adopted = |claim: &Value| objects::annotation(claim, IMPORT).is_some_and(|it| it.starts_with(ADOPTED));
-    if claims.iter().any(|claim| is_adopted(claim) && !has_volume(claim)) {
-        bail!("the adoption of project {name:?} was interrupted: finish it with {hint}, or give it up with `down -v`");
-    }
+    adopted::check_complete(project, claims)?;
     let glance = async { tokio::join!(containers::find(docker, name), volumes::of_project(docker, name)) };
     let Ok((Ok(found), Ok(volumes))) = tokio::time::timeout(GLANCE_TIMEOUT, glance).await else { return Ok(()) };
     if let Some(running) = found.iter().find(|it| it.is_running() && project.view().services().contains(it.service())) {
@@ -55,16 +47,6 @@ pub async fn check_unadopted(docker: &LocalDocker, project: &Project, claims: &[
         say(&format!("warning: this machine's Docker has volumes of project {name:?}, which only {hint} copies"));
     }
     Ok(())
-}
-
-/// Keeps mounting the anonymous volumes that were adopted, also those that only an image declares.
-pub fn add_adopted_volumes(project: &mut Project, claims: &[Value]) {
-    for claim in claims.iter().filter(|claim| !objects::is_deleting(claim)) {
-        let place = objects::json_annotation(claim, ANONYMOUS);
-        if let (Some(service), Some(target)) = (place[0].as_str(), place[1].as_str()) {
-            add_volume(project, service, target);
-        }
-    }
 }
 
 /// Adds the containers' volumes that the files do not mention, such as those that an image declares.
@@ -84,20 +66,6 @@ pub fn add_undeclared_volumes(project: &mut Project, containers: &[Container]) {
 /// Whether Docker has made up the name of a volume.
 pub fn is_anonymous(volume: &str) -> bool {
     volume.len() == 64 && volume.bytes().all(|byte| byte.is_ascii_hexdigit())
-}
-
-/// Gives a service an anonymous volume, unless it mounts something at that path.
-fn add_volume(project: &mut Project, service: &str, target: &str) {
-    let Some(spec) = project.model["services"].get_mut(service).filter(|spec| spec.is_object()) else { return };
-    let mut volumes = Service::of(spec).volumes().json().to_vec();
-    let tmpfs = Service::of(spec).tmpfs().filter_map(|mount| mount.split(':').next());
-    if !volumes.iter().map(|volume| Mount::of(volume).target()).chain(tmpfs).any(|path| is_same_path(path, target)) {
-        // A fixed order keeps the pod template the same, whichever source the volumes come from.
-        let is_before = |it: &Value| it["x-adopted"] != true || Mount::of(it).target() < target;
-        volumes
-            .insert(volumes.partition_point(is_before), json!({"type": "volume", "target": target, "x-adopted": true}));
-        spec["volumes"] = volumes.into();
-    }
 }
 
 /// Returns the image that a container ran. If the service's name for it has come to mean another image, on this Docker

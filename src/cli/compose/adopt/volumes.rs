@@ -7,10 +7,11 @@ use hyper::Method;
 use serde_json::{Value, json};
 
 use skein_compose::convert::Origin;
+use skein_deploy::compose::adopted::is_same_path;
+use skein_deploy::compose::docker::{Image, Info, Listed, Volume, VolumeList};
+use skein_deploy::compose::import::{self, Archive};
 use skein_runtime::docker::local::{LocalDocker, escape};
 
-use super::super::docker::{Image, Info, Listed, Volume, VolumeList};
-use super::super::import::{self, Archive};
 use super::containers::{self, Container, PROJECT};
 
 /// The path at which the reader container has the volume.
@@ -54,11 +55,6 @@ pub async fn of_project(docker: &LocalDocker, project: &str) -> std::io::Result<
     let filters = escape(&json!({"label": [format!("{PROJECT}={project}")]}).to_string());
     let listed = docker.get(&format!("/volumes?filters={filters}")).await?.unwrap_or_default();
     Ok(VolumeList::of(&listed).volumes().json().to_vec())
-}
-
-/// Compares two paths in a container, whatever their slashes.
-pub fn is_same_path(one: &str, other: &str) -> bool {
-    std::path::Path::new("/").join(one) == std::path::Path::new("/").join(other)
 }
 
 /// Fails if a container that will not be stopped can write to the volume.

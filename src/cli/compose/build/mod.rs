@@ -2,7 +2,6 @@
 
 mod arguments;
 pub mod order;
-pub mod pushed;
 
 use std::collections::btree_map::Entry;
 use std::collections::{BTreeMap, BTreeSet};
@@ -17,11 +16,12 @@ use skein_client::Client;
 use skein_compose::Project;
 use skein_compose::convert::names::image_name;
 use skein_compose::model::{Build, Service};
+use skein_deploy::compose::docker::Image;
+use skein_deploy::compose::import::say;
+use skein_deploy::compose::pushed;
 use skein_insight::text::{printable, quote};
 use skein_runtime::docker::local::LocalDocker;
 
-use super::docker::Image;
-use super::import::say;
 use crate::image;
 
 /// The images to build.

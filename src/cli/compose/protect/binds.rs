@@ -10,6 +10,10 @@ use serde_json::Value;
 
 use skein_compose::Project;
 use skein_compose::convert::{Bind, Conversion, Remembered, WorkloadKind, shown_path};
+use skein_deploy::compose::docker::Listed;
+use skein_deploy::compose::namespace::{Namespace, list_everywhere, list_if_allowed};
+use skein_deploy::compose::objects::{self, Kind, POD, WORKLOADS};
+use skein_deploy::compose::{record, source};
 use skein_object::typed::{self, Metadata, Pod};
 use skein_recovery::backups::directories::Place;
 use skein_recovery::backups::paths::{holds_data, is_on_every_host};
@@ -17,10 +21,6 @@ use skein_runtime::docker::local::LocalDocker;
 use skein_volumes::files::{MAX_FILE_BYTES, MAX_FILES};
 
 use super::super::adopt::containers;
-use super::super::docker::Listed;
-use super::super::namespace::{Namespace, list_everywhere, list_if_allowed};
-use super::super::objects::{self, Kind, POD, WORKLOADS};
-use super::super::{record, source};
 
 /// The largest directory that is copied unasked. Its writers are down meanwhile, and it takes room on two disks.
 const MAX_BYTES: u64 = 10 << 30;

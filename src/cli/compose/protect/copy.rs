@@ -10,23 +10,24 @@ use serde_json::{Map, Value, json};
 
 use skein_compose::convert::{Conversion, Import, Remembered, default_replication, shown_path};
 use skein_compose::load;
+use skein_deploy::compose::edits::{self, Remote};
+use skein_deploy::compose::import::{Claims, say};
+use skein_deploy::compose::namespace::Namespace;
+use skein_deploy::compose::plan::{self, Action, Plan};
+use skein_deploy::compose::source::{self, Disk};
+use skein_deploy::compose::up::Run;
+use skein_deploy::compose::wait::{self, Goal};
+use skein_deploy::compose::{lifecycle, objects, record, updates, writers};
 use skein_insight::apps::{self, Copies};
 use skein_io::safe_fs;
 use skein_object::replication::PREFIX;
 use skein_object::typed::Workload;
 use skein_volumes::files;
 
-use super::super::adopt::{self, Interrupts, writers};
+use super::super::adopt::{self, Interrupts};
 use super::super::args::Up;
-use super::super::edits::{self, Remote};
-use super::super::import::{Claims, say};
-use super::super::namespace::Namespace;
-use super::super::plan::{self, Action, Plan};
 use super::super::session::Session;
-use super::super::source::{self, Disk};
-use super::super::up::Run;
-use super::super::wait::{self, Goal};
-use super::super::{lifecycle, objects, record, updates};
+use super::super::up;
 use super::binds::{self, Root};
 
 /// The time that the services get to start on their copies.
@@ -47,7 +48,7 @@ impl<'a> Migration<'a> {
         if !is_deployed_from_here(session, namespace).await? {
             return Ok(None);
         }
-        let mut run = Run::start(session, up).await?;
+        let mut run = up::start(session, up).await?;
         let Some(node) = run.target.local_node.clone() else { return Ok(None) };
         let docker = session.docker(&run.target);
         adopt::inspect(&session.client, &docker, &mut run.selection.project, &run.survey.contents, false).await?;
@@ -132,7 +133,7 @@ impl<'a> Migration<'a> {
             return Err(error.context("the services are back on their host paths"));
         }
         let host_paths = target.remember(&selection.project, &self.conversion);
-        self.run.apply(&plan, &host_paths, false).await.context("the copies are complete: run `agent compose up`")?;
+        self.run.apply(&plan, &host_paths).await.context("the copies are complete: run `agent compose up`")?;
         // A signal's handler is never removed.
         tokio::spawn(async move {
             interrupts.next().await;

@@ -13,17 +13,16 @@ use std::time::Duration;
 
 use anyhow::{Context as _, bail, ensure};
 
+use skein_deploy::compose::namespace::Namespace;
+use skein_deploy::compose::{floating, replicas, source};
 use skein_insight::apps::{App, Plan, Source};
 use skein_insight::text::printable;
 
+use super::args::{ProjectArgs, Up};
+use super::session::{self, Session};
+use super::summary;
 use crate::connection::ConnectionArgs;
 use crate::{apps, plans, prompt};
-
-use super::args::{ProjectArgs, Up};
-use super::namespace::Namespace;
-use super::session::Session;
-use super::{floating, replicas, source, summary};
-
 use copy::Migration;
 
 /// The arguments of `agent protect`.
@@ -52,7 +51,7 @@ pub struct Args {
 
 /// Runs the command.
 pub fn run(args: &Args, settings_file: Option<PathBuf>) -> anyhow::Result<()> {
-    let options = source::options(&args.project)?;
+    let options = session::options(&args.project)?;
     let name = match &args.app {
         Some(name) => name.clone(),
         None => source::name_or_project(&options).context("name an app, or run this in its project's directory")?.0,

@@ -12,6 +12,7 @@ use skein_agent::admin::join_token;
 use skein_agent::bootstrap::component_config::volumes_socket;
 use skein_backup::{Claim, Generation, Repository};
 use skein_base::features::Feature;
+use skein_deploy::compose::import;
 use skein_host::clock;
 use skein_insight::text::printable;
 use skein_object::typed::{Metadata, ObjectList};
@@ -23,7 +24,6 @@ use skein_volumes::trash;
 
 use super::interrupt::Interruptible;
 use super::{Args, check, scratch, start};
-use crate::compose::import;
 use crate::progress;
 use crate::restore::cluster::Cluster;
 use crate::restore::source::{Lineage, Source};

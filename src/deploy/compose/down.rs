@@ -1,17 +1,16 @@
-//! `agent compose down`.
+//! Plans and applies `down`.
 
 use futures_util::future::try_join_all;
 use serde_json::Value;
 
 use skein_compose::Project;
 use skein_compose::convert::{Remembered, Target, names};
+use skein_compose::load::Options;
 use skein_insight::text::count;
 use skein_object::typed::{Metadata, ObjectList, PodVolume};
 
-use super::args::Down;
 use super::namespace::Namespace;
 use super::objects::{self, CLAIM};
-use super::session::Session;
 use super::snapshot::Snapshot;
 use super::target::Survey;
 use super::views::Discovery;
@@ -23,81 +22,115 @@ const DERIVED_RESOURCES: [&str; 3] = ["events", "endpoints", "endpointslices"];
 /// The objects that every namespace has, by resource and name.
 const BUILT_IN_OBJECTS: [(&str, &str); 2] = [("serviceaccounts", "default"), ("configmaps", "kube-root-ca.crt")];
 
-/// Removes services. Without `project`, all services in the namespace count as the project's.
-pub async fn run(
-    session: &Session,
-    namespace: &Namespace<'_>,
-    project: Option<&Project>,
-    args: &Down,
-) -> anyhow::Result<()> {
-    if args.rmi.is_some() {
-        report::warn(
-            "--rmi has no effect: nodes delete unused images by themselves; `agent image rm` removes pushed ones",
-        );
+/// The choices of one `down`.
+#[derive(Default)]
+pub struct Flags {
+    /// The services to remove, or none for all.
+    pub services: Vec<String>,
+    /// The seconds that pods get to stop.
+    pub timeout: Option<u32>,
+    /// Whether volumes are deleted too.
+    pub volumes: bool,
+    /// Whether services that the files lack are removed too.
+    pub remove_orphans: bool,
+}
+
+/// The changes that `down` makes.
+pub struct Removal<'a> {
+    namespace: &'a Namespace<'a>,
+    survey: &'a Survey,
+    flags: Flags,
+    /// The workloads as they stay.
+    kept: Vec<Value>,
+    /// The objects to delete.
+    pub doomed: Vec<&'a Value>,
+    /// The claims that stay until `down -v`.
+    deletable: Vec<&'a Value>,
+    /// The claims that stay even then.
+    lasting: Vec<&'a Value>,
+}
+
+impl<'a> Removal<'a> {
+    /// Finds the changes. Without `files`, all services in the namespace count as the project's.
+    pub async fn plan(
+        namespace: &'a Namespace<'a>,
+        survey: &'a Survey,
+        files: Option<(&Project, &Options)>,
+        flags: Flags,
+    ) -> anyhow::Result<Self> {
+        let (project, options) = files.unzip();
+        let staying = kept_workloads(survey, project, &flags)?;
+        let kept: Vec<_> = staying.iter().collect();
+        let mut doomed = plan::obsolete(&survey.contents, &[], &kept);
+        values::spare(&mut doomed, &survey.snapshot);
+        let claims = survey.contents.iter().filter(|it| objects::kind(it) == CLAIM.1 && objects::is_managed(it));
+        let named = &flags.services;
+        // Naming a service activates its profile, and with it its volumes.
+        let is_inactive = |service: &&String| project.is_some_and(|project| project.disabled.contains_key(*service));
+        let mut wider: Vec<_> = named.iter().filter(is_inactive).cloned().collect();
+        wider.extend(project.filter(|_| !wider.is_empty()).into_iter().flat_map(source::service_names));
+        let wider = options
+            .filter(|_| flags.volumes && !wider.is_empty())
+            .map(|it| source::load(it, &wider, true))
+            .transpose()?;
+        let scope = VolumeScope { snapshot: &survey.snapshot, kept: &kept, project: wider.as_ref().or(project), named };
+        let (deleted, retained): (Vec<_>, Vec<_>) = claims.partition(|claim| flags.volumes && scope.contains(claim));
+        updates::report_open(namespace, &doomed, &retained).await;
+        doomed.extend(deleted);
+        let (deletable, lasting): (Vec<&Value>, Vec<_>) = retained.iter().partition(|claim| scope.contains(claim));
+        Ok(Self { namespace, survey, flags, kept: staying, doomed, deletable, lasting })
     }
-    if args.stop.services.is_empty() && !session.dry_run {
-        super::one_off::remove(namespace, None).await?;
-    }
-    let survey = Survey::read(namespace).await?;
-    let Some(object) = &survey.namespace else {
-        report::progress(&format!("project {:?} has nothing to remove", namespace.project));
-        return Ok(());
-    };
-    let kept = kept_workloads(&survey, project, args)?;
-    let kept: Vec<_> = kept.iter().collect();
-    let mut doomed = plan::obsolete(&survey.contents, &[], &kept);
-    values::spare(&mut doomed, &survey.snapshot);
-    let claims = survey.contents.iter().filter(|it| objects::kind(it) == CLAIM.1 && objects::is_managed(it));
-    let named = &args.stop.services;
-    // Naming a service activates its profile, and with it its volumes.
-    let is_inactive = |service: &&String| project.is_some_and(|project| project.disabled.contains_key(*service));
-    let mut wider: Vec<_> = named.iter().filter(is_inactive).cloned().collect();
-    wider.extend(project.filter(|_| !wider.is_empty()).into_iter().flat_map(source::service_names));
-    let wider =
-        (args.volumes && !wider.is_empty()).then(|| source::load(&session.options, &wider, true)).transpose()?;
-    let scope = VolumeScope { snapshot: &survey.snapshot, kept: &kept, project: wider.as_ref().or(project), named };
-    let (deleted, retained): (Vec<_>, Vec<_>) = claims.partition(|claim| args.volumes && scope.contains(claim));
-    updates::report_open(namespace, &doomed, &retained).await;
-    doomed.extend(deleted);
-    for workload in kept.iter().filter(|workload| !survey.snapshot.workloads.contains(workload)) {
-        if !session.dry_run {
-            sidecars::shrink(namespace, &survey.snapshot, workload, args.stop.timeout).await?;
+
+    /// Prints the changes without making them.
+    pub fn show(&self) {
+        for workload in self.shrunk() {
+            report::progress(&format!("{} recreated with its other services (dry run)", objects::title(workload)));
         }
-        let suffix = if session.dry_run { " (dry run)" } else { "" };
-        report::progress(&format!("{} recreated with its other services{suffix}", objects::title(workload)));
+        self.doomed
+            .iter()
+            .for_each(|object| report::progress(&format!("{} removed (dry run)", objects::title(object))));
     }
-    if session.dry_run {
-        doomed.iter().for_each(|object| report::progress(&format!("{} removed (dry run)", objects::title(object))));
-        return Ok(());
+
+    fn shrunk(&self) -> impl Iterator<Item = &Value> {
+        self.kept.iter().filter(|workload| !self.survey.snapshot.workloads.contains(workload))
     }
-    let address = match args.volumes && kept.is_empty() {
-        true => floating::forget(namespace, &survey.contents).await.map(|()| None)?,
-        false => floating::remember(namespace, &survey.contents).await?,
-    };
-    pull::remove_pullers(namespace).await?;
-    remove(namespace, doomed, args.stop.timeout).await?;
-    if !kept.is_empty() {
-        return Ok(());
-    }
-    let (deletable, lasting): (Vec<&Value>, Vec<_>) = retained.iter().partition(|claim| scope.contains(claim));
-    report_kept(&deletable, "`down -v`");
-    report_kept(&lasting, &format!("`kubectl delete pvc -n {}`", namespace.name));
-    let host_paths = record::read(&survey.contents, record::HOST_PATHS);
-    let pins: Vec<_> = source::entries(&host_paths)
-        .map(|(service, it)| format!("{service} on {}", Remembered::of(it).node()))
-        .collect();
-    if !pins.is_empty() {
-        let (name, pins) = (&namespace.name, pins.join(", "));
-        report::progress(&format!("kept namespace {name}, which remembers where the host paths are: {pins}"));
-    } else if let Some(address) = address {
-        report::progress(&format!("kept namespace {}, which remembers the address {address}", namespace.name));
-    } else if retained.is_empty() {
-        if let Some(record) = record::find(&survey.contents) {
-            namespace.delete(record, None).await?;
+
+    /// Makes the changes.
+    pub async fn apply(&self) -> anyhow::Result<()> {
+        let Self { namespace, survey, flags, kept, doomed, deletable, lasting } = self;
+        let Some(object) = &survey.namespace else { return Ok(()) };
+        for workload in self.shrunk() {
+            sidecars::shrink(namespace, &survey.snapshot, workload, flags.timeout).await?;
+            report::progress(&format!("{} recreated with its other services", objects::title(workload)));
         }
-        remove_namespace(namespace, object).await?;
+        let address = match flags.volumes && kept.is_empty() {
+            true => floating::forget(namespace, &survey.contents).await.map(|()| None)?,
+            false => floating::remember(namespace, &survey.contents).await?,
+        };
+        pull::remove_pullers(namespace).await?;
+        remove(namespace, doomed.clone(), flags.timeout).await?;
+        if !kept.is_empty() {
+            return Ok(());
+        }
+        report_kept(deletable, "`down -v`");
+        report_kept(lasting, &format!("`kubectl delete pvc -n {}`", namespace.name));
+        let host_paths = record::read(&survey.contents, record::HOST_PATHS);
+        let pins: Vec<_> = source::entries(&host_paths)
+            .map(|(service, it)| format!("{service} on {}", Remembered::of(it).node()))
+            .collect();
+        if !pins.is_empty() {
+            let (name, pins) = (&namespace.name, pins.join(", "));
+            report::progress(&format!("kept namespace {name}, which remembers where the host paths are: {pins}"));
+        } else if let Some(address) = address {
+            report::progress(&format!("kept namespace {}, which remembers the address {address}", namespace.name));
+        } else if deletable.is_empty() && lasting.is_empty() {
+            if let Some(record) = record::find(&survey.contents) {
+                namespace.delete(record, None).await?;
+            }
+            remove_namespace(namespace, object).await?;
+        }
+        Ok(())
     }
-    Ok(())
 }
 
 fn report_kept(claims: &[&Value], remedy: &str) {
@@ -112,12 +145,12 @@ fn report_kept(claims: &[&Value], remedy: &str) {
 }
 
 /// Returns the workloads as they stay: those of other services, of inactive profiles, and orphans.
-fn kept_workloads(survey: &Survey, project: Option<&Project>, args: &Down) -> anyhow::Result<Vec<Value>> {
-    let mut services = survey.snapshot.select(&args.stop.services, project)?;
+fn kept_workloads(survey: &Survey, project: Option<&Project>, flags: &Flags) -> anyhow::Result<Vec<Value>> {
+    let mut services = survey.snapshot.select(&flags.services, project)?;
     let mut orphans = survey.snapshot.services();
     orphans.retain(|service| project.is_some_and(|project| !source::defines(project, service)));
     orphans.retain(|service| !services.contains(service));
-    if args.remove_orphans {
+    if flags.remove_orphans {
         services.extend(orphans);
     } else if !orphans.is_empty() {
         report::warn(&format!(

@@ -11,14 +11,13 @@ use skein_insight::rollback::Progress;
 use skein_insight::text::{self, printable};
 use skein_updates::rollback::{Failure, Phase, Policy};
 
-use crate::rollback::{BLOCKED_TIMEOUT, POLL_INTERVAL, Subject, describe, warn_of_undo};
-
 use super::namespace::Namespace;
 use super::plan::{self, Action, Plan};
 use super::snapshot::Snapshot;
 use super::views::Version;
 use super::wait::{self, Awaited, OUTAGE_TIMEOUT, SETTLE_TIME, Verdict};
 use super::{objects, report};
+use crate::rollback::{BLOCKED_TIMEOUT, POLL_INTERVAL, Subject, describe, warn_of_undo};
 
 /// The time that the cluster gets to roll back a service which `up` would already call failed.
 const VERDICT_TIMEOUT: Duration = Duration::from_secs(15);

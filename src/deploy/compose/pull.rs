@@ -1,4 +1,4 @@
-//! `agent compose pull`: has nodes pull images again, through pods that run nothing.
+//! Has nodes pull images again, through pods that run nothing.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -8,16 +8,13 @@ use serde_json::{Value, json};
 
 use skein_compose::Project;
 use skein_compose::convert::{Conversion, Target, names};
-use skein_insight::text::{count, printable, quote, string};
+use skein_insight::text::{count, printable, string};
 use skein_object::container_options;
 use skein_object::typed::{self, ContainerStatus, Node, Pod};
 
-use super::args::Pull;
-use super::build::pushed;
 use super::namespace::Namespace;
 use super::objects::{self, POD};
 use super::selection::Selection;
-use super::session::Session;
 use super::snapshot::{Container, Poll};
 use super::target::{Survey, describe};
 use super::updates::rolls_back;
@@ -29,26 +26,6 @@ const PULLER: &str = "skein.dev/compose-pull";
 
 /// A command that no image has, so that none of the image's code runs.
 const NO_COMMAND: &str = "/skein-compose-pull";
-
-/// Runs `pull`.
-pub async fn run(session: &Session, args: &Pull) -> anyhow::Result<()> {
-    let mut selection = Selection::load(&session.options, &args.services, !args.include_deps)?;
-    report::warnings(&selection.project.warnings);
-    let Selection { project, services } = &mut selection;
-    services.retain(|name| is_pullable(project, name));
-    services.retain(|name| !args.ignore_buildable || project.view().service(name).build().is_none());
-    let namespace = Namespace::new(&session.client, &project.name);
-    let survey = Survey::read(&namespace).await?;
-    let conversion = selection.convert(&survey.target(&selection.project, &session.data_dir))?;
-    for image in selection.services.iter().filter_map(|it| conversion.services.get(it)).map(|it| &it.image) {
-        if pushed::find(&session.client, image).await?.id().is_some() {
-            let remedy = format!("agent image rm {}", quote(image));
-            report::warn(&format!("{image} was pushed to the cluster; it follows its registry after `{remedy}`"));
-        }
-    }
-    let policy = if args.policy.as_deref() == Some("missing") { "IfNotPresent" } else { "Always" };
-    images(&namespace, &survey, &selection, &conversion, policy, args.ignore_pull_failures).await
-}
 
 /// Whether a service's image may come from a registry.
 pub fn is_pullable(project: &Project, service: &str) -> bool {

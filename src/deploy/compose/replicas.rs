@@ -34,6 +34,7 @@ pub struct Wait<'a> {
 }
 
 impl<'a> Wait<'a> {
+    /// Notes the state of the claims.
     pub async fn new(namespace: &'a Namespace<'a>, timeout: Duration) -> anyhow::Result<Self> {
         let claims = namespace.list(&[CLAIM]).await?;
         let synchronous =

@@ -1,11 +1,9 @@
-//! Gathers the facts about this machine and the cluster that a conversion depends on.
+//! Gathers the facts about the cluster that a conversion depends on.
 
-use std::net::{IpAddr, UdpSocket};
-use std::path::Path;
+use std::net::IpAddr;
 
 use serde_json::Value;
 
-use skein_agent::admin::join_token;
 use skein_client::Client;
 use skein_compose::Project;
 use skein_compose::convert::{Node, Target};
@@ -17,9 +15,6 @@ use super::namespace::{Namespace, list_everywhere, list_if_allowed};
 use super::objects::{self, CLAIM};
 use super::snapshot::Snapshot;
 use super::{floating, record};
-
-/// The kernel's identifier of this boot, which a node on this machine reports too.
-const BOOT_ID: &str = "/proc/sys/kernel/random/boot_id";
 
 /// The state of the cluster before a command changes it.
 pub struct Survey {
@@ -56,10 +51,10 @@ impl Survey {
         self.settings.as_ref().map(|namespace| setting.stored(namespace).unwrap_or_default())
     }
 
-    /// Returns the target of a conversion. `data_dir` is that of this machine's agent, if it has one.
-    pub fn target(&self, project: &Project, data_dir: &Path) -> Target {
+    /// Returns the target of a conversion. `local_node` is the node whose disk the files are on.
+    pub fn target(&self, project: &Project, local_node: Option<String>) -> Target {
         let nodes = self.nodes.iter().map(describe).collect();
-        let mut target = Target { local_node: local_node(&self.nodes, data_dir), nodes, ..Target::default() };
+        let mut target = Target { local_node, nodes, ..Target::default() };
         let claims = self.contents.iter().filter(|object| objects::kind(object) == CLAIM.1);
         claims.chain(&self.snapshot.workloads).for_each(|object| target.observe(object));
         let pool = self.setting(Setting::LanAddresses).map(|ranges| ranges.parse::<Pool>().unwrap_or_default());
@@ -92,18 +87,4 @@ pub fn describe(node: &Value) -> Node {
 
 fn addresses(node: &Value) -> Vec<IpAddr> {
     typed::Node::of(node).status().addresses().filter_map(|entry| entry.address().parse().ok()).collect()
-}
-
-/// Returns the node that runs on this machine. Containers and network namespaces share a kernel, so it must also be the
-/// one in `data_dir`, or have an address that this process has.
-fn local_node(nodes: &[Value], data_dir: &Path) -> Option<String> {
-    let boot_id = std::fs::read_to_string(BOOT_ID).ok()?;
-    let boot_of = |node| typed::Node::of(node).status().node_info().boot_id();
-    let candidates = || nodes.iter().filter(|node| boot_of(*node) == Some(boot_id.trim()));
-    candidates().next()?;
-    let identity = join_token::identity(data_dir).ok();
-    let by_name = candidates().find(|node| identity.as_ref().is_some_and(|own| own.name == objects::name(node)));
-    let is_own = |address: IpAddr| UdpSocket::bind((address, 0)).is_ok();
-    let by_address = || candidates().find(|node| addresses(node).into_iter().any(is_own));
-    by_name.or_else(by_address).map(|node| objects::name(node).to_owned())
 }

@@ -60,7 +60,7 @@ impl<'a> Watch<'a> {
         Ok(self.objects.clone())
     }
 
-    /// Waits for a change, for at most [`MAX_WAIT`].
+    /// Waits for a change, for at most `MAX_WAIT`.
     pub async fn changed(&mut self) {
         let mut next = tokio::time::timeout(MAX_WAIT, self.chunks.next()).await.ok();
         while let Some(chunk) = next {

@@ -24,9 +24,9 @@ use skein_volumes::files::{self, Edit, MAX_FILE_BYTES};
 use super::import::{Claims, directory, has_volume};
 use super::source::Disk;
 use super::{objects, report};
-
 use baseline::{Baseline, Version};
 use merge::{Change, Verdict};
+
 pub use remote::Remote;
 
 /// The most files of one claim that are named for the same reason.

@@ -15,15 +15,14 @@ use tokio::sync::mpsc;
 use tokio::time::timeout;
 
 use skein_client::Client;
-use skein_compose::convert::Conversion;
 use skein_compose::convert::names::MANAGER;
+use skein_compose::convert::{Conversion, Import, Origin};
 use skein_insight::text::printable;
 use skein_object::typed::{Claim, Workload};
-use skein_runtime::docker::local::escape;
 use skein_state::storage::IMPORT;
 use skein_volumes::import::{DONE, Packer, READY, pack};
 
-use super::objects;
+use super::objects::{self, escape};
 use crate::progress::Progress;
 
 skein_object::views! {
@@ -46,11 +45,14 @@ pub type Archive = BoxStream<'static, io::Result<Bytes>>;
 
 /// The project's claims in the cluster.
 pub struct Claims<'a> {
+    /// The cluster's API.
     pub client: &'a Client,
+    /// The converted project.
     pub conversion: &'a Conversion,
 }
 
 impl Claims<'_> {
+    /// Returns a claim's API path.
     pub fn path(&self, claim: &str) -> String {
         format!("/api/v1/namespaces/{}/persistentvolumeclaims/{claim}", self.conversion.namespace)
     }
@@ -111,6 +113,30 @@ impl Claims<'_> {
         let is_it = |object: &&Value| objects::kind(object) == objects::CLAIM.1 && objects::name(object) == claim;
         self.conversion.objects.iter().find(is_it).with_context(|| format!("the project has no claim {claim}"))
     }
+}
+
+/// Lists the directories whose claims are new, or still wait for an earlier copy.
+pub async fn due(claims: &Claims<'_>) -> anyhow::Result<Vec<Import>> {
+    let mut copies = Vec::new();
+    for (claim, source) in paths(claims) {
+        let is_due = match claims.client.find(&claims.path(claim)).await? {
+            Some(stored) => !has_volume(&stored) && objects::annotation(&stored, IMPORT).is_some(),
+            None => claims.conversion.imports.iter().any(|import| import.claim == claim),
+        };
+        if is_due {
+            std::fs::File::open(source).with_context(|| format!("failed to read {source:?} for claim {claim}"))?;
+            copies.push(Import { claim: claim.to_owned(), source: source.clone() });
+        }
+    }
+    Ok(copies)
+}
+
+/// Lists the claims that stand for a path of this machine.
+pub fn paths<'a>(claims: &Claims<'a>) -> impl Iterator<Item = (&'a str, &'a PathBuf)> + use<'a> {
+    claims.conversion.claims.iter().filter_map(|claim| match &claim.origin {
+        Origin::Path(path) => Some((claim.name.as_str(), path)),
+        _ => None,
+    })
 }
 
 /// Returns whether a claim is bound, or was.

@@ -5,18 +5,13 @@ use std::io::{self, Read as _};
 use std::os::unix::fs::PermissionsExt as _;
 use std::path::{Path, PathBuf};
 
-use anyhow::{Context as _, anyhow};
+use anyhow::anyhow;
 use serde_json::Value;
 
 use skein_compose::files::{FileKind, Metadata};
 use skein_compose::load::{self, Options};
 use skein_compose::{Files, Project};
 use skein_insight::text::printable;
-
-use super::args::ProjectArgs;
-
-/// The largest Compose file that is read from standard input.
-const MAX_STDIN_BYTES: usize = 16 << 20;
 
 /// The caller's disk.
 pub struct Disk;
@@ -43,42 +38,11 @@ impl Files for Disk {
     }
 }
 
-fn read_bounded(reader: &mut dyn io::Read, max_bytes: usize) -> io::Result<Vec<u8>> {
+/// Reads to the end, or fails with `FileTooLarge`.
+pub fn read_bounded(reader: &mut dyn io::Read, max_bytes: usize) -> io::Result<Vec<u8>> {
     let mut bytes = Vec::new();
     reader.take((max_bytes as u64).saturating_add(1)).read_to_end(&mut bytes)?;
     if bytes.len() > max_bytes { Err(io::ErrorKind::FileTooLarge.into()) } else { Ok(bytes) }
-}
-
-/// Returns the loader's options for the command line and the environment of this process.
-///
-/// # Errors
-/// Fails if the working directory or standard input is unreadable.
-pub fn options(args: &ProjectArgs) -> anyhow::Result<Options> {
-    let reads_stdin = args.file.iter().any(|file| file == Path::new("-"));
-    let stdin = reads_stdin.then(|| read_bounded(&mut io::stdin(), MAX_STDIN_BYTES));
-    let mut options = Options {
-        working_dir: working_dir().context("failed to find the working directory")?,
-        files: args.file.clone(),
-        stdin: stdin.transpose().context("failed to read standard input")?,
-        project_name: args.project_name.clone().filter(|name| !name.is_empty()),
-        project_dir: args.project_directory.clone(),
-        profiles: args.profile.clone(),
-        env_files: args.env_file.clone(),
-        all_resources: args.all_resources,
-        ..Options::default()
-    };
-    for (name, value) in std::env::vars_os() {
-        options.environment.insert(name.to_string_lossy().into(), value.to_string_lossy().into());
-    }
-    Ok(options)
-}
-
-/// Returns the working directory as the shell shows it, since a symbolic link's name names the project in Compose.
-fn working_dir() -> io::Result<PathBuf> {
-    let real = std::env::current_dir()?;
-    let is_same = |dir: &PathBuf| dir.is_absolute() && dir.canonicalize().is_ok_and(|dir| dir == real);
-    let shown = std::env::var_os("PWD").map(PathBuf::from).filter(is_same);
-    Ok(shown.unwrap_or(real))
 }
 
 /// Loads the project. With `services`, it has only those and, unless `no_deps`, the ones that they depend on.

@@ -3,6 +3,7 @@
 use serde_json::Value;
 
 use skein_compose::convert::names;
+
 pub use skein_insight::apps::STOPPED;
 use skein_object::typed::{Container, Metadata, Object, Pod, PodVolume, Workload};
 
@@ -56,6 +57,11 @@ pub fn path(object: &Value) -> String {
     let resource = known.map_or_else(|| kind(object).to_ascii_lowercase() + "s", |known| known.2.to_owned());
     let collection = collection(Object::of(object).api_version(), Object::of(object).metadata().namespace(), &resource);
     format!("{collection}/{}", name(object))
+}
+
+/// Encodes a value for a query.
+pub fn escape(text: &str) -> String {
+    url::form_urlencoded::byte_serialize(text.as_bytes()).collect()
 }
 
 /// Returns an object's kind.

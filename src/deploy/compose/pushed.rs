@@ -5,10 +5,10 @@ use serde_json::{Value, json};
 use skein_base::time::Wall;
 use skein_client::Client;
 use skein_object::typed::{List, Metadata};
-use skein_runtime::docker::local::escape;
 
-use super::super::docker::Image;
-use super::super::namespace::{is_allowed, list_if_allowed};
+use super::docker::Image;
+use super::namespace::{is_allowed, list_if_allowed};
+use super::objects::escape;
 
 /// The API's path of the catalog.
 const CATALOG: &str = "/skein.dev/images";

@@ -24,6 +24,7 @@ const UNEXPECTED: &str = "the node's answer does not fit the request";
 pub struct Remote(BufReader<TokioIo<Upgraded>>);
 
 impl Remote {
+    /// Connects.
     pub async fn open(claims: &Claims<'_>, claim: &str) -> anyhow::Result<Self> {
         let path = format!("/skein.dev/files/{}/{claim}", claims.conversion.namespace);
         Ok(Self(BufReader::new(claims.client.upgrade(Method::POST, &path, "skein-import").await?)))

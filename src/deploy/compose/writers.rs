@@ -12,8 +12,8 @@ use skein_insight::text::quote;
 use skein_object::typed::{ObjectList, Pod};
 use skein_recovery::backups::survey::Remembered;
 
-use super::super::import::{Claims, has_volume, say};
-use super::super::{objects, record, report};
+use super::import::{Claims, has_volume, say};
+use super::{objects, record, report};
 
 /// Timeout for the pods to end.
 const STOP_TIMEOUT: Duration = Duration::from_secs(600);

@@ -6,18 +6,15 @@ use anyhow::{bail, ensure};
 use futures_util::future::try_join_all;
 use serde_json::{Value, json};
 
-use skein_compose::Project;
 use skein_insight::apps::{resume_patch, stop_patch};
 use skein_object::typed::{Metadata, Node, Object, Pod, Workload};
 use skein_updates::images::updated_images;
 
-use super::args::{Restart, Start, Stop};
 use super::namespace::{Namespace, list_if_allowed};
 use super::objects::{self, POD, STOPPED};
-use super::snapshot::{Poll, Snapshot};
-use super::wait::{self, Goal};
+use super::report;
+use super::snapshot::Poll;
 use super::watch::Watch;
-use super::{report, sidecars, source};
 
 /// The annotation whose change replaces a workload's pods, as in `kubectl rollout restart`.
 const RESTARTED_AT: &str = "kubectl.kubernetes.io/restartedAt";
@@ -32,76 +29,9 @@ const NODE_CHECK_AFTER: Duration = Duration::from_secs(3);
 const JOB_LABELS: [&str; 4] =
     ["controller-uid", "job-name", "batch.kubernetes.io/controller-uid", "batch.kubernetes.io/job-name"];
 
-/// Runs `stop`.
-pub async fn run_stop(namespace: &Namespace<'_>, project: Option<&Project>, args: &Stop) -> anyhow::Result<()> {
-    let snapshot = Snapshot::read(namespace).await?;
-    let services = snapshot.select(&args.services, project)?;
-    let workloads = snapshot.workloads_of(&services);
-    workloads.iter().try_for_each(|workload| sidecars::check_stop(workload, &services))?;
-    stop(namespace, workloads, args.timeout).await
-}
-
-/// Runs `start`.
-pub async fn run_start(namespace: &Namespace<'_>, project: Option<&Project>, args: &Start) -> anyhow::Result<()> {
-    let snapshot = Snapshot::read(namespace).await?;
-    let services = snapshot.select(&args.services, project)?;
-    for workload in start_order(namespace, &snapshot, &services)? {
-        let has_exited = snapshot.containers(workload).iter().any(|container| container.has_exited());
-        if objects::is_stopped(workload) || has_exited {
-            restart(namespace, workload).await?;
-        }
-    }
-    let goals = wait::goals(project, &services, if args.wait.wait { Goal::Healthy } else { Goal::Started });
-    wait::until(namespace, &goals, seconds(args.wait.wait_timeout)).await
-}
-
-/// Runs `restart`.
-pub async fn run_restart(namespace: &Namespace<'_>, project: Option<&Project>, args: &Restart) -> anyhow::Result<()> {
-    let snapshot = Snapshot::read(namespace).await?;
-    let mut services = snapshot.select(&args.stop.services, project)?;
-    if let Some(project) = project.filter(|_| !args.no_deps) {
-        source::add_restarting_dependents(project, &mut services);
-    }
-    let workloads = start_order(namespace, &snapshot, &services)?;
-    snapshot.workloads_of(&services).iter().for_each(|workload| sidecars::warn(workload, &services, "restarts"));
-    for workload in &workloads {
-        restart(namespace, workload).await?;
-        report::progress(&format!("{} restarted", objects::title(workload)));
-    }
-    if args.stop.timeout.is_some() {
-        let old = snapshot.pods.iter().filter(|pod| workloads.iter().any(|workload| objects::is_pod_of(pod, workload)));
-        let old: Vec<_> = old.map(objects::uid).collect();
-        await_removal(namespace, &|pod| old.contains(&objects::uid(pod)), args.stop.timeout).await?;
-    }
-    wait::until(namespace, &wait::goals(project, &services, Goal::Started), None).await
-}
-
 /// Converts the value of a flag in which 0 means no limit.
 pub fn seconds(flag: Option<u32>) -> Option<Duration> {
     flag.filter(|&seconds| seconds > 0).map(|seconds| Duration::from_secs(seconds.into()))
-}
-
-/// Returns the workloads of `services` and the stopped ones that they wait for, dependencies first.
-fn start_order<'a>(
-    namespace: &Namespace<'_>,
-    snapshot: &'a Snapshot,
-    services: &[String],
-) -> anyhow::Result<Vec<&'a Value>> {
-    let mut workloads = snapshot.workloads_of(services);
-    ensure!(!workloads.is_empty(), "project {:?} has nothing to start: run `agent compose up`", namespace.project);
-    let mut next = 0;
-    while let Some(&workload) = workloads.get(next) {
-        if let Some(missing) = objects::missing_dependency(workload, &snapshot.workloads) {
-            bail!("{} would wait for {missing}, which is down: run `agent compose up`", objects::title(workload));
-        }
-        for other in snapshot.workloads.iter().filter(|other| objects::is_stopped(other)) {
-            if objects::waits_for(workload, other) && !workloads.contains(&other) {
-                workloads.push(other);
-            }
-        }
-        next += 1;
-    }
-    Ok(objects::stop_order(workloads).into_iter().rev().flatten().collect())
 }
 
 /// Stops workloads, dependents first, and waits until their pods are gone.

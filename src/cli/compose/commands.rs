@@ -1,0 +1,142 @@
+//! The commands that are one step of `up` or its reverse: `down`, `stop`, `start`, `restart` and `pull`.
+
+use anyhow::{bail, ensure};
+use serde_json::Value;
+
+use skein_compose::Project;
+use skein_deploy::compose::down::{self, Removal};
+use skein_deploy::compose::lifecycle::{await_removal, restart, seconds, stop};
+use skein_deploy::compose::namespace::Namespace;
+use skein_deploy::compose::pull::{self, is_pullable};
+use skein_deploy::compose::selection::Selection;
+use skein_deploy::compose::snapshot::Snapshot;
+use skein_deploy::compose::target::Survey;
+use skein_deploy::compose::wait::{self, Goal};
+use skein_deploy::compose::{objects, one_off, pushed, report, sidecars, source};
+use skein_insight::text::quote;
+
+use super::args::{Down, Pull, Restart, Start, Stop};
+use super::session::{Session, local_node};
+
+/// Removes services. Without `project`, all services in the namespace count as the project's.
+pub async fn run_down(
+    session: &Session,
+    namespace: &Namespace<'_>,
+    project: Option<&Project>,
+    args: &Down,
+) -> anyhow::Result<()> {
+    if args.rmi.is_some() {
+        report::warn(
+            "--rmi has no effect: nodes delete unused images by themselves; `agent image rm` removes pushed ones",
+        );
+    }
+    if args.stop.services.is_empty() && !session.dry_run {
+        one_off::remove(namespace, None).await?;
+    }
+    let survey = Survey::read(namespace).await?;
+    if survey.namespace.is_none() {
+        report::progress(&format!("project {:?} has nothing to remove", namespace.project));
+        return Ok(());
+    }
+    let Down { stop, volumes, remove_orphans, .. } = args;
+    let flags = down::Flags {
+        services: stop.services.clone(),
+        timeout: stop.timeout,
+        volumes: *volumes,
+        remove_orphans: *remove_orphans,
+    };
+    let removal = Removal::plan(namespace, &survey, project.map(|it| (it, &session.options)), flags).await?;
+    if session.dry_run {
+        removal.show();
+        return Ok(());
+    }
+    removal.apply().await
+}
+
+/// Runs `stop`.
+pub async fn run_stop(namespace: &Namespace<'_>, project: Option<&Project>, args: &Stop) -> anyhow::Result<()> {
+    let snapshot = Snapshot::read(namespace).await?;
+    let services = snapshot.select(&args.services, project)?;
+    let workloads = snapshot.workloads_of(&services);
+    workloads.iter().try_for_each(|workload| sidecars::check_stop(workload, &services))?;
+    stop(namespace, workloads, args.timeout).await
+}
+
+/// Runs `start`.
+pub async fn run_start(namespace: &Namespace<'_>, project: Option<&Project>, args: &Start) -> anyhow::Result<()> {
+    let snapshot = Snapshot::read(namespace).await?;
+    let services = snapshot.select(&args.services, project)?;
+    for workload in start_order(namespace, &snapshot, &services)? {
+        let has_exited = snapshot.containers(workload).iter().any(|container| container.has_exited());
+        if objects::is_stopped(workload) || has_exited {
+            restart(namespace, workload).await?;
+        }
+    }
+    let goals = wait::goals(project, &services, if args.wait.wait { Goal::Healthy } else { Goal::Started });
+    wait::until(namespace, &goals, seconds(args.wait.wait_timeout)).await
+}
+
+/// Runs `restart`.
+pub async fn run_restart(namespace: &Namespace<'_>, project: Option<&Project>, args: &Restart) -> anyhow::Result<()> {
+    let snapshot = Snapshot::read(namespace).await?;
+    let mut services = snapshot.select(&args.stop.services, project)?;
+    if let Some(project) = project.filter(|_| !args.no_deps) {
+        source::add_restarting_dependents(project, &mut services);
+    }
+    let workloads = start_order(namespace, &snapshot, &services)?;
+    snapshot.workloads_of(&services).iter().for_each(|workload| sidecars::warn(workload, &services, "restarts"));
+    for workload in &workloads {
+        restart(namespace, workload).await?;
+        report::progress(&format!("{} restarted", objects::title(workload)));
+    }
+    if args.stop.timeout.is_some() {
+        let old = snapshot.pods.iter().filter(|pod| workloads.iter().any(|workload| objects::is_pod_of(pod, workload)));
+        let old: Vec<_> = old.map(objects::uid).collect();
+        await_removal(namespace, &|pod| old.contains(&objects::uid(pod)), args.stop.timeout).await?;
+    }
+    wait::until(namespace, &wait::goals(project, &services, Goal::Started), None).await
+}
+
+/// Returns the workloads of `services` and the stopped ones that they wait for, dependencies first.
+fn start_order<'a>(
+    namespace: &Namespace<'_>,
+    snapshot: &'a Snapshot,
+    services: &[String],
+) -> anyhow::Result<Vec<&'a Value>> {
+    let mut workloads = snapshot.workloads_of(services);
+    ensure!(!workloads.is_empty(), "project {:?} has nothing to start: run `agent compose up`", namespace.project);
+    let mut next = 0;
+    while let Some(&workload) = workloads.get(next) {
+        if let Some(missing) = objects::missing_dependency(workload, &snapshot.workloads) {
+            bail!("{} would wait for {missing}, which is down: run `agent compose up`", objects::title(workload));
+        }
+        for other in snapshot.workloads.iter().filter(|other| objects::is_stopped(other)) {
+            if objects::waits_for(workload, other) && !workloads.contains(&other) {
+                workloads.push(other);
+            }
+        }
+        next += 1;
+    }
+    Ok(objects::stop_order(workloads).into_iter().rev().flatten().collect())
+}
+
+/// Runs `pull`.
+pub async fn run_pull(session: &Session, args: &Pull) -> anyhow::Result<()> {
+    let mut selection = Selection::load(&session.options, &args.services, !args.include_deps)?;
+    report::warnings(&selection.project.warnings);
+    let Selection { project, services } = &mut selection;
+    services.retain(|name| is_pullable(project, name));
+    services.retain(|name| !args.ignore_buildable || project.view().service(name).build().is_none());
+    let namespace = Namespace::new(&session.client, &project.name);
+    let survey = Survey::read(&namespace).await?;
+    let conversion =
+        selection.convert(&survey.target(&selection.project, local_node(&survey.nodes, &session.data_dir)))?;
+    for image in selection.services.iter().filter_map(|it| conversion.services.get(it)).map(|it| &it.image) {
+        if pushed::find(&session.client, image).await?.id().is_some() {
+            let remedy = format!("agent image rm {}", quote(image));
+            report::warn(&format!("{image} was pushed to the cluster; it follows its registry after `{remedy}`"));
+        }
+    }
+    let policy = if args.policy.as_deref() == Some("missing") { "IfNotPresent" } else { "Always" };
+    pull::images(&namespace, &survey, &selection, &conversion, policy, args.ignore_pull_failures).await
+}

@@ -1,0 +1,56 @@
+//! The claims that `up --adopt` has copied from Docker, which every later `up` has to heed.
+
+use anyhow::bail;
+use serde_json::{Value, json};
+
+use skein_compose::Project;
+use skein_compose::model::{Mount, Service};
+use skein_state::storage::IMPORT;
+
+use super::import::has_volume;
+use super::objects;
+
+/// The annotation of a claim that was adopted from an anonymous volume: its service and path, as a JSON list.
+pub const ANONYMOUS: &str = "skein.dev/compose-anonymous";
+
+/// The start of the [`IMPORT`] annotation of an adopted claim.
+pub const ADOPTED: &str = "Docker volume";
+
+/// Keeps mounting the anonymous volumes that were adopted, also those that only an image declares.
+pub fn add_adopted_volumes(project: &mut Project, claims: &[Value]) {
+    for claim in claims.iter().filter(|claim| !objects::is_deleting(claim)) {
+        let place = objects::json_annotation(claim, ANONYMOUS);
+        if let (Some(service), Some(target)) = (place[0].as_str(), place[1].as_str()) {
+            add_volume(project, service, target);
+        }
+    }
+}
+
+/// Gives a service an anonymous volume, unless it mounts something at that path.
+pub fn add_volume(project: &mut Project, service: &str, target: &str) {
+    let Some(spec) = project.model["services"].get_mut(service).filter(|spec| spec.is_object()) else { return };
+    let mut volumes = Service::of(spec).volumes().json().to_vec();
+    let tmpfs = Service::of(spec).tmpfs().filter_map(|mount| mount.split(':').next());
+    if !volumes.iter().map(|volume| Mount::of(volume).target()).chain(tmpfs).any(|path| is_same_path(path, target)) {
+        // A fixed order keeps the pod template the same, whichever source the volumes come from.
+        let is_before = |it: &Value| it["x-adopted"] != true || Mount::of(it).target() < target;
+        volumes
+            .insert(volumes.partition_point(is_before), json!({"type": "volume", "target": target, "x-adopted": true}));
+        spec["volumes"] = volumes.into();
+    }
+}
+
+/// Fails if one of `claims` still waits for its copy.
+pub fn check_complete(project: &Project, claims: &[Value]) -> anyhow::Result<()> {
+    let (name, hint) = (&project.name, "`agent compose up --adopt`");
+    let is_adopted = |claim: &Value| objects::annotation(claim, IMPORT).is_some_and(|it| it.starts_with(ADOPTED));
+    if claims.iter().any(|claim| is_adopted(claim) && !has_volume(claim)) {
+        bail!("the adoption of project {name:?} was interrupted: finish it with {hint}, or give it up with `down -v`");
+    }
+    Ok(())
+}
+
+/// Compares two paths in a container, whatever their slashes.
+pub fn is_same_path(one: &str, other: &str) -> bool {
+    std::path::Path::new("/").join(one) == std::path::Path::new("/").join(other)
+}

@@ -1,0 +1,203 @@
+//! The second half of `up`: finds the changes and makes them.
+//!
+//! ```text
+//! wanted -> changes -> begin -> (the caller fills new claims) -> apply -> commit -> (the caller waits) -> tidy
+//! ```
+
+use std::time::Duration;
+
+use futures_util::future::try_join_all;
+use serde_json::Value;
+
+use skein_compose::convert::{Conversion, names};
+use skein_object::typed::Metadata;
+
+use super::edits::{self, Edits};
+use super::import::Claims;
+use super::one_off::OneOff;
+use super::plan::{self, Action, Plan, Step};
+use super::selection::Selection;
+use super::snapshot::Snapshot;
+use super::target::Survey;
+use super::up::Run;
+use super::updates::{self, Update};
+use super::wait::{self, Awaited, Goal, Verdict};
+use super::{differences, floating, objects, record, replicas, report, sidecars, source, values};
+
+/// The state that a run leads to.
+pub struct Wanted<'a> {
+    /// The objects to apply.
+    pub objects: Vec<Value>,
+    /// The workloads that are left alone.
+    pub kept: Vec<&'a Value>,
+}
+
+/// Everything that a run changes.
+pub struct Changes<'a> {
+    conversion: &'a Conversion,
+    /// The changes to objects.
+    pub plan: Plan<'a>,
+    /// The changes to files in claims.
+    pub edits: Vec<Edits<'a>>,
+    /// The updates of the workloads that roll back.
+    pub updates: Vec<Update<'a>>,
+    /// The obsolete objects that old revisions still need.
+    spared: Vec<&'a Value>,
+}
+
+impl Run<'_> {
+    /// Returns the objects to apply. The Namespace stays on the networks that kept workloads are on.
+    pub fn wanted(&self, conversion: &Conversion) -> Wanted<'_> {
+        let kept = self.kept_workloads(conversion);
+        let mut wanted = conversion.objects.clone();
+        if let (Some(existing), Some(object)) = (&self.survey.namespace, wanted.first_mut()) {
+            for (key, value) in Metadata::of_object(existing).labels().iter() {
+                let is_used = |workload: &&Value| Metadata::of_object(objects::template(workload)).label(key).is_some();
+                if kept.iter().any(is_used) && Metadata::of_object(object).label(key).is_none() {
+                    object["metadata"]["labels"][key] = value.into();
+                }
+            }
+        }
+        Wanted { objects: wanted, kept }
+    }
+
+    /// Finds the changes, and writes nothing. With a `one_off`, they are only those that it needs.
+    pub async fn changes<'p>(
+        &'p self,
+        claims: &'p Claims<'p>,
+        wanted: &'p Wanted<'p>,
+        one_off: Option<&mut OneOff>,
+    ) -> anyhow::Result<Changes<'p>> {
+        differences::report(&wanted.objects, &self.target, self.survey.namespace.as_ref());
+        let edits = edits::find(claims, &self.selection.project, &self.survey.contents, &self.flags.overwrite).await?;
+        let mut plan = self.plan(&wanted.objects, &wanted.kept, &edits).await?;
+        if let Some(one_off) = one_off {
+            one_off.extract(&mut plan)?;
+        }
+        let spared = values::spare(&mut plan.obsolete, &self.survey.snapshot);
+        let updates = updates::survey(&self.namespace, &plan).await?;
+        Ok(Changes { conversion: claims.conversion, plan, edits, updates, spared })
+    }
+
+    /// Applies the Namespace, and changes the claims that exist.
+    pub async fn begin(&self, changes: &Changes<'_>) -> anyhow::Result<()> {
+        let Changes { conversion, plan, edits, updates, .. } = changes;
+        plan.open(&self.namespace).await?;
+        for edits in edits {
+            edits.send().await?;
+        }
+        if !updates.is_empty() && edits.iter().any(|it| !it.services().is_empty()) {
+            report::progress(
+                "note: a rollback does not take back the edited files; if a service fails, mend them and run `up`",
+            );
+        }
+        replicas::configure_image_volumes(&self.namespace, &self.selection, conversion).await?;
+        Ok(())
+    }
+
+    /// Records the host paths and makes the changes.
+    pub async fn apply(&self, plan: &Plan<'_>, host_paths: &Value) -> anyhow::Result<()> {
+        let Survey { namespace, contents, .. } = &self.survey;
+        let is_unmarked = namespace.as_ref().is_some_and(|it| objects::annotation(it, names::PROJECT).is_none());
+        if is_unmarked || *host_paths != record::read(contents, record::HOST_PATHS) {
+            record::write(&self.namespace, record::HOST_PATHS, host_paths).await?;
+        }
+        if *self.selection.project.view().settings().address() == false {
+            floating::forget(&self.namespace, contents).await?;
+        }
+        plan.apply(&self.namespace, self.flags.timeout).await
+    }
+
+    /// Records the edits as sent.
+    pub async fn commit(&self, changes: &Changes<'_>) -> anyhow::Result<()> {
+        // The next `up` has to find the edits whose services have not restarted.
+        let settled = changes.edits.iter().filter(|it| !self.flags.no_recreate || it.services().is_empty());
+        try_join_all(settled.map(Edits::commit)).await.map(drop)
+    }
+
+    /// Catches up with what the controllers have created and deleted since [`Self::apply`].
+    pub async fn tidy(&self, changes: Changes<'_>) -> anyhow::Result<()> {
+        // The claim for a new `VOLUME` exists only once its pod has started.
+        replicas::configure_image_volumes(&self.namespace, &self.selection, changes.conversion).await?;
+        if let Err(error) = values::prune(&self.namespace, changes.spared).await {
+            report::warn(&format!("{error:#}; the next `up` removes what old revisions have left"));
+        }
+        Ok(())
+    }
+
+    /// Returns the workloads that this run leaves alone: those of other services, of inactive profiles, and orphans.
+    fn kept_workloads(&self, conversion: &Conversion) -> Vec<&Value> {
+        let Selection { project, .. } = &self.selection;
+        let is_set =
+            |name: &str| project.environment.get(name).is_some_and(|it| ["1", "true"].contains(&&*it.to_lowercase()));
+        let workloads = conversion.objects.iter().filter(|object| objects::is_workload(object));
+        let replaced: Vec<_> = workloads.flat_map(objects::members).map(|member| member.1).collect();
+        let (mut kept, mut orphans) = (Vec::new(), Vec::new());
+        for workload in &self.survey.snapshot.workloads {
+            let is_orphan = !objects::members(workload).iter().any(|(_, service)| source::defines(project, service));
+            let is_replaced = objects::runs_any(workload, &replaced)
+                || conversion.objects.iter().any(|object| objects::is_same(object, workload));
+            if objects::runs_any(workload, &replaced) && !self.flags.no_recreate {
+                sidecars::warn(workload, &replaced, "removes");
+            }
+            if !(is_replaced || is_orphan && (self.flags.remove_orphans || is_set("COMPOSE_REMOVE_ORPHANS"))) {
+                kept.push(workload);
+                orphans.extend(objects::members(workload).into_iter().map(|member| member.1).filter(|_| is_orphan));
+            }
+        }
+        if !orphans.is_empty() && !is_set("COMPOSE_IGNORE_ORPHANS") {
+            report::warn(&format!(
+                "kept services that are not in the files: {}; pass --remove-orphans",
+                orphans.join(", ")
+            ));
+        }
+        kept
+    }
+
+    async fn plan<'p>(&'p self, wanted: &'p [Value], kept: &[&Value], edits: &[Edits<'_>]) -> anyhow::Result<Plan<'p>> {
+        let (flags, project) = (&self.flags, &self.selection.project);
+        let mut steps = plan::check(&self.namespace, &self.survey, wanted).await?;
+        let mut restarted = Vec::from_iter(edits.iter().flat_map(Edits::services).filter(|_| !flags.no_recreate));
+        for step in &mut steps {
+            let Some(existing) = step.existing.filter(|existing| objects::is_workload(existing)) else { continue };
+            if flags.no_recreate && matches!(step.action, Action::Recreate | Action::Replace) {
+                step.action = Action::Keep;
+            }
+            if self.is_forced(existing)
+                || objects::runs_any(existing, &restarted)
+                || needs_rerun(&self.survey.snapshot, step)
+            {
+                step.restart();
+            }
+            if !matches!(step.action, Action::Keep | Action::Update) {
+                restarted.extend(objects::members(existing).into_iter().map(|member| member.1));
+                source::add_restarting_dependents(project, &mut restarted);
+            }
+        }
+        Ok(Plan { steps, obsolete: plan::obsolete(&self.survey.contents, wanted, kept) })
+    }
+}
+
+/// Whether a workload has failed or exited, so that `up` starts it again. A Job that has completed stays.
+fn needs_rerun(snapshot: &Snapshot, step: &Step<'_>) -> bool {
+    let Some(workload) = step.existing else { return false };
+    let is_job = objects::kind(workload) == "Job";
+    let has_failed = |service: String| {
+        let goal = if is_job { Goal::Completed } else { Goal::Started };
+        let verdict = wait::judge(snapshot, workload, &Awaited { service, goal, start_period: Duration::ZERO });
+        matches!(verdict, Verdict::Failing(_, limit) | Verdict::Exited(_, limit) if limit <= wait::SETTLE_TIME)
+    };
+    let containers = snapshot.containers(workload);
+    // New pods would have to wait for the lost ones.
+    if containers.iter().any(|container| objects::is_lost(container.pod)) {
+        return false;
+    }
+    let mut current = containers.iter().filter(|container| snapshot.is_current(container.pod, workload));
+    // One replica that fits on no node is no reason to replace the others.
+    let is_serving = current.clone().any(|container| container.is_running());
+    let has_exited = !is_job
+        && current.any(|it| !it.is_running() && it.status.last_exit().is_some() && (it.has_exited() || !is_serving));
+    has_exited
+        || (is_job && objects::is_stopped(workload))
+        || (!is_serving && objects::members(workload).into_iter().any(|member| has_failed(member.1)))
+}

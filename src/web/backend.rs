@@ -1,6 +1,6 @@
 //! The parts of the agent that the UI reads from and acts on, and the caches in front of the slow ones.
 
-use std::collections::{BTreeMap, VecDeque};
+use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
@@ -133,6 +133,8 @@ pub struct Backend {
     links: Mutex<Option<Links>>,
     pub(crate) inventories: Mutex<BTreeMap<String, crate::inventory::Cached>>,
     pub(crate) survival: Mutex<Vec<crate::survival::Cached>>,
+    /// The namespaces in which a job of the editor runs.
+    pub(crate) edited: Mutex<BTreeSet<String>>,
     /// Counts the measurements that have arrived.
     pub(crate) measurements: watch::Sender<u64>,
     recent_histories: Mutex<VecDeque<ReadHistory>>,
@@ -152,6 +154,7 @@ impl Backend {
             links: Mutex::default(),
             inventories: Mutex::default(),
             survival: Mutex::default(),
+            edited: Mutex::default(),
             measurements: watch::Sender::new(0),
             recent_histories: Mutex::default(),
             history_permit: Arc::new(Semaphore::new(1)),

@@ -13,7 +13,7 @@ use skein_api::Body;
 use super::backend::Failure;
 
 /// Maximum bytes of a form or of terminal input.
-const MAX_BODY_BYTES: usize = 64 * 1024;
+pub const MAX_BODY_BYTES: usize = 64 * 1024;
 /// Timeout for reading a request's body.
 const BODY_TIMEOUT: Duration = Duration::from_secs(15);
 
@@ -71,10 +71,10 @@ pub fn bearer(request: &Request<Body>) -> &str {
 }
 
 /// Reads a request's body.
-pub async fn body(request: Request<Body>) -> Result<Bytes, Failure> {
-    let read = tokio::time::timeout(BODY_TIMEOUT, Limited::new(request.into_body(), MAX_BODY_BYTES).collect()).await;
+pub async fn body(request: Request<Body>, max_bytes: usize) -> Result<Bytes, Failure> {
+    let read = tokio::time::timeout(BODY_TIMEOUT, Limited::new(request.into_body(), max_bytes).collect()).await;
     let read = read.map_err(|_| Failure::new(StatusCode::REQUEST_TIMEOUT, "the request's body did not arrive"))?;
-    let too_large = format!("the request's body is incomplete or larger than {MAX_BODY_BYTES} bytes");
+    let too_large = format!("the request's body is incomplete or larger than {max_bytes} bytes");
     read.map(|body| body.to_bytes()).map_err(|_| Failure::new(StatusCode::PAYLOAD_TOO_LARGE, too_large))
 }
 

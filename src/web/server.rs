@@ -87,10 +87,13 @@ impl Web {
                 return self.stream(path, query, session, caller).await;
             }
             (Method::POST, "/-/act") => {
-                self.act(session, caller, field(query, "url"), &http::body(request).await?).await?
+                let path = field(query, "url");
+                let max_bytes = if path == pages::DEPLOY { pages::MAX_DEPLOY_BYTES } else { http::MAX_BODY_BYTES };
+                self.act(session, caller, path, &http::body(request, max_bytes).await?).await?
             }
             (Method::POST, "/-/input") => {
-                self.terminals.input(&session, query, http::body(request).await?).await.map(|()| String::new())?
+                let input = http::body(request, http::MAX_BODY_BYTES).await?;
+                self.terminals.input(&session, query, input).await.map(|()| String::new())?
             }
             (Method::POST, "/-/whoami") => caller.user.name,
             (Method::POST, "/-/logout") => {
@@ -106,7 +109,7 @@ impl Web {
     /// Starts a session for the form's `code` or `token`.
     async fn log_in(&self, request: Request<Body>) -> Result<Response<Body>, Failure> {
         let mut caller = Caller::of(User::anonymous(), &request);
-        let form = String::from_utf8_lossy(&http::body(request).await?).into_owned();
+        let form = String::from_utf8_lossy(&http::body(request, http::MAX_BODY_BYTES).await?).into_owned();
         let attempt = async {
             let (code, token) = (field(&form, "code"), field(&form, "token"));
             let proof =

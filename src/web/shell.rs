@@ -9,9 +9,10 @@ const SCRIPT: &str = "text/javascript; charset=utf-8";
 const STYLE: &str = "text/css; charset=utf-8";
 
 /// The name, media type and content of each asset.
-const ASSETS: [(&str, &str, &str); 8] = [
+const ASSETS: [(&str, &str, &str); 9] = [
     ("app.js", SCRIPT, include_str!("assets/app.js")),
     ("client.js", SCRIPT, include_str!("assets/client.js")),
+    ("editor.js", SCRIPT, include_str!("assets/editor.js")),
     ("logs.js", SCRIPT, include_str!("assets/logs.js")),
     ("terminal.js", SCRIPT, include_str!("assets/terminal.js")),
     ("theme.js", SCRIPT, include_str!("assets/theme.js")),
@@ -45,7 +46,7 @@ pub fn document() -> Markup {
                 link rel="icon" href="/assets/icon.svg";
                 link rel="stylesheet" href="/assets/style.css";
                 link rel="stylesheet" href="/assets/shell.css";
-                @for name in ["client", "logs", "terminal"] { link rel="modulepreload" href={ "/assets/" (name) ".js" }; }
+                @for name in ["client", "editor", "logs", "terminal"] { link rel="modulepreload" href={ "/assets/" (name) ".js" }; }
                 script src="/assets/theme.js" {}
                 script type="module" src="/assets/app.js" {}
             }

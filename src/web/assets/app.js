@@ -1,5 +1,6 @@
 // Logs in, navigates, and keeps the page in step with the HTML that the server sends.
 import { Question, Refusal, describe, element, follow, post } from "./client.js";
+import { forgetDrafts, mount as mountEditor } from "./editor.js";
 import { mount as mountLogs } from "./logs.js";
 import { mount as mountTerminal } from "./terminal.js";
 
@@ -60,7 +61,7 @@ function fillAges(root) {
   }
 }
 
-// Starts the logs and terminals that have appeared, and stops those that are gone.
+// Starts the logs, terminals and editors that have appeared, and stops those that are gone.
 function syncWidgets() {
   for (const [root, life] of widgets) {
     if (!root.isConnected) widgets.delete(root) && life.abort();
@@ -69,13 +70,21 @@ function syncWidgets() {
     if (widgets.has(root)) continue;
     const life = new AbortController();
     widgets.set(root, life);
-    (root.dataset.widget === "logs" ? mountLogs : mountTerminal)(root, life.signal);
+    ({ logs: mountLogs, terminal: mountTerminal, editor: mountEditor })[root.dataset.widget](root, life.signal, deployed);
   }
+}
+
+function deployed(notes, url) {
+  for (const note of notes) toast(note.textContent, note.className);
+  if (url) navigate(url);
 }
 
 function show({ title, html }, arrival) {
   const template = document.createElement("template");
   template.innerHTML = html;
+  // An editor that is in use stays, even if its app has changed or gone.
+  const inUse = app.querySelector("[data-in-use]");
+  if (!arrival && inUse && !template.content.getElementById(inUse.id)) return;
   fillAges(template.content);
   const isNew = arrival && arrival.focus;
   if (isNew) app.replaceChildren(template.content);
@@ -153,6 +162,7 @@ async function logIn(fields) {
 async function logOut() {
   await post("logout").catch(() => {});
   localStorage.removeItem("session");
+  forgetDrafts();
   showLogin("");
 }
 
@@ -188,6 +198,7 @@ async function act(form, button) {
 
 // Returns the server's question, if it has one.
 async function submit(form, url, fields) {
+  const from = here();
   let working;
   const slow = setTimeout(() => (working = toast("Working…", "busy")), 600);
   try {
@@ -196,6 +207,7 @@ async function submit(form, url, fields) {
     if (output) return void (output.textContent = message);
     toast(message, "ok");
     form.reset();
+    if (form.querySelector("[data-leaves]") && here() === from) navigate("/");
   } catch (error) {
     if (error instanceof Question) return error.message;
     toast(describe(error), "bad");
@@ -268,6 +280,7 @@ function start() {
 history.scrollRestoration = "manual";
 addEventListener("popstate", () => here() === shownUrl || start());
 addEventListener("loggedout", (event) => showLogin(event.detail));
+addEventListener("stale", () => load(false));
 addEventListener("storage", ({ key }) => (key === "session" || key === null) && load());
 // A page that the browser keeps for its back button must not keep streams open.
 addEventListener("pagehide", () => {

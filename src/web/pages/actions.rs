@@ -11,9 +11,12 @@ use skein_recovery::backups::directories::Place;
 use skein_updates::views::is_written;
 
 use super::context::Fields;
-use super::{apps, backups, drain, joining, rollbacks, trash, updates, workloads};
+use super::{apps, backups, drain, editor, joining, rollbacks, trash, updates, workloads};
 use crate::backend::{Failure, Undo, object_path};
 use crate::viewer::Viewer;
+
+/// The action of the editor. Its form is larger than the others, and its result is HTML.
+pub const DEPLOY: &str = "/act/deploy";
 
 const SHARED_DATA: &str = "Warning: All its pods write to the same files. A second database server can corrupt them.";
 
@@ -24,6 +27,8 @@ const SHARED_DATA: &str = "Warning: All its pods write to the same files. A seco
 pub async fn act(viewer: &Viewer, path: &str, form: &str) -> Result<String, Failure> {
     let form = Fields::parse(form);
     match path {
+        DEPLOY => Ok(editor::deploy(viewer, &form).await?.into_string()),
+        "/act/delete" => editor::delete(viewer, &form).await,
         "/act/backup" => backups::run(viewer, &form).await,
         "/act/restore" => backups::restore(viewer, &form).await,
         "/act/undelete" => trash::undelete(viewer, &form).await,

@@ -49,7 +49,12 @@ impl Fields {
 
     /// Returns a field, or an empty string if it is absent.
     pub fn get(&self, name: &str) -> &str {
-        self.0.get(name).map_or("", |value| value.trim())
+        self.verbatim(name).trim()
+    }
+
+    /// Returns a field with the white space around it.
+    pub fn verbatim(&self, name: &str) -> &str {
+        self.0.get(name).map_or("", String::as_str)
     }
 }
 

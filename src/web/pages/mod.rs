@@ -7,6 +7,7 @@ mod backups;
 mod chart;
 mod context;
 mod drain;
+mod editor;
 mod events;
 mod findings;
 mod joining;
@@ -39,7 +40,8 @@ use crate::backend::Failure;
 use crate::viewer::Viewer;
 use context::{Content, Context};
 
-pub use actions::act;
+pub use actions::{DEPLOY, act};
+pub use editor::MAX_FORM_BYTES as MAX_DEPLOY_BYTES;
 
 /// A rendered page.
 pub struct Page {
@@ -61,6 +63,7 @@ pub async fn render(viewer: &Viewer, path: &str, query: &str) -> Page {
     let (item, content) = match segments.as_slice() {
         [] | ["apps"] => ("/".into(), Ok(apps::page(&context).await)),
         ["apps", namespace, name, tab @ ..] => ("/".into(), apps::detail(&context, namespace, name, tab).await),
+        ["new-app"] => ("/".into(), editor::new_page(&context)),
         ["add-node"] => ("/nodes".into(), joining::page(&context)),
         ["nodes", name, tab @ ..] => object_page(&context, ["nodes", "", name], tab).await,
         ["o", resource, namespace, name, tab @ ..] => object_page(&context, [resource, namespace, name], tab).await,

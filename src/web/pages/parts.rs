@@ -135,6 +135,11 @@ pub fn empty(title: &str, advice: &str, command: Option<&str>) -> Markup {
     }
 }
 
+/// Renders a message with a coloured edge.
+pub fn notice(tone: Tone, body: impl Render) -> Markup {
+    html! { div class={ "panel notice " (tone.class()) } { (body) } }
+}
+
 /// Renders a shell command with a button that copies it.
 pub fn shell_command(command: &str) -> Markup {
     html! {

@@ -1,4 +1,4 @@
-//! The page of one app: its problems, the three answers, its services, volumes and logs.
+//! The page of one app: its problems, the three answers, its services, volumes, logs and files.
 
 use std::collections::BTreeSet;
 
@@ -9,13 +9,14 @@ use skein_insight::apps::{Answer, Safety, ServiceSummary, Summary, VolumeSummary
 use skein_insight::{Severity, why};
 use skein_object::Key;
 use skein_object::kinds::{PERSISTENT_VOLUME_CLAIM, POD};
+use skein_sources::summary::{SourceSummary, of_app};
 
-use super::{actions, badge, node_list, verdict};
+use super::{actions, badge, git, node_list, verdict};
 use crate::backend::Failure;
 use crate::pages::context::{Content, Context, app_url, object_url, reference_url};
 use crate::pages::parts::{section, shell_command, shorten};
 use crate::pages::table::{Row, table};
-use crate::pages::{addresses, findings, volumes};
+use crate::pages::{addresses, editor, findings, volumes};
 use crate::widgets;
 
 /// Maximum number of findings on the page.
@@ -31,8 +32,15 @@ pub async fn page(context: &Context<'_>, namespace: &str, name: &str, tab: &[&st
     let app = context.viewer.app(name, namespace)?;
     let has_logs = context.viewer.may("get", &POD, "log", namespace, "");
     let summary = context.viewer.summarize(std::slice::from_ref(&app)).await.remove(0);
+    let sources = of_app(&context.viewer.backend().handle.snapshot(), &app);
+    let has_files = editor::may_change(context.viewer, &app);
+    let may_delete = has_files && sources.is_empty();
+    let files = if sources.is_empty() { "Edit" } else { "Files" };
+    let tabs = [("logs", "Logs", has_logs), ("files", files, has_files), ("delete", "Delete", may_delete)];
     let body = match tab {
-        [] => overview(context, &summary),
+        [] => overview(context, &summary, &sources),
+        ["files"] if has_files => editor::files_tab(context, &app)?,
+        ["delete"] if may_delete => editor::delete_tab(&app),
         ["logs"] if has_logs => widgets::app_logs(&app),
         _ => return Err(Failure::new(StatusCode::NOT_FOUND, format!("{name} has no such page that you may open"))),
     };
@@ -46,14 +54,16 @@ pub async fn page(context: &Context<'_>, namespace: &str, name: &str, tab: &[&st
         }
         nav.tabs aria-label="App" {
             a href=(app_url(&app)) aria-current=[tab.is_empty().then_some("page")] { "Overview" }
-            @if has_logs { a href={ (app_url(&app)) "/logs" } aria-current=[(!tab.is_empty()).then_some("page")] { "Logs" } }
+            @for (path, label, _) in tabs.into_iter().filter(|it| it.2) {
+                a href={ (app_url(&app)) "/" (path) } aria-current=[tab.contains(&path).then_some("page")] { (label) }
+            }
         }
         (body)
     };
     Ok(Content::new(&app.name, body))
 }
 
-fn overview(context: &Context<'_>, summary: &Summary) -> Markup {
+fn overview(context: &Context<'_>, summary: &Summary, sources: &[SourceSummary]) -> Markup {
     let mut problems = context.viewer.with_scope(|scope| why::of_app(scope, &summary.app)).folded().findings;
     problems.retain(|finding| finding.severity != Severity::Info);
     problems.truncate(MAX_FINDINGS);
@@ -62,6 +72,9 @@ fn overview(context: &Context<'_>, summary: &Summary) -> Markup {
     let claims = Vec::from_iter(summary.volumes.iter().take(MAX_ROWS).filter_map(|it| volume(context, summary, it)));
     html! {
         @if !problems.is_empty() { (section("What is wrong now", findings::list(context, &problems, true))) }
+        @if !sources.is_empty() {
+            (section("From git", html! { @for source in sources { @for app in &source.apps { (git::panel(source, app)) } } }))
+        }
         (section("Is it safe?", html! {
             div.answers { @for (question, it) in Safety::QUESTIONS.into_iter().zip(answers) { (answer(question, it)) } }
         }))

@@ -2,6 +2,7 @@
 
 mod actions;
 mod detail;
+mod git;
 
 use maud::{Markup, Render as _, html};
 
@@ -12,7 +13,7 @@ use skein_object::kinds::NODE;
 use super::context::{Content, Context, app_url};
 use super::parts::{Badge, Tone, empty, heading, node_reference, none, shorten};
 use super::table::{PAGE_ROWS, Row, filters, nothing, paginate, table};
-use super::{addresses, nodes};
+use super::{addresses, editor, nodes};
 
 pub use actions::act;
 pub use detail::page as detail;
@@ -27,11 +28,16 @@ pub async fn page(context: &Context<'_>) -> Content {
         context.namespace().is_none_or(|it| it == app.namespace) && context.matches(&[&app.name, &app.namespace])
     });
     let (shown, pager) = paginate(context, &all, PAGE_ROWS);
-    let rows = Vec::from_iter(context.viewer.summarize(shown).await.iter().map(|app| row(context, app)));
+    let troubles = git::Troubles::read(context.viewer);
+    let rows = Vec::from_iter(context.viewer.summarize(shown).await.iter().map(|app| row(context, &troubles, app)));
     let columns = [&["App", "Status", "Addresses"][..], &Safety::QUESTIONS].concat();
     let advice = "Deploy a Compose project, a Helm chart or manifests, and the app appears here.";
     let body = html! {
-        (heading("Apps", text::count(all.len(), "app")))
+        div.section-head {
+            (heading("Apps", text::count(all.len(), "app")))
+            @if editor::may_create(context) { a.button.primary href="/new-app" { "New app" } }
+        }
+        @for notice in &troubles.notices { (notice) }
         (failed_nodes(context))
         (filters(context, ""))
         @if rows.is_empty() { (nothing(context, empty("No apps yet", advice, Some("agent compose up -d")))) }
@@ -50,10 +56,14 @@ fn failed_nodes(context: &Context<'_>) -> Markup {
     }
 }
 
-fn row(context: &Context<'_>, Summary { app, state, urls, nodes, safety, .. }: &Summary) -> Row {
+fn row(
+    context: &Context<'_>,
+    troubles: &git::Troubles,
+    Summary { app, state, urls, nodes, safety, .. }: &Summary,
+) -> Row {
     let mut cells = vec![
         html! { a href=(app_url(app)) { (app.name) } small { (app.source) @if app.namespace != app.name { " · " (app.namespace) } } },
-        html! { (badge(*state)) small { (node_list(context, nodes)) } },
+        html! { (badge(*state)) (troubles.mark(app)) small { (node_list(context, nodes)) } },
         html! {
             @for url in urls.iter().take(MAX_URLS) { div.entry { (addresses::link(url)) } }
             @if urls.len() > MAX_URLS { small { "and " (urls.len() - MAX_URLS) " more" } }

@@ -1,0 +1,97 @@
+//! The answers to the editor: an error, a plan, or the news of a deploy.
+
+use maud::{Markup, html};
+
+use skein_insight::text::{count, printable, shorten};
+use skein_sources::job::{Change, Error, Plan, Problem, Verb};
+
+use super::input::Input;
+use crate::pages::parts::{Badge, Tone, notice};
+
+/// Maximum number of warnings that are shown, and of lines for one object.
+const MAX_LINES: usize = 100;
+/// Maximum number of characters in each.
+const MAX_LINE_CHARS: usize = 2_000;
+
+/// Renders the failure of a job.
+pub fn error(input: &Input<'_>, error: &Error) -> Markup {
+    let (Error::Invalid(cause) | Error::Refused(cause)) = error;
+    problem(input, Tone::Bad, cause)
+}
+
+/// Renders a plan with the controls that accept it by `token`. Each concern has a box to tick.
+pub fn plan(input: &Input<'_>, plan: &Plan, concerns: &[String], token: &str, is_again: bool) -> Markup {
+    html! {
+        @for warning in plan.warnings.iter().take(MAX_LINES) { (problem(input, Tone::Warn, warning)) }
+        (rest(plan.warnings.len(), "more warning"))
+        div.w-plan {
+            h2 { "Plan" }
+            @if is_again { (notice(Tone::Warn, "Nothing was deployed, because the app or the plan has changed meanwhile. This is the new plan.")) }
+            div.panel.padded {
+                @for it in &plan.changes { (change(input, it)) }
+                @for item in &plan.kept { p { (Badge::new(Tone::Idle, "Keep")) " " (item) " is no longer used, and keeps its data" } }
+                @if plan.changes.is_empty() { p { "No object changes. Deploy only stores the file and the variables." } }
+            }
+            @for (index, concern) in concerns.iter().enumerate() {
+                label.panel.notice.bad { input type="checkbox" name={ "consent:" (index) } required; strong { " I accept: " } (input.mask(concern)) }
+            }
+            div.buttons { input type="hidden" name="accepted" value=(token); button.primary { "Deploy" } }
+        }
+    }
+}
+
+/// Renders the messages that the script shows on its way to the app's page at `url`.
+pub fn deployed(input: &Input<'_>, name: &str, url: &str, warnings: &[Problem]) -> Markup {
+    html! {
+        div data-deployed=(url) {
+            p.ok { (name) " is deployed." }
+            @for warning in warnings.iter().take(MAX_LINES) { p.bad { (line(input, &warning.message)) } }
+        }
+    }
+}
+
+/// Renders the failure of a deploy that had begun. The script continues with `base`.
+pub fn interrupted(input: &Input<'_>, cause: &Error, base: &str) -> Markup {
+    html! {
+        p.panel.notice.warn data-base=(base) { "The deploy has stopped, and a part of it may be applied. Review it again to apply the rest." }
+        (error(input, cause))
+    }
+}
+
+fn problem(input: &Input<'_>, tone: Tone, problem: &Problem) -> Markup {
+    notice(
+        tone,
+        html! {
+            @if let Some((field, number)) = input.place(problem) {
+                button type="button" data-field=(field) data-line=(number) {
+                    @if field == "file" { "Line " } @else { "Variables, line " } (number)
+                } " "
+            }
+            strong { @if tone == Tone::Bad { "Error: " } @else { "Warning: " } }
+            (line(input, &problem.message))
+        },
+    )
+}
+
+fn change(input: &Input<'_>, change: &Change) -> Markup {
+    let tone = match change.verb {
+        Verb::Create | Verb::Update => Tone::Ok,
+        Verb::Recreate => Tone::Warn,
+        Verb::Delete => Tone::Bad,
+    };
+    html! {
+        div {
+            (Badge::new(tone, format!("{:?}", change.verb))) " " (change.item)
+            @if !change.diff.is_empty() { code { @for text in change.diff.iter().take(MAX_LINES) { (line(input, text)) "\n" } } }
+            (rest(change.diff.len(), "more line"))
+        }
+    }
+}
+
+fn line(input: &Input<'_>, text: &str) -> String {
+    shorten(&printable(&input.mask(text)), MAX_LINE_CHARS)
+}
+
+fn rest(total: usize, noun: &str) -> Markup {
+    html! { @if total > MAX_LINES { p.muted { "and " (count(total - MAX_LINES, noun)) } } }
+}

@@ -2,7 +2,9 @@
 
 #![allow(clippy::disallowed_methods)]
 
-pub mod git;
 mod context;
+pub mod git;
+pub mod owner;
+pub mod report;
 
 pub use context::Context;

@@ -45,7 +45,7 @@ pub fn run(args: &Args, settings_file: Option<PathBuf>) -> anyhow::Result<()> {
     let text = match (args.output, listing.apps.as_slice()) {
         (Format::Json, _) => serde_json::to_string_pretty(&listing)? + "\n",
         (Format::Text, []) => "No apps. `agent compose up -d` deploys the project in this directory.\n".into(),
-        (Format::Text, [app]) if args.app.is_some() => details(app),
+        (Format::Text, [app]) if args.app.is_some() => details(app) + &super::sync::origin(&client, &app.app),
         (Format::Text, all) => Vec::from_iter(all.iter().map(|app| paragraph(app, false))).join("\n"),
     };
     Ok(findings::print(&text)?)

@@ -29,6 +29,7 @@ mod restore;
 mod rollback;
 mod settings;
 mod status;
+mod sync;
 mod token;
 mod trash;
 mod ui;
@@ -179,6 +180,11 @@ enum Command {
     /// node, whether all its data is backed up, and whether an update can be undone. Works on any machine with a
     /// kubeconfig.
     Apps(apps::Args),
+    /// Deploy apps from a git repository
+    ///
+    /// Each directory is an app: a Compose project, manifests, a kustomization or a chart. One whose commit fails returns
+    /// to its last good one. Works on any machine with a kubeconfig.
+    Sync(Box<sync::Args>),
     /// Let an app survive the loss of a node
     ///
     /// Shows a plan and asks. Then gives the app's volumes replicas, and its published ports an address that floats. In
@@ -426,6 +432,7 @@ pub fn main() -> ExitCode {
         Command::Move(args) => relocate::run_move(&args, cli.config),
         Command::Failover(args) => relocate::run_failover(&args, cli.config),
         Command::Apps(args) => apps::run(&args, cli.config),
+        Command::Sync(args) => sync::run(*args, cli.config),
         Command::Protect(args) => compose::protect::run(&args, cli.config),
         Command::Why(args) => why::run(&args, cli.config),
         Command::WhatIf(args) => match what_if::run(args, cli.config) {

@@ -9,10 +9,12 @@ pub mod job;
 pub mod judge;
 pub mod layout;
 pub mod schedule;
+pub mod settings;
 mod source;
 pub mod stored;
 pub mod summary;
 mod transitions;
+pub mod wire;
 
 pub use app::{App, Attempt, Baseline, Preview, State, Verdict};
 pub use source::{Commit, Credentials, Owner, Question, Reference, Remote, Requests, Source, Status};

@@ -1,0 +1,67 @@
+//! `agent sync now --wait`.
+
+use std::time::{Duration, Instant};
+
+use anyhow::{Context as _, ensure};
+
+use skein_client::{Client, refused_with};
+use skein_sources::State;
+use skein_sources::summary::{SourceSummary, is_good};
+
+use super::remote::{act, list, print};
+use super::status::{NO_NODE, describe};
+
+const POLL_INTERVAL: Duration = Duration::from_millis(500);
+/// The time for which the API may be unreachable, or the source without a node.
+const OUTAGE_TIMEOUT: Duration = Duration::from_secs(60);
+/// The time for the source's node to fetch, or for another to take over.
+const FETCH_TIMEOUT: Duration = Duration::from_secs(900);
+
+/// Asks for a poll, and prints the verdicts that follow from it.
+pub fn run(client: &Client, name: &str) -> anyhow::Result<()> {
+    let poll = act(client, name, "now", &[], Vec::new())?.poll;
+    let (started, mut answered, mut shown) = (Instant::now(), Instant::now(), String::new());
+    loop {
+        std::thread::sleep(POLL_INTERVAL);
+        let source = match list(client, &[("name", name)]) {
+            Err(error) if refused_with(&error).is_none() && answered.elapsed() < OUTAGE_TIMEOUT => continue,
+            answer => answer?.sources.pop().context("the source is gone")?,
+        };
+        answered = Instant::now();
+        let Some(subject) = pending(&source, poll) else { return conclude(&source) };
+        ensure!(!source.is_paused, "source {name} was paused");
+        ensure!(!source.node.is_empty() || started.elapsed() < OUTAGE_TIMEOUT, "source {name}: {NO_NODE}");
+        ensure!(source.polled >= poll || started.elapsed() < FETCH_TIMEOUT, "{} has not polled", source.node);
+        if subject != shown {
+            eprintln!("Waiting for {subject}...");
+            shown = subject;
+        }
+    }
+}
+
+/// Says what the verdicts wait for.
+fn pending(source: &SourceSummary, poll: u64) -> Option<String> {
+    if source.polled < poll {
+        return Some("the repository".into());
+    }
+    if is_stuck(source) {
+        return None;
+    }
+    let busy = source.apps.iter().filter(|it| matches!(it.state, State::Applying | State::Watching | State::Returning));
+    match Vec::from_iter(busy.map(|it| it.name.as_str())).as_slice() {
+        [] => (!source.is_checked).then(|| "the apps to be compared".into()),
+        names => Some(format!("the verdict on {}", names.join(", "))),
+    }
+}
+
+fn conclude(source: &SourceSummary) -> anyhow::Result<()> {
+    print(&describe(source))?;
+    ensure!(!is_stuck(source), "source {} has not accepted the newest commit", source.name);
+    let bad = Vec::from_iter(source.apps.iter().filter(|it| !is_good(it.state)).map(|it| it.name.as_str()));
+    ensure!(bad.is_empty(), "not synced: {}", bad.join(", "));
+    Ok(())
+}
+
+fn is_stuck(source: &SourceSummary) -> bool {
+    source.problem.is_some() || source.question.is_some()
+}

@@ -2,6 +2,7 @@
 
 mod app;
 pub mod consent;
+pub mod data;
 pub mod defaults;
 pub mod diff;
 pub mod drift;

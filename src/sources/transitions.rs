@@ -186,7 +186,9 @@ impl App {
     }
 
     fn take_inventory(&mut self, view: &Snapshot, plan: &Plan) {
-        let data = plan.kept.iter().chain(&self.kept).filter(|it| it.find(view).is_some());
+        // A plan of manifests lists all that is still kept. A StatefulSet may have taken a claim back into use.
+        let earlier = self.kept.iter().filter(|_| self.project.is_some());
+        let data = plan.kept.iter().chain(earlier).filter(|it| it.find(view).is_some());
         self.kept = distinct(data, &plan.inventory);
         self.inventory.clone_from(&plan.inventory);
         self.fingerprints = drift::fingerprints(view, &self.inventory);

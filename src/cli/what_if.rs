@@ -181,7 +181,7 @@ impl Manifests {
             self.objects.extend(objects);
             return Ok(());
         }
-        for (line, document) in documents(&bytes) {
+        for (line, document) in skein_deploy::manifests::split(&bytes) {
             let located = |why: &str| anyhow::anyhow!("the document that starts at line {line}: {}", printable(why));
             match Raw::yaml(document).map_err(|why| located(&why))?.into_value() {
                 Value::Null => {}
@@ -196,20 +196,6 @@ impl Manifests {
         }
         Ok(())
     }
-}
-
-/// Splits a YAML stream at its `---` lines. Returns each document with the number of its first line.
-fn documents(stream: &[u8]) -> Vec<(usize, &[u8])> {
-    let (mut documents, mut start, mut end) = (Vec::new(), (1, 0), 0);
-    for (index, line) in stream.split_inclusive(|byte| *byte == b'\n').enumerate() {
-        if line.strip_prefix(b"---").is_some_and(|rest| rest.first().is_none_or(u8::is_ascii_whitespace)) {
-            documents.push((start.0, &stream[start.1..end]));
-            start = (index + 1, end);
-        }
-        end += line.len();
-    }
-    documents.push((start.0, &stream[start.1..]));
-    documents
 }
 
 /// Rejects an object of another namespace than the one on the command line, as kubectl does.

@@ -4,5 +4,6 @@
 
 pub mod compose;
 pub mod job;
+pub mod manifests;
 pub mod progress;
 pub mod rollback;

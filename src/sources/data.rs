@@ -17,7 +17,8 @@ const STATELESS_GROUPS: [&str; 4] =
     ["gateway.networking.k8s.io", "traefik.io", "traefik.containo.us", "cert-manager.io"];
 const STATELESS_MONITORING: [&str; 4] = ["ServiceMonitor", "PodMonitor", "PrometheusRule", "Probe"];
 /// The annotations by which an object asks to stay.
-const KEEP: [(&str, &str); 2] = [("helm.sh/resource-policy", "keep"), ("kustomize.toolkit.fluxcd.io/prune", "disabled")];
+const KEEP: [(&str, &str); 2] =
+    [("helm.sh/resource-policy", "keep"), ("kustomize.toolkit.fluxcd.io/prune", "disabled")];
 
 skein_object::views! {
     struct Retention in "api.apps.v1.StatefulSetPersistentVolumeClaimRetentionPolicy" {
@@ -97,13 +98,15 @@ pub fn left_behind(old: &[&Value], new: &[&Value], kept: &[Item], created: &[Ite
     let lacks = |all: &[Mount<'_>], mount: &Mount<'_>| all.iter().all(|it| it.place() != mount.place());
     for gone in before.iter().filter(|it| it.is_writable && it.source != Source::Scratch && lacks(&after, it)) {
         left.insert(gone.place());
-        let succeeds = |it: &&Mount<'_>| it.path == gone.path && (it.source != Source::Claim || it.volume == gone.volume);
+        let succeeds =
+            |it: &&Mount<'_>| it.path == gone.path && (it.source != Source::Claim || it.volume == gone.volume);
         empty.extend(after.iter().filter(succeeds).filter(|it| lacks(&before, it)).map(Mount::place));
     }
     let paths = after.iter().filter(|it| it.is_writable && it.source == Source::Path && lacks(&before, it));
     empty.extend(paths.map(Mount::place));
     let [left, empty] = [left, empty].map(|all| Vec::from_iter(all).join(", "));
-    (!left.is_empty() && !empty.is_empty()).then(|| format!("{empty} would start without the data that stays in {left}"))
+    (!left.is_empty() && !empty.is_empty())
+        .then(|| format!("{empty} would start without the data that stays in {left}"))
 }
 
 #[derive(Clone, Copy, PartialEq)]

@@ -1,0 +1,37 @@
+//! The job that deploys plain manifests, a kustomization or a chart, by server-side apply.
+
+mod api;
+mod apply;
+mod check;
+mod documents;
+mod helm;
+mod plan;
+mod prepare;
+mod program;
+mod prune;
+mod render;
+mod secrecy;
+
+use skein_sources::job::{Error, Problem};
+
+use crate::job::Context;
+
+pub use documents::split;
+
+/// Renders and plans an app, and applies it if the caller agrees. Returns the warnings of the apply.
+///
+/// # Errors
+/// Fails if the files are invalid or the cluster refuses.
+pub async fn run(cx: &Context<'_>) -> Result<Vec<Problem>, Error> {
+    let mut api = api::Api::new(cx.client);
+    let Some(mut app) = render::if_changed(cx, &mut api).await? else { return Ok(Vec::new()) };
+    secrecy::check(cx, &app)?;
+    prepare::complete(cx.job, &mut api, &mut app).await?;
+    let mut former = prune::Former::find(cx.job, &mut api, &app).await?;
+    let steps = check::steps(cx.job, &api, &app, &former.obsolete).await?;
+    former.protect(cx.job, &mut api, &steps).await?;
+    if (cx.propose)(&plan::describe(cx.job, &api, &app, &steps, &former).await?) {
+        apply::all(cx.job, &api, &steps, &former.obsolete).await?;
+    }
+    Ok(Vec::new())
+}

@@ -1,0 +1,52 @@
+//! Starts a task for each source, which waits until this node holds it.
+
+use std::collections::BTreeMap;
+use std::time::Duration;
+
+use tokio::task::JoinSet;
+
+use skein_base::features::Feature;
+use skein_base::ids::Uid;
+use skein_sources::stored;
+use skein_state::store::Snapshot;
+
+use crate::Context;
+use crate::follower::Follower;
+use crate::lease::Lease;
+
+/// Interval between checks of the feature level.
+const LEVEL_INTERVAL: Duration = Duration::from_secs(5);
+
+impl Context {
+    /// Runs until the event loop stops. Sets no timer while there is no source.
+    pub async fn run(self) -> Option<()> {
+        let mut tasks = BTreeMap::<Uid, (String, JoinSet<Option<()>>)>::new();
+        loop {
+            let view = self.handle.wait_until(|view| !names(view).keys().eq(tasks.keys())).await?;
+            let names = names(&view);
+            for (_, (name, mut task)) in Vec::from_iter(tasks.extract_if(.., |uid, _| !names.contains_key(uid))) {
+                task.shutdown().await;
+                tokio::fs::remove_dir_all(self.cache(&name)).await.ok();
+            }
+            for (uid, name) in names {
+                tasks.entry(uid).or_insert_with(|| (name.into(), JoinSet::from_iter([self.clone().follow(name.into())])));
+            }
+        }
+    }
+
+    async fn follow(self, source: String) -> Option<()> {
+        while !Feature::Grants.is_enabled(self.handle.trust_state().level) {
+            tokio::time::sleep(LEVEL_INTERVAL).await;
+        }
+        loop {
+            let lease = Lease::acquire(&self, &source).await?;
+            tracing::info!(source, "following a git source");
+            Follower::new(lease).run().await;
+        }
+    }
+}
+
+fn names(view: &Snapshot) -> BTreeMap<Uid, &str> {
+    let secrets = stored::source_secrets(view).into_iter();
+    secrets.filter_map(|it| Some((it.uid, it.key.name.rsplit('.').next()?))).collect()
+}

@@ -119,7 +119,7 @@ pub fn write_app(view: &Snapshot, source: &str, app: &App) -> Change {
         set_owner(secret, view, source);
         let is_stuck =
             matches!(app.state, State::RolledBack | State::Failed | State::Invalid | State::Refused | State::Waiting);
-        let problem = format!("Commit {} of {}: {}. {}", app.commit.short(), app.name, outcome(app.state), app.message);
+        let problem = format!("Commit {} of {} {}. {}", app.commit.short(), app.name, outcome(app.state), app.message);
         set_problem(secret, source, is_stuck.then_some(problem));
         secret["metadata"]["annotations"][PROBLEM_NAMESPACE] = app.namespace.as_str().into();
     })

@@ -14,6 +14,8 @@ pub mod settings;
 mod source;
 pub mod stored;
 pub mod summary;
+#[cfg(test)]
+mod tests;
 mod transitions;
 pub mod wire;
 

@@ -179,7 +179,8 @@ impl Follower {
         if head.is_none() && !self.polls.is_empty() {
             return;
         }
-        for (name, step) in self.schedule.next(view, &self.source, head.map(|it| &*it.layout), apps, clock::now().mono) {
+        for (name, step) in self.schedule.next(view, &self.source, head.map(|it| &*it.layout), apps, clock::now().mono)
+        {
             let work = Work { lease: Arc::clone(&self.lease), source: self.source.clone(), name: name.clone() };
             let head = head.cloned();
             self.steps.spawn(async move { (name, work.run(step, head).await) });
@@ -195,7 +196,8 @@ impl Follower {
         }
         if self.polls.is_empty() && std::mem::take(&mut self.has_fetched) {
             let attempts = apps.iter().flat_map(|app| app.attempt.iter().chain(&app.good));
-            let ids = attempts.map(|it| &it.commit.id).chain([&head.commit.id]).chain(self.rejected.iter().map(|it| &it.0));
+            let ids =
+                attempts.map(|it| &it.commit.id).chain([&head.commit.id]).chain(self.rejected.iter().map(|it| &it.0));
             let ids = Vec::from_iter(BTreeSet::from_iter(ids.cloned()));
             self.lease.context.repository(&self.source).retain(&ids).await?;
         }

@@ -100,7 +100,11 @@ impl Lease {
     }
 
     /// Stores a change of an app's record, if `edit` makes one. No other record of the source changes meanwhile.
-    pub async fn update_app(&self, name: &str, edit: &mut (dyn FnMut(&Snapshot, &mut App) + Send)) -> anyhow::Result<()> {
+    pub async fn update_app(
+        &self,
+        name: &str,
+        edit: &mut (dyn FnMut(&Snapshot, &mut App) + Send),
+    ) -> anyhow::Result<()> {
         let (_turn, view) = (self.writing.lock().await, self.view());
         let before = stored::app(&view, &self.source, name)?;
         let mut app = before.clone();

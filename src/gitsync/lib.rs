@@ -3,13 +3,13 @@
 #![allow(clippy::disallowed_methods)]
 
 mod context;
-pub mod git;
-pub mod owner;
-pub mod report;
 mod follower;
+pub mod git;
 mod lease;
+pub mod owner;
 mod poll;
 mod preview;
+pub mod report;
 mod steps;
 mod supervisor;
 

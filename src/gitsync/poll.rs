@@ -69,7 +69,8 @@ impl Polled {
             (status.problem, status.question) = (self.problem.clone(), self.question.clone());
         }
         if let Some(head) = self.head.as_ref().filter(|it| !status.has(&it.commit.id, &it.selection)) {
-            (status.head, status.selection, status.is_checked) = (Some(head.commit.clone()), head.selection.clone(), false);
+            (status.head, status.selection, status.is_checked) =
+                (Some(head.commit.clone()), head.selection.clone(), false);
         }
         status.is_checked &= status.polled == source.requests.poll;
         status.polled = source.requests.poll;
@@ -114,7 +115,12 @@ async fn look(
     Ok(())
 }
 
-async fn examine(lease: &Lease, source: &Source, status: &Status, id: &str) -> anyhow::Result<(Head, Option<Question>)> {
+async fn examine(
+    lease: &Lease,
+    source: &Source,
+    status: &Status,
+    id: &str,
+) -> anyhow::Result<(Head, Option<Question>)> {
     let repository = lease.context.repository(source);
     let commit = repository.fetch(id).await?;
     repository.verify(id).await?;

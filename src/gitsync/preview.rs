@@ -53,11 +53,18 @@ impl Context {
             let outcome = planned.and_then(|proposal| {
                 let Some(plan) = proposal.map(|it| it.plan.clone()) else { return Ok(Default::default()) };
                 if dir.is_some() {
-                    questions.extend(consent::review(&view, source, &layout, &app, &plan)?.into_iter().flat_map(|it| it.reasons));
+                    questions.extend(
+                        consent::review(&view, source, &layout, &app, &plan)?.into_iter().flat_map(|it| it.reasons),
+                    );
                 }
                 Ok(plan)
             });
-            previews.push(Preview { dir: dir.map_or(app.dir, |it| it.path.clone()), app: app.name, outcome, questions });
+            previews.push(Preview {
+                dir: dir.map_or(app.dir, |it| it.path.clone()),
+                app: app.name,
+                outcome,
+                questions,
+            });
         }
         Ok(previews)
     }

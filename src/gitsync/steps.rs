@@ -82,7 +82,9 @@ impl Work {
         let tree = poll::read(&self.lease.context.repository(&self.source), &wanted.commit).await;
         let proposal = match self.plan(&job, tree.map_err(Error::refused)).await {
             Ok(proposal) => proposal.context("the job gave no plan")?,
-            Err(error) => return self.update(&mut |view, app| app.interrupted(view, &error, is_last)).await.map(|()| false),
+            Err(error) => {
+                return self.update(&mut |view, app| app.interrupted(view, &error, is_last)).await.map(|()| false);
+            }
         };
         let plan = &proposal.plan;
         let mut reasons = judge::objections(&self.lease.view(), app);

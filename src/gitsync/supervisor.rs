@@ -29,7 +29,9 @@ impl Context {
                 tokio::fs::remove_dir_all(self.cache(&name)).await.ok();
             }
             for (uid, name) in names {
-                tasks.entry(uid).or_insert_with(|| (name.into(), JoinSet::from_iter([self.clone().follow(name.into())])));
+                tasks
+                    .entry(uid)
+                    .or_insert_with(|| (name.into(), JoinSet::from_iter([self.clone().follow(name.into())])));
             }
         }
     }

@@ -101,7 +101,8 @@ fn a_commit_that_removes_much_asks() {
 fn consent_covers_one_plan_once() {
     let (mut source, mut app) = (source(), deployed(&[("a", "1")]).remove(0));
     let ask = |source: &Source, app: &App, digest: &str| {
-        let plan = Plan { digest: digest.into(), concerns: vec![Concern::LosesData("Data.".into())], ..Plan::default() };
+        let plan =
+            Plan { digest: digest.into(), concerns: vec![Concern::LosesData("Data.".into())], ..Plan::default() };
         consent::review(&Snapshot::default(), source, &Layout::new(), app, &plan).unwrap()
     };
     source.requests.approved = vec![ask(&source, &app, "x").unwrap().id];

@@ -115,6 +115,7 @@ GATE = {
 
 LONG = {
     "apps": modules("apps protect move app_names compose_docker first_week first_week_home", lane=Lane.ALONE),
+    "git": modules("git git_access git_compose git_fleet git_manifests git_remotes git_secrets ui_editor", lane=Lane.ALONE),
     "data": [
         python("random_updates", SKEIN_SEED=str(DRAWN_SEED)),
         *whole_modules("rollback restore scheduled_backups updates update_groups image_updates trash checkpoints compose_storage"),

@@ -141,7 +141,7 @@ class Variables(unittest.TestCase):
         project("up", "--wait")
         eventually("the first revision to go", lambda: len(get("replicasets", "-n", "values")["items"]) == 3)
         project("up", "-d")
-        modes = [base64.b64decode(secret["data"].get("app.MODE", "")) for secret in get("secrets", "-n", "values")["items"]]
+        modes = [base64.b64decode(secret["data"].get("app.MODE", "")) for secret in get("secrets", "-n", "values", "-l", "skein.dev/compose-service")["items"]]
         self.assertCountEqual(modes, [b"better", b"bad", b"best"])
         self.assertEqual(project("down").count("secret/app.env-"), 3)
 

@@ -12,7 +12,7 @@ use skein_deploy::compose::selection::Selection;
 use skein_deploy::compose::snapshot::Snapshot;
 use skein_deploy::compose::target::Survey;
 use skein_deploy::compose::wait::{self, Goal};
-use skein_deploy::compose::{objects, one_off, pushed, report, sidecars, source};
+use skein_deploy::compose::{objects, one_off, pushed, remember, report, sidecars, source};
 use skein_insight::text::quote;
 
 use super::args::{Down, Pull, Restart, Start, Stop};
@@ -38,12 +38,14 @@ pub async fn run_down(
         report::progress(&format!("project {:?} has nothing to remove", namespace.project));
         return Ok(());
     }
+    remember::warn_of_source(&survey.contents);
     let Down { stop, volumes, remove_orphans, .. } = args;
     let flags = down::Flags {
         services: stop.services.clone(),
         timeout: stop.timeout,
         volumes: *volumes,
         remove_orphans: *remove_orphans,
+        keeps_namespace: false,
     };
     let removal = Removal::plan(namespace, &survey, project.map(|it| (it, &session.options)), flags).await?;
     if session.dry_run {

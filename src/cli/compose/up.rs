@@ -6,6 +6,7 @@ use anyhow::{bail, ensure};
 
 use skein_agent::admin::join_token;
 use skein_compose::convert::Conversion;
+use skein_compose::remembered::Origin;
 use skein_deploy::compose::edits::Edits;
 use skein_deploy::compose::import::Claims;
 use skein_deploy::compose::namespace::Namespace;
@@ -15,7 +16,7 @@ use skein_deploy::compose::target::Survey;
 use skein_deploy::compose::up::{Flags, Run};
 use skein_deploy::compose::updates::{self, Update};
 use skein_deploy::compose::wait::{self, Goal};
-use skein_deploy::compose::{down, lifecycle, plan, pull, report};
+use skein_deploy::compose::{down, lifecycle, plan, pull, remember, report};
 
 use super::args::{Build, Up};
 use super::attach::{self, Interrupts};
@@ -39,6 +40,8 @@ pub async fn run_for(session: &Session, args: &Up, mut one_off: Option<&mut OneO
     let mut run = start(session, args).await?;
     if let Some(one_off) = &mut one_off {
         one_off.select(&mut run.selection);
+    } else {
+        remember::warn_of_source(&run.survey.contents);
     }
     let (client, docker) = (&session.client, session.docker(&run.target));
     let adoption =
@@ -78,6 +81,7 @@ pub async fn run_for(session: &Session, args: &Up, mut one_off: Option<&mut OneO
     if one_off.is_some() {
         return Ok(0);
     }
+    remember::store(&run, &remember::describe(&run, &session.options, Origin::Cli)).await?;
     let summarize =
         || summary::after_up(&run.namespace, &run.selection.project, &conversion, run.survey.nodes.len() == 1);
     let is_attached = !args.detach && !args.wait.wait;
@@ -112,6 +116,7 @@ pub async fn start<'a>(session: &'a Session, args: &Up) -> anyhow::Result<Run<'a
         scale: args.scale.clone(),
         timeout: args.timeout,
         overwrite: args.overwrite.clone(),
+        replaced: Vec::new(),
     };
     let mut run = Run::start(&session.client, selection, flags).await?;
     run.target.local_node = local_node(&run.survey.nodes, &session.data_dir);

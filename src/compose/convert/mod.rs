@@ -39,4 +39,5 @@ pub(crate) use settings::is_setting;
 pub use storage::host::shown as shown_path;
 pub use storage::{Remembered, RememberedPath};
 pub use target::{Node, Protection, Secrecy, Target};
+pub use values::exposure_remedy;
 pub use yaml::to_yaml;

@@ -87,9 +87,7 @@ impl Run<'_> {
             edits.send().await?;
         }
         if !updates.is_empty() && edits.iter().any(|it| !it.services().is_empty()) {
-            report::progress(
-                "note: a rollback does not take back the edited files; if a service fails, mend them and run `up`",
-            );
+            report::note("a rollback does not take back the edited files; if a service fails, mend them and run `up`");
         }
         replicas::configure_image_volumes(&self.namespace, &self.selection, conversion).await?;
         Ok(())

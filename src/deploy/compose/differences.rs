@@ -17,19 +17,19 @@ pub fn report(wanted: &[Value], target: &Target, namespace: Option<&Value>) {
         Some(found.map(objects::title).collect::<Vec<_>>().join(", ")).filter(|list| !list.is_empty())
     };
     if let Some(list) = titles(BEHAVIOUR, false) {
-        report::progress(&format!(
-            "note: lasting host names, labels and Swarm's defaults reach {list} with the next change, or with \
+        report::note(&format!(
+            "lasting host names, labels and Swarm's defaults reach {list} with the next change, or with \
              --force-recreate; until then, each restart changes the host name"
         ));
     }
     // Both came with one feature level.
     if target.secrecy < Secrecy::Full && titles(BEHAVIOUR, true).is_some() {
-        report::progress("note: on a node of an earlier release, each restart changes a container's host name");
+        report::note("on a node of an earlier release, each restart changes a container's host name");
     }
     let level = namespace.and_then(|it| Metadata::of_object(it).label(ENFORCE)).filter(|level| *level != "privileged");
     if let Some((level, list)) = level.zip(titles(METADATA, true)) {
-        report::progress(&format!(
-            "note: at Pod Security level {level}, Docker's socket does not show the labels and names of {list}"
+        report::note(&format!(
+            "at Pod Security level {level}, Docker's socket does not show the labels and names of {list}"
         ));
     }
 }

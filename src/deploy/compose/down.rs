@@ -14,7 +14,7 @@ use super::objects::{self, CLAIM};
 use super::snapshot::Snapshot;
 use super::target::Survey;
 use super::views::Discovery;
-use super::{floating, lifecycle, plan, pull, record, report, sidecars, source, updates, values};
+use super::{floating, lifecycle, plan, pull, record, remember, report, sidecars, source, updates, values};
 
 /// The resources that only reflect other objects.
 const DERIVED_RESOURCES: [&str; 3] = ["events", "endpoints", "endpointslices"];
@@ -33,6 +33,8 @@ pub struct Flags {
     pub volumes: bool,
     /// Whether services that the files lack are removed too.
     pub remove_orphans: bool,
+    /// Whether the Namespace stays even if it is empty.
+    pub keeps_namespace: bool,
 }
 
 /// The changes that `down` makes.
@@ -118,12 +120,17 @@ impl<'a> Removal<'a> {
         let pins: Vec<_> = source::entries(&host_paths)
             .map(|(service, it)| format!("{service} on {}", Remembered::of(it).node()))
             .collect();
+        // The files may have the only copy of the password for data that stays.
+        let has_data = !(pins.is_empty() && deletable.is_empty() && lasting.is_empty());
+        if let Some(files) = remember::find(&survey.contents).filter(|_| !has_data) {
+            namespace.delete(files, None).await?;
+        }
         if !pins.is_empty() {
             let (name, pins) = (&namespace.name, pins.join(", "));
             report::progress(&format!("kept namespace {name}, which remembers where the host paths are: {pins}"));
         } else if let Some(address) = address {
             report::progress(&format!("kept namespace {}, which remembers the address {address}", namespace.name));
-        } else if deletable.is_empty() && lasting.is_empty() {
+        } else if deletable.is_empty() && lasting.is_empty() && !flags.keeps_namespace {
             if let Some(record) = record::find(&survey.contents) {
                 namespace.delete(record, None).await?;
             }

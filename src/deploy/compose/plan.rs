@@ -16,7 +16,7 @@ use super::namespace::Namespace;
 use super::objects::{self, CLAIM};
 use super::target::Survey;
 use super::updates::rolls_back;
-use super::{lifecycle, report};
+use super::{lifecycle, remember, report};
 
 /// The number of requests in flight.
 const MAX_CONCURRENT_REQUESTS: usize = 16;
@@ -59,6 +59,20 @@ pub struct Plan<'a> {
     pub obsolete: Vec<&'a Value>,
 }
 
+/// The context of an error about one wanted object.
+#[derive(Debug, thiserror::Error)]
+#[error("cannot apply {title}")]
+pub(super) struct Inapplicable {
+    title: String,
+    /// The label of its service.
+    pub service: Option<String>,
+}
+
+/// The server's message about an object that is invalid in itself.
+#[derive(Debug, thiserror::Error)]
+#[error("{0}")]
+pub(super) struct Malformed(String);
+
 /// Has the server validate the `wanted` objects, and finds their changes. Nothing is written.
 ///
 /// # Errors
@@ -71,7 +85,12 @@ pub async fn check<'a>(
     let step = async |wanted: &'a Value| {
         let existing = survey.namespace.iter().chain(&survey.contents).find(|it| objects::is_same(it, wanted));
         let action = compare(namespace, survey, wanted, existing).await;
-        let action = action.map_err(|error| error.context(format!("cannot apply {}", objects::title(wanted))))?;
+        let action = action.map_err(|error| {
+            error.context(Inapplicable {
+                title: objects::title(wanted),
+                service: objects::service_label(wanted).map(str::to_owned),
+            })
+        })?;
         anyhow::Ok(Step { wanted, existing, action })
     };
     stream::iter(wanted).map(step).buffered(MAX_CONCURRENT_REQUESTS).try_collect().await
@@ -107,8 +126,14 @@ async fn compare(
         {
             Ok(Action::Keep)
         }
+        (Err(refusal), _) if is_malformed(wanted, &refusal) => bail!(Malformed(refusal.to_string())),
         (Err(refusal), _) => bail!(refusal),
     }
+}
+
+/// A Service is also called invalid while another has its port.
+fn is_malformed(object: &Value, refusal: &Refusal) -> bool {
+    refusal.status == StatusCode::UNPROCESSABLE_ENTITY && objects::kind(object) != objects::SERVICE.1
 }
 
 /// Validates an object under a name that is free, in the namespace `within`.
@@ -127,6 +152,7 @@ async fn try_stand_in(namespace: &Namespace<'_>, object: &Value, within: &str) -
         {
             Ok(())
         }
+        Err(refusal) if is_malformed(object, &refusal) => bail!(Malformed(refusal.to_string().replace(&alias, name))),
         Err(refusal) => bail!("{}", refusal.to_string().replace(&alias, name)),
         Ok(_) => Ok(()),
     }
@@ -155,7 +181,8 @@ pub async fn applied_template(namespace: &Namespace<'_>, wanted: &Value) -> anyh
     }
 }
 
-async fn dry_run(namespace: &Namespace<'_>, object: &Value) -> anyhow::Result<Result<Value, Refusal>> {
+/// Returns the object as applying it would leave it.
+pub(super) async fn dry_run(namespace: &Namespace<'_>, object: &Value) -> anyhow::Result<Result<Value, Refusal>> {
     let path = format!("{}?fieldManager={}&force=true&dryRun=All", objects::path(object), names::MANAGER);
     let client = namespace.client;
     Ok(match client.raw(Method::PATCH, &path, APPLY_PATCH, serde_json::to_vec(object)?.into()).await? {
@@ -314,7 +341,7 @@ impl Plan<'_> {
 }
 
 /// Returns the project's objects that nothing needs once only the `wanted` objects and the `kept` workloads remain.
-/// Claims are never among them.
+/// Claims and the remembered files are never among them.
 pub fn obsolete<'a>(contents: &'a [Value], wanted: &[Value], kept: &[&Value]) -> Vec<&'a Value> {
     let is_for_routes = |secret: &Value| {
         Data::of(secret).kind() == "kubernetes.io/tls"
@@ -330,6 +357,7 @@ pub fn obsolete<'a>(contents: &'a [Value], wanted: &[Value], kept: &[&Value]) ->
     let is_obsolete = |object: &&Value| {
         objects::is_managed(object)
             && objects::kind(object) != CLAIM.1
+            && !remember::is_secret(object)
             && !wanted.iter().any(|wanted| objects::is_same(wanted, object))
             && !kept.iter().any(|workload| is_needed(object, workload))
     };

@@ -5,12 +5,11 @@ use std::io::{self, Read as _};
 use std::os::unix::fs::PermissionsExt as _;
 use std::path::{Path, PathBuf};
 
-use anyhow::anyhow;
 use serde_json::Value;
 
 use skein_compose::files::{FileKind, Metadata};
 use skein_compose::load::{self, Options};
-use skein_compose::{Files, Project};
+use skein_compose::{Files, Position, Project};
 use skein_insight::text::printable;
 
 /// The caller's disk.
@@ -72,7 +71,8 @@ pub fn name_or_project(options: &Options) -> anyhow::Result<(String, Option<Proj
 
 /// Returns an error of the loader or the converter in a form that is safe to print.
 pub fn failure(error: &skein_compose::Error) -> anyhow::Error {
-    anyhow!(printable(&error.to_string()))
+    let at = Position { file: printable(&error.at.file).into(), line: error.at.line };
+    skein_compose::Error::new(at, printable(&error.message)).into()
 }
 
 /// Returns the entries of a JSON object, or none for another value.

@@ -8,6 +8,7 @@ use serde_json::Value;
 
 use skein_client::Client;
 use skein_compose::convert::{self, Conversion, Target};
+use skein_object::typed::Metadata;
 use skein_topology::settings::Setting;
 
 use super::namespace::{Namespace, list_everywhere};
@@ -42,6 +43,8 @@ pub struct Flags {
     pub timeout: Option<u32>,
     /// The files that are sent even if the app has changed them.
     pub overwrite: Vec<PathBuf>,
+    /// The namespaces of projects that are taken down first, so that their ports count as free.
+    pub replaced: Vec<String>,
 }
 
 /// One run of `up`.
@@ -109,6 +112,7 @@ impl<'a> Run<'a> {
             let kinds = [objects::SERVICE, objects::POD, objects::NAMESPACE];
             existing.extend(list_everywhere(self.namespace.client, &kinds).await?.into_iter().flatten().flatten());
         }
+        existing.retain(|it| !self.flags.replaced.iter().any(|name| name == Metadata::of_object(it).namespace()));
         convert::check_ports(&project, &self.target, &existing).map_err(|error| source::failure(&error))
     }
 
@@ -120,8 +124,8 @@ impl<'a> Run<'a> {
             && is_unset(Setting::DefaultCertificate)
             && routes.any(|it| it.pointer("/spec/tls").is_some() || objects::annotation(it, CERT_RESOLVER).is_some())
         {
-            report::progress(
-                "note: the cluster's own CA signs for HTTPS, and `agent compose ca` prints it for your devices. For \
+            report::note(
+                "the cluster's own CA signs for HTTPS, and `agent compose ca` prints it for your devices. For \
                  public names, run `agent settings set acme letsencrypt`",
             );
         }
@@ -151,8 +155,8 @@ impl<'a> Run<'a> {
             .retain(|it| is_selected(it) && kept_secrecy.get(objects::name(it)).is_some_and(|kept| kept < secrecy));
         if !workloads.is_empty() {
             let titles: Vec<_> = workloads.into_iter().map(objects::title).collect();
-            report::progress(&format!(
-                "note: the variables of {} move into a Secret with the next change, or with --force-recreate",
+            report::note(&format!(
+                "the variables of {} move into a Secret with the next change, or with --force-recreate",
                 titles.join(", ")
             ));
         }

@@ -30,7 +30,7 @@ const NEW_BLOCKED_TIMEOUT: Duration = Duration::from_secs(2);
 pub struct Update<'a> {
     subject: Subject<'a>,
     /// The workload's services.
-    services: Vec<String>,
+    pub services: Vec<String>,
     /// The workload's path in the API, if `up` creates it.
     created: Option<String>,
     /// The progress before `up` changed anything, or at the last rollback that it has reported.
@@ -93,7 +93,7 @@ pub async fn report_open(namespace: &Namespace<'_>, doomed: &[&Value], claims: &
             let has_checkpoint = matches!(Policy::of(workload), Ok(Some(Policy { with_data: true, .. })));
             let kept = if has_checkpoint { "; its checkpoint is kept for the next `up`" } else { "" };
             let service = services(workload).join(", ");
-            report::progress(&format!("note: the update of service {service:?} is still watched or undecided{kept}"));
+            report::note(&format!("the update of service {service:?} is still watched or undecided{kept}"));
         }
     }
 }

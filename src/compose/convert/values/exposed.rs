@@ -22,7 +22,7 @@ pub fn note_credentials(cx: &mut Context<'_>, workloads: &[Value]) {
     let (project, mut searched) = (cx.project, BTreeMap::new());
     for (path, variables) in &project.substituted {
         let path: Vec<&str> = path.iter().map(String::as_str).collect();
-        let Some(remedy) = remedy(&path, cx.target.secrecy) else { continue };
+        let Some(remedy) = exposure_remedy(&path, cx.target.secrecy) else { continue };
         for (name, value) in variables.iter().filter(|(name, value)| is_credential(name, value)) {
             if *searched.entry(value).or_insert_with(|| is_in(&public, value)) {
                 let key = path[..path.len().min(3)].join(".");
@@ -36,7 +36,7 @@ pub fn note_credentials(cx: &mut Context<'_>, workloads: &[Value]) {
 }
 
 /// Returns the advice for a credential at `path` in the model, or `None` if it is safe there.
-fn remedy(path: &[&str], secrecy: Secrecy) -> Option<&'static str> {
+pub fn exposure_remedy(path: &[&str], secrecy: Secrecy) -> Option<&'static str> {
     const IN_SHELL: &str = "set it in `environment`, and have a shell read it there, as `$$NAME`";
     match path {
         ["services", _, "environment" | "command" | "entrypoint" | "build", ..]

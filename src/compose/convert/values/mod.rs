@@ -23,7 +23,7 @@ use super::value::{items, push, scalar, text};
 use crate::load::json::each;
 use crate::project::Project;
 
-pub use exposed::note_credentials;
+pub use exposed::{exposure_remedy, note_credentials};
 pub use files::remove_unmounted;
 
 /// The Secret's name in a pod until its data are complete. No object can have it.

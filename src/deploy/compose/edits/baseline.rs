@@ -32,6 +32,9 @@ pub struct Baseline {
     pub files: BTreeMap<String, Version>,
     /// The paths that were unreadable or had too many entries. An edit there cannot be told from stale data.
     pub skipped: BTreeSet<String>,
+    /// The digests that an unfinished job may have sent, by path.
+    #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
+    pub announced: BTreeMap<String, Vec<String>>,
 }
 
 /// One state of a file.
@@ -51,7 +54,7 @@ impl Baseline {
     /// Reads a directory without the paths in `skipped`, or a single file. Configuration lies near the top, so the upper
     /// levels come first.
     pub fn scan(source: &Path, skipped: &BTreeSet<String>) -> io::Result<Self> {
-        let mut found = Self { files: BTreeMap::new(), skipped: skipped.clone() };
+        let mut found = Self { skipped: skipped.clone(), ..Self::default() };
         if !fs::metadata(source)?.is_dir() {
             let name = source.file_name().unwrap_or_default().to_string_lossy().into_owned();
             found.files.insert(name, Version::read(&source.canonicalize()?)?);

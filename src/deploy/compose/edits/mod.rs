@@ -36,7 +36,8 @@ const MAX_NAMED: usize = 10;
 pub struct Edits<'a> {
     claims: &'a Claims<'a>,
     project: &'a Project,
-    claim: &'a str,
+    /// The claim's name.
+    pub claim: &'a str,
     source: &'a Path,
     /// The changes that the claim gets, or has from an interrupted run.
     accepted: Vec<Change>,
@@ -91,6 +92,24 @@ impl Edits<'_> {
         self.unsent().for_each(|it| report::progress(&format!("{} sent (dry run)", self.shown(&it.name))));
     }
 
+    /// Lists the files that [`Self::send`] would send.
+    pub fn files(&self) -> Vec<String> {
+        self.unsent().map(|it| self.shown(&it.name)).collect()
+    }
+
+    /// Notes what is about to be sent. If this run fails, one with other files then does not take that for the app's.
+    pub async fn announce(&self, contents: &[Value]) -> anyhow::Result<()> {
+        let Some(mut stored) = self.unsent().next().and_then(|_| Baseline::find(contents, self.claim)) else {
+            return Ok(());
+        };
+        for change in self.unsent() {
+            let digests = stored.announced.entry(change.name.clone()).or_default();
+            digests.retain(|it| Some(it) == change.remote.as_ref());
+            digests.push(change.local.digest.clone());
+        }
+        stored.save(self.claims, self.claim).await
+    }
+
     /// Writes the edited files into the claim.
     pub async fn send(&self) -> anyhow::Result<()> {
         if self.unsent().next().is_none() {
@@ -117,6 +136,7 @@ impl Edits<'_> {
         let local = Baseline::scan(self.source, &stored.as_ref().map(|it| it.skipped.clone()).unwrap_or_default())?;
         let mut baseline = stored.clone().unwrap_or_else(|| local.clone());
         self.note("edits are not sent from what is unreadable or has too many files", local.skipped.iter());
+        self.settle(&mut baseline).await?;
         self.mark_deleted(&mut baseline);
         let mut changes = Vec::from_iter(local.files.iter().filter_map(|file| self.change(file, &baseline, forced)));
         if !changes.is_empty() || stored.is_none() {
@@ -132,7 +152,22 @@ impl Edits<'_> {
             let verdicts = merge::decide(&changes, differing.next().is_some());
             self.accept(changes, &verdicts, &mut baseline);
         }
+        baseline.announced.clear();
         self.baseline = Some(baseline).filter(|it| Some(it) != stored.as_ref());
+        Ok(())
+    }
+
+    /// Counts the announced files that have arrived as sent. They stay announced, since their services have to restart.
+    async fn settle(&self, baseline: &mut Baseline) -> anyhow::Result<()> {
+        let names = Vec::from_iter(baseline.announced.keys().cloned());
+        if !names.is_empty() {
+            let mut arrived = Remote::open(self.claims, self.claim).await?.digests(&names).await?;
+            arrived.retain(|name, digest| baseline.announced[name].contains(digest));
+            baseline.announced.retain(|name, _| arrived.contains_key(name));
+            for (name, digest) in arrived {
+                baseline.files.entry(name).or_default().digest = digest;
+            }
+        }
         Ok(())
     }
 
@@ -150,7 +185,10 @@ impl Edits<'_> {
         let ((name, local), path) = (file, self.path(file.0));
         let is_forced = !forced.is_empty() && path.canonicalize().is_ok_and(|path| forced.remove(&path));
         let sent = baseline.files.get(name).cloned();
-        (is_forced || sent.as_ref().is_none_or(|sent| sent.digest != local.digest)).then(|| {
+        (is_forced
+            || baseline.announced.contains_key(name)
+            || sent.as_ref().is_none_or(|sent| sent.digest != local.digest))
+        .then(|| {
             let contents = Disk.read(&path, MAX_FILE_BYTES as usize).ok();
             let is_text = contents.as_ref().is_some_and(|bytes| !bytes.contains(&0));
             let may_be_data = !is_text && self.binds(name).any(|bind| !bind.is_only_read);
@@ -219,7 +257,7 @@ impl Edits<'_> {
         let named = Vec::from_iter(names.by_ref().take(MAX_NAMED).map(|name| self.shown(name)));
         if !named.is_empty() {
             let more = if names.next().is_some() { " and more" } else { "" };
-            report::progress(&format!("note: {text}: {}{more}", named.join(", ")));
+            report::note(&format!("{text}: {}{more}", named.join(", ")));
         }
     }
 }

@@ -1,0 +1,224 @@
+//! Finds the changes after which a service would look for its data in an empty place.
+
+use std::collections::BTreeSet;
+use std::path::Path;
+
+use serde_json::{Value, json};
+
+use skein_compose::convert::{Remembered, names};
+use skein_object::claims::{IMAGE_VOLUME, anonymous_name};
+use skein_object::typed::{Metadata, Pod};
+use skein_recovery::backups::paths::may_be_backed_up;
+
+use super::super::objects::{self, CLAIM};
+use super::super::target::Survey;
+use super::super::{record, source};
+
+/// The annotation with the paths at which a claim was last mounted, as a JSON list. It outlasts the workloads.
+const TARGETS: &str = "skein.dev/compose-targets";
+
+/// One container's mount of a place that lasts.
+#[derive(PartialEq, Eq)]
+struct Mount {
+    container: String,
+    target: String,
+    place: Place,
+    is_read_only: bool,
+}
+
+#[derive(PartialEq, Eq)]
+enum Place {
+    /// A claim, and a path in it.
+    Claim(String, String),
+    /// A node or an NFS server, and a path there.
+    Host(String, String),
+    /// A ConfigMap or a Secret.
+    Files,
+}
+
+impl Mount {
+    fn claim(&self) -> Option<&str> {
+        if let Place::Claim(name, _) = &self.place { Some(name) } else { None }
+    }
+
+    fn shown(&self) -> String {
+        match &self.place {
+            Place::Claim(name, path) if path.is_empty() => format!("claim {name}"),
+            Place::Claim(name, path) => format!("{path:?} of claim {name}"),
+            Place::Host(node, path) if node.is_empty() => format!("{path:?}"),
+            Place::Host(node, path) => format!("{path:?} on {node}"),
+            Place::Files => "read-only files".into(),
+        }
+    }
+}
+
+/// Lists the project's claims among the objects of its namespace.
+pub fn claims(contents: &[Value]) -> impl Iterator<Item = &Value> {
+    let is_own = |it: &Value| objects::is_managed(it) || objects::is_restored_path(it) || image_owner(it).is_some();
+    contents.iter().filter(move |it| objects::kind(it) == CLAIM.1 && is_own(it))
+}
+
+/// Whether a project has data in its directory on a node.
+pub fn has_project_paths(contents: &[Value]) -> bool {
+    let known = record::read(contents, record::HOST_PATHS);
+    source::entries(&known)
+        .any(|(_, it)| Remembered::of(it).mounts().iter().any(|(_, it)| it.written().starts_with('.')))
+}
+
+/// Adds [`TARGETS`] to the claims among `wanted`.
+pub fn note_targets(wanted: &mut [Value]) {
+    let all = Vec::from_iter(wanted.iter().flat_map(mounts));
+    for claim in wanted.iter_mut().filter(|it| objects::kind(it) == CLAIM.1) {
+        let targets =
+            Vec::from_iter(all.iter().filter(|it| it.claim() == Some(objects::name(claim))).map(|it| &it.target));
+        claim["metadata"]["annotations"][TARGETS] = json!(targets).to_string().into();
+    }
+}
+
+/// Lists the claims that none of the objects `after` uses. A mount in the place of an image's volume hides its claim.
+pub fn unused<'a>(contents: &'a [Value], after: &[&Value]) -> Vec<&'a Value> {
+    let all = Vec::from_iter(after.iter().copied().flat_map(mounts));
+    let is_unused = |claim: &&Value| {
+        let name = objects::name(claim);
+        let is_hidden = all.iter().any(|it| anonymous_name(&it.container, &it.target) == name);
+        all.iter().all(|it| it.claim() != Some(name)) && (is_hidden || !after.iter().any(|it| objects::uses(it, claim)))
+    };
+    claims(contents).filter(is_unused).collect()
+}
+
+/// Returns a sentence for each place whose data is left behind when the objects become those of `after`.
+pub fn losses(survey: &Survey, after: &[&Value]) -> BTreeSet<String> {
+    let (old, new) = (earlier_mounts(survey), Vec::from_iter(after.iter().copied().flat_map(mounts)));
+    let (running, wanted) = (containers(&Vec::from_iter(&survey.snapshot.workloads)), containers(after));
+    let exists = |name: &str| claims(&survey.contents).any(|it| objects::name(it) == name);
+    let is_fresh = |it: &&Mount| match &it.place {
+        Place::Claim(name, _) => !exists(name),
+        Place::Host(..) => !it.is_read_only && old.iter().all(|known| known.place != it.place),
+        Place::Files => false,
+    };
+    let sentence = |now: &Mount, left: &str| {
+        format!(
+            "service {:?} gets {} at {:?}, while the data so far stays in {left}",
+            now.container,
+            now.shown(),
+            now.target
+        )
+    };
+    let mut found = BTreeSet::new();
+    for was in old.iter().filter(|it| !it.is_read_only && it.place != Place::Files) {
+        let (stays, is_left) = (wanted.contains(&was.container), new.iter().all(|it| it.place != was.place));
+        let is_heir =
+            |it: &&Mount| if stays { it.container == was.container } else { !running.contains(&it.container) };
+        let now = new.iter().filter(is_heir).find(|it| it.target == was.target);
+        match now.or_else(|| new.iter().filter(is_heir).find(|it| is_left && is_fresh(it))) {
+            _ if is_undone(survey, was, now) => {}
+            Some(now)
+                if now.place != was.place
+                    && (is_fresh(&now) || now.claim().is_some() && now.claim() == was.claim()) =>
+            {
+                found.insert(sentence(now, &was.shown()));
+            }
+            None if stays && is_left => {
+                let (service, target, left) = (&was.container, &was.target, was.shown());
+                found.insert(format!(
+                    "service {service:?} gets no volume at {target:?}, while the data so far stays in {left}"
+                ));
+            }
+            _ => {}
+        }
+    }
+    for claim in unused(&survey.contents, after) {
+        let (name, owner) = (objects::name(claim), image_owner(claim));
+        let targets = objects::json_annotation(claim, TARGETS);
+        let takes_its_place = |it: &&Mount| match (owner, targets.as_array()) {
+            (Some(owner), _) => anonymous_name(owner, &it.target) == name,
+            (None, Some(targets)) => targets.iter().any(|target| *target == it.target),
+            (None, None) => true,
+        };
+        found
+            .extend(new.iter().filter(is_fresh).find(takes_its_place).map(|it| sentence(it, &format!("claim {name}"))));
+        // Only a node knows the volumes of an image, so any new service may be the old one.
+        let is_new = |it: &&String| {
+            !running.contains(it) && claims(&survey.contents).all(|claim| image_owner(claim) != Some(it))
+        };
+        if let Some((owner, heir)) =
+            owner.filter(|it| !wanted.iter().any(|name| name == it)).zip(wanted.iter().find(is_new))
+        {
+            found.insert(format!(
+                "the new service {heir:?} starts without the data of {owner:?}, which stays in claim {name}"
+            ));
+        }
+    }
+    found
+}
+
+/// Whether a mount came with an update that does not work, and `now` is what an earlier revision had there.
+fn is_undone(survey: &Survey, was: &Mount, now: Option<&Mount>) -> bool {
+    let snapshot = &survey.snapshot;
+    let Some(workload) = snapshot.workloads.iter().find(|it| mounts(it).contains(was)) else { return false };
+    let has = |pod: &Value, mount: Option<&Mount>| {
+        mounts_of(pod, workload).iter().find(|it| it.container == was.container && it.target == was.target) == mount
+    };
+    let mut revisions = snapshot.revisions.iter().filter(|it| objects::owner(it) == Some(objects::uid(workload)));
+    !objects::is_idle(workload)
+        && !snapshot
+            .pods
+            .iter()
+            .any(|pod| Pod::of(pod).condition("Ready").is_some_and(|it| it.is_true()) && has(pod, Some(was)))
+        && revisions.any(|it| has(objects::template(it.get("data").unwrap_or(it)), now))
+}
+
+/// Lists the mounts of the workloads, and the host paths of the services that are down.
+fn earlier_mounts(survey: &Survey) -> Vec<Mount> {
+    let mut all = Vec::from_iter(survey.snapshot.workloads.iter().flat_map(mounts));
+    let (known, running) = (record::read(&survey.contents, record::HOST_PATHS), survey.snapshot.services());
+    for (service, entry) in source::entries(&known).filter(|(service, _)| !running.contains(service)) {
+        all.extend(Remembered::of(entry).mounts().iter().map(|(target, it)| Mount {
+            container: names::dns_label(service, names::MAX_SERVICE_BYTES),
+            target: target.into(),
+            place: Place::Host(Remembered::of(entry).node().into(), it.path().unwrap_or_default().into()),
+            is_read_only: false,
+        }));
+    }
+    all
+}
+
+fn mounts(workload: &Value) -> Vec<Mount> {
+    mounts_of(objects::template(workload), workload)
+}
+
+/// Lists the mounts of a pod or a template of `workload`.
+fn mounts_of(pod: &Value, workload: &Value) -> Vec<Mount> {
+    let (spec, mut all) = (Pod::of(pod).spec(), Vec::new());
+    for container in spec.containers() {
+        for mount in container.volume_mounts() {
+            let Some(volume) = spec.volumes().find(|it| it.name() == mount.name()) else { continue };
+            let place = match (volume.persistent_volume_claim(), volume.host_path(), volume.nfs()) {
+                (Some(it), ..) => Place::Claim(it.claim_name().into(), mount.sub_path().into()),
+                (_, Some(it), _) if may_be_backed_up(Path::new(it.path())) => Place::Host(
+                    objects::annotation(workload, names::PINNED).unwrap_or_default().into(),
+                    it.path().into(),
+                ),
+                (.., Some(it)) => Place::Host(it.server().into(), it.path().into()),
+                _ if volume.config_map().is_some() || volume.secret().is_some() => Place::Files,
+                _ => continue,
+            };
+            all.push(Mount {
+                container: container.name().into(),
+                target: mount.mount_path().into(),
+                place,
+                is_read_only: mount.read_only(),
+            });
+        }
+    }
+    all
+}
+
+fn containers(workloads: &[&Value]) -> Vec<String> {
+    workloads.iter().copied().flat_map(objects::members).map(|member| member.0.name().to_owned()).collect()
+}
+
+/// Returns the container whose image declares the volume of a claim.
+fn image_owner(claim: &Value) -> Option<&str> {
+    Metadata::of_object(claim).label(IMAGE_VOLUME)
+}

@@ -1,0 +1,183 @@
+//! Takes a rendered project through the steps of `up`.
+
+use serde_json::json;
+
+use skein_compose::convert::{Conversion, Import, names, shown_path};
+use skein_compose::remembered::Origin;
+use skein_compose::{Error, Warning};
+use skein_insight::text::quote;
+use skein_sources::defaults;
+use skein_sources::job::{Concern, MAX_OBJECTS, Plan};
+
+use super::super::changes::{Changes, Wanted};
+use super::super::import::{self, Claims};
+use super::super::objects::{self, CLAIM};
+use super::super::selection::Selection;
+use super::super::up::{Flags, Run};
+use super::super::{adopted, edits, pushed, remember, report, source};
+use super::render::{self, Rendered};
+use super::{data, describe, removal};
+use crate::job::Context;
+
+/// Proposes the plan, and applies it if the job's caller agrees.
+pub async fn run(cx: &Context<'_>, rendered: &Rendered<'_>) -> anyhow::Result<()> {
+    let former = removal::former(cx, &names::namespace(&rendered.project.name)).await?;
+    let mut run = start(cx, rendered, former.iter().map(|it| it.namespace.name.clone()).collect()).await?;
+    let (conversion, host_paths) = run.review()?;
+    check_files(cx, rendered, &run, &conversion).map_err(|error| describe::invalid(cx, &error))?;
+    run.check(&conversion).await?;
+    find_images(&mut run, &conversion).await?;
+    // An earlier form of a workload may have its values written out.
+    if rendered.secrets.is_empty() {
+        run.keep_unchanged().await?;
+    }
+    let conversion = run.selection.convert(&run.target)?;
+    let (mut wanted, claims) = (run.wanted(&conversion), Claims { client: cx.client, conversion: &conversion });
+    let imports = import::due(&claims).await?;
+    if cx.job.source.is_some() {
+        wanted.objects.iter_mut().for_each(defaults::watch_updates);
+        data::note_targets(&mut wanted.objects);
+        warn_of_paths(&run, &claims, &imports);
+    }
+    let changes = run.changes(&claims, &wanted, None).await?;
+    let mut plan = Plan { digest: rendered.digest.clone(), ..outline(cx, &run, &wanted, &changes).await? };
+    let mut removals = Vec::new();
+    for old in &former {
+        removals.push(old.plan_removal(cx, &mut plan).await?);
+    }
+    let has_host_paths = former.iter().any(|it| data::has_project_paths(&it.survey.contents));
+    plan.concerns.extend(renaming(cx, &run, &plan, has_host_paths));
+    plan.warnings = describe::warnings(cx);
+    if !(cx.propose)(&plan) {
+        return Ok(());
+    }
+    for removal in &removals {
+        removal.apply().await?;
+    }
+    for edits in &changes.edits {
+        edits.announce(&run.survey.contents).await?;
+    }
+    run.begin(&changes).await?;
+    let origin = cx.job.source.clone().map_or(Origin::Browser, Origin::Source);
+    remember::store(&run, &remember::describe(&run, &rendered.options, origin)).await?;
+    for Import { claim, source } in &imports {
+        claims.reserve(claim, "directory", json!({})).await?;
+        edits::import(&claims, claim, source).await?;
+    }
+    run.apply(&changes.plan, &host_paths).await?;
+    run.commit(&changes).await?;
+    run.tidy(changes).await
+}
+
+async fn start<'a>(cx: &Context<'a>, rendered: &Rendered<'_>, replaced: Vec<String>) -> anyhow::Result<Run<'a>> {
+    let project = rendered.project.clone();
+    report::warnings(&project.warnings);
+    let selection = Selection { services: source::service_names(&project), project };
+    let mut run =
+        Run::start(cx.client, selection, Flags { remove_orphans: true, replaced, ..Flags::default() }).await?;
+    // A plan that is made again has to name the same Secrets.
+    if cx.job.salt != [0; 32] {
+        let seed = names::digest(&[&cx.job.salt, run.namespace.name.as_bytes()].concat(), 32);
+        run.target.seed = Some(u128::from_str_radix(&seed, 16)?);
+    }
+    let claims = Vec::from_iter(data::claims(&run.survey.contents).cloned());
+    adopted::add_adopted_volumes(&mut run.selection.project, &claims);
+    adopted::check_complete(&run.selection.project, &claims)?;
+    Ok(run)
+}
+
+fn check_files(cx: &Context<'_>, rendered: &Rendered<'_>, run: &Run<'_>, conversion: &Conversion) -> Result<(), Error> {
+    let project = &rendered.project;
+    if conversion.objects.len() > MAX_OBJECTS {
+        return Err(Error::new(project.position(&["services"]), format!("the app has over {MAX_OBJECTS} objects")));
+    }
+    render::check_paths(cx.root, project, conversion, &run.target)?;
+    rendered.secrets.check_conversion(project, conversion)
+}
+
+/// Adds the IDs of pushed images to the target, and fails if only a build could give one.
+async fn find_images(run: &mut Run<'_>, conversion: &Conversion) -> anyhow::Result<()> {
+    run.follow_pushed_images(conversion).await?;
+    let (client, project) = (run.namespace.client, &run.selection.project);
+    for (name, service) in conversion.services.iter().filter(|(name, _)| project.service(name).build().is_some()) {
+        let (id, at) =
+            (pushed::find(client, &service.image).await?.id(), project.position(&["services", name, "build"]));
+        let remedy = format!("run `agent compose -p {} build` in a copy of the files", quote(&project.name));
+        // Whoever may not push may not see the pushed images either.
+        if id.is_none() && project.service(name).image().is_none() && pushed::may_push(client).await? {
+            let message =
+                format!("service {name:?} has no image, and the cluster builds none: set `image`, or {remedy}");
+            return Err(Error::new(at, message).into());
+        }
+        let message = format!("service {name:?} runs {}, which the cluster does not build: {remedy}", service.image);
+        report::warnings(&[Warning { at, message, loses_meaning: true }]);
+        run.target.image_ids.extend(id.map(|id| (name.clone(), id)));
+    }
+    Ok(())
+}
+
+/// Warns of the relative paths whose claims lack what their user may expect.
+fn warn_of_paths(run: &Run<'_>, claims: &Claims<'_>, imports: &[Import]) {
+    let project = &run.selection.project;
+    for (claim, path) in import::paths(claims) {
+        let is_written =
+            claims.conversion.binds.iter().any(|it| it.claim.as_deref() == Some(claim) && !it.is_only_read);
+        let shown = shown_path(project, path);
+        let message = match data::claims(&run.survey.contents).find(|it| objects::name(it) == claim) {
+            None if is_written || !path.exists() => format!(
+                "{shown:?} starts {}; data that Docker has for it on a node is taken over only by an earlier `agent \
+                 compose up --adopt` there",
+                if path.exists() { "with only its files in git" } else { "empty, since git does not have it" }
+            ),
+            Some(stored)
+                if !import::has_volume(stored) && path.exists() && imports.iter().all(|it| it.claim != claim) =>
+            {
+                format!("the files of {shown:?} are sent only with the next change, since its claim has no volume yet")
+            }
+            _ => continue,
+        };
+        report::warnings(&[Warning { at: render::place_of(project, path), message, loses_meaning: true }]);
+    }
+}
+
+/// Describes the changes in the project's own namespace.
+async fn outline(cx: &Context<'_>, run: &Run<'_>, wanted: &Wanted<'_>, changes: &Changes<'_>) -> anyhow::Result<Plan> {
+    let steps = &changes.plan.steps;
+    for stopped in steps.iter().filter_map(|it| it.existing).filter(|it| objects::is_stopped(it)) {
+        report::warn(&format!("{} was stopped, and this starts it again", objects::title(stopped)));
+    }
+    for workload in &wanted.kept {
+        report::warn(&format!("{} stays as it is, since its profile is not active", objects::title(workload)));
+    }
+    let undone = changes.updates.iter().filter(|it| it.gives_up_writes).map(|it| {
+        let service = it.services.join(", ");
+        Concern::GivesUpWrites(format!(
+            "service {service:?} leaves an image that is still watched, which gives up the writes since its update"
+        ))
+    });
+    let after = Vec::from_iter(wanted.objects.iter().chain(wanted.kept.iter().copied()));
+    let new_claims = steps.iter().filter(|it| it.existing.is_none() && objects::kind(it.wanted) == CLAIM.1);
+    Ok(Plan {
+        namespace: run.namespace.name.clone(),
+        project: Some(run.namespace.project.clone()),
+        inventory: wanted.objects.iter().map(describe::item).collect(),
+        changes: describe::changes(&run.namespace, changes, cx.job.wants_diff).await?,
+        new_claims: new_claims.map(|it| describe::item(it.wanted)).collect(),
+        kept: data::unused(&run.survey.contents, &after).into_iter().map(describe::item).collect(),
+        concerns: undone.chain(data::losses(&run.survey, &after).into_iter().map(Concern::LosesData)).collect(),
+        ..Plan::default()
+    })
+}
+
+/// Objects to a start in an empty namespace while the app has data in another.
+fn renaming(cx: &Context<'_>, run: &Run<'_>, plan: &Plan, has_host_paths: bool) -> Option<Concern> {
+    let mut elsewhere =
+        cx.job.inventory.iter().chain(&plan.kept).filter(|it| !["", &*plan.namespace].contains(&&*it.namespace));
+    let old = &elsewhere.find(|it| it.holds_data || has_host_paths)?.namespace;
+    let is_empty = run.survey.snapshot.workloads.is_empty()
+        && (!plan.new_claims.is_empty() || data::claims(&run.survey.contents).next().is_none());
+    let project = &run.namespace.project;
+    is_empty.then(|| {
+        Concern::LosesData(format!("project {project:?} starts empty, while the app's data stays with namespace {old}"))
+    })
+}

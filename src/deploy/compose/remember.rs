@@ -1,0 +1,138 @@
+//! Writes and reads a project's [`Remembered`] files.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use serde_json::Value;
+
+use skein_compose::convert::{Target, convert};
+use skein_compose::load::{Options, load};
+use skein_compose::remembered::{self, Origin, Remembered};
+use skein_compose::{Files, Project};
+use skein_object::typed::StringMap;
+
+use super::namespace::list_if_allowed;
+use super::source::Disk;
+use super::up::Run;
+use super::{objects, report};
+
+/// The most text that is remembered. With its escapes it still fits a Secret.
+const MAX_TEXT_BYTES: usize = 384 << 10;
+
+skein_object::views! {
+    /// A ResourceQuota.
+    struct Quota {
+        "spec" => spec: Limits<'a>,
+    }
+
+    /// The spec of a [`Quota`].
+    struct Limits {
+        "hard" => hard: StringMap<'a>,
+    }
+}
+
+/// Whether an object is the Secret with the files.
+pub fn is_secret(object: &Value) -> bool {
+    objects::kind(object) == "Secret" && objects::name(object) == remembered::NAME
+}
+
+/// Finds that Secret among the objects of a namespace.
+pub fn find(contents: &[Value]) -> Option<&Value> {
+    contents.iter().find(|it| is_secret(it))
+}
+
+/// Warns that a change by hand does not last if a source has deployed the project.
+pub fn warn_of_source(contents: &[Value]) {
+    if let Some(Remembered { origin: Origin::Source(name), .. }) = find(contents).and_then(remembered::read) {
+        report::warn(&format!(
+            "this project comes from the git source {name:?}; unless that is removed, its next commit to the project \
+             takes this back"
+        ));
+    }
+}
+
+/// Describes the files of a run, which were loaded with `options`.
+pub fn describe(run: &Run<'_>, options: &Options, origin: Origin) -> Remembered {
+    let (project, files) = (&run.selection.project, texts(&run.selection.project, options).unwrap_or_default());
+    let used = project.substituted.values().flat_map(|it| it.keys());
+    let mut variables = BTreeMap::from_iter(used.map(|name| (name.clone(), String::new())));
+    if origin == Origin::Browser {
+        variables.clone_from(&project.environment);
+        variables.retain(|name, _| name != "COMPOSE_PROJECT_NAME" && !options.environment.contains_key(name));
+    }
+    let obstacle = match &files[..] {
+        [] => Some("its files were too large or could not be read again"),
+        _ if origin == Origin::Browser => None,
+        _ if !run.flags.services.is_empty() || !run.flags.scale.is_empty() => Some("`up` named or scaled services"),
+        [(_, text)] => obstacle(project, text),
+        _ => Some("it has several Compose files"),
+    };
+    Remembered { obstacle: obstacle.map(str::to_owned), files, variables, origin }
+}
+
+/// Reads the Compose files again, also those that are included or extended.
+fn texts(project: &Project, options: &Options) -> Option<Vec<(String, String)>> {
+    let named = BTreeSet::from_iter(project.positions.values().map(|at| &*at.file));
+    let others = named.iter().map(|file| options.working_dir.join(file));
+    let others = others.filter(|path| !project.files.contains(path) && path.is_file());
+    let (mut texts, mut room) = (Vec::new(), MAX_TEXT_BYTES);
+    if let Some(bytes) = &options.stdin {
+        room = room.checked_sub(bytes.len())?;
+        texts.push(("compose.yaml".to_owned(), String::from_utf8(bytes.clone()).ok()?));
+    }
+    for path in project.files.iter().cloned().chain(others) {
+        // Opening a pipe again would block.
+        let text = String::from_utf8(path.is_file().then(|| Disk.read(&path, room))?.ok()?).ok()?;
+        room -= text.len();
+        texts.push((path.strip_prefix(&project.dir).unwrap_or(&path).display().to_string(), text));
+    }
+    Some(texts)
+}
+
+/// Finds out whether `text` alone gives the same project, by trying it.
+fn obstacle(project: &Project, text: &str) -> Option<&'static str> {
+    if project.all_services().any(|(_, service)| service.build().is_some()) {
+        return Some("it builds an image");
+    }
+    if project.relative_binds.iter().any(|path| path.exists() || !path.starts_with(&project.dir)) {
+        return Some("it mounts files of its directory");
+    }
+    let disk = BTreeMap::from([(project.dir.join("compose.yaml"), text.as_bytes().to_vec())]);
+    let options =
+        Options { working_dir: project.dir.clone(), default_name: Some(project.name.clone()), ..Options::default() };
+    let Some(alone) = load(&options, &disk).ok().filter(|it| it.model == project.model) else {
+        return Some("it depends on flags or on variables, whose values are not kept");
+    };
+    let result =
+        |project, files: &dyn Files| convert(project, &Target::default(), files).map(|it| (it.objects, it.imports));
+    (result(&alone, &disk) != result(project, &Disk)).then_some("it depends on other files or on variables")
+}
+
+/// Stores the files.
+///
+/// # Errors
+/// Fails only for those from the browser, which exist nowhere else.
+pub async fn store(run: &Run<'_>, files: &Remembered) -> anyhow::Result<()> {
+    let (stored, is_needed) = (find(&run.survey.contents), files.origin == Origin::Browser);
+    if stored.and_then(remembered::read).as_ref() == Some(files)
+        || stored.is_none() && !is_needed && has_quota(run).await
+    {
+        return Ok(());
+    }
+    match run.namespace.apply(&files.secret(&run.namespace.name)).await {
+        Err(error) if !is_needed => {
+            report::note(&format!("the app does not remember its files: {error:#}"));
+            if let Some(stale) = stored {
+                run.namespace.delete(stale, None).await.ok();
+            }
+            Ok(())
+        }
+        applied => applied.map(drop),
+    }
+}
+
+/// Whether the number of Secrets is limited, so that a later `up` may need the room.
+async fn has_quota(run: &Run<'_>) -> bool {
+    let path = objects::collection("v1", &run.namespace.name, "resourcequotas");
+    let quotas = list_if_allowed(run.namespace.client, &path).await.unwrap_or_default();
+    quotas.iter().any(|it| Quota::of(it).spec().hard().keys().any(|key| matches!(key, "secrets" | "count/secrets")))
+}

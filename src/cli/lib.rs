@@ -249,6 +249,11 @@ enum Command {
         /// The agent's data directory
         dir: PathBuf,
     },
+    #[command(hide = true, name = skein_runner::COMMAND)]
+    DeployRunner {
+        /// The directories in which to look for kustomize and helm
+        search_path: Option<std::ffi::OsString>,
+    },
     /// Restore an app, a service or a volume from a backup, or create a new cluster from one
     ///
     /// With APP, APP/NAME or KIND/NAME, restores that and what belongs to it into the running cluster, from its scheduled backups
@@ -449,6 +454,7 @@ pub fn main() -> ExitCode {
         }
         Command::Backup(args) => backup::command::run(args, cli.config),
         Command::BackupRunner { dir } => backup::runner::run(&dir),
+        Command::DeployRunner { search_path } => skein_runner::child::run(&search_path.unwrap_or_default()),
         Command::Volume { command, connection } => volume::run(command, &connection, cli.config),
         Command::Restore(args) => restore::run(*args, cli.config),
         Command::Remove { node, lost, data_dir } => resolve_data_dir(data_dir, cli.config)

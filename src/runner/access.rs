@@ -4,6 +4,7 @@ use std::convert::Infallible;
 use std::io::{self, IoSliceMut};
 use std::mem::MaybeUninit;
 use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
 
 use hyper::body::Incoming;
 use hyper::header::{self, HeaderValue};
@@ -28,6 +29,8 @@ const QUERIES: [&str; 4] = [
     "/apis/authorization.k8s.io/v1/selfsubjectrulesreviews",
     "/skein.dev/resolve",
 ];
+/// The path at which a plan asks for the digests of a claim's files, and an apply writes them.
+const FILES: &str = "/skein.dev/files/";
 const REFUSAL: &str = r#"{"apiVersion":"v1","kind":"Status","status":"Failure","code":403,"reason":"Forbidden",
     "message":"this job may not change the cluster now"}"#;
 
@@ -42,17 +45,24 @@ pub struct Access {
     pub may_write: Arc<dyn Fn() -> bool + Send + Sync>,
 }
 
-impl Access {
+/// The API server of one job.
+pub struct Server {
+    pub access: Access,
+    pub has_source: bool,
+    pub is_applying: AtomicBool,
+}
+
+impl Server {
     /// Serves the connections that a job passes over `socket`. They close when the future is dropped.
-    pub(crate) async fn serve(self, socket: OwnedReadHalf, has_source: bool) {
-        let (access, mut connections) = (Arc::new(self), JoinSet::new());
+    pub async fn serve(self: Arc<Self>, socket: OwnedReadHalf) {
+        let mut connections = JoinSet::new();
         let socket: &UnixStream = socket.as_ref();
         while let Ok(stream) = socket.async_io(Interest::READABLE, || accept(socket)).await {
             if connections.len() >= MAX_CONNECTIONS {
                 connections.join_next().await;
             }
-            let access = Arc::clone(&access);
-            let service = hyper::service::service_fn(move |request| Arc::clone(&access).handle(request, has_source));
+            let server = Arc::clone(&self);
+            let service = hyper::service::service_fn(move |request| Arc::clone(&server).handle(request));
             let connection = hyper::server::conn::http1::Builder::new().serve_connection(TokioIo::new(stream), service);
             connections.spawn(connection.with_upgrades());
         }
@@ -60,22 +70,24 @@ impl Access {
 
     async fn handle(
         self: Arc<Self>,
-        request: Request<Incoming>,
-        has_source: bool,
+        request: Request<Incoming>
     ) -> Result<Response<Body>, Infallible> {
         // A GET with an upgrade can run a command in a pod.
         let writes = request.headers().contains_key(header::UPGRADE) || is_write(request.method(), request.uri());
-        if writes && !(self.may_write)() {
+        let is_allowed = || {
+            if self.is_applying.load(Ordering::SeqCst) { (self.access.may_write)() } else { request.uri().path().starts_with(FILES) }
+        };
+        if writes && !is_allowed() {
             let mut response = Response::new(Body::from(REFUSAL));
             *response.status_mut() = StatusCode::FORBIDDEN;
             return Ok(response);
         }
         let mut request = request.map(Body::new);
-        self.caller.stamp(&mut request);
-        if has_source {
+        self.access.caller.stamp(&mut request);
+        if self.has_source {
             request.headers_mut().insert(header::USER_AGENT, HeaderValue::from_static(USER_AGENT));
         }
-        Ok(Box::pin(self.api.handle_as(request, Some(&self.caller.user))).await)
+        Ok(Box::pin(self.access.api.handle_as(request, Some(&self.access.caller.user))).await)
     }
 }
 

@@ -16,7 +16,7 @@ use tokio::time::timeout;
 
 use skein_sources::job::{Error, Job, Plan, Problem, Tree};
 
-use crate::access::Access;
+use crate::access::{Access, Server};
 use crate::slots::{self, Permit};
 use crate::wire::{self, Header, Report};
 
@@ -66,7 +66,7 @@ impl Proposal {
     /// As for [`plan`]. A part of the plan may have been applied.
     pub async fn apply(self) -> Result<Vec<Problem>, Error> {
         let mut process = self.process;
-        process.is_applying.store(true, Ordering::SeqCst);
+        process.server.is_applying.store(true, Ordering::SeqCst);
         process.input.write_all(b"\n").await.ok();
         match timeout(APPLY_TIMEOUT, process.receive()).await.map_err(|_| late("applying the app", APPLY_TIMEOUT))?? {
             Report::Planned(_) => Err(Error::refused("the job has made a second plan")),
@@ -84,13 +84,13 @@ struct Process {
     child: Child,
     input: OwnedWriteHalf,
     output: Take<BufReader<ChildStdout>>,
-    server: JoinHandle<()>,
-    is_applying: Arc<AtomicBool>,
+    server: Arc<Server>,
+    serving: JoinHandle<()>,
     _slots: Permit,
 }
 
 impl Process {
-    fn start(mut access: Access, has_source: bool, slots: Permit) -> io::Result<Self> {
+    fn start(access: Access, has_source: bool, slots: Permit) -> io::Result<Self> {
         let (ours, theirs) = std::os::unix::net::UnixStream::pair()?;
         ours.set_nonblocking(true)?;
         let (connections, input) = UnixStream::from_std(ours)?.into_split();
@@ -100,11 +100,9 @@ impl Process {
         command.stdin(OwnedFd::from(theirs)).stdout(Stdio::piped()).stderr(Stdio::null());
         let mut child = command.kill_on_drop(true).spawn()?;
         let output = BufReader::new(child.stdout.take().expect("it is piped")).take(MAX_REPORT_BYTES);
-        let is_applying = Arc::new(AtomicBool::new(false));
-        let (is_open, may_write) = (Arc::clone(&is_applying), access.may_write);
-        access.may_write = Arc::new(move || is_open.load(Ordering::SeqCst) && may_write());
-        let server = tokio::spawn(access.serve(connections, has_source));
-        Ok(Self { child, input, output, server, is_applying, _slots: slots })
+        let server = Arc::new(Server { access, has_source, is_applying: AtomicBool::new(false) });
+        let serving = tokio::spawn(Arc::clone(&server).serve(connections));
+        Ok(Self { child, input, output, server, serving, _slots: slots })
     }
 
     async fn send(&mut self, job: &Job, tree: &Tree) -> io::Result<()> {
@@ -136,7 +134,7 @@ impl Process {
 
 impl Drop for Process {
     fn drop(&mut self) {
-        self.is_applying.store(false, Ordering::SeqCst);
-        self.server.abort();
+        self.server.is_applying.store(false, Ordering::SeqCst);
+        self.serving.abort();
     }
 }

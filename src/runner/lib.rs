@@ -6,6 +6,7 @@
 #![allow(clippy::disallowed_methods, clippy::disallowed_types)]
 
 mod access;
+pub mod child;
 mod launcher;
 mod slots;
 pub mod sops;

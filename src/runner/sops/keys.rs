@@ -14,3 +14,8 @@ pub fn generate_identity() -> String {
 pub fn recipient(identity: &str) -> Option<String> {
     Some(identity.trim().parse::<Identity>().ok()?.to_public().to_string())
 }
+
+/// Decrypts a file's data key, if it is encrypted for `identity`.
+pub(super) fn unwrap(identity: &str, armored: &str) -> Option<Vec<u8>> {
+    age::decrypt(&identity.trim().parse::<Identity>().ok()?, armored.trim().as_bytes()).ok()
+}

@@ -68,14 +68,15 @@ impl Server {
         }
     }
 
-    async fn handle(
-        self: Arc<Self>,
-        request: Request<Incoming>
-    ) -> Result<Response<Body>, Infallible> {
+    async fn handle(self: Arc<Self>, request: Request<Incoming>) -> Result<Response<Body>, Infallible> {
         // A GET with an upgrade can run a command in a pod.
         let writes = request.headers().contains_key(header::UPGRADE) || is_write(request.method(), request.uri());
         let is_allowed = || {
-            if self.is_applying.load(Ordering::SeqCst) { (self.access.may_write)() } else { request.uri().path().starts_with(FILES) }
+            if self.is_applying.load(Ordering::SeqCst) {
+                (self.access.may_write)()
+            } else {
+                request.uri().path().starts_with(FILES)
+            }
         };
         if writes && !is_allowed() {
             let mut response = Response::new(Body::from(REFUSAL));

@@ -44,7 +44,9 @@ impl<'a> Checkout<'a> {
         fs::create_dir_all(self.root.join(parent(&path))).map_err(|error| failed(&path, &error))?;
         match file.mode {
             Mode::Link => drop(self.links.insert(path, String::from_utf8_lossy(&file.bytes).into_owned())),
-            Mode::Submodule => self.unusable.push(problem(&path, "a submodule is not fetched; commit its files instead")),
+            Mode::Submodule => {
+                self.unusable.push(problem(&path, "a submodule is not fetched; commit its files instead"))
+            }
             _ if file.bytes.starts_with(LFS_POINTER) => {
                 self.unusable.push(problem(&path, "a file in Git LFS is not fetched; commit the file itself"));
             }

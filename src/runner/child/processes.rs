@@ -58,7 +58,9 @@ fn supervise(job: Pid) -> Error {
             Err(errno) => return Error::refused(format!("failed to wait for the job: {errno}")),
             Ok(_) if used_kib(job).is_some_and(|it| it > MAX_MEMORY_MIB << 10) => {
                 kill(job, Signal::SIGKILL).ok();
-                return Error::Invalid(Problem::new(format!("rendering takes more than {MAX_MEMORY_MIB} MiB of memory")));
+                return Error::Invalid(Problem::new(format!(
+                    "rendering takes more than {MAX_MEMORY_MIB} MiB of memory"
+                )));
             }
             Ok(_) => {}
         }

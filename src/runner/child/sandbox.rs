@@ -38,14 +38,17 @@ pub fn enter(programs: &[&str], search_path: &OsStr) -> anyhow::Result<()> {
         bind(source, target).with_context(|| format!("failed to mount {}", source.display()))?;
     }
     // Unlike chroot, this releases the host's mounts, so that a job keeps no volume busy.
-    unistd::pivot_root(".", ".").and_then(|()| umount2(".", MntFlags::MNT_DETACH)).context("failed to change the root")?;
+    unistd::pivot_root(".", ".")
+        .and_then(|()| umount2(".", MntFlags::MNT_DETACH))
+        .context("failed to change the root")?;
     [TREE, "/tmp"].into_iter().try_for_each(fs::create_dir_all)?;
     Ok(unistd::chdir(TREE)?)
 }
 
 /// Returns a program and its libraries, each with its path in the sandbox.
 fn files_of(name: &str, search_path: &OsStr) -> Option<Vec<(PathBuf, PathBuf)>> {
-    let is_program = |path: &PathBuf| path.metadata().is_ok_and(|it| it.is_file() && it.permissions().mode() & 0o111 != 0);
+    let is_program =
+        |path: &PathBuf| path.metadata().is_ok_and(|it| it.is_file() && it.permissions().mode() & 0o111 != 0);
     let dirs = std::env::split_paths(search_path).filter(|dir| dir.is_absolute());
     let program = dirs.map(|dir| dir.join(name)).find(is_program)?.canonicalize().ok()?;
     let listing = Command::new("ldd").env("PATH", search_path).arg(&program).output().map(|it| it.stdout);

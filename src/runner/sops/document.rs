@@ -99,10 +99,13 @@ impl<'a> Document<'a> {
             }
             let (key, value) = entry.split_once('=').ok_or_else(|| problem(line, "the line has no `=`".into()))?;
             let span = start + key.len() + 1..start + entry.len();
-            let leaf = Leaf { path: vec![key.to_owned()], text: value.replace("\\n", "\n"), line, span, is_plain: false };
+            let leaf =
+                Leaf { path: vec![key.to_owned()], text: value.replace("\\n", "\n"), line, span, is_plain: false };
             if let Some(flat) = key.strip_prefix("sops_") {
-                let keys = flat.split("__").filter(|it| !it.starts_with("list_")).map(|it| it.trim_start_matches("map_"));
-                self.metadata.push(Leaf { path: ["sops"].into_iter().chain(keys).map(str::to_owned).collect(), ..leaf });
+                let keys =
+                    flat.split("__").filter(|it| !it.starts_with("list_")).map(|it| it.trim_start_matches("map_"));
+                self.metadata
+                    .push(Leaf { path: ["sops"].into_iter().chain(keys).map(str::to_owned).collect(), ..leaf });
                 self.edits.push((start..end, String::new()));
             } else {
                 self.leaves.push(leaf);
@@ -124,7 +127,8 @@ impl<'a> Document<'a> {
             Event::Alias { .. } => return Err(problem(line, "sops writes no aliases, but this is one".into())),
             Event::Scalar { value, style, .. } => {
                 let is_plain = matches!(style, ScalarStyle::Plain { .. });
-                let list = if path.first().is_some_and(|it| it == "sops") { &mut self.metadata } else { &mut self.leaves };
+                let list =
+                    if path.first().is_some_and(|it| it == "sops") { &mut self.metadata } else { &mut self.leaves };
                 list.push(Leaf { path: path.to_vec(), text: value.to_string(), line, span: span.clone(), is_plain });
             }
             Event::SequenceStart { .. } => loop {

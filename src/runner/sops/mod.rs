@@ -46,7 +46,9 @@ pub(crate) fn decrypt(path: &str, bytes: &[u8], identities: &[String]) -> Result
 fn open(mut document: Document<'_>, path: &str, identities: &[String]) -> Result<Plaintext, Problem> {
     let mut edits = std::mem::take(&mut document.edits);
     let Some(mac) = document.setting("mac") else {
-        return Err(Problem::new(format!("it is not a YAML, JSON, dotenv or binary file with SOPS metadata; {RESTORE}")));
+        return Err(Problem::new(format!(
+            "it is not a YAML, JSON, dotenv or binary file with SOPS metadata; {RESTORE}"
+        )));
     };
     let (cipher, rule) = (data_key(&document, identities)?, Rule::of(&document));
     let covers_all = document.setting("mac_only_encrypted").is_none_or(|it| it.text != "true");

@@ -47,7 +47,10 @@ fn a_binary_file_gets_its_bytes_back() {
 
 #[test]
 fn with_mac_only_encrypted_other_values_may_change() {
-    assert_eq!(plain(&PARTIAL.replace("Secret", "Other")), "kind: Other\nstringData:\n    password: \"hunter2-hunter2\"\n");
+    assert_eq!(
+        plain(&PARTIAL.replace("Secret", "Other")),
+        "kind: Other\nstringData:\n    password: \"hunter2-hunter2\"\n"
+    );
 }
 
 #[test]

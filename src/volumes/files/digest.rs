@@ -29,7 +29,9 @@ pub fn of_file(root: &Dir, path: &Path) -> io::Result<Option<String>> {
     if !found.is_file() || found.len() > MAX_FILE_BYTES {
         return Ok(Some(format!("{}@{}", found.len(), found.mtime())));
     }
-    File::open(fd_path(&opened))?.take(MAX_FILE_BYTES + 1).read_to_end(&mut contents)?;
+    // The sandbox of a deployment has no `/proc`, and no other writer either.
+    let file = if Path::new("/proc").exists() { File::open(fd_path(&opened))? } else { root.open(path)?.into_std() };
+    file.take(MAX_FILE_BYTES + 1).read_to_end(&mut contents)?;
     Ok(Some(of_bytes(&contents)))
 }
 

@@ -87,7 +87,8 @@ impl<'a> Packer<'a> {
         while let Some((dir, names)) = pending.pop() {
             let at = |name: &Path, error| at(&top.join(name.strip_prefix(".").unwrap_or(name)), error);
             let opened = root.open_dir(&dir).map_err(|error| at(&dir, error))?;
-            let path = safe_fs::fd_path(&opened);
+            // The sandbox of a deployment has no `/proc`, and no other writer either.
+            let path = if Path::new("/proc").exists() { safe_fs::fd_path(&opened) } else { top.join(&dir) };
             let list = || fs::read_dir(&path)?.map(|entry| Ok(entry?.file_name())).collect::<io::Result<Vec<_>>>();
             let mut names = names.map_or_else(list, Ok).map_err(|error| at(&dir, error))?;
             while let Some(own) = names.pop() {

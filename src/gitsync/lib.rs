@@ -3,6 +3,7 @@
 #![allow(clippy::disallowed_methods)]
 
 mod context;
+pub mod endpoint;
 mod follower;
 pub mod git;
 mod lease;

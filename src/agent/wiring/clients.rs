@@ -165,9 +165,11 @@ impl StartupContext<'_> {
         let backups = skein_backup::scheduler::Scheduler::new(handle.clone(), node.clone(), self.dir.path().to_owned());
         self.until_shutdown(backups.run());
         let data = self.dir.path().to_owned();
-        self.until_shutdown(
-            skein_gitsync::Context { api: Arc::clone(&api), handle: handle.clone(), node: node.clone(), data }.run(),
-        );
+        let sources =
+            skein_gitsync::Context { api: Arc::clone(&api), handle: handle.clone(), node: node.clone(), data };
+        skein_gitsync::endpoint::install(&sources);
+        self.until_shutdown(skein_gitsync::owner::record_revocations(sources.clone()));
+        self.until_shutdown(sources.run());
         self.until_shutdown(front_proxy::run(Arc::clone(&api), node, handle.clone(), ca_provider));
         let server = api::Server::with(api, certificates.api.clone(), ca)?.with_max_connections(FileBudgets::now().api);
         let server = server.with_client_filter(self.client_filter(watched));

@@ -55,6 +55,27 @@ def serve(directory, port, *command):
     eventually(f"the server in {directory}", listens, 60)
 
 
+def sshd(directory, port, **settings):
+    """Starts OpenSSH with the keys `host`, `key`, which may log in, and `stranger`."""
+    unpacked("libwrap0", "")
+    shutil.copytree(os.path.dirname(unpacked("openssh-server", "usr")), directory / "root", symlinks=True)
+    for name in ("host", "key", "stranger"):
+        sh("ssh-keygen", "-q", "-t", "ed25519", "-N", "", "-f", directory / name)
+    settings |= {
+        "ListenAddress": f"127.0.0.1:{port}", "HostKey": directory / "host", "AuthorizedKeysFile": directory / "key.pub",
+        "StrictModes": "no", "PidFile": "none",
+    }
+    # Later versions of sshd are several programs.
+    settings |= {f"Sshd{it.name[5:].title()}Path": it for it in directory.glob("root/usr/lib/openssh/sshd-*")}
+    (directory / "config").write_text("".join(f"{name} {value}\n" for name, value in settings.items()))
+    (directory / "passwd").write_text(f"{SSH_USER}:*:{SSH_UID}:{SSH_UID}::/:/bin/sh\n")
+    os.chown(directory / "host", SSH_UID, SSH_UID)
+    libraries = next(directory.glob("root/**/libwrap.so.0")).parent
+    serve(directory, port, "unshare", "--mount", "sh", "-c", 'mount --bind "$0" /etc/passwd && exec "$@"', directory / "passwd",
+          "setpriv", f"--reuid={SSH_UID}", f"--regid={SSH_UID}", "--clear-groups", "env",
+          f"LD_LIBRARY_PATH={libraries}", directory / "root/usr/sbin/sshd", "-De", "-f", directory / "config")
+
+
 class Relay:
     """Stands for a router between the node and a server."""
 
@@ -127,23 +148,7 @@ class Sftp(Target):
 
     def __init__(self, directory, denied="", port=0):
         super().__init__(directory, port)
-        unpacked("libwrap0", "")
-        shutil.copytree(os.path.dirname(unpacked("openssh-server", "usr")), directory / "root", symlinks=True)
-        for name in ("host", "key", "stranger"):
-            sh("ssh-keygen", "-q", "-t", "ed25519", "-N", "", "-f", directory / name)
-        settings = {
-            "ListenAddress": f"127.0.0.1:{self.port}", "HostKey": directory / "host", "AuthorizedKeysFile": directory / "key.pub",
-            "StrictModes": "no", "PidFile": "none", "Subsystem": "sftp internal-sftp" + (denied and f" -P {denied}"),
-        }
-        # Later versions of sshd are several programs.
-        settings |= {f"Sshd{it.name[5:].title()}Path": it for it in directory.glob("root/usr/lib/openssh/sshd-*")}
-        (directory / "config").write_text("".join(f"{name} {value}\n" for name, value in settings.items()))
-        (directory / "passwd").write_text(f"{SSH_USER}:*:{SSH_UID}:{SSH_UID}::/:/bin/sh\n")
-        os.chown(directory / "host", SSH_UID, SSH_UID)
-        libraries = next(directory.glob("root/**/libwrap.so.0")).parent
-        serve(directory, self.port, "unshare", "--mount", "sh", "-c", 'mount --bind "$0" /etc/passwd && exec "$@"', directory / "passwd",
-              "setpriv", f"--reuid={SSH_UID}", f"--regid={SSH_UID}", "--clear-groups", "env",
-              f"LD_LIBRARY_PATH={libraries}", directory / "root/usr/sbin/sshd", "-De", "-f", directory / "config")
+        sshd(directory, self.port, Subsystem="sftp internal-sftp" + (denied and f" -P {denied}"))
         self.repository = self.disk / "my backups"
         self.url = f"sftp://{SSH_USER}@127.0.0.1:{self.relay.port}/{self.repository}"
         self.flags = ("--ssh-key-file", directory / "key", "--known-hosts-file", self.known_hosts("host"))

@@ -22,7 +22,7 @@ from compose_lab import web_image
 from testnet import CACHE, ROOT, function, testnet
 
 USER, PASSWORD = "deploy", "sesame-51c7"
-TOOLS = {"sops": ("go-sops", "3.13"), "kustomize": ("kustomize", "5.8"), "helm": ("helm", "4.2")}
+TOOLS = {"sops": ("go-sops", "3.13"), "kustomize": ("kustomize", "5.8"), "helm": ("kubernetes-helm", "4.2")}
 GIT = ("env", "GIT_CONFIG_GLOBAL=/dev/null", "GIT_CONFIG_NOSYSTEM=1", "git", "-c", "user.name=Ada", "-c", "user.email=ada@example.org")
 
 

@@ -51,7 +51,9 @@ fn files_of(name: &str, search_path: &OsStr) -> Option<Vec<(PathBuf, PathBuf)>> 
         |path: &PathBuf| path.metadata().is_ok_and(|it| it.is_file() && it.permissions().mode() & 0o111 != 0);
     let dirs = std::env::split_paths(search_path).filter(|dir| dir.is_absolute());
     let program = dirs.map(|dir| dir.join(name)).find(is_program)?.canonicalize().ok()?;
-    let listing = Command::new("ldd").env("PATH", search_path).arg(&program).output().map(|it| it.stdout);
+    // For a program that needs the loader but no library, as Go builds them, ldd lists nothing. The shell has the same one.
+    let listing =
+        Command::new("ldd").env("PATH", search_path).arg(&program).arg("/bin/sh").output().map(|it| it.stdout);
     let mut files = vec![(program, Path::new("/bin").join(name))];
     for line in String::from_utf8_lossy(&listing.unwrap_or_default()).lines() {
         let Some((entry, _address)) = line.trim().rsplit_once(" (") else { continue };

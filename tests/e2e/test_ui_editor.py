@@ -221,10 +221,22 @@ class Editor(GitLab):
         self.deploy(consents=2)
         self.wait_for_page(8105, "one")
         self.assertEqual(shell("keep", "cat /data/file"), "precious")
-        self.delete("keep", "Deletes the volume data. The trash erases it after 7 days", volumes=True)
+        self.delete("keep", 'Deletes the volume "data". The trash erases it after 7 days', volumes=True)
         eventually("the namespace is gone", lambda: "keep" not in names("namespaces", "default"), SECONDS)
         self.browser.click("nav a", "Trash")
         self.wait("keep/data")
+
+    def test_a_relative_path_is_a_volume_that_outlasts_the_app(self):
+        self.new("path", web("one", 8108, volumes=["./state:/data"], env_file=".env"), "A=kept")
+        self.deploy()
+        self.wait_for_page(8108, "one")
+        shell("path", "echo precious >/data/file")
+        self.delete("path", "kubectl delete pvc -n path", volumes=True)
+        self.open("path")
+        self.review()
+        self.deploy()
+        self.wait_for_page(8108, "one")
+        self.assertEqual(shell("path", "echo $A $(cat /data/file)"), "kept precious")
 
     def test_an_app_whose_variables_are_elsewhere_is_read_only(self):
         self.up("cli", f"# {HOSTILE}\n" + web("${A}"), "A=hunter2")

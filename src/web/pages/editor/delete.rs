@@ -38,10 +38,11 @@ pub fn tab(app: &App) -> Markup {
 pub async fn act(viewer: &Viewer, fields: &Fields) -> Result<String, Failure> {
     let project = Project::of(viewer, &viewer.app(fields.get("app"), fields.get("ns"))?)?;
     let _turn = project.take_turn(viewer)?;
-    let job = Job { is_removal: true, deletes_volumes: fields.get("volumes") == "true", ..project.job() };
+    let deletes_volumes = fields.get("volumes") == "true";
+    let job = Job { is_removal: true, deletes_volumes, ..project.job() };
     let failed = |error: job::Error| Failure::new(StatusCode::CONFLICT, error.to_string());
     let proposal = project::plan(viewer, job, Tree::new()).await.map_err(failed)?;
-    let lines = describe(&viewer.backend().handle, &project, &proposal.plan);
+    let lines = describe(&viewer.backend().handle, &project, &proposal.plan, deletes_volumes);
     let token = project.token(&proposal.plan, &lines, fields.get("volumes").as_bytes());
     if fields.get("accepted") != token {
         return Err(Failure::question(lines.iter().map(String::as_str), &token));
@@ -53,7 +54,7 @@ pub async fn act(viewer: &Viewer, fields: &Fields) -> Result<String, Failure> {
     Ok(warnings.iter().fold(format!("{} is deleted.{kept}", project.name), |text, it| format!("{text} Warning: {it}")))
 }
 
-fn describe(handle: &Handle, project: &Project, plan: &Plan) -> Vec<String> {
+fn describe(handle: &Handle, project: &Project, plan: &Plan, with_volumes: bool) -> Vec<String> {
     let mut lines = vec![format!("Delete {}?", project.name)];
     let others = Vec::from_iter(deleted(plan).filter(|it| !is_claim(it)).map(Item::to_string));
     if !others.is_empty() {
@@ -62,10 +63,15 @@ fn describe(handle: &Handle, project: &Project, plan: &Plan) -> Vec<String> {
     lines.extend(
         deleted(plan)
             .filter(|it| is_claim(it))
-            .map(|it| format!("Deletes the volume {}. {}", it.name, fate(handle, it))),
+            .map(|it| format!("Deletes the volume {:?}. {}", it.name, fate(handle, it))),
     );
     lines.push(match kept(project, plan).as_slice() {
-        [] => "The stored file and variables can go with it: copy what you need first.".into(),
+        [] => "Unless it has host paths, its stored file and variables go too. They have no trash.".into(),
+        names if with_volumes => format!(
+            "Keeps the volumes that stand for a path, are external or have other users. To delete them: kubectl delete pvc -n {} {}",
+            project.namespace,
+            names.join(" ")
+        ),
         names => format!("Keeps {}: {}.", text::count(names.len(), "volume"), names.join(", ")),
     });
     let warnings =

@@ -20,13 +20,13 @@ const COMPOSE_FILE: &str = "compose.yaml";
 const ENV_FILE: &str = ".env";
 /// A shorter value is not masked, since it would match parts of ordinary words and numbers.
 const MIN_MASKED_BYTES: usize = 4;
-/// Messages cut long values short, so this much of its start counts as a value.
-const MATCHED_CHARS: usize = 32;
 
 /// What the user wants to deploy.
 pub struct Input<'a> {
     fields: &'a Fields,
     stored: &'a BTreeMap<String, String>,
+    /// By their first bytes, the spellings and the names of the stored values that the form does not contain anyway.
+    hidden: BTreeMap<Vec<u8>, Vec<(String, &'a str)>>,
 }
 
 impl<'a> Input<'a> {
@@ -45,7 +45,16 @@ impl<'a> Input<'a> {
                 ));
             }
         }
-        Ok(Self { fields, stored })
+        let is_typed = |value: &str| ["file", "variables", "app"].iter().any(|it| fields.verbatim(it).contains(value));
+        let mut input = Self { fields, stored, hidden: BTreeMap::new() };
+        for (name, value) in stored.iter().filter(|it| it.1.len() >= MIN_MASKED_BYTES && !is_typed(it.1)) {
+            // A diff quotes annotations that are JSON themselves.
+            for spelling in [value.clone(), escaped(value), escaped(&escaped(value))] {
+                let start = spelling.as_bytes()[..MIN_MASKED_BYTES].to_vec();
+                input.hidden.entry(start).or_default().push((spelling, name));
+            }
+        }
+        Ok(input)
     }
 
     /// Returns the files. The typed variables come last, so they replace stored ones.
@@ -67,28 +76,19 @@ impl<'a> Input<'a> {
         (place.1 > 0).then_some(place)
     }
 
-    /// Replaces stored values in a job's text with their variables, except those that the form itself contains.
+    /// Replaces stored values in a job's text with their variables, also where `...` cuts one short.
     pub fn mask(&self, mut text: &str) -> String {
-        let is_typed =
-            |value: &str| ["file", "variables", "app"].iter().any(|it| self.fields.verbatim(it).contains(value));
-        let mut found = Vec::new();
-        for (name, value) in self.stored.iter().filter(|it| it.1.len() >= MIN_MASKED_BYTES) {
-            let quoted = format!("{value:?}");
-            for spelling in [value.as_str(), &quoted[1..quoted.len() - 1]] {
-                let start = String::from_iter(spelling.chars().take(MATCHED_CHARS));
-                if text.contains(&start) && !is_typed(value) {
-                    found.push((start, spelling.to_owned(), name));
-                }
-            }
-        }
         let mut masked = String::new();
         while let Some(next) = text.chars().next() {
-            let shared = |value: &str| -> usize {
-                value.chars().zip(text.chars()).take_while(|(a, b)| a == b).map(|it| it.0.len_utf8()).sum()
+            let matched = |value: &str| {
+                let shared = value.chars().zip(text.chars()).take_while(|(a, b)| a == b);
+                let len: usize = shared.map(|it| it.0.len_utf8()).sum();
+                (len == value.len() || len > 0 && text[len..].starts_with("..")).then_some(len)
             };
-            let longest = found.iter().filter(|it| text.starts_with(&it.0)).map(|it| (shared(&it.1), it.2)).max();
+            let candidates = text.as_bytes().get(..MIN_MASKED_BYTES).and_then(|start| self.hidden.get(start));
+            let longest = candidates.into_iter().flatten().filter_map(|it| Some((matched(&it.0)?, it.1))).max();
             match longest {
-                Some((_, name)) => masked.extend(["${", name.as_str(), "}"]),
+                Some((_, name)) => masked.extend(["${", name, "}"]),
                 None => masked.push(next),
             }
             text = &text[longest.map_or(next.len_utf8(), |it| it.0)..];
@@ -103,6 +103,12 @@ impl<'a> Input<'a> {
         let escape = |value: &str| escapes.iter().fold(value.to_owned(), |text, (from, to)| text.replace(*from, to));
         kept.map(|(name, value)| format!("{name}=\"{}\"\n", escape(value))).collect()
     }
+}
+
+/// Returns a text as it appears between the quotes of a message.
+fn escaped(text: &str) -> String {
+    let quoted = format!("{text:?}");
+    quoted[1..quoted.len() - 1].to_owned()
 }
 
 #[cfg(test)]

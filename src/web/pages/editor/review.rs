@@ -79,11 +79,14 @@ fn change(input: &Input<'_>, change: &Change) -> Markup {
         Verb::Recreate => Tone::Warn,
         Verb::Delete => Tone::Bad,
     };
+    let title = html! { (Badge::new(tone, format!("{:?}", change.verb))) " " (change.item) };
     html! {
-        div {
-            (Badge::new(tone, format!("{:?}", change.verb))) " " (change.item)
-            @if !change.diff.is_empty() { code { @for text in change.diff.iter().take(MAX_LINES) { (line(input, text)) "\n" } } }
-            (rest(change.diff.len(), "more line"))
+        @if change.diff.is_empty() { p { (title) } } @else {
+            details open[change.verb != Verb::Create] {
+                summary { (title) }
+                @for text in change.diff.iter().take(MAX_LINES) { code { (line(input, text)) } }
+                (rest(change.diff.len(), "more line"))
+            }
         }
     }
 }

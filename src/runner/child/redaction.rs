@@ -88,7 +88,8 @@ impl<'a> Redactor<'a> {
         let mut hidden = vec![false; text.len()];
         for form in &self.forms {
             let head = &form[..form.floor_char_boundary(MIN_PART_BYTES)];
-            for (start, _) in text.match_indices(head) {
+            // Matches do not overlap, so a head that repeats itself could hide the real start.
+            for (start, _) in text.match_indices(head).chain(text.match_indices(form.as_str())) {
                 let common = text[start..].bytes().zip(form.bytes()).take_while(|(a, b)| a == b).count();
                 let end = text.floor_char_boundary(start + common);
                 let (before, after) = (&text[..start], &text[end..]);
@@ -133,6 +134,7 @@ mod tests {
             ("pa$sword!", "the variable sword is not set", "the variable [secret] is not set"),
             ("db://u:Tr0ub4dor@host", "invalid port Tr0ub4dor", "invalid port [secret]"),
             ("port", "port is not supported", "[secret] is not supported"),
+            ("0000000x", "00000000x", "0[secret]"),
             ("1", "line 1", "line 1"),
         ] {
             let mut text = text.to_owned();

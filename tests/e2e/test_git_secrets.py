@@ -22,6 +22,7 @@ CHART = "apiVersion: v2\nname: chart\nversion: 1.0.0\n"
 CONFIG_MAP = "apiVersion: v1\nkind: ConfigMap\nmetadata: {name: settings}\n"
 SECRET = "apiVersion: v1\nkind: Secret\nmetadata: {name: login}\n"
 LFS = f"version https://git-lfs.github.com/spec/v1\noid sha256:{'0' * 64}\nsize 1\n"
+SECOND_KEY = "AGE-SECRET-KEY-1UATJZ4S4R9QE9JXW5RT207PK73JJN5QSH2M9QQDD9GLLN4TUUGXQXUEFUE"
 CANARY = f"canary{secrets.token_hex(6)}"
 
 
@@ -86,15 +87,15 @@ class Secrets(GitLab):
         self.wait_for_page(8301, f"{self.value}$1 # {self.value}-file seed")
         self.wait_for("shop")
         changed = self.encrypt("a.env", f"WORD={self.value}-new\n")
-        repository.commit({"shop/app.sops.env": changed}, branch="next")
+        repository.commit({"shop/app.sops.env": changed, "shop/seed/a/b": "edited"}, branch="next")
         diff = self.sync("diff", self.source, "next", code=None)
         self.assertIn("secret/", diff)
         repository.push()
         self.poll()
-        self.wait_for_page(8301, f"{self.value}-new {self.value}-file seed")
+        self.wait_for_page(8301, f"{self.value}-new {self.value}-file edited")
         commit = repository.commit({"shop/app.sops.env": b"ADDED_unencrypted=1\n" + changed})
         self.assertRegex(self.refusal("shop", commit), r"shop/app.sops.env:\d+: failed to decrypt: the MAC")
-        self.assertEqual(self.page(8301), f"{self.value}-new {self.value}-file seed")
+        self.assertEqual(self.page(8301), f"{self.value}-new {self.value}-file edited")
         self.assert_nowhere(diff)
         self.assertIn('"userAgent":"skein-sync"', (DATA / "audit.log").read_text())
 
@@ -218,6 +219,25 @@ class Secrets(GitLab):
         finally:
             testnet("start", "n1")
         self.wait_for("greedy", commit=commit)
+
+    def test_a_new_key_restarts_nothing_and_the_old_one_still_works(self):
+        repository, old = self.repository("rotated"), self.recipient()
+        pod = {"metadata": {"labels": {"app": "web"}}, "spec": {"containers": [{"name": "c", "image": "web:1", "envFrom": [{"secretRef": {"name": "login"}}]}]}}
+        deployment = {"apiVersion": "apps/v1", "kind": "Deployment", "metadata": {"name": "web"}, "spec": {"selector": {"matchLabels": {"app": "web"}}, "template": pod}}
+        secret = f"{SECRET}stringData: {{a: {self.value}}}\n"
+        repository.commit({"old/a.yaml": self.encrypt("a.yaml", secret), "old/web.json": json.dumps(deployment)})
+        self.add(repository)
+        self.wait_for("old")
+        before = get("deployment", "web", "-n", "old")["spec"]["template"]
+        (self.dir / "new.agekey").write_text(f"# a comment\n{SECOND_KEY}")
+        recipe = re.search(r"(?s)old=.*?(?=```)", (ROOT / "docs/git-secrets.md").read_text())[0]
+        on("n1", "env", "-C", self.dir, "sh", "-c", recipe)
+        self.assertNotEqual(self.recipient(), old)
+        self.wait_for_head(repository.commit({"new/a.yaml": self.encrypt("a.yaml", secret)}))
+        for app in ("old", "new"):
+            self.wait_for(app)
+        self.assertEqual(stored("new"), stored("old"))
+        self.assertEqual(get("deployment", "web", "-n", "old")["spec"]["template"], before)
 
     def test_the_key_survives_backup_and_restore(self):
         repository, recipient, backup = self.repository("restored"), self.recipient(), self.dir / "cluster.backup"

@@ -22,7 +22,8 @@ impl App {
     /// Returns the job that deploys the app from `dir`.
     pub fn job(&self, view: &Snapshot, source: &Source, dir: &str, format: Format) -> Job {
         let identities = stored::identities(view, &source.key_name);
-        let secret = identities.first().unwrap_or(&source.webhook_secret);
+        // The oldest key, since another salt restarts pods and a new key is put first.
+        let secret = identities.last().unwrap_or(&source.webhook_secret);
         Job {
             name: self.name.clone(),
             dir: dir.to_owned(),

@@ -132,7 +132,7 @@ impl fmt::Display for Item {
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase")]
 pub struct Plan {
-    /// A digest of the rendered app and its mounted files. It does not depend on the cluster's objects.
+    /// A digest of the rendered app and its mounted files. It does not depend on the app's stored objects.
     pub digest: String,
     /// The app's main namespace.
     pub namespace: String,

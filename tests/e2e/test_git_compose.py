@@ -154,12 +154,25 @@ class Compose(Lab):
             said = self.preview(text)
             self.assertRegex(said, rf"vault/compose.yaml:\d+: .*{source}.* unencrypted")
             self.assertNotIn("hunter", said)
+        whole = {".env": "COMPOSE_FILE=prod/all.sops.yaml", "prod/all.sops.yaml": self.encrypted("a.yaml", "services: {web: {image: 'web:1'}}")}
+        self.assertIn("unencrypted in workloads", self.preview(file(), whole))
+
+    def test_routes_follow_the_guards_of_another_app(self):
+        network = "networks: {default: {name: proxy}}\n"
+        self.start("routed", file(expose=[80], labels={"traefik.http.routers.web.rule": "Host(`a.test`)"}) + network)
+        proxy = {"image": "traefik:v3", "ports": ["80:80"], "volumes": ["/var/run/docker.sock:/var/run/docker.sock"],
+                 "command": ["--providers.docker", "--entrypoints.web.address=:80", "--entrypoints.web.http.middlewares=inside@docker"],
+                 "labels": {"traefik.http.middlewares.inside.ipallowlist.sourcerange": "192.0.2.0/24"}}
+        self.addCleanup(kubectl, "delete", "namespace", "traefik", "--wait=false", "--ignore-not-found")
+        self.repo.commit({"traefik/compose.yaml": f"services: {json.dumps({'traefik': proxy})}\n{network}"})
+        self.wait_until("the route is guarded", lambda _: "traefik-inside" in str(get("ingresses", "-n", "routed")), seconds=90)
 
     def test_what_needs_a_machine_is_refused_with_its_line(self):
         self.start("wrong", file())
         for text, error in ((file("../../out:/a"), "leads out"), (file("~/a:/a"), "absolute host path"), (file("$HOME/a:/a"), "absolute host path"),
                             (file(env_file="/etc/passwd"), "does not exist"), ("services: {web: {build: .}}", "builds none"),
-                            (file("/usr:/a", **{"x-skein": {"volumes": {"/a": {}}}}), "can copy"), (file(typo=1), "typo")):
+                            (file("/usr:/a", **{"x-skein": {"volumes": {"/a": {}}}}), "can copy"), (file(typo=1), "typo"),
+                            (file("$NONE:/a"), "NONE is not set")):
             self.assertRegex(self.preview(text), rf"wrong/compose.yaml:\d+: .*{error}")
 
     def test_a_project_from_a_node_keeps_its_host_paths(self):

@@ -60,6 +60,7 @@ pub async fn run_for(session: &Session, args: &Up, mut one_off: Option<&mut OneO
     let conversion = run.selection.convert(&run.target)?;
     let (wanted, claims) = (run.wanted(&conversion), Claims { client, conversion: &conversion });
     let mut changes = run.changes(&claims, &wanted, one_off.as_deref_mut()).await?;
+    let loss = remember::loss(&run.survey.contents).filter(|_| one_off.is_none()).inspect(|it| report::warn(it));
     if session.dry_run {
         changes.edits.iter().for_each(Edits::show);
         changes.plan.show();
@@ -67,6 +68,9 @@ pub async fn run_for(session: &Session, args: &Up, mut one_off: Option<&mut OneO
     }
     if args.yes == 0 && changes.updates.iter().any(|update| update.gives_up_writes) {
         crate::prompt::confirm_at_terminal(crate::rollback::UNDO_QUESTION)?;
+    }
+    if args.yes == 0 && loss.is_some() {
+        crate::prompt::confirm_at_terminal("Replace them?")?;
     }
     run.begin(&changes).await?;
     let up = async |must_wait: bool| {

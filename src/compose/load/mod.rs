@@ -45,7 +45,10 @@ const MAX_POSITION_DEPTH: usize = 8;
 pub fn load(options: &Options, files: &dyn Files) -> Result<Project, Error> {
     let mut session = Session::new(options, files);
     let loaded = read(&mut session).and_then(|project| complete(&mut session, project));
-    let mut project = loaded.map_err(|error| explain(error, options, files))?;
+    let mut project = loaded.map_err(|error| {
+        let hint = session.unset.get(&error.at).map(|name| format!("; the variable {name} is not set"));
+        explain(Error::new(error.at, error.message + &hint.unwrap_or_default()), options, files)
+    })?;
     project.warnings = session.warnings;
     project.warnings.iter_mut().for_each(|warning| warning.message = printable(&warning.message));
     Ok(project)

@@ -31,6 +31,8 @@ pub struct Session<'a> {
     pub options: &'a Options,
     /// The warnings so far.
     pub warnings: Vec<Warning>,
+    /// The lines that use a variable which is not set, each with its name.
+    pub unset: BTreeMap<Position, String>,
     files: &'a dyn Files,
     warned: BTreeSet<String>,
     values: usize,
@@ -40,7 +42,15 @@ pub struct Session<'a> {
 impl<'a> Session<'a> {
     /// Starts a load.
     pub fn new(options: &'a Options, files: &'a dyn Files) -> Self {
-        Self { options, files, warnings: Vec::new(), warned: BTreeSet::new(), values: 0, bytes: 0 }
+        Self {
+            options,
+            files,
+            warnings: Vec::new(),
+            unset: BTreeMap::new(),
+            warned: BTreeSet::new(),
+            values: 0,
+            bytes: 0,
+        }
     }
 
     /// Notes something that Compose does too, once for each message.

@@ -50,6 +50,15 @@ pub fn warn_of_source(contents: &[Value]) {
     }
 }
 
+/// Says what is lost if other files replace those from the browser, which may exist nowhere else.
+pub fn loss(contents: &[Value]) -> Option<String> {
+    find(contents).and_then(remembered::read).filter(|it| it.origin == Origin::Browser)?;
+    Some(format!(
+        "this replaces the file and the variables that were entered in the browser, which only secret/{} has",
+        remembered::NAME
+    ))
+}
+
 /// Describes the files of a run, which were loaded with `options`.
 pub fn describe(run: &Run<'_>, options: &Options, origin: Origin) -> Remembered {
     let (project, files) = (&run.selection.project, texts(&run.selection.project, options).unwrap_or_default());
@@ -60,7 +69,7 @@ pub fn describe(run: &Run<'_>, options: &Options, origin: Origin) -> Remembered 
         variables.retain(|name, _| name != "COMPOSE_PROJECT_NAME" && !options.environment.contains_key(name));
     }
     let obstacle = match &files[..] {
-        [] => Some("its files were too large or could not be read again"),
+        [] => Some("its files were too large or came from a pipe"),
         _ if origin == Origin::Browser => None,
         _ if !run.flags.services.is_empty() || !run.flags.scale.is_empty() => Some("`up` named or scaled services"),
         [(_, text)] => obstacle(project, text),
@@ -71,14 +80,14 @@ pub fn describe(run: &Run<'_>, options: &Options, origin: Origin) -> Remembered 
 
 /// Reads the Compose files again, also those that are included or extended.
 fn texts(project: &Project, options: &Options) -> Option<Vec<(String, String)>> {
+    // A program such as envsubst may have filled in passwords.
+    if options.stdin.is_some() {
+        return None;
+    }
     let named = BTreeSet::from_iter(project.positions.values().map(|at| &*at.file));
     let others = named.iter().map(|file| options.working_dir.join(file));
     let others = others.filter(|path| !project.files.contains(path) && path.is_file());
     let (mut texts, mut room) = (Vec::new(), MAX_TEXT_BYTES);
-    if let Some(bytes) = &options.stdin {
-        room = room.checked_sub(bytes.len())?;
-        texts.push(("compose.yaml".to_owned(), String::from_utf8(bytes.clone()).ok()?));
-    }
     for path in project.files.iter().cloned().chain(others) {
         // Opening a pipe again would block.
         let text = String::from_utf8(path.is_file().then(|| Disk.read(&path, room))?.ok()?).ok()?;

@@ -66,6 +66,7 @@ impl Writer<'_, '_> {
         let value = lookup(self.scopes, name);
         self.used.insert(name.to_owned(), value.unwrap_or_default().to_owned());
         let Some(value) = value else {
+            self.session.unset.insert(self.at.clone(), name.to_owned());
             self.session.warn(self.at, format!("the variable {name} is not set, so it is empty"));
             return Ok(());
         };

@@ -43,7 +43,7 @@ impl Secret<'_> {
         match object {
             Value::String(text) => self.is_in(text),
             Value::Array(items) => items.iter().any(|it| self.is_anywhere_in(it)),
-            Value::Object(fields) => fields.values().any(|it| self.is_anywhere_in(it)),
+            Value::Object(fields) => fields.iter().any(|(key, it)| self.is_in(key) || self.is_anywhere_in(it)),
             _ => false,
         }
     }
@@ -82,10 +82,10 @@ impl<'a> Secrets<'a> {
     }
 
     /// Fails if the files use a decrypted file or variable where no Secret can supply it.
-    pub fn check_project(&self, project: &Project) -> Result<(), Error> {
+    pub fn check_project(&self, project: &Project, working_dir: &Path) -> Result<(), Error> {
         for file in BTreeSet::from_iter(project.positions.values().map(|at| &at.file).filter(|it| !it.is_empty())) {
             let at = Position { file: file.clone(), line: 0 };
-            self.check_path(&project.dir.join(&**file), at, "workloads: put its secrets in a *.sops.env file")?;
+            self.check_path(&working_dir.join(&**file), at, "workloads: put its secrets in a *.sops.env file")?;
         }
         for (key, file) in project.view().configs().iter().filter_map(|(key, it)| Some((key, it.file()?))) {
             self.check_path(

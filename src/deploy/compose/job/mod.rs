@@ -21,7 +21,7 @@ pub async fn run(cx: &Context<'_>) -> Result<Vec<Problem>, Error> {
     if cx.job.is_removal {
         removal::run(cx).await.map_err(Error::refused)?;
     } else {
-        let rendered = render::render(cx).map_err(|error| describe::invalid(cx, &error))?;
+        let rendered = render::render(cx).await?;
         if cx.job.known_digest.as_ref() != Some(&rendered.digest) {
             let done = Box::pin(deployment::run(cx, &rendered)).await;
             done.map_err(|error| describe::failure(cx, &rendered.project, &error))?;

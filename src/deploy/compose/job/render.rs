@@ -1,4 +1,4 @@
-//! Loads a project from the tree, and computes a digest that depends neither on the cluster nor on its directory.
+//! Loads a project from the tree, and computes a digest that does not depend on its directory.
 
 use std::cell::RefCell;
 use std::collections::BTreeSet;
@@ -11,8 +11,11 @@ use skein_compose::convert::{Conversion, Origin, Target, convert, names, shown_p
 use skein_compose::files::Metadata;
 use skein_compose::load::{Options, load};
 use skein_compose::{Error, Files, Position, Project, Warning};
+use skein_sources::job;
 
 use super::super::source::Disk;
+use super::super::target;
+use super::describe;
 use super::leaks::Secrets;
 use crate::job::Context;
 
@@ -59,9 +62,22 @@ impl Files for Tree<'_> {
 }
 
 /// Loads the project, and finds the faults that it would have on any cluster.
-pub fn render<'a>(cx: &Context<'a>) -> Result<Rendered<'a>, Error> {
+pub async fn render<'a>(cx: &Context<'a>) -> Result<Rendered<'a>, job::Error> {
     let (options, tree) = (options(cx), Tree { root: cx.root, read: RefCell::default() });
-    let mut project = load(&options, &tree)?;
+    let project = load(&options, &tree).map_err(|error| describe::invalid(cx, &error))?;
+    // Routes copy the guards of another project's Traefik, so a change there has to change this digest.
+    let others = target::others(cx.client, &project).await.map_err(job::Error::refused)?;
+    complete(cx, &tree, options, project, &Target { others, ..Target::default() })
+        .map_err(|error| describe::invalid(cx, &error))
+}
+
+fn complete<'a>(
+    cx: &Context<'a>,
+    tree: &Tree<'_>,
+    options: Options,
+    mut project: Project,
+    target: &Target,
+) -> Result<Rendered<'a>, Error> {
     if project.view().services().iter().next().is_none() {
         let message = "the files have no service, or all need a profile that COMPOSE_PROFILES does not name";
         return Err(Error::new(project.position(&["services"]), message));
@@ -71,9 +87,9 @@ pub fn render<'a>(cx: &Context<'a>) -> Result<Rendered<'a>, Error> {
         return Err(Error::new(place_of(&project, path), message));
     }
     warn_of_shell_variables(&mut project, &options);
-    let conversion = convert(&project, &Target::default(), &tree)?;
+    let conversion = convert(&project, target, tree)?;
     let secrets = Secrets::new(cx, &tree.read.borrow());
-    secrets.check_project(&project)?;
+    secrets.check_project(&project, &options.working_dir)?;
     let mut model = project.model.clone();
     make_relative(&mut model, &project.dir, cx.root);
     let mut parts = vec![hex::encode(cx.job.salt).into(), model, conversion.objects.into()];

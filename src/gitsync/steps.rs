@@ -1,8 +1,10 @@
 //! Carries out one [`Step`] of an app: runs its job, and records the plan before the job writes.
 
 use std::sync::Arc;
+use std::time::Duration;
 
 use anyhow::Context as _;
+use tokio::time::{sleep, timeout};
 
 use skein_api::Caller;
 use skein_host::clock;
@@ -16,6 +18,10 @@ use skein_state::store::Snapshot;
 use crate::lease::{self, Lease};
 use crate::owner;
 use crate::poll::{self, Head};
+
+/// The longest time for which a new commit waits for a rollback that is under way.
+const REVERT_TIMEOUT: Duration = Duration::from_secs(30);
+const REVERT_POLL_INTERVAL: Duration = Duration::from_millis(250);
 
 /// One app of a source that this node holds.
 pub struct Work {
@@ -44,6 +50,13 @@ impl Work {
     async fn deploy(&self, app: &App, head: &Head) -> anyhow::Result<bool> {
         let (Self { source, name, .. }, Head { commit, layout, .. }) = (self, head);
         let dir = layout.get(name).context("the commit lacks the app")?;
+        // A repair that came during a rollback would be blamed for it.
+        let reverted = async {
+            while judge::is_reverting(&self.lease.view(), app) {
+                sleep(REVERT_POLL_INTERVAL).await;
+            }
+        };
+        timeout(REVERT_TIMEOUT, reverted).await.ok();
         let retry = source.requests.retries.get(name).copied().unwrap_or(0);
         let known_digest = app.attempt.as_ref().filter(|_| retry <= app.retried).map(|it| it.digest.clone());
         let job = Job { known_digest, ..app.job(&self.lease.view(), source, &dir.path, dir.format) };

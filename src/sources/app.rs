@@ -105,6 +105,8 @@ pub struct Baseline {
     pub version: String,
     /// The version that the attempt has written.
     pub applied: String,
+    /// Whether the attempt has left it without replicas.
+    pub is_idle: bool,
     /// The time of its last failed update.
     pub failed_at: Option<i64>,
     /// The hash of the images that it had at the last good commit, or nothing if it is newer.

@@ -115,6 +115,11 @@ impl Item {
         self.id()[..2] == ["", "Namespace"]
     }
 
+    /// Whether it is a Deployment, a StatefulSet or a DaemonSet.
+    pub fn is_workload(&self) -> bool {
+        matches!(self.id(), ["apps", "Deployment" | "StatefulSet" | "DaemonSet", ..])
+    }
+
     /// Looks the object up.
     pub fn find<'a>(&self, view: &'a Snapshot) -> Option<&'a Arc<Entry>> {
         view.get(&Key::new(view.kind_of(&self.api_version, &self.kind)?, &self.namespace, &self.name))

@@ -10,13 +10,14 @@ use std::time::Duration;
 use serde_json::Value;
 
 use skein_base::time::Wall;
+use skein_insight::apps::STOPPED;
 use skein_insight::text;
 use skein_object::kinds::JOB;
 use skein_object::typed::{Condition, Pod, Workload, has_rollouts};
 use skein_state::storage;
 use skein_state::store::{Change, Entry, Snapshot};
 use skein_updates::rollback::{
-    self, Failure, History, Phase, Policy, RETRY, Record, UPDATE_BLOCKED, images, template_of,
+    self, Failure, Health, History, Phase, Policy, RETRY, Record, UPDATE_BLOCKED, images, template_of,
 };
 
 use crate::{App, Attempt, Baseline, State};
@@ -32,6 +33,8 @@ const PULL_GRACE: Duration = Duration::from_secs(30);
 /// The deadline of a workload without a policy. A Job that still runs after it counts as a service.
 const DEFAULT_DEADLINE: Duration = Duration::from_mins(10);
 
+const RETRY_HINT: &str = "`agent sync retry` applies the commit again";
+
 /// The state of a workload. That of an app is the greatest of its workloads'.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub enum Judgement {
@@ -41,7 +44,7 @@ pub enum Judgement {
     Open(String),
     /// It has failed.
     Failed(String),
-    /// The rollback controller asks the user.
+    /// The rollback controller asks the user, or a user has interfered.
     Undecided(String),
     /// The rollback controller is restoring it, and must not be disturbed.
     Reverting,
@@ -55,10 +58,17 @@ pub fn of(view: &Snapshot, app: &App, observed_since: Wall, now: Wall) -> Judgem
     let has_checkpoints = all.iter().any(|it| it.record.phase != Phase::Idle && it.record.checkpoints.is_some());
     let judge = |it: &Subject<'_>| match *it.entry.key.kind == JOB {
         true if has_checkpoints => Judgement::Good,
-        true => it.judge_job(age),
+        true => it.judge_job(age, now),
         false => it.judge(attempt, age, now),
     };
-    all.iter().map(judge).max().unwrap_or(Judgement::Good)
+    let missing = app.inventory.iter().find(|it| it.is_workload() && it.find(view).is_none());
+    let missing = missing.map(|it| Judgement::Undecided(format!("{it} was deleted before its verdict. {RETRY_HINT}.")));
+    all.iter().map(judge).chain(missing).max().unwrap_or(Judgement::Good)
+}
+
+/// Whether the rollback controller is restoring one of the app's workloads.
+pub fn is_reverting(view: &Snapshot, app: &App) -> bool {
+    subjects(view, app).iter().any(|it| it.record.phase == Phase::Reverting)
 }
 
 /// Notes the state of the workloads before a new attempt.
@@ -66,16 +76,16 @@ pub(crate) fn baselines(view: &Snapshot, app: &App) -> BTreeMap<String, Baseline
     let runs_good = app.attempt.as_ref().is_some_and(|it| matches!(it.state, State::Synced | State::RolledBack));
     let baseline = |it: &Subject<'_>| Baseline {
         version: it.wanted(),
-        applied: String::new(),
         failed_at: it.record.failure.as_ref().filter(|_| it.record.phase != Phase::Reverting).map(|it| it.at),
         images: if runs_good { images::declared(template_of(&it.object)) } else { it.before.images.clone() },
+        ..Baseline::default()
     };
     subjects(view, app).iter().map(|it| (it.entry.uid.to_string(), baseline(it))).collect()
 }
 
 /// Returns the baselines with the versions that the attempt has written.
 pub(crate) fn with_applied(view: &Snapshot, app: &App) -> BTreeMap<String, Baseline> {
-    let noted = |it: Subject<'_>| (it.entry.uid.to_string(), Baseline { applied: it.wanted(), ..it.before });
+    let noted = |it: Subject<'_>| (it.entry.uid.to_string(), Baseline { applied: it.wanted(), is_idle: it.is_idle(), ..it.before });
     subjects(view, app).into_iter().map(noted).collect()
 }
 
@@ -107,7 +117,7 @@ pub fn objections(view: &Snapshot, app: &App) -> Vec<String> {
             Phase::Watching if saved => "and lose what it has written since the update",
             _ => "on data that the new one may have changed",
         };
-        (has_new_code && (saved || has_opted_out))
+        (has_new_code && (saved || has_opted_out || it.restores_data() == Some(true)))
             .then(|| format!("{} would get its old image back, {result}.", it.name()))
     };
     subjects(view, app).iter().filter_map(objection).collect()
@@ -117,8 +127,7 @@ pub fn objections(view: &Snapshot, app: &App) -> Vec<String> {
 pub(crate) fn unrestored(view: &Snapshot, app: &App) -> Option<String> {
     let is_affected = |it: &&Subject<'_>| {
         let applied = History::of(view, it.entry).find(&it.before.applied).map(|it| images::declared(&it.template));
-        ["persistentVolumeClaim", "volumeClaimTemplates", "hostPath"].iter().any(|field| it.entry.mentions(field))
-            && matches!(Policy::of(&it.object), Ok(Some(Policy { with_data: false, .. })))
+        it.restores_data() == Some(false)
             && applied.is_some_and(|images| !it.before.images.is_empty() && images != it.before.images)
     };
     let names = Vec::from_iter(subjects(view, app).iter().filter(is_affected).map(Subject::name)).join(", ");
@@ -162,12 +171,24 @@ impl Subject<'_> {
             // Log lines may hold secrets, and a verdict leaves the cluster.
             return Judgement::Failed(self.says(&Failure { log: String::new(), ..failure.clone() }.message()));
         }
+        let is_untouched = !before.images.is_empty() && before.version == before.applied;
+        if before.applied.is_empty() || self.is_idle() && !before.is_idle && !is_untouched {
+            return Judgement::Undecided(self.says(&format!("It was stopped or replaced before its verdict. {RETRY_HINT}")));
+        }
+        if before.applied != before.version && self.wanted() == before.version {
+            return Judgement::Failed(self.says("It was taken back"));
+        }
+        // Such a rollout gets no verdict until somebody continues it, which must not keep later commits from being good.
+        let is_staged = record.watch.health == Health::Suspended && record.running() == self.wanted();
+        if self.is_idle() || Workload::of(&self.object).spec().paused() || is_staged && record.phase == Phase::Watching {
+            return Judgement::Good;
+        }
         if policy.is_some() && (record.phase != Phase::Idle || record.good != self.wanted()) {
             let is_ours = record.checkpoints.is_none() && record.running() == self.wanted();
             let fault = self.failed_pull(age, now).filter(|_| is_ours);
             return fault.map_or(Judgement::Open(blocked.unwrap_or_default()), Judgement::Failed);
         }
-        if !before.images.is_empty() && (policy.is_some() || before.version == before.applied) {
+        if is_untouched || !before.images.is_empty() && policy.is_some() {
             return Judgement::Good;
         }
         self.judge_first(policy.as_ref(), age, now)
@@ -213,7 +234,7 @@ impl Subject<'_> {
         fault.map_or(Judgement::Open(String::new()), Judgement::Failed)
     }
 
-    fn judge_job(&self, age: Duration) -> Judgement {
+    fn judge_job(&self, age: Duration, now: Wall) -> Judgement {
         let job = Workload::of(&self.object);
         let condition = |name| job.condition(name).filter(|it| it.is_true());
         let is_running = self.view.owned_by(self.entry.uid).any(|pod| pod.phase.as_deref() == Some("Running"));
@@ -221,7 +242,7 @@ impl Subject<'_> {
             _ if !self.before.images.is_empty() => Judgement::Good,
             Some(failed) => Judgement::Failed(self.says(failed.message())),
             None if condition("Complete").or(condition("Suspended")).is_some() => Judgement::Good,
-            None if age < DEFAULT_DEADLINE => Judgement::Open(String::new()),
+            None if age < DEFAULT_DEADLINE => self.failed_pull(age, now).map_or(Judgement::Open(String::new()), Judgement::Failed),
             None if is_running => Judgement::Good,
             None => Judgement::Failed(self.says("It has neither completed nor does it run")),
         }
@@ -237,9 +258,24 @@ impl Subject<'_> {
 
     /// Lists the pods of the template in the spec.
     fn pods(&self) -> Vec<Value> {
+        if *self.entry.key.kind == JOB {
+            return self.view.owned_by(self.entry.uid).map(|pod| pod.value()).collect();
+        }
         let (history, wanted) = (History::of(self.view, self.entry), self.wanted());
         let all = rollback::pods(self.view, self.entry).into_iter();
         all.filter(|pod| !pod.terminating && history.version_of(pod) == Some(&wanted)).map(|pod| pod.value()).collect()
+    }
+
+    fn is_idle(&self) -> bool {
+        let workload = Workload::of(&self.object);
+        workload.spec().replicas() == Some(0) || workload.metadata().annotation(STOPPED).is_some()
+    }
+
+    /// Returns whether its rollbacks restore data, if it has rollbacks and mounts any.
+    fn restores_data(&self) -> Option<bool> {
+        let fields = ["\"persistentVolumeClaim\"", "\"volumeClaimTemplates\"", "\"hostPath\"", "\"nfs\""];
+        let policy = Policy::of(&self.object).ok().flatten()?;
+        fields.iter().any(|field| self.entry.mentions(field)).then_some(policy.with_data)
     }
 
     fn wanted(&self) -> String {

@@ -41,7 +41,7 @@ pub struct Follower {
     /// Whether commits were fetched since the cache was last trimmed.
     has_fetched: bool,
     polls: JoinSet<(Source, Polled)>,
-    steps: JoinSet<(String, bool)>,
+    steps: JoinSet<(String, Option<bool>)>,
     reports: JoinSet<()>,
 }
 

@@ -10,6 +10,7 @@ use skein_api::Caller;
 use skein_host::clock;
 use skein_runner::{Access, Proposal};
 use skein_sources::job::{Error, Job, Plan, Problem, Tree};
+use skein_sources::layout::Layout;
 use skein_sources::schedule::Step;
 use skein_sources::{App, Source, State, consent, judge, stored};
 use skein_state::storage;
@@ -31,20 +32,20 @@ pub struct Work {
 }
 
 impl Work {
-    /// Returns whether the step is done, and need not be repeated.
-    pub async fn run(&self, step: Step, head: Option<Head>) -> bool {
+    /// Returns whether the step is done, and need not be repeated, or `None` if its outcome is not recorded.
+    pub async fn run(&self, step: Step, head: Option<Head>) -> Option<bool> {
         let done = async {
             let app = stored::app(&self.lease.view(), &self.source.name, &self.name)?;
             let head = head.as_ref().context("no commit is accepted");
             match step {
                 Step::Deploy => self.deploy(&app, head?).await,
                 Step::Remove => self.remove(&app, head?).await,
-                Step::Resume { is_last } => self.resume(&app, is_last).await,
+                Step::Resume { is_last } => self.resume(&app, &head.map(|it| Arc::clone(&it.layout)).unwrap_or_default(), is_last).await,
                 Step::Forget => self.forget().await,
             }
         };
         let warn = |error: &anyhow::Error| tracing::warn!(source = self.source.name, app = self.name, "{error:#}");
-        done.await.inspect_err(warn).unwrap_or(false)
+        done.await.inspect_err(warn).ok()
     }
 
     async fn deploy(&self, app: &App, head: &Head) -> anyhow::Result<bool> {
@@ -87,23 +88,23 @@ impl Work {
         }
     }
 
-    async fn resume(&self, app: &App, is_last: bool) -> anyhow::Result<bool> {
+    async fn resume(&self, app: &App, layout: &Layout, is_last: bool) -> anyhow::Result<bool> {
         let attempt = app.attempt.as_ref().context("nothing was applied")?;
         let good = app.good.as_ref().filter(|_| attempt.state == State::Returning);
         let wanted = good.unwrap_or(attempt);
-        let job = app.job(&self.lease.view(), &self.source, &wanted.dir, wanted.format);
+        let job = Job { name: wanted.name.clone(), ..app.job(&self.lease.view(), &self.source, &wanted.dir, wanted.format) };
         let tree = poll::read(&self.lease.context.repository(&self.source), &wanted.commit).await;
-        let proposal = match self.plan(&job, tree.map_err(Error::refused)).await {
-            Ok(proposal) => proposal.context("the job gave no plan")?,
+        let planned = self.plan(&job, tree.map_err(Error::refused)).await.transpose().context("the job gave no plan")?;
+        let review = |plan: &Plan| consent::review_resume(&self.lease.view(), &self.source, layout, app, plan);
+        let (question, proposal) = match planned.and_then(|proposal| Ok((review(&proposal.plan)?, proposal))) {
+            Ok(reviewed) => reviewed,
             Err(error) => {
                 return self.update(&mut |view, app| app.interrupted(view, &error, is_last)).await.map(|()| false);
             }
         };
         let plan = &proposal.plan;
-        let mut reasons = judge::objections(&self.lease.view(), app);
-        reasons.extend(plan.concerns.iter().map(|it| it.text().to_owned()).chain(consent::missing_claims(app, plan)));
-        if let Some(question) = good.and(self.source.ask(&[&self.name, &attempt.began.0.to_string()], reasons)) {
-            return self.update(&mut |_, app| app.ask_to_return(&question)).await.map(|()| false);
+        if let Some(question) = question {
+            return self.update(&mut |_, app| app.ask_to_resume(&question)).await.map(|()| false);
         }
         self.update(&mut |_, app| app.extend_inventory(plan)).await?;
         self.complete(proposal, is_last).await
@@ -119,6 +120,7 @@ impl Work {
         if let Some(question) = self.source.ask(&[&self.name, &commit.id], reasons) {
             return self.update(&mut |_, app| app.ask(commit, &question)).await.map(|()| false);
         }
+        self.update(&mut |_, app| app.begin_removal()).await?;
         let done = match self.plan(&app.removal(&view, &self.source), Ok(Arc::default())).await {
             Ok(proposal) => self.apply(proposal.context("the job gave no plan")?).await?,
             Err(error) => Err(error),

@@ -39,6 +39,8 @@ pub struct App {
     pub inventory: Vec<Item>,
     /// Its former objects that hold data.
     pub kept: Vec<Item>,
+    /// The claims that its StatefulSets have got from their templates.
+    pub template_claims: Vec<Item>,
     /// The fingerprints of its objects as they were applied, by their [`Item::id`] joined with `/`.
     pub fingerprints: BTreeMap<String, String>,
     /// The warnings of the last attempt.
@@ -81,6 +83,8 @@ pub enum State {
 pub struct Attempt {
     /// The commit.
     pub commit: Commit,
+    /// The app's name at that time.
+    pub name: String,
     /// The app's directory in it.
     pub dir: String,
     /// The app's format in it.
@@ -160,5 +164,12 @@ impl App {
     pub fn running(&self) -> Option<&Commit> {
         let attempt = self.attempt.as_ref().filter(|it| it.state != State::Removed)?;
         Some(&self.good.as_ref().filter(|_| attempt.state == State::RolledBack).unwrap_or(attempt).commit)
+    }
+}
+
+impl Attempt {
+    /// Whether it still has objects to write.
+    pub fn is_unfinished(&self) -> bool {
+        matches!(self.state, State::Applying | State::Returning)
     }
 }

@@ -10,8 +10,8 @@ use skein_object::kinds::PERSISTENT_VOLUME_CLAIM;
 use skein_state::store::Snapshot;
 
 use crate::job::{Concern, Error, Format, Item, Plan, Tree, Verb};
-use crate::layout::{self, Layout};
-use crate::{App, Question, Source, State, stored};
+use crate::layout::{self, Directory, Layout};
+use crate::{App, Question, Source, State, judge, stored};
 
 /// The number of apps or workloads whose removal is much, however many stay.
 const MANY: usize = 3;
@@ -54,10 +54,31 @@ pub fn review(
     if let Some(conflict) = conflict(view, &source.name, layout, &app.name, plan) {
         return Err(Error::refused(conflict));
     }
-    // Consent is used up with the attempt that it starts.
+    Ok(ask(source, app, plan, for_plan(view, layout, &stored::apps(view, &source.name), app, plan)))
+}
+
+/// Returns the question to ask before the attempt of `app`, or its return, is completed with `plan`.
+///
+/// # Errors
+/// See [`review`].
+pub fn review_resume(view: &Snapshot, source: &Source, layout: &Layout, app: &App, plan: &Plan) -> Result<Option<Question>, Error> {
+    if let Some(conflict) = conflict(view, &source.name, layout, &app.name, plan) {
+        return Err(Error::refused(conflict));
+    }
+    let is_return = app.progress() == Some(State::Returning);
+    // The attempt had consent to the rest, but the writes at stake may be new.
+    let concerns = plan.concerns.iter().filter(|it| is_return || matches!(it, Concern::GivesUpWrites(_)));
+    let mut reasons = Vec::from_iter(concerns.map(|it| it.text().to_owned()));
+    if is_return {
+        reasons.extend(judge::objections(view, app).into_iter().chain(missing_claims(app, plan)));
+    }
+    Ok(ask(source, app, plan, reasons))
+}
+
+/// Consent is used up with the next attempt.
+fn ask(source: &Source, app: &App, plan: &Plan, reasons: Vec<String>) -> Option<Question> {
     let last = app.attempt.as_ref().map(|it| it.began.0.to_string()).unwrap_or_default();
-    let reasons = for_plan(view, layout, &stored::apps(view, &source.name), app, plan);
-    Ok(source.ask(&[&app.name, &plan.digest, &last], reasons))
+    source.ask(&[&app.name, &plan.digest, &last], reasons)
 }
 
 fn for_plan(view: &Snapshot, layout: &Layout, apps: &[App], app: &App, plan: &Plan) -> Vec<String> {
@@ -70,6 +91,11 @@ fn for_plan(view: &Snapshot, layout: &Layout, apps: &[App], app: &App, plan: &Pl
     let [going, staying] = [count_workloads(deleted.iter().copied()), count_workloads(plan.inventory.iter())];
     if going >= MANY || going > staying || deleted.len() >= MANY_OBJECTS.max(plan.inventory.len()) {
         reasons.push(format!("It removes much of the app: {}.", list(&deleted)));
+    }
+    for other in apps.iter().filter(|other| other.name != app.name) {
+        if let Some(claim) = layout.get(&other.name).and_then(|dir| split_claim(view, other, dir, plan)) {
+            reasons.push(format!("It would get an empty {claim}, while {:?} may be leaving one behind.", other.dir));
+        }
     }
     let gone = apps.iter().filter(|other| !layout.contains_key(&other.name) && has_data(view, other));
     for other in gone.filter(|other| may_be_former(other, app, plan)) {
@@ -86,8 +112,8 @@ fn for_plan(view: &Snapshot, layout: &Layout, apps: &[App], app: &App, plan: &Pl
 }
 
 /// Returns the reason to ask if `plan` creates claims again that the app has had.
-pub fn missing_claims(app: &App, plan: &Plan) -> Option<String> {
-    let lost = Vec::from_iter(plan.new_claims.iter().filter(|it| app.fingerprints.contains_key(&it.id().join("/"))));
+fn missing_claims(app: &App, plan: &Plan) -> Option<String> {
+    let lost = Vec::from_iter(plan.new_claims.iter().filter(|it| app.fingerprints.contains_key(&it.id().join("/")) || app.template_claims.contains(it)));
     let remedy = "`agent volume undelete` or `agent restore` brings the data back";
     (!lost.is_empty()).then(|| format!("It would start empty, since {} is gone; {remedy}.", list(&lost)))
 }
@@ -139,9 +165,24 @@ fn shared_part(app: &App, plan: &Plan) -> Option<String> {
 /// Whether `app` may be the continuation of `gone` without having its data.
 fn may_be_former(gone: &App, app: &App, plan: &Plan) -> bool {
     let has_its_data = shared_part(gone, plan).is_some() && (plan.project.is_some() || plan.new_claims.is_empty());
-    let is_namesake = |new: &Item| gone.objects().any(|old| old.kind == new.kind && old.name == new.name);
+    let was_its = |new: &Item| gone.objects().any(|old| is_namesake(old, new));
     let replaces_it = app.attempt.is_none() && gone.state != State::Removed;
-    !has_its_data && (replaces_it || plan.new_claims.iter().any(is_namesake))
+    !has_its_data && (replaces_it || plan.new_claims.iter().any(was_its))
+}
+
+/// Returns a new claim of `plan` whose service may come from `other`, an app that stays in `dir`.
+fn split_claim<'a>(view: &Snapshot, other: &App, dir: &Directory, plan: &'a Plan) -> Option<&'a Item> {
+    let has = |items: &[Item], new: &Item| items.iter().any(|old| is_namesake(old, new) && old.find(view).is_some());
+    // Until its own job has run, it is unknown what it keeps.
+    let is_open = dir.contents != other.contents
+        || matches!(other.state, State::Applying | State::Invalid | State::Refused | State::Waiting);
+    let may_give = is_open && plan.inventory.iter().any(|it| it.is_workload() && has(&other.inventory, it));
+    let is_used = |claim| has(&other.inventory, claim) || has(&other.template_claims, claim);
+    plan.new_claims.iter().find(|claim| has(&other.kept, claim) || may_give && other.good.is_some() && is_used(claim))
+}
+
+fn is_namesake(a: &Item, b: &Item) -> bool {
+    a.kind == b.kind && a.name == b.name
 }
 
 /// Errs on the side of yes: the claims of templates and of images' volumes are in no inventory.
@@ -153,7 +194,7 @@ fn has_data(view: &Snapshot, app: &App) -> bool {
 }
 
 fn count_workloads<'a>(items: impl Iterator<Item = &'a Item>) -> usize {
-    items.filter(|it| it.id()[0] == "apps").count()
+    items.filter(|it| it.is_workload()).count()
 }
 
 fn list(items: &[&Item]) -> String {

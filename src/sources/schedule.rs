@@ -46,6 +46,8 @@ struct Slot {
     running: Option<Step>,
     /// Whether the app's last comparison was with the newest commit.
     is_checked: bool,
+    /// Whether its result is lost, so that a restart has to repeat it.
+    is_unrecorded: bool,
     /// The last request for a retry that has started a job.
     retried: u64,
     check: Retry,
@@ -121,10 +123,13 @@ impl Schedule {
         started
     }
 
-    /// Records the end of an app's step. Unless it `is_done`, it is repeated later.
-    pub fn finish(&mut self, name: &str, is_done: bool, now: Mono) {
+    /// Records the end of an app's step. Unless it `is_done`, it is repeated later. `None` means that the record
+    /// does not say so.
+    pub fn finish(&mut self, name: &str, is_done: Option<bool>, now: Mono) {
         let Some(slot) = self.apps.get_mut(name) else { return };
         let is_resume = matches!(slot.running.take(), Some(Step::Resume { .. }));
+        slot.is_unrecorded = if is_resume { slot.is_unrecorded } else { is_done.is_none() };
+        let is_done = is_done == Some(true);
         if is_done {
             slot.resume = Retry::default();
         }
@@ -140,7 +145,7 @@ impl Schedule {
 
     /// Whether every app has been compared with the newest commit.
     pub fn is_checked(&self) -> bool {
-        self.apps.values().all(|it| it.is_checked && it.running.is_none())
+        self.apps.values().all(|it| it.is_checked && !it.is_unrecorded && it.running.is_none())
     }
 
     /// Returns the time until a job is repeated.
@@ -164,7 +169,7 @@ impl Slot {
             }
             (Some(false), _) if is_due => Some(Step::Remove),
             _ => {
-                let is_open = matches!(app?.progress()?, State::Applying | State::Returning);
+                let is_open = app?.attempt.as_ref()?.is_unfinished();
                 let step = Step::Resume { is_last: self.resume.failures + 1 >= MAX_RESUMES };
                 (is_open && self.resume.at.is_none_or(|at| at <= now)).then_some(step)
             }

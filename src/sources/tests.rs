@@ -135,9 +135,9 @@ fn the_newest_commit_goes_before_a_return_and_a_removal_goes_last() {
     let next = |it: &mut Schedule, seconds| it.next(&Snapshot::default(), &source(), Some(&layout), &apps, at(seconds));
     assert_eq!(next(&mut schedule, 0), [("a".into(), Step::Deploy)]);
     assert_eq!(next(&mut schedule, 0), []);
-    schedule.finish("a", true, at(0));
+    schedule.finish("a", Some(true), at(0));
     assert_eq!(next(&mut schedule, 0), [("a".into(), Step::Resume { is_last: false }), ("b".into(), Step::Remove)]);
-    schedule.finish("b", false, at(0));
+    schedule.finish("b", Some(false), at(0));
     assert_eq!(next(&mut schedule, 4), []);
     assert_eq!(next(&mut schedule, 5), [("b".into(), Step::Remove)]);
 }

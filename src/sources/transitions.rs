@@ -54,7 +54,10 @@ impl App {
     /// Records that `commit` is not applied.
     pub fn reject(&mut self, commit: &Commit, error: &Error) {
         let state = if matches!(error, Error::Invalid(_)) { State::Invalid } else { State::Refused };
-        self.show(commit, state, &error.to_string());
+        // The question about the last attempt has to stay answerable.
+        if self.question.is_none() || self.attempt.as_ref().is_none_or(|it| !it.is_unfinished() || it.commit != self.commit) {
+            self.show(commit, state, &error.to_string());
+        }
     }
 
     /// Records that `commit` waits for consent.
@@ -63,21 +66,31 @@ impl App {
         self.question = Some(question.clone());
     }
 
-    /// Records that the return to the last good commit waits for consent, unless a newer commit does.
-    pub fn ask_to_return(&mut self, question: &Question) {
+    /// Records that the rest of the attempt, or its return, waits for consent, unless a newer commit does.
+    pub fn ask_to_resume(&mut self, question: &Question) {
         if let Some(attempt) = self.attempt.clone().filter(|it| it.commit == self.commit || self.question.is_none()) {
-            let message = format!("{} The return to the last good commit needs consent.", attempt.message);
+            let message = match attempt.state {
+                State::Returning => format!("{} The return to the last good commit needs consent.", attempt.message),
+                _ => "It was interrupted, and completing it needs consent.".into(),
+            };
             self.show(&attempt.commit, State::Waiting, &message);
             self.question = Some(question.clone());
         }
     }
 
-    /// Starts an attempt. This is stored before the job writes, so that a crash loses track of no object.
+    /// Starts an attempt. This is stored before the job writes, so that a crash loses track of no object. A new app
+    /// continues the one whose Compose project it takes over.
     pub fn begin(&mut self, view: &Snapshot, commit: &Commit, job: &Job, plan: &Plan, now: Wall) {
+        let apps = stored::apps(view, job.source.as_deref().unwrap_or_default());
+        let former = apps.into_iter().find(|it| it.project.is_some() && it.project == plan.project && it.good.is_some());
+        if let Some(App { attempt, good, inventory, kept, .. }) = former.filter(|_| self.attempt.is_none()) {
+            (self.attempt, self.good, self.inventory, self.kept) = (attempt, good, inventory, kept);
+        }
         self.extend_inventory(plan);
         (self.namespace, self.project) = (plan.namespace.clone(), plan.project.clone());
         self.attempt = Some(Attempt {
             commit: commit.clone(),
+            name: job.name.clone(),
             dir: job.dir.clone(),
             format: job.format,
             digest: plan.digest.clone(),
@@ -119,6 +132,11 @@ impl App {
                 if state == State::Applying { "It may be applied in part" } else { "The last good commit is not back" };
             self.show(&commit, State::Refused, format!("{message} {what}: {error}").trim_start());
         }
+    }
+
+    /// Starts to take the app down. Should its files come back, they are applied again.
+    pub fn begin_removal(&mut self) {
+        self.attempt.iter_mut().for_each(|it| it.digest.clear());
     }
 
     /// Records that the app is down.
@@ -191,6 +209,7 @@ impl App {
         let earlier = self.kept.iter().filter(|_| self.project.is_some());
         let data = plan.kept.iter().chain(earlier).filter(|it| it.find(view).is_some());
         self.kept = distinct(data, &plan.inventory);
+        self.template_claims = distinct(self.template_claims.iter().chain(&plan.new_claims), &plan.inventory);
         self.inventory.clone_from(&plan.inventory);
         self.fingerprints = drift::fingerprints(view, &self.inventory);
         if !plan.inventory.is_empty() {

@@ -26,3 +26,10 @@ pub struct Decrypted {
     /// The values that were encrypted, each after the path of its key.
     pub values: Vec<(String, String)>,
 }
+
+impl Context<'_> {
+    /// Returns the directory in the tree with this cluster's values for the app.
+    pub fn own_values_dir(&self) -> Option<String> {
+        self.job.own_values_dirs().into_iter().find(|dir| self.root.join(dir).exists())
+    }
+}

@@ -88,6 +88,15 @@ pub struct Job {
     pub wants_diff: bool,
 }
 
+impl Job {
+    /// Lists the directories that may have this cluster's values for the app. After a rename the first that exists counts.
+    pub fn own_values_dirs(&self) -> Vec<String> {
+        let names = [&self.name, self.dir.rsplit('/').next().unwrap_or_default()];
+        let names = names.into_iter().filter(|name| !name.is_empty());
+        names.filter_map(|name| Some(format!("{}/{name}", self.values_dir.as_ref()?))).collect()
+    }
+}
+
 /// An object of an app.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase")]

@@ -34,7 +34,7 @@ impl<'a> Chart<'a> {
         }
         let own = names(cx, &job.dir).into_iter().filter(|it| it == "values.sops.yaml");
         let mut files = Vec::from_iter(own.map(|it| join(&job.dir, &it)));
-        for dir in job.values_dir.iter().flat_map(|dir| [dir.clone(), join(dir, &job.name)]) {
+        for dir in job.values_dir.iter().cloned().chain(cx.own_values_dir()) {
             let values = names(cx, &dir).into_iter().filter(|it| it.starts_with("values") && it.ends_with(".yaml"));
             let (base, others): (Vec<_>, Vec<_>) = values.partition(|it| it == "values.yaml");
             files.extend(base.iter().chain(&others).map(|it| join(&dir, it)));

@@ -28,7 +28,7 @@ pub struct App {
 pub async fn if_changed(cx: &Context<'_>, api: &mut Api<'_>) -> Result<Option<App>, Error> {
     let (job, namespace) = (cx.job, namespace(cx)?);
     let (mut documents, mut chart) = (Documents::default(), None);
-    let overlay = job.values_dir.as_ref().map(|dir| join(dir, &job.name));
+    let overlay = cx.own_values_dir();
     let kustomization = overlay.iter().chain([&job.dir]).find_map(|dir| {
         Some((
             dir,

@@ -111,7 +111,7 @@ fn options(cx: &Context<'_>) -> Options {
     };
     let (mut env_files, mut last_file) = ([ending(&dir, "/.env"), ending(&dir, ".sops.env")].concat(), None);
     if let Some(values) = cx.job.values_dir.as_ref().map(|it| cx.root.join(it)) {
-        let own = values.join(&cx.job.name);
+        let own = cx.own_values_dir().map_or_else(|| values.join(&cx.job.name), |dir| cx.root.join(dir));
         env_files.extend([ending(&values, ".env"), ending(&own, ".env")].concat());
         last_file = ending(&own, "/compose.override.yaml").pop();
     }

@@ -1,13 +1,20 @@
 //! The parts of the agent that sources need.
 
+use std::io;
 use std::path::PathBuf;
 use std::sync::Arc;
 
+use tokio::fs;
+
 use skein_api::Api;
 use skein_handle::Handle;
-use skein_sources::Source;
+use skein_sources::{Source, stored};
+use skein_state::store::Snapshot;
 
 use crate::git::Repository;
+
+/// The directory of the caches, in the data directory.
+const CACHES: &str = "git";
 
 /// A trusted node.
 #[derive(Clone)]
@@ -25,10 +32,19 @@ pub struct Context {
 impl Context {
     /// Returns the repository of a source, with this node's cache of it.
     pub fn repository(&self, source: &Source) -> Repository {
-        Repository::new(self.cache(&source.name), source.remote.clone())
+        // By uid, so that another user's later source of the same name cannot read it.
+        let uid = self.handle.snapshot().get(&stored::source_key(&source.name)).map(|it| it.uid.to_string());
+        Repository::new(self.data.join(CACHES).join(uid.as_deref().unwrap_or("none")), source.remote.clone())
     }
 
-    pub(crate) fn cache(&self, source: &str) -> PathBuf {
-        self.data.join("git").join(source)
+    /// Deletes the caches of sources that no longer exist.
+    pub(crate) async fn sweep(&self, view: &Snapshot) -> io::Result<()> {
+        let mut caches = fs::read_dir(self.data.join(CACHES)).await?;
+        while let Some(cache) = caches.next_entry().await? {
+            if cache.file_name().to_str().and_then(|uid| view.by_uid(uid.parse().ok()?)).is_none() {
+                fs::remove_dir_all(cache.path()).await?;
+            }
+        }
+        Ok(())
     }
 }

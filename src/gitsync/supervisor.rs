@@ -20,19 +20,16 @@ const LEVEL_INTERVAL: Duration = Duration::from_secs(5);
 impl Context {
     /// Runs until the event loop stops. Sets no timer while there is no source.
     pub async fn run(self) -> Option<()> {
-        let mut tasks = BTreeMap::<Uid, (String, JoinSet<Option<()>>)>::new();
+        let (mut tasks, mut view) = (BTreeMap::new(), self.handle.wait_until(Snapshot::is_complete).await?);
         loop {
-            let view = self.handle.wait_until(|view| !names(view).keys().eq(tasks.keys())).await?;
-            let names = names(&view);
-            for (_, (name, mut task)) in Vec::from_iter(tasks.extract_if(.., |uid, _| !names.contains_key(uid))) {
-                task.shutdown().await;
-                tokio::fs::remove_dir_all(self.cache(&name)).await.ok();
+            let present = names(&view);
+            tasks.retain(|uid, _| present.contains_key(uid));
+            self.sweep(&view).await.ok();
+            for (uid, name) in present {
+                tasks.entry(uid).or_insert_with(|| JoinSet::from_iter([self.clone().follow(name.into())]));
             }
-            for (uid, name) in names {
-                tasks
-                    .entry(uid)
-                    .or_insert_with(|| (name.into(), JoinSet::from_iter([self.clone().follow(name.into())])));
-            }
+            drop(view);
+            view = self.handle.wait_until(|view| !names(view).keys().eq(tasks.keys())).await?;
         }
     }
 

@@ -51,8 +51,9 @@ impl Context {
             let planned = skein_runner::plan(access.clone(), &Job { wants_diff: true, ..job }, files).await;
             let mut questions = std::mem::take(&mut of_commit);
             let outcome = planned.and_then(|proposal| {
-                let Some(plan) = proposal.map(|it| it.plan.clone()) else { return Ok(Default::default()) };
-                if dir.is_some() {
+                let Some(mut plan) = proposal.map(|it| it.plan.clone()) else { return Ok(Default::default()) };
+                if let Some(dir) = dir {
+                    plan.warnings.extend(layout::nested(&tree, &layout, dir));
                     questions.extend(
                         consent::review(&view, source, &layout, &app, &plan)?.into_iter().flat_map(|it| it.reasons),
                     );

@@ -10,7 +10,7 @@ use skein_api::Caller;
 use skein_host::clock;
 use skein_runner::{Access, Proposal};
 use skein_sources::job::{Error, Job, Plan, Problem, Tree};
-use skein_sources::layout::Layout;
+use skein_sources::layout::{self, Layout};
 use skein_sources::schedule::Step;
 use skein_sources::{App, Source, State, consent, judge, stored};
 use skein_state::storage;
@@ -40,7 +40,9 @@ impl Work {
             match step {
                 Step::Deploy => self.deploy(&app, head?).await,
                 Step::Remove => self.remove(&app, head?).await,
-                Step::Resume { is_last } => self.resume(&app, &head.map(|it| Arc::clone(&it.layout)).unwrap_or_default(), is_last).await,
+                Step::Resume { is_last } => {
+                    self.resume(&app, &head.map(|it| Arc::clone(&it.layout)).unwrap_or_default(), is_last).await
+                }
                 Step::Forget => self.forget().await,
             }
         };
@@ -62,7 +64,11 @@ impl Work {
         let known_digest = app.attempt.as_ref().filter(|_| retry <= app.retried).map(|it| it.digest.clone());
         let job = Job { known_digest, ..app.job(&self.lease.view(), source, &dir.path, dir.format) };
         let tree = head.tree(&self.lease.context.repository(source)).await;
-        let planned = self.plan(&job, tree.map_err(Error::refused)).await;
+        let nested = tree.as_ref().map(|tree| layout::nested(tree, layout, dir)).unwrap_or_default();
+        let mut planned = self.plan(&job, tree.map_err(Error::refused)).await;
+        if let Ok(Some(proposal)) = &mut planned {
+            proposal.plan.warnings.splice(..0, nested);
+        }
         let outcome = planned.as_ref().map(|it| it.as_ref().map(|it| &it.plan));
         let mut has_begun = false;
         self.update(&mut |view, app| {
@@ -92,9 +98,11 @@ impl Work {
         let attempt = app.attempt.as_ref().context("nothing was applied")?;
         let good = app.good.as_ref().filter(|_| attempt.state == State::Returning);
         let wanted = good.unwrap_or(attempt);
-        let job = Job { name: wanted.name.clone(), ..app.job(&self.lease.view(), &self.source, &wanted.dir, wanted.format) };
+        let job =
+            Job { name: wanted.name.clone(), ..app.job(&self.lease.view(), &self.source, &wanted.dir, wanted.format) };
         let tree = poll::read(&self.lease.context.repository(&self.source), &wanted.commit).await;
-        let planned = self.plan(&job, tree.map_err(Error::refused)).await.transpose().context("the job gave no plan")?;
+        let planned =
+            self.plan(&job, tree.map_err(Error::refused)).await.transpose().context("the job gave no plan")?;
         let review = |plan: &Plan| consent::review_resume(&self.lease.view(), &self.source, layout, app, plan);
         let (question, proposal) = match planned.and_then(|proposal| Ok((review(&proposal.plan)?, proposal))) {
             Ok(reviewed) => reviewed,

@@ -61,7 +61,13 @@ pub fn review(
 ///
 /// # Errors
 /// See [`review`].
-pub fn review_resume(view: &Snapshot, source: &Source, layout: &Layout, app: &App, plan: &Plan) -> Result<Option<Question>, Error> {
+pub fn review_resume(
+    view: &Snapshot,
+    source: &Source,
+    layout: &Layout,
+    app: &App,
+    plan: &Plan,
+) -> Result<Option<Question>, Error> {
     if let Some(conflict) = conflict(view, &source.name, layout, &app.name, plan) {
         return Err(Error::refused(conflict));
     }
@@ -113,7 +119,11 @@ fn for_plan(view: &Snapshot, layout: &Layout, apps: &[App], app: &App, plan: &Pl
 
 /// Returns the reason to ask if `plan` creates claims again that the app has had.
 fn missing_claims(app: &App, plan: &Plan) -> Option<String> {
-    let lost = Vec::from_iter(plan.new_claims.iter().filter(|it| app.fingerprints.contains_key(&it.id().join("/")) || app.template_claims.contains(it)));
+    let lost = Vec::from_iter(
+        plan.new_claims
+            .iter()
+            .filter(|it| app.fingerprints.contains_key(&it.id().join("/")) || app.template_claims.contains(it)),
+    );
     let remedy = "`agent volume undelete` or `agent restore` brings the data back";
     (!lost.is_empty()).then(|| format!("It would start empty, since {} is gone; {remedy}.", list(&lost)))
 }

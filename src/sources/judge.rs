@@ -85,7 +85,9 @@ pub(crate) fn baselines(view: &Snapshot, app: &App) -> BTreeMap<String, Baseline
 
 /// Returns the baselines with the versions that the attempt has written.
 pub(crate) fn with_applied(view: &Snapshot, app: &App) -> BTreeMap<String, Baseline> {
-    let noted = |it: Subject<'_>| (it.entry.uid.to_string(), Baseline { applied: it.wanted(), is_idle: it.is_idle(), ..it.before });
+    let noted = |it: Subject<'_>| {
+        (it.entry.uid.to_string(), Baseline { applied: it.wanted(), is_idle: it.is_idle(), ..it.before })
+    };
     subjects(view, app).into_iter().map(noted).collect()
 }
 
@@ -173,14 +175,17 @@ impl Subject<'_> {
         }
         let is_untouched = !before.images.is_empty() && before.version == before.applied;
         if before.applied.is_empty() || self.is_idle() && !before.is_idle && !is_untouched {
-            return Judgement::Undecided(self.says(&format!("It was stopped or replaced before its verdict. {RETRY_HINT}")));
+            return Judgement::Undecided(
+                self.says(&format!("It was stopped or replaced before its verdict. {RETRY_HINT}")),
+            );
         }
         if before.applied != before.version && self.wanted() == before.version {
             return Judgement::Failed(self.says("It was taken back"));
         }
         // Such a rollout gets no verdict until somebody continues it, which must not keep later commits from being good.
         let is_staged = record.watch.health == Health::Suspended && record.running() == self.wanted();
-        if self.is_idle() || Workload::of(&self.object).spec().paused() || is_staged && record.phase == Phase::Watching {
+        if self.is_idle() || Workload::of(&self.object).spec().paused() || is_staged && record.phase == Phase::Watching
+        {
             return Judgement::Good;
         }
         if policy.is_some() && (record.phase != Phase::Idle || record.good != self.wanted()) {
@@ -242,7 +247,9 @@ impl Subject<'_> {
             _ if !self.before.images.is_empty() => Judgement::Good,
             Some(failed) => Judgement::Failed(self.says(failed.message())),
             None if condition("Complete").or(condition("Suspended")).is_some() => Judgement::Good,
-            None if age < DEFAULT_DEADLINE => self.failed_pull(age, now).map_or(Judgement::Open(String::new()), Judgement::Failed),
+            None if age < DEFAULT_DEADLINE => {
+                self.failed_pull(age, now).map_or(Judgement::Open(String::new()), Judgement::Failed)
+            }
             None if is_running => Judgement::Good,
             None => Judgement::Failed(self.says("It has neither completed nor does it run")),
         }

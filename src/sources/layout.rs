@@ -4,8 +4,9 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::ops::Bound;
 
 use skein_compose::convert::names;
+use skein_insight::text::quote;
 
-use crate::job::{File, Format, Mode, Tree};
+use crate::job::{File, Format, Mode, Problem, Tree};
 use crate::{App, Source};
 
 /// The most apps of one source.
@@ -71,6 +72,24 @@ pub fn of(source: &Source, tree: &Tree, known: &[App]) -> Result<Layout, Error> 
     }
     let directories = found.into_iter().map(|(path, format)| Directory { contents: digest(tree, &path), path, format });
     Ok(name(source, directories.collect(), known))
+}
+
+/// Warns of the Compose files below an app that it does not name and that are no app either.
+pub fn nested(tree: &Tree, layout: &Layout, dir: &Directory) -> Vec<Problem> {
+    let own = MARKERS.iter().find_map(|(name, _)| tree.get(&join(&dir.path, name)));
+    let own = own.map(|file| String::from_utf8_lossy(&file.bytes)).unwrap_or_default();
+    let warning = |(path, _): (&str, &File)| {
+        let (inner, name) = path.rsplit_once('/')?;
+        let inner = join(&dir.path, inner);
+        let is_left = MARKERS.contains(&(name, Format::Compose)) && !own.contains(path);
+        let message = || format!("it is inside another app, and no app itself without `--path {}`", quote(&inner));
+        (is_left && layout.values().all(|it| it.path != inner)).then(|| Problem {
+            file: join(&inner, name),
+            line: None,
+            message: message(),
+        })
+    };
+    below(tree, &dir.path).filter_map(warning).collect()
 }
 
 /// Whether there is a file, link or submodule at or below `dir`.

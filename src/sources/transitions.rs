@@ -55,7 +55,9 @@ impl App {
     pub fn reject(&mut self, commit: &Commit, error: &Error) {
         let state = if matches!(error, Error::Invalid(_)) { State::Invalid } else { State::Refused };
         // The question about the last attempt has to stay answerable.
-        if self.question.is_none() || self.attempt.as_ref().is_none_or(|it| !it.is_unfinished() || it.commit != self.commit) {
+        if self.question.is_none()
+            || self.attempt.as_ref().is_none_or(|it| !it.is_unfinished() || it.commit != self.commit)
+        {
             self.show(commit, state, &error.to_string());
         }
     }
@@ -82,7 +84,8 @@ impl App {
     /// continues the one whose Compose project it takes over.
     pub fn begin(&mut self, view: &Snapshot, commit: &Commit, job: &Job, plan: &Plan, now: Wall) {
         let apps = stored::apps(view, job.source.as_deref().unwrap_or_default());
-        let former = apps.into_iter().find(|it| it.project.is_some() && it.project == plan.project && it.good.is_some());
+        let former =
+            apps.into_iter().find(|it| it.project.is_some() && it.project == plan.project && it.good.is_some());
         if let Some(App { attempt, good, inventory, kept, .. }) = former.filter(|_| self.attempt.is_none()) {
             (self.attempt, self.good, self.inventory, self.kept) = (attempt, good, inventory, kept);
         }

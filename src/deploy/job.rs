@@ -15,6 +15,8 @@ pub struct Context<'a> {
     pub root: &'a Path,
     /// The files of the tree that were decrypted in place.
     pub decrypted: &'a [Decrypted],
+    /// Returns whether the job, or a program that it ran, has read one of those files.
+    pub was_read: &'a dyn Fn(&str) -> bool,
     /// Reports the plan, blocks, and returns whether to apply it.
     pub propose: &'a dyn Fn(&Plan) -> bool,
 }

@@ -1,7 +1,10 @@
 //! Keeps decrypted values out of all objects but Secrets, the only ones that are stored encrypted.
 
+use std::io::Read as _;
+
 use base64::Engine as _;
 use base64::prelude::BASE64_STANDARD_NO_PAD;
+use flate2::read::GzDecoder;
 use serde_json::Value;
 
 use skein_sources::job::Error;
@@ -13,16 +16,19 @@ use crate::job::Context;
 
 /// The length from which a text is unlikely to occur by chance.
 const MIN_DISTINCT_BYTES: usize = 8;
+/// The most that is searched of a packed chart.
+const MAX_CHART_BYTES: u64 = 8 << 20;
 
 /// Refuses an app if another object has a decrypted value: as it is, indented, quoted or in base64.
 pub fn check(cx: &Context<'_>, app: &App) -> Result<(), Error> {
+    let files = Vec::from_iter(cx.decrypted.iter().filter(|it| (cx.was_read)(&it.path)));
     // SOPS encrypts names and ports too. What the repository has in the clear is no secret.
     let mut public = vec!["true", "false", &app.namespace, &cx.job.name];
-    for manifest in app.manifests.iter().filter(|it| !cx.decrypted.is_empty() && it.item().id()[..2] != ["", "Secret"])
+    for manifest in app.manifests.iter().filter(|it| !files.is_empty() && it.item().id()[..2] != ["", "Secret"])
     {
         let mut text = String::new();
         spell(&manifest.object, &mut text);
-        for (file, (key, value)) in cx.decrypted.iter().flat_map(|file| file.values.iter().map(move |it| (file, it))) {
+        for (file, (key, value)) in files.iter().flat_map(|file| file.values.iter().map(move |it| (file, it))) {
             let lines = value.lines().map(str::trim).filter(|it| it.len() >= 2 * MIN_DISTINCT_BYTES);
             for part in lines.filter(|it| !it.starts_with("-----")).chain([value.trim()]) {
                 let quoted = Value::from(part).to_string();
@@ -76,7 +82,11 @@ fn is_in_the_clear(cx: &Context<'_>, path: &str, part: &str) -> bool {
     match cx.root.join(path).symlink_metadata() {
         Ok(it) if it.is_dir() => names(cx, path).iter().any(|name| is_in_the_clear(cx, &join(path, name), part)),
         Ok(it) if it.is_file() && cx.decrypted.iter().all(|it| it.path != path) => {
-            read(cx, path).is_ok_and(|bytes| str::from_utf8(&bytes).is_ok_and(|text| has(text, part)))
+            let (bytes, mut chart) = (read(cx, path).unwrap_or_default(), Vec::new());
+            if path.ends_with(".tgz") {
+                GzDecoder::new(&*bytes).take(MAX_CHART_BYTES).read_to_end(&mut chart).ok();
+            }
+            str::from_utf8(&bytes).is_ok_and(|text| has(text, part)) || has(&String::from_utf8_lossy(&chart), part)
         }
         _ => false,
     }

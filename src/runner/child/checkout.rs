@@ -91,7 +91,7 @@ impl<'a> Checkout<'a> {
         self.decrypted.iter().filter(|it| self.was_read(&it.path)).flat_map(|it| &it.values).map(|it| it.1.as_str())
     }
 
-    fn was_read(&self, path: &str) -> bool {
+    pub fn was_read(&self, path: &str) -> bool {
         !self.root.join(path).symlink_metadata().is_ok_and(|it| it.atime() == 0)
     }
 

@@ -11,10 +11,11 @@ use skein_insight::apps::{STOPPED, resume_patch};
 use skein_object::kinds;
 use skein_object::typed::{Metadata, Workload};
 use skein_sources::data;
-use skein_sources::job::{Error, Job};
+use skein_sources::job::{Concern, Error, Job};
 
 use super::api::{Api, MAX_CONCURRENT_REQUESTS};
 use super::check::{Action, Step, is_foundation};
+use super::plan::undo;
 use super::prepare::{CRD, JOB_RECORD, is_ours, manager, rolls_out};
 
 const POLL_INTERVAL: Duration = Duration::from_millis(200);
@@ -54,7 +55,8 @@ impl Stage {
     }
 }
 
-pub async fn all(job: &Job, api: &Api<'_>, steps: &[Step], obsolete: &[Value]) -> Result<(), Error> {
+/// Makes the changes, with consent to the `accepted` concerns only.
+pub async fn all(job: &Job, api: &Api<'_>, steps: &[Step], obsolete: &[Value], accepted: &[Concern]) -> Result<(), Error> {
     let mut changes = Vec::from_iter(steps.iter().filter(|it| it.action != Action::Keep));
     // These go first, since their successors may use the same data or ports, and a webhook fails without its pods.
     let turn = |object: &Value| match data::item(object).id() {
@@ -68,6 +70,12 @@ pub async fn all(job: &Job, api: &Api<'_>, steps: &[Step], obsolete: &[Value]) -
     let replaced = changes.iter().filter(|it| it.action == Action::Replace);
     delete(job, api, &Vec::from_iter(replaced.flat_map(|it| &it.live)), true).await?;
     while let Some(stage) = changes.iter().map(|it| Stage::of(it)).min() {
+        // An update may have begun its watch period since the plan.
+        for step in changes.iter().filter(|_| stage == Stage::Workloads) {
+            if let Some(concern) = undo(api, step).await?.filter(|it| !accepted.contains(it)) {
+                return Err(Error::refused(concern.text()));
+            }
+        }
         let writes = stream::iter(changes.extract_if(.., |it| Stage::of(it) == stage)).map(async |step| {
             write(job, api, step).await.map_err(|error| Error::Refused(step.wanted.problem(&format!("{error:#}"))))
         });

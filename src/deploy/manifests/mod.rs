@@ -30,8 +30,9 @@ pub async fn run(cx: &Context<'_>) -> Result<Vec<Problem>, Error> {
     let mut former = prune::Former::find(cx.job, &mut api, &app).await?;
     let steps = check::steps(cx.job, &api, &app, &former.obsolete).await?;
     former.protect(cx.job, &mut api, &steps).await?;
-    if (cx.propose)(&plan::describe(cx.job, &api, &app, &steps, &former).await?) {
-        apply::all(cx.job, &api, &steps, &former.obsolete).await?;
+    let plan = plan::describe(cx.job, &api, &app, &steps, &former).await?;
+    if (cx.propose)(&plan) {
+        apply::all(cx.job, &api, &steps, &former.obsolete, &plan.concerns).await?;
     }
     Ok(Vec::new())
 }

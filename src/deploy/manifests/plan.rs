@@ -38,9 +38,7 @@ pub async fn describe(job: &Job, api: &Api<'_>, app: &App, steps: &[Step], forme
         };
         plan.changes.push(Change { item: step.item.clone(), verb, diff });
         plan.concerns.extend(data::deleted(live, &step.result).map(Concern::LosesData));
-        if restarts && step.action == Action::Apply && matches!(Policy::of(live), Ok(Some(it)) if it.with_data) {
-            check_undo(api, step, &mut plan).await?;
-        }
+        plan.concerns.extend(undo(api, step).await?);
         if step.action == Action::Replace && !data::first_claims(live).is_empty() {
             plan.warnings.push(step.wanted.problem(&"it is replaced; its existing claims stay as they are"));
         }
@@ -64,13 +62,16 @@ pub async fn describe(job: &Job, api: &Api<'_>, app: &App, steps: &[Step], forme
     Ok(plan)
 }
 
-/// Adds a concern if a step takes back an update whose data would be restored.
-async fn check_undo(api: &Api<'_>, step: &Step, plan: &mut Plan) -> Result<(), Error> {
+/// Returns a concern if a step takes back an update whose data would be restored.
+pub async fn undo(api: &Api<'_>, step: &Step) -> Result<Option<Concern>, Error> {
     let (item, template) = (&step.item, template_of(&step.result));
+    let restores = |live| rolls_out(live) && matches!(Policy::of(live), Ok(Some(it)) if it.with_data);
+    if step.action != Action::Apply || !step.live.as_ref().is_some_and(restores) {
+        return Ok(None);
+    }
     let answer = api.client.get(&format!("/skein.dev/rollback?object={item}&namespace={}", item.namespace)).await;
     let progress: Progress = serde_json::from_value(answer.map_err(Error::refused)?).map_err(Error::refused)?;
     let is_new = version(template) != progress.wanted;
     let warning = progress.warning.filter(|it| is_new && it.gives_up_writes && it.applies_to(template));
-    plan.concerns.extend(warning.map(|it| Concern::GivesUpWrites(format!("{item}: {}", it.message))));
-    Ok(())
+    Ok(warning.map(|it| Concern::GivesUpWrites(format!("{item}: {}", it.message))))
 }

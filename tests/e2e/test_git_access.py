@@ -107,6 +107,16 @@ class Access(GitLab):
         self.assertNotIn(PASSWORD, text + kubectl("get", "events,leases", "-A", "-o", "json"))
         self.sync("set", "private", "--url", f"{other.url}/private.git", *other.flags)
 
+    def test_a_tenant_binds_a_new_role_and_prunes(self):
+        repository, rbac = self.follow("cat", self.tenant("cat")), "apiVersion: rbac.authorization.k8s.io/v1\nmetadata: {name: reader}\n"
+        files = {"cat/role.yaml": rbac + "kind: Role\nrules: [{apiGroups: [''], resources: [pods], verbs: [get]}]\n",
+                 "cat/binding.yaml": rbac + "kind: RoleBinding\nroleRef: {kind: Role, name: reader}\n",
+                 "cat/namespace.yaml": "{apiVersion: v1, kind: Namespace, metadata: {name: cat}}\n"}
+        self.assertIn("namespace/cat: skipped", str(self.wait_for("cat", commit=repository.commit(files))["warnings"]))
+        kubectl("get", "rolebinding/reader", "-n", "cat")
+        self.wait_for("cat", commit=repository.commit(dict.fromkeys(files)))
+        self.assertEqual(kubectl("get", "roles", "-n", "cat", "-o", "name"), "")
+
     def test_a_source_has_its_owners_rights_until_it_is_taken_over(self):
         ann, bob = self.tenant("ann"), self.tenant("bob")
         repository = self.follow("ann", ann)

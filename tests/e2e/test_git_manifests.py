@@ -203,6 +203,35 @@ class Manifests(GitLab):
         self.shell("db-0", "echo new >/data/file")
         self.assertIn("gives up", str(self.push(version("web:1", "2s"), "Waiting")["question"]))
         self.assertEqual(self.shell("db-0", "cat /data/file"), "new")
+        self.approve()
+        eventually("the checkpoint is back", lambda: self.shell("db-0", "cat /data/file || echo none") == "none", 90)
+
+    def test_a_stopped_app_is_renamed_changed_and_removed_with_its_data(self):
+        volume = {"persistentVolumeClaim": {"claimName": "a"}}
+        self.start("first", {"web.yaml": workload("web", volume=volume), "claim.yaml": claim("a"), "../stays/a.yaml": settings()})
+        self.shell("deployment/web", "echo precious >/data/file")
+        self.kubectl("patch", "deployment/web", "-p", json.dumps({"metadata": {"annotations": {"skein.dev/compose-stopped": "1"}}, "spec": {"replicas": 0}}))
+        self.repo.git("mv", "first", "second")
+        self.wait_for_head(self.repo.commit())
+        self.wait_for("first", commit=self.repo.commit({"second/web.yaml": workload("web", volume=volume, minReadySeconds=1)}))
+        eventually("it runs on its data", lambda: self.shell("deployment/web", "cat /data/file") == "precious", 90)
+        self.assertEqual(len(self.wait_for("first", "Removed", self.repo.commit({"second": None}))["kept"]), 1)
+        self.assertEqual((self.get("deployment/web"), self.get("pvc/a", ".status.phase")), ("", "Bound"))
+
+    def test_a_packed_chart_is_no_leak_of_words_that_it_has(self):
+        sh(tool("helm"), "create", self.dir / "sub")
+        (self.dir / "sub/crds").mkdir()
+        (self.dir / "sub/crds/a.yaml").write_text(crd("size").replace("example.org", "example.net").replace("tore", "hop"))
+        sh(tool("helm"), "package", self.dir / "sub", "-d", self.dir)
+        self.start("packed", {"Chart.yaml": CHART + "dependencies: [{name: sub, version: 0.1.0}]\n",
+                              "charts/sub-0.1.0.tgz": (self.dir / "sub-0.1.0.tgz").read_bytes(),
+                              "values.yaml": "sub: {replicaCount: 0, ingress: {enabled: true}}\n",
+                              "values.sops.yaml": self.encrypted("a.yaml", "user: nginx\n"),
+                              "../.unread/a.sops.env": self.encrypted("a.env", "HOST=packed-sub\n")})
+        self.kubectl("get", "crd/shops.example.net", "ingress/packed-sub")
+        self.assertNotIn("deployment/", self.sync("diff", "packed"))
+        self.repo.write({"packed/values.yaml": "sub: {replicaCount: 2}\n"})
+        self.assertIn("~ spec.replicas: 0 -> 2", self.sync("diff", "packed", "--dir", self.repo.dir, code=None))
 
     def test_kustomize_builds_the_overlay_and_keeps_secrets_in_secrets(self):
         def base(generator):

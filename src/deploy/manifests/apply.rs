@@ -56,7 +56,13 @@ impl Stage {
 }
 
 /// Makes the changes, with consent to the `accepted` concerns only.
-pub async fn all(job: &Job, api: &Api<'_>, steps: &[Step], obsolete: &[Value], accepted: &[Concern]) -> Result<(), Error> {
+pub async fn all(
+    job: &Job,
+    api: &Api<'_>,
+    steps: &[Step],
+    obsolete: &[Value],
+    accepted: &[Concern],
+) -> Result<(), Error> {
     let mut changes = Vec::from_iter(steps.iter().filter(|it| it.action != Action::Keep));
     // These go first, since their successors may use the same data or ports, and a webhook fails without its pods.
     let turn = |object: &Value| match data::item(object).id() {

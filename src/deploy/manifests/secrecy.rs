@@ -24,8 +24,7 @@ pub fn check(cx: &Context<'_>, app: &App) -> Result<(), Error> {
     let files = Vec::from_iter(cx.decrypted.iter().filter(|it| (cx.was_read)(&it.path)));
     // SOPS encrypts names and ports too. What the repository has in the clear is no secret.
     let mut public = vec!["true", "false", &app.namespace, &cx.job.name];
-    for manifest in app.manifests.iter().filter(|it| !files.is_empty() && it.item().id()[..2] != ["", "Secret"])
-    {
+    for manifest in app.manifests.iter().filter(|it| !files.is_empty() && it.item().id()[..2] != ["", "Secret"]) {
         let mut text = String::new();
         spell(&manifest.object, &mut text);
         for (file, (key, value)) in files.iter().flat_map(|file| file.values.iter().map(move |it| (file, it))) {

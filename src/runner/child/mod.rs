@@ -78,8 +78,14 @@ fn deploy(agent: &Arc<Agent>, job: &Job, checkout: &Checkout<'_>) -> Result<Vec<
     runtime.block_on(async {
         let agent = Arc::clone(agent);
         let client = Client::over(Arc::new(move || agent.connect()));
-        let context =
-            Context { client: &client, job, root: checkout.root, decrypted: &checkout.decrypted, was_read: &|path| checkout.was_read(path), propose: &propose };
+        let context = Context {
+            client: &client,
+            job,
+            root: checkout.root,
+            decrypted: &checkout.decrypted,
+            was_read: &|path| checkout.was_read(path),
+            propose: &propose,
+        };
         match job.format {
             Format::Compose => skein_deploy::compose::job::run(&context).await,
             Format::Manifests | Format::Kustomize | Format::Helm => skein_deploy::manifests::run(&context).await,

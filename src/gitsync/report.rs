@@ -9,9 +9,10 @@ use crate::Context;
 
 /// Sends one message. Returns `true` if it was delivered, or if there is no webhook.
 pub async fn send(context: &Context, verdicts: &[Verdict]) -> bool {
-    // A long text loses its end, so the failures come first.
-    let (good, mut verdicts): (Vec<_>, Vec<_>) = verdicts.iter().map(describe).partition(|it| it.is_good);
-    verdicts.extend(good);
+    // A long text loses its end, so the apps with a failure come first. Each app's verdicts stay in order.
+    let (bad, good): (Vec<_>, Vec<_>) =
+        verdicts.chunk_by(|a, b| a.app == b.app).partition(|all| all.iter().any(|it| !summary::is_good(it.state)));
+    let verdicts = Vec::from_iter(bad.into_iter().chain(good).flatten().map(describe));
     verdicts.is_empty() || context.api.notify(&Message { verdicts, ..Message::default() }).await
 }
 

@@ -20,6 +20,7 @@ impl Context {
         source: &Source,
         caller: Caller,
         tree: Tree,
+        decrypts: bool,
         only: Option<&str>,
     ) -> Result<Vec<Preview>, String> {
         let (view, tree) = (self.handle.snapshot(), Arc::new(tree));
@@ -40,7 +41,7 @@ impl Context {
         for app in apps {
             let dir = layout.get(&app.name);
             let has_project = |it: &Preview| it.outcome.as_ref().is_ok_and(|plan| plan.project == app.project);
-            let (job, files) = match dir {
+            let (mut job, files) = match dir {
                 Some(dir) => {
                     let known_digest = app.attempt.as_ref().filter(|_| only.is_none()).map(|it| it.digest.clone());
                     (Job { known_digest, ..app.job(&view, source, &dir.path, dir.format) }, Arc::clone(&tree))
@@ -48,6 +49,7 @@ impl Context {
                 None if app.project.is_some() && previews.iter().any(has_project) => continue,
                 None => (app.removal(&view, source), Arc::default()),
             };
+            job.identities.retain(|_| decrypts);
             let planned = skein_runner::plan(access.clone(), &Job { wants_diff: true, ..job }, files).await;
             let mut questions = std::mem::take(&mut of_commit);
             let outcome = planned.and_then(|proposal| {

@@ -14,4 +14,5 @@ mod wire;
 
 pub use access::Access;
 pub use launcher::{Proposal, plan};
+pub use slots::Slots;
 pub use wire::COMMAND;

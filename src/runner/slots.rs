@@ -20,7 +20,8 @@ pub struct Slots {
 pub type Permit = [OwnedSemaphorePermit; 2];
 
 impl Slots {
-    fn new(total: u32) -> Self {
+    /// Creates `total` slots, of which one user gets half.
+    pub fn new(total: u32) -> Self {
         Self { share: total / 2, node: Arc::new(Semaphore::new(total as usize)), users: Mutex::default() }
     }
 

@@ -9,6 +9,8 @@ use crate::job::{File, MAX_TREE_BYTES, MAX_TREE_FILES, Mode, Tree};
 /// The most bytes of a packed tree.
 pub const MAX_PACKED_BYTES: usize = MAX_TREE_BYTES as usize + MAX_INDEX_BYTES;
 const MAX_INDEX_BYTES: usize = 4 << 20;
+/// Linux's limit. Checking a path takes time quadratic in its length.
+const MAX_PATH_BYTES: usize = 4096;
 
 /// The answer to an operation.
 #[derive(Default, Serialize, Deserialize)]
@@ -41,7 +43,7 @@ pub fn unpack(bytes: &[u8]) -> Option<Tree> {
         tree.insert(path, File { mode, bytes: rest.split_off(..length)?.to_vec() });
     }
     let is_valid = |path: &String| {
-        path.split('/').all(|part| !["", ".", ".."].contains(&part) && !part.contains('\0'))
+        path.len() <= MAX_PATH_BYTES && path.split('/').all(|part| !["", ".", ".."].contains(&part) && !part.contains('\0'))
             // A file below a link would be written to the link's target.
             && path.match_indices('/').all(|(end, _)| !tree.contains_key(&path[..end]))
     };
@@ -61,7 +63,7 @@ mod tests {
         let bytes = pack(tree(&["a/b", "c\n"]));
         assert_eq!(unpack(&bytes), Some(tree(&["a/b", "c\n"])));
         assert_eq!(unpack(&bytes[..bytes.len() - 1]), None);
-        for path in ["../b", "/b", "a/b"] {
+        for path in ["../b", "/b", "a/b", &"b".repeat(5_000)] {
             assert_eq!(unpack(&pack(tree(&["a", path]))), None, "{path}");
         }
     }

@@ -1,11 +1,12 @@
 //! Plans a commit or a working directory with the rights of the source's owner, and applies nothing.
 
+use std::sync::LazyLock;
 use std::time::Duration;
 
-use tokio::sync::Semaphore;
 use tokio::time::timeout;
 
 use skein_api::{Body, Caller};
+use skein_runner::Slots;
 use skein_sources::job::Tree;
 use skein_sources::wire::{self, Reply};
 use skein_sources::{Commit, Source};
@@ -17,7 +18,7 @@ use crate::{git, owner};
 const DIFF_TIMEOUT: Duration = Duration::from_secs(600);
 
 /// Permits for the diffs that run at once. Each holds a tree in memory.
-static DIFFS: Semaphore = Semaphore::const_new(2);
+static DIFFS: LazyLock<Slots> = LazyLock::new(|| Slots::new(2));
 
 /// Plans the tree in the body, or else the parameter `revision`, or else the newest commit.
 pub async fn serve(session: &Session, name: &str, body: Body) -> Result<Reply, Refusal> {
@@ -25,9 +26,9 @@ pub async fn serve(session: &Session, name: &str, body: Body) -> Result<Reply, R
     answer.map_err(|_| unavailable(&format!("the diff took more than {DIFF_TIMEOUT:?}: narrow it with --app")))?
 }
 
-async fn plan(session: &Session, mut source: Source, body: Body) -> Result<Reply, Refusal> {
+async fn plan(session: &Session, source: Source, body: Body) -> Result<Reply, Refusal> {
     let user = owner::user(&session.context, &source.owner).map_err(|text| conflict(&text))?;
-    let (_permit, mut bytes, mut notes) = (DIFFS.acquire().await, Vec::new(), Vec::new());
+    let (_permit, mut bytes, mut notes) = (DIFFS.acquire(session.user.share(), 1).await, Vec::new(), Vec::new());
     read(body, wire::MAX_PACKED_BYTES, &mut |piece| bytes.extend_from_slice(piece)).await?;
     let (tree, is_trusted) = if bytes.is_empty() {
         let (commit, tree, is_trusted) = fetch(session, &source).await.map_err(|error| invalid(&error.to_string()))?;
@@ -42,12 +43,12 @@ async fn plan(session: &Session, mut source: Source, body: Body) -> Result<Reply
     drop(bytes);
     if !is_trusted {
         // A template could print a decrypted value in a form that no filter recognizes.
-        source.key_name.clear();
         notes.push("These files have no accepted signature, so nothing is decrypted for them.".into());
     }
     let extensions = &session.head.extensions;
     let caller = Caller { user, from: extensions.get().copied(), relay: extensions.get().cloned() };
-    let previews = session.context.preview(&source, caller, tree, session.parameter("app").as_deref()).await;
+    let previews =
+        session.context.preview(&source, caller, tree, is_trusted, session.parameter("app").as_deref()).await;
     Ok(Reply { notes, previews: previews.map_err(|text| invalid(&text))?, ..Reply::default() })
 }
 

@@ -92,6 +92,15 @@ pub fn nested(tree: &Tree, layout: &Layout, dir: &Directory) -> Vec<Problem> {
     below(tree, &dir.path).filter_map(warning).collect()
 }
 
+/// Lists the deployed apps that would get another name if `source` were removed and added again.
+pub fn renamed<'a>(source: &Source, apps: &'a [App]) -> Vec<&'a App> {
+    let mut apps = Vec::from_iter(apps.iter().filter(|app| app.running().is_some()));
+    let directories = apps.iter().map(|app| Directory { path: app.dir.clone(), ..Directory::default() });
+    let fresh = name(source, directories.collect(), &[]);
+    apps.retain(|app| fresh.get(&app.name).is_none_or(|it| it.path != app.dir));
+    apps
+}
+
 /// Whether there is a file, link or submodule at or below `dir`.
 pub fn has_files(tree: &Tree, dir: &str) -> bool {
     tree.contains_key(dir) || below(tree, dir).next().is_some()

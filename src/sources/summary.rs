@@ -124,7 +124,7 @@ pub fn outcome(state: State) -> &'static str {
         State::Failed => "has failed, and was not rolled back",
         State::Invalid => "is invalid",
         State::Refused => "is refused, and will be tried again",
-        State::Waiting => "waits for consent",
+        State::Waiting => "waits for you",
         State::Removed => "has removed the app",
     }
 }
@@ -198,7 +198,7 @@ fn summarize(view: &Snapshot, source: &Source, app: App) -> AppSummary {
     let exists = |item: &&Item| item.find(view).is_some_and(|entry| !entry.terminating);
     AppSummary {
         command: match app.state {
-            State::Waiting => Some(format!("agent sync approve {name} {own}")),
+            State::Waiting => app.question.as_ref().map(|_| format!("agent sync approve {name} {own}")),
             State::Invalid => Some(format!("agent sync diff {name} --app {own} --dir .")),
             State::RolledBack | State::Failed | State::Refused => Some(retry),
             State::Applying | State::Watching | State::Returning => Some(format!("agent sync now {name} --wait")),

@@ -137,7 +137,7 @@ class Access(GitLab):
         repository.commit(manifest("ann", "two"))
         self.assertIn("no longer exists", self.sync("now", "ann", "--wait", code=1))
         self.assertEqual(deployed("ann"), "one")
-        self.assertIn("controls the whole cluster", self.sync("set", "ann", "--take-over"))
+        self.assertRegex(self.sync("set", "ann", "--take-over"), "(?s)controls the whole cluster.*can still decrypt")
         self.sync("now", "ann", "--wait")
         self.assertEqual((deployed("ann"), deployed("bob")), ("two", "two"))
 
@@ -162,7 +162,7 @@ class Access(GitLab):
         for command in ["create secret generic skein-sync.source.new", "label secret skein-sync.source.guarded a=b",
                         "delete secret skein-sync.key", "delete lease skein-sync.status.guarded"]:
             self.assertIn("only system:masters", kubectl_said(*command.split(), "-n", "kube-system", "--as=operator")[1])
-        self.sync("remove", "guarded")
+        self.assertNotIn("Warning", self.sync("remove", "guarded"))
         eventually("the records are gone", lambda: "guarded" not in kubectl("get", "secrets,leases", "-n", "kube-system"))
         self.assertEqual(deployed("guarded"), "one")
 
@@ -176,6 +176,31 @@ class Access(GitLab):
         self.sync("now", "dora", "--wait")
         self.assertEqual(base64.b64decode(get("secret", "login", "-n", "dora")["data"]["password"]), b"hunter2-4711")
         self.assertIn("no scheduled backup", self.sync("key"))
+        on("n1", "agent", "backup", "schedule", "nightly", "--to", RUN / "backups")
+        on("n1", "agent", "backup", "run")
+        self.assertRegex(self.sync("key"), r"^age1\w+$")
+
+    def test_status_and_remove_print_what_to_do_next(self):
+        repository = self.follow("notes")
+        spec = {"accessModes": ["ReadWriteOnce"], "resources": {"requests": {"storage": "1Mi"}}}
+        claim = {"apiVersion": "v1", "kind": "PersistentVolumeClaim", "metadata": {"name": "old"}, "spec": spec}
+        for content in [json.dumps(claim), None]:
+            repository.commit({"notes/claim.yaml": content})
+            self.sync("now", "notes", "--wait")
+        kubectl("patch", "configmap", "page", "-n", "notes", "-p", '{"data": {"text": "edited"}}')
+        self.assertRegex(self.sync("status"), "(?s)Drift: .*page.*Kept: .*kubectl delete.*agent sync retry notes notes")
+        kubectl(*self.app("notes")["kept"][0]["command"].split()[1:])
+        self.sync("retry", "notes", "notes")
+        self.assertNotRegex(self.sync("now", "notes", "--wait"), "Drift|Kept")
+        self.assertEqual(deployed("notes"), "one")
+
+        self.sync("pause", "notes")
+        self.assertIn("agent sync resume notes", self.sync("now", "notes", code=1))
+        repository.git("mv", "notes", "memos")
+        repository.commit()
+        self.sync("resume", "notes")
+        self.sync("now", "notes", "--wait")
+        self.assertIn("rename the directory to notes", self.sync("remove", "notes"))
 
     def test_a_diff_changes_nothing_and_decrypts_nothing_unsigned(self):
         repository = self.follow("draft")
@@ -191,6 +216,7 @@ class Access(GitLab):
         self.sync("set", "draft", "--signers", self.dir / "signer.pub")
         for files in ["proposal", f"--dir={repository.dir}"]:
             self.assertRegex(self.sync("diff", "draft", files, code=1), "(?s)nothing is decrypted.*login.sops.yaml")
+        self.assertIn("no changes", self.sync("diff", "draft"))
         self.assertEqual(deployed("draft"), "one")
 
     def test_consent_covers_only_the_question_that_was_shown(self):

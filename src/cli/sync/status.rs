@@ -65,10 +65,10 @@ fn heading(SourceSummary { name, url, follows, settings, is_paused, .. }: &Sourc
 }
 
 fn describe_app(app: &AppSummary) -> Vec<String> {
-    let mut details = match &app.question {
-        Some(question) => Vec::from_iter(question.reasons.iter().map(|it| format!("- {it}"))),
-        None => app.message.lines().map(str::to_owned).collect(),
-    };
+    let mut details = app.question.as_ref().map(|it| it.reasons.clone()).unwrap_or_default();
+    if app.message != details.join(" ") {
+        details.splice(..0, app.message.lines().map(str::to_owned));
+    }
     match &app.running {
         Some(running) if running.id != app.commit.id => details.push(format!("Runs: {}", commit(running))),
         None if app.state != State::Removed => details.push("Runs: no commit".into()),

@@ -7,7 +7,7 @@ use tokio::time::timeout;
 use skein_api::Body;
 use skein_sources::settings::{DEFAULT_INTERVAL_SECONDS, Settings};
 use skein_sources::wire::Reply;
-use skein_sources::{Source, stored, summary};
+use skein_sources::{Source, layout, stored, summary};
 use skein_state::store::{Change, DeleteOptions, Precondition, Snapshot};
 
 use super::keys;
@@ -75,7 +75,11 @@ pub async fn set(session: &Session, name: &str, body: Body) -> Result<Reply, Ref
     let source = session.update(name, &replace).await?;
     notes.extend([format!("Changed source {name}."), rights(session, &source), next(&source)]);
     if source.owner != before.owner && source.key_name != keys::name(session)? {
-        notes.push(format!("It keeps its age key, whose recipient `agent sync key {name}` prints."));
+        notes.push(format!(
+            "Warning: it keeps the age key of {}, who can still decrypt its files. To end that, encrypt new secrets \
+             to `agent sync key`, then remove the source and add it again.",
+            before.owner.name
+        ));
     }
     Ok(Reply { notes, poll: source.requests.poll, ..Reply::default() })
 }
@@ -87,7 +91,18 @@ pub async fn remove(session: &Session, name: &str) -> Result<Reply, Refusal> {
     let uid = Some(view.get(&key).filter(|_| may).ok_or_else(|| unknown(name))?.uid);
     let options = DeleteOptions { when: Precondition { uid, ..Precondition::default() }, ..DeleteOptions::default() };
     session.commit(Change::Delete { key, options }).await.map_err(|error| unavailable(&error.to_string()))?;
-    let notes = vec![format!("Removed source {name}. Its apps, their data and the age key stay.")];
+    let mut notes = vec![format!("Removed source {name}. Its apps, their data and the age key stay.")];
+    for app in layout::renamed(&stored::source(&view, name).unwrap_or_default(), &stored::apps(&view, name)) {
+        let remedy = match &app.project {
+            Some(project) => format!("make sure that its Compose file has `name: {project}`"),
+            // A chart's objects are named after the release, so the namespace alone would not do.
+            None => format!("rename the directory to {}", app.name),
+        };
+        notes.push(format!(
+            "Warning: only this source knew that {:?} is the app {}. A new one could start it empty, so first {remedy}.",
+            app.dir, app.name
+        ));
+    }
     Ok(Reply { notes, ..Reply::default() })
 }
 

@@ -179,3 +179,15 @@ fn starting_with<'a>(view: &'a Snapshot, first: &Key) -> Vec<&'a Arc<Entry>> {
     let matches = |key: &Key| key.kind == first.kind && key.namespace == NAMESPACE && key.name.starts_with(&first.name);
     view.all_after(Some(first)).take_while(|it| matches(&it.key)).filter_map(|it| view.get(&it.key)).collect()
 }
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn the_api_reserves_every_object() {
+        let keys =
+            [source_key("a"), app_key("a", "b"), status_key("a"), Key::new(&kinds::SECRET, NAMESPACE, CLUSTER_KEY)];
+        assert!(keys.iter().all(skein_insight::why::is_of_source));
+    }
+}

@@ -97,7 +97,7 @@ class Compose(Lab):
         self.start("half", file("./rw:/rw"), {"rw/a": "1"})
         # Each claim passes the dry run alone, and the second is refused after the file has been sent.
         kubectl("create", "quota", "claims", "-n", "half", "--hard=persistentvolumeclaims=2")
-        self.repo.commit(self.files(file("./rw:/rw", "a:/a", "b:/b", named="ab"), {"rw/a": "2"}))
+        self.repo.commit(self.files(file("./rw:/rw", "old:/a", "new:/b", named=["old", "new"]), {"rw/a": "2"}))
         self.wait_until("a refusal", lambda it: "quota" in it["apps"][0]["message"])
         self.assertEqual(len(get("persistentvolumeclaims", "-n", "half")["items"]), 2)
         self.push(file("./rw:/rw"), {"rw/a": "3"})
@@ -126,14 +126,14 @@ class Compose(Lab):
 
         def text(mount=None):
             other = f"services:\n  db: {{image: 'web:1', stop_signal: SIGKILL, volumes: ['{mount}']}}"
-            return file(image="stateful:1", named="ab").replace("services:", other if mount else "services:")
+            return file(image="stateful:1", named=["old", "new"]).replace("services:", other if mount else "services:")
 
-        self.start("left", text("a:/db"))
-        self.assertIn("persistentvolumeclaim/a", str(self.push(text())["kept"]))
-        self.assertIn(f"{LOSS} claim a", self.preview(text("b:/db")))
-        self.assertNotIn(LOSS, self.preview(text("b:/cache")))
+        self.start("left", text("old:/db"))
+        self.assertIn("persistentvolumeclaim/old", str(self.push(text())["kept"]))
+        self.assertIn(f"{LOSS} claim old", self.preview(text("new:/db")))
+        self.assertNotIn(LOSS, self.preview(text("new:/cache")))
         self.assertIn("starts without the data of", self.preview(text().replace("  web:", "  app:")))
-        self.assertIn(f"{LOSS} claim web-state", self.preview(file("b:/state", image="stateful:1", named="b")))
+        self.assertIn(f"{LOSS} claim web-state", self.preview(file("new:/state", image="stateful:1", named=["new"])))
         self.repo.commit({"left": None})
         self.wait_until("a question", lambda it: it["question"] or it["apps"][0]["question"])
         self.sync("approve", "left", "--yes")

@@ -44,6 +44,8 @@ pub struct Target {
     /// Whether the objects are only printed. A secret or config whose file or variable is missing is then left to the
     /// user, as an external one is, and is no error.
     pub is_preview: bool,
+    /// Whether the files are those of a commit, whose job describes the claims of paths itself.
+    pub is_from_git: bool,
     /// The values that the cluster can read from a Secret.
     pub secrecy: Secrecy,
     /// The secrecy that gives a workload a template which it has had, by name. It overrules `secret_variables` too.

@@ -154,7 +154,8 @@ impl Run<'_> {
 
     async fn plan<'p>(&'p self, wanted: &'p [Value], kept: &[&Value], edits: &[Edits<'_>]) -> anyhow::Result<Plan<'p>> {
         let (flags, project) = (&self.flags, &self.selection.project);
-        let mut steps = plan::check(&self.namespace, &self.survey, wanted).await?;
+        let may_inherit_port = |it: &Value| !flags.replaced.is_empty() && objects::kind(it) == objects::SERVICE.1;
+        let mut steps = plan::check_except(&self.namespace, &self.survey, wanted, &may_inherit_port).await?;
         let mut restarted = Vec::from_iter(edits.iter().flat_map(Edits::services).filter(|_| !flags.no_recreate));
         for step in &mut steps {
             let Some(existing) = step.existing.filter(|existing| objects::is_workload(existing)) else { continue };

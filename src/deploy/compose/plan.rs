@@ -82,8 +82,21 @@ pub async fn check<'a>(
     survey: &'a Survey,
     wanted: &'a [Value],
 ) -> anyhow::Result<Vec<Step<'a>>> {
+    check_except(namespace, survey, wanted, &|_| false).await
+}
+
+/// Like [`check`], but does not validate the new objects that are exempt.
+pub(super) async fn check_except<'a>(
+    namespace: &Namespace<'_>,
+    survey: &'a Survey,
+    wanted: &'a [Value],
+    is_exempt: &dyn Fn(&Value) -> bool,
+) -> anyhow::Result<Vec<Step<'a>>> {
     let step = async |wanted: &'a Value| {
         let existing = survey.namespace.iter().chain(&survey.contents).find(|it| objects::is_same(it, wanted));
+        if existing.is_none() && is_exempt(wanted) {
+            return Ok(Step { wanted, existing, action: Action::Create });
+        }
         let action = compare(namespace, survey, wanted, existing).await;
         let action = action.map_err(|error| {
             error.context(Inapplicable {

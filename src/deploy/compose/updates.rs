@@ -34,7 +34,7 @@ pub struct Update<'a> {
     /// The workload's path in the API, if `up` creates it.
     created: Option<String>,
     /// The progress before `up` changed anything, or at the last rollback that it has reported.
-    before: Progress,
+    pub before: Progress,
     /// Whether `up` takes back a new image, and with it writes.
     pub gives_up_writes: bool,
     /// Whether the data without a checkpoint has been named.

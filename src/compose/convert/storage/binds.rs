@@ -271,7 +271,7 @@ fn to_claim(
     }
     let is_first = !claims.0.contains_key(&name);
     let has_data = !matches!(cx.files.metadata(root), Err(why) if why.kind() == io::ErrorKind::NotFound);
-    if is_first && (is_new || !is_set(settings) && !is_protected(cx, root)) {
+    if is_first && !cx.target.is_from_git && (is_new || !is_set(settings) && !is_protected(cx, root)) {
         let start = match (is_new, has_data) {
             (true, true) => "which starts with a copy of it; `up` sends the files that you edit here",
             (true, false) => "which starts empty",

@@ -1,5 +1,6 @@
 //! Takes a rendered project through the steps of `up`.
 
+use anyhow::ensure;
 use serde_json::json;
 
 use skein_compose::convert::{Conversion, Import, names, shown_path};
@@ -12,9 +13,10 @@ use skein_sources::job::{Concern, MAX_OBJECTS, Plan};
 use super::super::changes::{Changes, Wanted};
 use super::super::import::{self, Claims};
 use super::super::objects::{self, CLAIM};
+use super::super::plan::Action;
 use super::super::selection::Selection;
 use super::super::up::{Flags, Run};
-use super::super::{adopted, edits, pushed, remember, report, source};
+use super::super::{adopted, edits, lifecycle, pushed, remember, report, source, updates};
 use super::render::{self, Rendered};
 use super::{data, describe, removal};
 use crate::job::Context;
@@ -67,6 +69,7 @@ pub async fn run(cx: &Context<'_>, rendered: &Rendered<'_>) -> anyhow::Result<()
         claims.reserve(claim, "directory", json!({})).await?;
         edits::import(&claims, claim, source).await?;
     }
+    check_updates(&run, &changes).await?;
     run.apply(&changes.plan, &host_paths).await?;
     run.commit(&changes).await?;
     run.tidy(changes).await
@@ -78,6 +81,7 @@ async fn start<'a>(cx: &Context<'a>, rendered: &Rendered<'_>, replaced: Vec<Stri
     let selection = Selection { services: source::service_names(&project), project };
     let mut run =
         Run::start(cx.client, selection, Flags { remove_orphans: true, replaced, ..Flags::default() }).await?;
+    run.target.is_from_git = cx.job.source.is_some();
     // A plan that is made again has to name the same Secrets.
     if cx.job.salt != [0; 32] {
         let seed = names::digest(&[&cx.job.salt, run.namespace.name.as_bytes()].concat(), 32);
@@ -87,6 +91,25 @@ async fn start<'a>(cx: &Context<'a>, rendered: &Rendered<'_>, replaced: Vec<Stri
     adopted::add_adopted_volumes(&mut run.selection.project, &claims);
     adopted::check_complete(&run.selection.project, &claims)?;
     Ok(run)
+}
+
+/// Fails if the changes have come to give up writes. An update goes on while old pods stop, so those are awaited first.
+async fn check_updates(run: &Run<'_>, changes: &Changes<'_>) -> anyhow::Result<()> {
+    let (namespace, plan) = (&run.namespace, &changes.plan);
+    if changes.updates.iter().all(|it| it.before.is_settled() || it.before.running.is_empty()) {
+        return Ok(());
+    }
+    let replaced = plan.steps.iter().filter(|it| it.action == Action::Replace).filter_map(|it| it.existing);
+    let leaving = plan.obsolete.iter().copied().chain(replaced).filter(|it| objects::is_workload(it));
+    lifecycle::remove(namespace, leaving.collect(), None).await?;
+    for (now, planned) in updates::survey(namespace, plan).await?.iter().zip(&changes.updates) {
+        let service = now.services.join(", ");
+        ensure!(
+            planned.gives_up_writes || !now.gives_up_writes,
+            "service {service:?} has started a new image since the plan, whose writes this would give up"
+        );
+    }
+    Ok(())
 }
 
 fn check_files(cx: &Context<'_>, rendered: &Rendered<'_>, run: &Run<'_>, conversion: &Conversion) -> Result<(), Error> {

@@ -76,7 +76,7 @@ impl Settings {
                 *stored = given.iter().map(|it| directory(it)).collect::<Result<_, _>>()?;
             }
         }
-        if source.paths.contains(&String::new()) {
+        if source.paths == [""] {
             source.paths.clear();
         }
         source.cluster = self.cluster.or(source.cluster.take());

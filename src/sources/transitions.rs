@@ -21,17 +21,15 @@ const MAX_MESSAGE_CHARS: usize = 2_000;
 impl App {
     /// Returns the job that deploys the app from `dir`.
     pub fn job(&self, view: &Snapshot, source: &Source, dir: &str, format: Format) -> Job {
-        let identities = stored::identities(view, &source.key_name);
-        // The oldest key, since another salt restarts pods and a new key is put first.
-        let secret = identities.last().unwrap_or(&source.webhook_secret);
         Job {
             name: self.name.clone(),
             dir: dir.to_owned(),
             format,
             source: Some(source.name.clone()),
             values_dir: source.values_dir(),
-            salt: blake3::derive_key("skein sync digests", secret.as_bytes()),
-            identities,
+            // Not the age key, whose rotation would then restart pods.
+            salt: blake3::derive_key("skein sync digests", source.webhook_secret.as_bytes()),
+            identities: stored::identities(view, &source.key_name),
             inventory: self.objects().cloned().collect(),
             ..Job::default()
         }

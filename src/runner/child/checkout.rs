@@ -111,7 +111,7 @@ fn mark_unread(path: &Path) -> io::Result<()> {
 /// Returns whether a path is in the app's directory or among its values, or leads to them.
 fn belongs_to(job: &Job, path: &str) -> bool {
     let overlaps = |dir: &str| Path::new(path).starts_with(dir) || Path::new(dir).starts_with(path);
-    let is_value = |dir: &String| parent(path) == dir || overlaps(&format!("{dir}/{}", job.name));
+    let is_value = |dir: &String| parent(path) == dir || job.own_values_dirs().iter().any(|own| overlaps(own));
     // An app at the root contains the values of other clusters.
     let is_own = if job.dir.is_empty() { !overlaps(CLUSTERS) } else { overlaps(&job.dir) };
     is_own || job.values_dir.as_ref().is_some_and(is_value)

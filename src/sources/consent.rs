@@ -6,7 +6,7 @@
 
 use std::collections::BTreeSet;
 
-use skein_object::kinds::PERSISTENT_VOLUME_CLAIM;
+use skein_object::kinds::{INGRESS, PERSISTENT_VOLUME_CLAIM};
 use skein_state::store::Snapshot;
 
 use crate::job::{Concern, Error, Format, Item, Plan, Tree, Verb};
@@ -102,6 +102,13 @@ fn for_plan(view: &Snapshot, layout: &Layout, apps: &[App], app: &App, plan: &Pl
         if let Some(claim) = layout.get(&other.name).and_then(|dir| split_claim(view, other, dir, plan)) {
             reasons.push(format!("It would get an empty {claim}, while {:?} may be leaving one behind.", other.dir));
         }
+    }
+    let is_absent = |name: &String| !apps.iter().any(|it| it.name == *name && !it.fingerprints.is_empty());
+    if let Some((_, proxy)) = layout.iter().find(|(name, dir)| dir.has_proxy && is_absent(name))
+        && layout.get(&app.name).is_some_and(|dir| dir.format == Format::Compose && !dir.has_proxy)
+        && plan.changes.iter().any(|it| it.verb == Verb::Create && it.item.kind == INGRESS.kind)
+    {
+        reasons.push(format!("Its routes would lack the guards of the Traefik in {:?}, which is not deployed.", proxy.path));
     }
     let gone = apps.iter().filter(|other| !layout.contains_key(&other.name) && has_data(view, other));
     for other in gone.filter(|other| may_be_former(other, app, plan)) {

@@ -40,6 +40,8 @@ pub struct Directory {
     pub format: Format,
     /// A digest of its files.
     pub contents: String,
+    /// Whether it has a Traefik, from whose entry points the routes of other apps take their guards.
+    pub has_proxy: bool,
 }
 
 /// A commit that a source cannot use.
@@ -70,7 +72,7 @@ pub fn of(source: &Source, tree: &Tree, known: &[App]) -> Result<Layout, Error> 
     if found.len() > MAX_APPS {
         return Err(Error::TooMany(found.len()));
     }
-    let directories = found.into_iter().map(|(path, format)| Directory { contents: digest(tree, &path), path, format });
+    let directories = found.into_iter().map(|(path, format)| Directory { contents: digest(tree, &path), has_proxy: format == Format::Compose && has_proxy(tree, &path), path, format });
     Ok(name(source, directories.collect(), known))
 }
 
@@ -134,6 +136,15 @@ fn is_manifest(name: &str, file: &File) -> bool {
     !name.starts_with('.')
         && [".yaml", ".yml", ".json"].iter().any(|it| name.ends_with(it))
         && (file.mode == Mode::Link || text().contains("apiVersion") && text().contains("kind"))
+}
+
+fn has_proxy(tree: &Tree, dir: &str) -> bool {
+    let is_traefik = |line: &str| {
+        let image = line.trim().strip_prefix("image:").unwrap_or_default();
+        base_name(image.split(" #").next().unwrap_or_default()).trim_matches([' ', '"', '\'']).split([':', '@']).next() == Some("traefik")
+    };
+    let mut files = below(tree, dir).filter(|(path, _)| path.ends_with(".yaml") || path.ends_with(".yml"));
+    files.any(|(_, file)| String::from_utf8_lossy(&file.bytes).lines().any(is_traefik))
 }
 
 fn name(source: &Source, mut open: Vec<Directory>, known: &[App]) -> Layout {

@@ -4,6 +4,9 @@ use std::collections::BTreeMap;
 use std::time::Duration;
 
 use skein_base::time::Mono;
+use skein_compose::convert::names;
+use skein_object::kinds::{INGRESS, NAMESPACE};
+use skein_object::typed::Metadata;
 use skein_state::store::Snapshot;
 
 use crate::layout::Layout;
@@ -39,11 +42,15 @@ pub struct Schedule {
     apps: BTreeMap<String, Slot>,
     /// Whether an earlier run has compared all apps with the newest commit.
     was_checked: bool,
+    /// The [`routing`] that the last comparison was based on.
+    routing: Option<blake3::Hash>,
 }
 
 #[derive(Default)]
 struct Slot {
     running: Option<Step>,
+    /// Whether the other apps wait for that step.
+    goes_first: bool,
     /// Whether the app's last comparison was with the newest commit.
     is_checked: bool,
     /// Whether its result is lost, so that a restart has to repeat it.
@@ -91,6 +98,12 @@ impl Schedule {
         apps: &[App],
         now: Mono,
     ) -> Vec<(String, Step)> {
+        if self.apps.values().all(|it| it.running.is_none()) {
+            let present = routing(view);
+            if self.routing.replace(present).is_some_and(|former| former != present) {
+                self.restart();
+            }
+        }
         let mut all = BTreeMap::from_iter(layout.into_iter().flatten().map(|(name, _)| (name, None)));
         all.extend(apps.iter().map(|app| (&app.name, Some(app))));
         self.apps.retain(|name, slot| slot.running.is_some() || all.contains_key(name));
@@ -110,6 +123,11 @@ impl Schedule {
         let mut steps = due.iter().map(|it| it.2).chain(self.apps.values().filter_map(|it| it.running));
         let is_deploying = steps.any(|it| it == Step::Deploy);
         due.retain(|it| it.2 != Step::Remove || !is_deploying);
+        // Routes must not open before their guards are known.
+        let has_proxy = |name: &String| layout.and_then(|it| it.get(name)).is_some_and(|dir| dir.has_proxy);
+        if self.apps.values().any(|it| it.goes_first && it.running.is_some()) || due.iter().any(|it| !it.0 && has_proxy(it.1)) {
+            due.retain(|it| it.2 != Step::Deploy || has_proxy(it.1));
+        }
         due.sort_by_key(|it| it.0);
         let (mut started, mut busy) = (Vec::new(), self.apps.values().filter(|it| it.running.is_some()).count());
         for (is_same, name, step) in due {
@@ -117,6 +135,7 @@ impl Schedule {
             let limit = if is_same { MAX_JOBS / 2 } else { MAX_JOBS };
             let Some(slot) = self.apps.get_mut(name).filter(|_| busy < limit) else { break };
             slot.is_checked |= !matches!(step, Step::Resume { .. });
+            slot.goes_first = !is_same && has_proxy(name);
             (slot.running, busy) = (Some(step), busy + 1);
             started.push((name.clone(), step));
         }
@@ -153,6 +172,19 @@ impl Schedule {
         let times = self.apps.values().flat_map(|it| [it.check.at, it.resume.at]).flatten();
         times.filter(|at| *at > now).min().map(|at| at.since(now))
     }
+}
+
+/// Returns a digest of what the routes of one Compose project may borrow from another.
+fn routing(view: &Snapshot) -> blake3::Hash {
+    let mut hasher = blake3::Hasher::new();
+    for namespace in view.list(&NAMESPACE, None).filter(|it| it.mentions(names::TRAEFIK)) {
+        hasher.update(Metadata::of_object(&namespace.value()).annotation(names::TRAEFIK).unwrap_or_default().as_bytes());
+    }
+    let lent = view.kind_of("traefik.io/v1alpha1", "Middleware").into_iter().chain([&INGRESS]).flat_map(|kind| view.list(kind, None));
+    for object in lent.filter(|it| it.labels.get(names::MANAGED_BY).is_some_and(|by| by == names::MANAGER)) {
+        hasher.update(object.key.to_string().as_bytes());
+    }
+    hasher.finalize()
 }
 
 impl Slot {

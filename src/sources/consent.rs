@@ -108,7 +108,10 @@ fn for_plan(view: &Snapshot, layout: &Layout, apps: &[App], app: &App, plan: &Pl
         && layout.get(&app.name).is_some_and(|dir| dir.format == Format::Compose && !dir.has_proxy)
         && plan.changes.iter().any(|it| it.verb == Verb::Create && it.item.kind == INGRESS.kind)
     {
-        reasons.push(format!("Its routes would lack the guards of the Traefik in {:?}, which is not deployed.", proxy.path));
+        reasons.push(format!(
+            "Its routes would lack the guards of the Traefik in {:?}, which is not deployed.",
+            proxy.path
+        ));
     }
     let gone = apps.iter().filter(|other| !layout.contains_key(&other.name) && has_data(view, other));
     for other in gone.filter(|other| may_be_former(other, app, plan)) {

@@ -72,7 +72,12 @@ pub fn of(source: &Source, tree: &Tree, known: &[App]) -> Result<Layout, Error> 
     if found.len() > MAX_APPS {
         return Err(Error::TooMany(found.len()));
     }
-    let directories = found.into_iter().map(|(path, format)| Directory { contents: digest(tree, &path), has_proxy: format == Format::Compose && has_proxy(tree, &path), path, format });
+    let directories = found.into_iter().map(|(path, format)| Directory {
+        contents: digest(tree, &path),
+        has_proxy: format == Format::Compose && has_proxy(tree, &path),
+        path,
+        format,
+    });
     Ok(name(source, directories.collect(), known))
 }
 
@@ -141,7 +146,8 @@ fn is_manifest(name: &str, file: &File) -> bool {
 fn has_proxy(tree: &Tree, dir: &str) -> bool {
     let is_traefik = |line: &str| {
         let image = line.trim().strip_prefix("image:").unwrap_or_default();
-        base_name(image.split(" #").next().unwrap_or_default()).trim_matches([' ', '"', '\'']).split([':', '@']).next() == Some("traefik")
+        base_name(image.split(" #").next().unwrap_or_default()).trim_matches([' ', '"', '\'']).split([':', '@']).next()
+            == Some("traefik")
     };
     let mut files = below(tree, dir).filter(|(path, _)| path.ends_with(".yaml") || path.ends_with(".yml"));
     files.any(|(_, file)| String::from_utf8_lossy(&file.bytes).lines().any(is_traefik))

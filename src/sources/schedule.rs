@@ -125,7 +125,9 @@ impl Schedule {
         due.retain(|it| it.2 != Step::Remove || !is_deploying);
         // Routes must not open before their guards are known.
         let has_proxy = |name: &String| layout.and_then(|it| it.get(name)).is_some_and(|dir| dir.has_proxy);
-        if self.apps.values().any(|it| it.goes_first && it.running.is_some()) || due.iter().any(|it| !it.0 && has_proxy(it.1)) {
+        if self.apps.values().any(|it| it.goes_first && it.running.is_some())
+            || due.iter().any(|it| !it.0 && has_proxy(it.1))
+        {
             due.retain(|it| it.2 != Step::Deploy || has_proxy(it.1));
         }
         due.sort_by_key(|it| it.0);
@@ -178,9 +180,14 @@ impl Schedule {
 fn routing(view: &Snapshot) -> blake3::Hash {
     let mut hasher = blake3::Hasher::new();
     for namespace in view.list(&NAMESPACE, None).filter(|it| it.mentions(names::TRAEFIK)) {
-        hasher.update(Metadata::of_object(&namespace.value()).annotation(names::TRAEFIK).unwrap_or_default().as_bytes());
+        hasher
+            .update(Metadata::of_object(&namespace.value()).annotation(names::TRAEFIK).unwrap_or_default().as_bytes());
     }
-    let lent = view.kind_of("traefik.io/v1alpha1", "Middleware").into_iter().chain([&INGRESS]).flat_map(|kind| view.list(kind, None));
+    let lent = view
+        .kind_of("traefik.io/v1alpha1", "Middleware")
+        .into_iter()
+        .chain([&INGRESS])
+        .flat_map(|kind| view.list(kind, None));
     for object in lent.filter(|it| it.labels.get(names::MANAGED_BY).is_some_and(|by| by == names::MANAGER)) {
         hasher.update(object.key.to_string().as_bytes());
     }

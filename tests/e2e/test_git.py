@@ -146,6 +146,30 @@ class Commits(GitLab):
         self.wait_for("gallery", commit=repository.commit({"other": None, "gallery/compose.yaml": f"name: photos\n{edited}"}))
         self.assertEqual(inside("photos", "cat /data/album"), "cat")
 
+    def test_a_service_that_gets_its_own_directory_does_not_start_empty(self):
+        repository, _ = self.deploy("split", {"stack/compose.yaml": web("1", volume=True)})
+        split = repository.commit({"stack/compose.yaml": web("1").replace("  web:", "  rest:"), "store/compose.yaml": web("2", volume=True)})
+        self.wait_for("stack", commit=split)
+        self.assertIn("empty", self.wait_for("store", "Waiting", split)["message"])
+        self.assertEqual(pods("store"), [])
+
+    def test_only_a_version_that_has_passed_becomes_the_good_one(self):
+        def app(text, **keys):
+            return {"trial/compose.yaml": web(text, **keys) + f"  spare: {json.dumps({'image': 'web:1', 'scale': 0, 'command': ['echo', text]})}\n"}
+
+        repository, _ = self.deploy("trial", app("1"))
+        good = repository.commit(app("2", **QUICK))
+        self.wait_for("trial", commit=good)
+        never = {"test": ["CMD", "false"], "start_period": "1h"}
+        for text, state, interfere in (("3", "RolledBack", lambda: kubectl("rollout", "undo", "deployment/web", "-n", "trial")),
+                                       ("4", "Waiting", lambda: laptop("compose", "-p", "trial", "stop"))):
+            before, commit = pods("trial"), repository.commit(app(text, healthcheck=never))
+            self.wait_for("trial", "Watching", commit)
+            eventually("the new pod", lambda before=before: set(pods("trial")) - set(before), 90)
+            interfere()
+            self.wait_for("trial", state, commit)
+        self.assertEqual(self.wait_for("trial", "RolledBack", repository.commit(app("5", broken=True)))["running"]["id"], good)
+
     def test_the_node_that_takes_over_finishes_the_verdict_and_applies_no_older_commit(self):
         repository, _ = self.deploy("relay", {"seed/compose.yaml": web("0")}, "--interval", "10s")
         former = self.status()["node"]

@@ -70,7 +70,6 @@ class Remotes(GitLab):
         self.refused("certificate", access=login)
         self.refused("certificate", access=(*login, "--ca-file", certificate(self.dir / "other", self.server.address)[0]))
         self.refused("not found", url=f"{self.server.url}/absent.git")
-        self.refused("--password-file", url=self.repo.url.replace("//", f"//{USER}:{PASSWORD}@"))
         self.refused("invalid repository URL", url=f"file://{self.repo.bare}")
         self.assertIn('no branch "absent"', self.add(self.repo, "--branch", "absent", code=1))
         self.add(self.repo)

@@ -19,6 +19,8 @@ use super::{Error, address, objects};
 const DEPTHS: [u32; 3] = [32, 1_500, 10_000];
 /// Room for a commit with a signature and a long message.
 const BYTES_PER_COMMIT: u64 = 1024;
+/// The most compressed bytes of an unpacked object, which a tiny delta can make large.
+const MAX_OBJECT_BYTES: u64 = 32 << 10;
 /// The offset of the number of objects in a pack's header.
 const COUNT_OFFSET: u64 = 8;
 
@@ -58,10 +60,9 @@ async fn search(download: &Download<'_>, new: &str, old: &str) -> Result<Option<
         pack.write_all_at(&download.depth.to_be_bytes(), COUNT_OFFSET)?;
         let mut git = Program::git(download.repository, &["unpack-objects", "-q"]);
         git.command.stdin(pack);
+        git.max_bytes = MAX_OBJECT_BYTES;
         // It always fails at the end of a truncated pack.
-        if let Err(error @ Error::TimedOut(_)) = git.run("read the history").await {
-            return Err(error);
-        }
+        let _ = git.run("read the history").await;
     }
     let list = ["cat-file", "--batch-all-objects", "--batch-check=%(objecttype) %(objectname)"];
     let listing = Program::git(download.repository, &list).text("read the history").await?;

@@ -42,12 +42,18 @@ pub fn unpack(bytes: &[u8]) -> Option<Tree> {
     for (path, mode, length) in index {
         tree.insert(path, File { mode, bytes: rest.split_off(..length)?.to_vec() });
     }
+    (rest.is_empty() && tree.len() <= MAX_TREE_FILES && invalid_path(&tree).is_none()).then_some(tree)
+}
+
+/// Returns a path that could not be written safely below the root of its tree.
+pub fn invalid_path(tree: &Tree) -> Option<&String> {
     let is_valid = |path: &String| {
-        path.len() <= MAX_PATH_BYTES && path.split('/').all(|part| !["", ".", ".."].contains(&part) && !part.contains('\0'))
+        path.len() <= MAX_PATH_BYTES
+            && path.split('/').all(|part| !["", ".", "..", ".git"].contains(&part) && !part.contains('\0'))
             // A file below a link would be written to the link's target.
             && path.match_indices('/').all(|(end, _)| !tree.contains_key(&path[..end]))
     };
-    (rest.is_empty() && tree.len() <= MAX_TREE_FILES && tree.keys().all(is_valid)).then_some(tree)
+    tree.keys().find(|path| !is_valid(path))
 }
 
 #[cfg(test)]

@@ -5,6 +5,7 @@ use std::io::{self, BufRead, BufReader, Read};
 use std::path::{Path, PathBuf};
 
 use skein_sources::job::{File, MAX_TREE_BYTES, MAX_TREE_FILES, Mode, Tree};
+use skein_sources::wire;
 
 use super::Error;
 use super::process::Program;
@@ -16,6 +17,7 @@ pub const COMMITS: &str = "refs/commits";
 /// The most bytes of a tree with git's framing.
 pub const MAX_COMMIT_BYTES: u64 = MAX_TREE_BYTES + (8 << 20);
 const MAX_SUBJECT_CHARS: usize = 100;
+const MAX_QUOTED_BYTES: usize = 200;
 
 /// A file in a repository's directory.
 pub struct Entry {
@@ -101,6 +103,8 @@ pub async fn tree(repository: &Path, id: &str) -> Result<Tree, Error> {
 
 /// Checks the output of `ls-tree`, and returns a tree in which each file holds its ID.
 fn outline(listing: &str) -> Result<Tree, String> {
+    let invalid =
+        |path: &str| format!("has the invalid path {:?}", &path[..path.floor_char_boundary(MAX_QUOTED_BYTES)]);
     let (mut tree, mut total, mut largest) = (Tree::new(), 0_u64, (0, ""));
     for entry in listing.split_terminator('\0') {
         let (fields, path) = entry.split_once('\t').unwrap_or_default();
@@ -115,9 +119,8 @@ fn outline(listing: &str) -> Result<Tree, String> {
         };
         let size: u64 = size.parse().unwrap_or(0);
         (total, largest) = (total.saturating_add(size), largest.max((size, path)));
-        let is_unsafe = path.split('/').any(|it| ["", ".", "..", ".git"].contains(&it));
-        if is_unsafe || tree.insert(path.to_owned(), File { mode, bytes: id.into() }).is_some() {
-            return Err(format!("has the invalid path {path:?}"));
+        if tree.insert(path.to_owned(), File { mode, bytes: id.into() }).is_some() {
+            return Err(invalid(path));
         }
         if tree.len() > MAX_TREE_FILES {
             return Err(format!("has more than {MAX_TREE_FILES} files"));
@@ -126,9 +129,8 @@ fn outline(listing: &str) -> Result<Tree, String> {
     if total > MAX_TREE_BYTES {
         return Err(format!("has more than {} MiB of files; the largest is {:?}", MAX_TREE_BYTES >> 20, largest.1));
     }
-    // A file below a link would be written through that link.
-    match tree.keys().find(|path| path.match_indices('/').any(|(at, _)| tree.contains_key(&path[..at]))) {
-        Some(path) => Err(format!("has the invalid path {path:?}")),
+    match wire::invalid_path(&tree) {
+        Some(path) => Err(invalid(path)),
         None => Ok(tree),
     }
 }

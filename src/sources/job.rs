@@ -78,6 +78,8 @@ pub struct Job {
     pub values_dir: Option<String>,
     /// The age identities for SOPS files.
     pub identities: Vec<String>,
+    /// The values that are kept out of plans and messages, besides the decrypted ones.
+    pub hidden: Vec<String>,
     /// The key of digests, which would otherwise let their readers test guesses of a secret.
     pub salt: [u8; 32],
     /// The [`Plan::digest`] with which the job ends without a plan.

@@ -95,5 +95,8 @@ fn deploy(agent: &Arc<Agent>, job: &Job, checkout: &Checkout<'_>) -> Result<Vec<
 
 fn redactor<'a>(job: &Job, checkout: &Checkout<'a>) -> Redactor<'a> {
     // An app's name is often that of its database too, and is public.
-    Redactor::new(checkout.root, checkout.values_read().filter(|it| *it != job.name))
+    Redactor::new(
+        checkout.root,
+        checkout.values_read().chain(job.hidden.iter().map(String::as_str)).filter(|it| *it != job.name),
+    )
 }

@@ -2,9 +2,17 @@
 import { describe, element, post } from "./client.js";
 
 const DRAFT = "draft ";
+// The drafts that localStorage does not hold in full, by their keys. Variables are passwords, and stay off the disk.
+const unsaved = new Map();
+addEventListener("beforeunload", (event) => unsaved.size && event.preventDefault());
+
+function forget(key) {
+  unsaved.delete(key);
+  localStorage.removeItem(key);
+}
 
 export const forgetDrafts = () =>
-  Object.keys(localStorage).forEach((key) => key.startsWith(DRAFT) && localStorage.removeItem(key));
+  [...unsaved.keys(), ...Object.keys(localStorage)].filter((key) => key.startsWith(DRAFT)).forEach(forget);
 
 const isTooLarge = (area) => new Blob([area.value]).size > area.dataset.maxBytes;
 
@@ -33,18 +41,21 @@ export function mount(root, signal, onDeployed) {
   const fields = () => new URLSearchParams(new FormData(form));
   const [original, base] = [String(fields()), form.elements.base.value];
   const say = (text, tone) => review.replaceChildren(element("p", `panel notice ${tone}`, text));
-  let isSaved = true;
+  const stored = () => unsaved.get(key) ?? localStorage[key] ?? "";
 
   function save() {
-    const draft = String(fields());
-    notice.hidden = draft === original;
-    root.toggleAttribute("data-in-use", draft !== original);
+    const draft = fields();
+    notice.hidden = String(draft) === original;
+    root.toggleAttribute("data-in-use", !notice.hidden);
+    if (notice.hidden) return forget(key);
+    unsaved.set(key, String(draft));
+    const hasVariables = Boolean(draft.get("variables"));
+    draft.set("variables", "");
     try {
-      if (draft === original) localStorage.removeItem(key);
-      else localStorage[key] = draft;
-      isSaved = true;
+      localStorage[key] = hasVariables ? `${draft}&partial` : draft;
+      if (!hasVariables) unsaved.delete(key);
     } catch {
-      isSaved = false;
+      // The storage is full, so the draft stays in memory.
     }
   }
 
@@ -74,7 +85,7 @@ export function mount(root, signal, onDeployed) {
     root.ariaBusy = null;
     const outcome = review.firstElementChild.dataset;
     if (outcome.deployed) {
-      if (localStorage[key] === sent) localStorage.removeItem(key);
+      if (stored() === sent) forget(key);
       return onDeployed([...review.querySelectorAll("p")], signal.aborted ? null : outcome.deployed);
     }
     if (outcome.base) {
@@ -84,7 +95,8 @@ export function mount(root, signal, onDeployed) {
     review.focus();
   }
 
-  for (const [name, value] of new URLSearchParams(localStorage[key] ?? "")) {
+  for (const [name, value] of new URLSearchParams(stored())) {
+    if (name === "partial") say("The variables that you had typed were not saved. Enter them again.", "warn");
     const control = form.elements.namedItem(name);
     if (control) Object.assign(control, control.type === "checkbox" ? { checked: true } : { value });
   }
@@ -101,5 +113,4 @@ export function mount(root, signal, onDeployed) {
     dispatchEvent(new Event("stale"));
   };
   for (const area of areas) area.onscroll = () => (area.previousElementSibling.scrollTop = area.scrollTop);
-  addEventListener("beforeunload", (event) => isSaved || event.preventDefault(), { signal });
 }

@@ -69,8 +69,8 @@ pub fn panel(source: &SourceSummary, app: &AppSummary) -> Markup {
             ("Verdict", html! { (verdict) small { "It " (summary::outcome(app.state)) "." } }),
             ("Running", html! { @if let Some(running) = running { (commit(source, running)) } }),
         ]))
-        @if !app.message.is_empty() { (notice(verdict.tone, shorten(&app.message))) }
         @if let Some(question) = &app.question { (list(Tone::Warn, "It needs your consent", &question.reasons)) }
+        @else if !app.message.is_empty() { (notice(verdict.tone, shorten(&app.message))) }
         (list(Tone::Bad, "The source takes no new commit", source.problem.as_slice()))
         (list(Tone::Warn, "Changed outside git", &app.drift))
         @if let Some(command) = &app.command { (shell_command(command)) }

@@ -5,7 +5,7 @@
 use hyper::StatusCode;
 use maud::Markup;
 
-use skein_sources::job::{Concern, Plan};
+use skein_sources::job::{Concern, Job, Plan};
 
 use super::input::Input;
 use super::project::{self, Project};
@@ -28,7 +28,7 @@ pub async fn act(viewer: &Viewer, fields: &Fields) -> Result<Markup, Failure> {
     let mut concerns = check_base(&project, base)?;
     let tree = input.tree();
     let files = Vec::from_iter(tree.values().map(|file| file.bytes.as_slice())).join(&0xff);
-    let proposal = match project::plan(viewer, project.job(), tree).await {
+    let proposal = match project::plan(viewer, Job { hidden: input.hidden(), ..project.job() }, tree).await {
         Ok(proposal) => proposal,
         Err(error) => return Ok(review::error(&input, &error)),
     };
@@ -44,7 +44,7 @@ pub async fn act(viewer: &Viewer, fields: &Fields) -> Result<Markup, Failure> {
     Ok(match proposal.apply().await {
         Ok(mut warnings) => {
             warnings.retain(|it| !shown.contains(it));
-            review::deployed(&input, name, &format!("/apps/{0}/{0}", project.namespace), &warnings)
+            review::deployed(name, &format!("/apps/{0}/{0}", project.namespace), &warnings)
         }
         Err(error) => review::interrupted(&input, &error, &Project::read(viewer, name)?.resumption()),
     })

@@ -18,15 +18,11 @@ pub const MAX_FORM_BYTES: usize = 1 << 20;
 
 const COMPOSE_FILE: &str = "compose.yaml";
 const ENV_FILE: &str = ".env";
-/// A shorter value is not masked, since it would match parts of ordinary words and numbers.
-const MIN_MASKED_BYTES: usize = 4;
 
 /// What the user wants to deploy.
 pub struct Input<'a> {
     fields: &'a Fields,
     stored: &'a BTreeMap<String, String>,
-    /// By their first bytes, the spellings and the names of the stored values that the form does not contain anyway.
-    hidden: BTreeMap<Vec<u8>, Vec<(String, &'a str)>>,
 }
 
 impl<'a> Input<'a> {
@@ -45,16 +41,7 @@ impl<'a> Input<'a> {
                 ));
             }
         }
-        let is_typed = |value: &str| ["file", "variables", "app"].iter().any(|it| fields.verbatim(it).contains(value));
-        let mut input = Self { fields, stored, hidden: BTreeMap::new() };
-        for (name, value) in stored.iter().filter(|it| it.1.len() >= MIN_MASKED_BYTES && !is_typed(it.1)) {
-            // A diff quotes annotations that are JSON themselves.
-            for spelling in [value.clone(), escaped(value), escaped(&escaped(value))] {
-                let start = spelling.as_bytes()[..MIN_MASKED_BYTES].to_vec();
-                input.hidden.entry(start).or_default().push((spelling, name));
-            }
-        }
-        Ok(input)
+        Ok(Self { fields, stored })
     }
 
     /// Returns the files. The typed variables come last, so they replace stored ones.
@@ -76,24 +63,10 @@ impl<'a> Input<'a> {
         (place.1 > 0).then_some(place)
     }
 
-    /// Replaces stored values in a job's text with their variables, also where `...` cuts one short.
-    pub fn mask(&self, mut text: &str) -> String {
-        let mut masked = String::new();
-        while let Some(next) = text.chars().next() {
-            let matched = |value: &str| {
-                let shared = value.chars().zip(text.chars()).take_while(|(a, b)| a == b);
-                let len: usize = shared.map(|it| it.0.len_utf8()).sum();
-                (len == value.len() || len > 0 && text[len..].starts_with("..")).then_some(len)
-            };
-            let candidates = text.as_bytes().get(..MIN_MASKED_BYTES).and_then(|start| self.hidden.get(start));
-            let longest = candidates.into_iter().flatten().filter_map(|it| Some((matched(&it.0)?, it.1))).max();
-            match longest {
-                Some((_, name)) => masked.extend(["${", name, "}"]),
-                None => masked.push(next),
-            }
-            text = &text[longest.map_or(next.len_utf8(), |it| it.0)..];
-        }
-        masked
+    /// Lists the stored values that the form does not contain anyway, as it may the name of an image.
+    pub fn hidden(&self) -> Vec<String> {
+        let is_typed = |value: &str| ["file", "variables"].iter().any(|it| self.fields.verbatim(it).contains(value));
+        self.stored.values().filter(|it| !is_typed(it)).cloned().collect()
     }
 
     /// Returns one line of an env file for each stored variable that stays.
@@ -103,12 +76,6 @@ impl<'a> Input<'a> {
         let escape = |value: &str| escapes.iter().fold(value.to_owned(), |text, (from, to)| text.replace(*from, to));
         kept.map(|(name, value)| format!("{name}=\"{}\"\n", escape(value))).collect()
     }
-}
-
-/// Returns a text as it appears between the quotes of a message.
-fn escaped(text: &str) -> String {
-    let quoted = format!("{text:?}");
-    quoted[1..quoted.len() - 1].to_owned()
 }
 
 #[cfg(test)]
@@ -137,14 +104,5 @@ mod tests {
         assert_eq!(values, [Some(AWKWARD), Some("new"), None]);
         let place = |line| input.place(&Problem { file: ENV_FILE.into(), line: Some(line), message: String::new() });
         assert_eq!([place(2), place(3)], [None, Some(("variables", 1))]);
-    }
-
-    #[test]
-    fn a_value_is_masked_also_when_it_is_quoted_cut_or_starts_with_another() {
-        let long = "0123456789".repeat(9);
-        let stored = stored(&[("A", AWKWARD), ("B", "0123"), ("LONG", long.as_str()), ("USER", "postgres")]);
-        let fields = Fields::parse("file=image: postgres");
-        let masked = Input::new(&fields, &stored).unwrap().mask(&format!("{AWKWARD:?} {}... postgres", &long[..45]));
-        assert_eq!(masked, "\"${A}\" ${LONG}... postgres");
     }
 }

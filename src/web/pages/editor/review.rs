@@ -28,12 +28,12 @@ pub fn plan(input: &Input<'_>, plan: &Plan, concerns: &[String], token: &str, is
             h2 { "Plan" }
             @if is_again { (notice(Tone::Warn, "Nothing was deployed, because the app or the plan has changed meanwhile. This is the new plan.")) }
             div.panel.padded {
-                @for it in &plan.changes { (change(input, it)) }
+                @for it in &plan.changes { (change(it)) }
                 @for item in &plan.kept { p { (Badge::new(Tone::Idle, "Keep")) " " (item) " is no longer used, and keeps its data" } }
                 @if plan.changes.is_empty() { p { "No object changes. Deploy only stores the file and the variables." } }
             }
             @for (index, concern) in concerns.iter().enumerate() {
-                label.panel.notice.bad { input type="checkbox" name={ "consent:" (index) } required; strong { " I accept: " } (input.mask(concern)) }
+                label.panel.notice.bad { input type="checkbox" name={ "consent:" (index) } required; strong { " I accept: " } (concern) }
             }
             div.buttons { input type="hidden" name="accepted" value=(token); button.primary { "Deploy" } }
         }
@@ -41,11 +41,11 @@ pub fn plan(input: &Input<'_>, plan: &Plan, concerns: &[String], token: &str, is
 }
 
 /// Renders the messages that the script shows on its way to the app's page at `url`.
-pub fn deployed(input: &Input<'_>, name: &str, url: &str, warnings: &[Problem]) -> Markup {
+pub fn deployed(name: &str, url: &str, warnings: &[Problem]) -> Markup {
     html! {
         div data-deployed=(url) {
             p.ok { (name) " is deployed." }
-            @for warning in warnings.iter().take(MAX_LINES) { p.bad { (line(input, &warning.message)) } }
+            @for warning in warnings.iter().take(MAX_LINES) { p.bad { (line(&warning.message)) } }
         }
     }
 }
@@ -68,12 +68,12 @@ fn problem(input: &Input<'_>, tone: Tone, problem: &Problem) -> Markup {
                 } " "
             }
             strong { @if tone == Tone::Bad { "Error: " } @else { "Warning: " } }
-            (line(input, &problem.message))
+            (line(&problem.message))
         },
     )
 }
 
-fn change(input: &Input<'_>, change: &Change) -> Markup {
+fn change(change: &Change) -> Markup {
     let tone = match change.verb {
         Verb::Create | Verb::Update => Tone::Ok,
         Verb::Recreate => Tone::Warn,
@@ -84,15 +84,15 @@ fn change(input: &Input<'_>, change: &Change) -> Markup {
         @if change.diff.is_empty() { p { (title) } } @else {
             details open[change.verb != Verb::Create] {
                 summary { (title) }
-                @for text in change.diff.iter().take(MAX_LINES) { code { (line(input, text)) } }
+                @for text in change.diff.iter().take(MAX_LINES) { code { (line(text)) } }
                 (rest(change.diff.len(), "more line"))
             }
         }
     }
 }
 
-fn line(input: &Input<'_>, text: &str) -> String {
-    shorten(&printable(&input.mask(text)), MAX_LINE_CHARS)
+fn line(text: &str) -> String {
+    shorten(&printable(text), MAX_LINE_CHARS)
 }
 
 fn rest(total: usize, noun: &str) -> Markup {

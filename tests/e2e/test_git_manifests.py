@@ -222,6 +222,9 @@ class Manifests(GitLab):
         sh(tool("helm"), "create", self.dir / "sub")
         (self.dir / "sub/crds").mkdir()
         (self.dir / "sub/crds/a.yaml").write_text(crd("size").replace("example.org", "example.net").replace("tore", "hop"))
+        rbac = "rbac.authorization.k8s.io/v1"
+        binding = manifest("RoleBinding", "r", rbac, roleRef={"kind": "Role", "name": "r"}, subjects=[{"kind": "ServiceAccount", "name": "a"}])
+        (self.dir / "sub/templates/rbac.yaml").write_text(binding + "---\n" + manifest("Role", "r", rbac))
         sh(tool("helm"), "package", self.dir / "sub", "-d", self.dir)
         self.start("packed", {"Chart.yaml": CHART + "dependencies: [{name: sub, version: 0.1.0}]\n",
                               "charts/sub-0.1.0.tgz": (self.dir / "sub-0.1.0.tgz").read_bytes(),

@@ -61,9 +61,11 @@ pub async fn steps(job: &Job, api: &Api<'_>, app: &App, obsolete: &[Value]) -> R
             found => found.map_err(Error::refused)?.is_none(),
         };
     let mut checker = Checker { job, api, app, obsolete, done: Vec::new(), definitions: Vec::new() };
-    for is_first in [true, false] {
+    let round =
+        |it: &Manifest| if matches!(it.kind(), "Namespace" | CRD) { 0 } else { 2 - u8::from(is_foundation(it)) };
+    for current in 0..3 {
         let all = is_missing.then_some(&namespace).into_iter().chain(&app.manifests);
-        let steps = stream::iter(all.filter(|it| is_foundation(it) == is_first)).map(|it| checker.step(it));
+        let steps = stream::iter(all.filter(|it| round(it) == current)).map(|it| checker.step(it));
         let steps: Vec<_> = steps.buffered(MAX_CONCURRENT_REQUESTS).try_collect().await?;
         let changed = steps.iter().filter(|it| it.item.kind == CRD && it.action != Action::Keep);
         checker.definitions.extend(changed.filter_map(|it| Definition::of(&it.result)));

@@ -1,9 +1,11 @@
 #!/usr/bin/env python3
 """Sources on real servers: HTTPS, SSH and Gitea. No fault of a server or of the cache changes an app, and history is not downloaded."""
 
+import contextlib
 import json
 import os
 import shutil
+import sqlite3
 import sys
 import time
 import unittest
@@ -46,7 +48,7 @@ class Remotes(GitLab):
         return self.wait_until("a question", lambda it: it["question"], seconds=300)
 
     def cache(self):
-        return next(it for it in DATA.glob("*/*/cache.git") if it.parent.name.startswith(self.source))
+        return DATA / "git" / get("secret", "-n", "kube-system", f"skein-sync.source.{self.source}")["metadata"]["uid"] / "cache.git"
 
     def written(self):
         return {it: it.stat().st_mtime_ns for it in self.cache().parent.rglob("*")}
@@ -313,7 +315,10 @@ class Remotes(GitLab):
             self.wait_for_page(8090, text)
             started = eventually("the new container", lambda text=text: container(text))["State"]["StartedAt"]
             times.append(datetime.fromisoformat(started).timestamp() - pushed)
-        print("seconds from a push to the start of the new container:", *(f"{it:.2f}" for it in times))
+            with contextlib.closing(sqlite3.connect(f"file:{self.dir}/gitea/data/gitea.db?mode=ro", uri=True)) as database:
+                called = database.execute("SELECT max(delivered) FROM hook_task").fetchone()[0] / 1e9 - pushed
+            fetched = (self.cache() / "refs/commits" / commit).stat().st_mtime - pushed
+            print(f"seconds after a push: webhook {called:.2f}, fetched {fetched:.2f}, new container started {times[-1]:.2f}")
         check_bound(self, "seconds from a push to the new version", min(times), 15)
 
 

@@ -13,6 +13,8 @@ use serde_json::{Value, json};
 
 use skein_base::time::Wall;
 use skein_insight::text;
+pub use skein_insight::why::sources::PREFIX;
+use skein_insight::why::sources::{APP_NAMESPACE, PROBLEM, SOURCE};
 use skein_object::typed::{Data, Metadata};
 use skein_object::{Key, kinds};
 use skein_state::storage;
@@ -24,8 +26,6 @@ use crate::{App, Source, State, Status};
 
 /// The namespace of the objects.
 pub const NAMESPACE: &str = "kube-system";
-/// The start of all their names.
-pub const PREFIX: &str = "skein-sync.";
 /// The name of the Secret with the cluster's age key.
 pub const CLUSTER_KEY: &str = "skein-sync.key";
 /// The entry of a key's Secret, in the format of `age-keygen`.
@@ -34,9 +34,6 @@ pub const IDENTITIES: &str = "keys.txt";
 const DOCUMENT: &str = "json";
 const STATUS: &str = "skein.dev/sync-status";
 const RENEWED: &str = "skein.dev/sync-renewed";
-const PROBLEM: &str = "skein.dev/sync-problem";
-const PROBLEM_SOURCE: &str = "skein.dev/sync-source";
-const PROBLEM_NAMESPACE: &str = "skein.dev/sync-namespace";
 const MAX_PROBLEM_CHARS: usize = 1_000;
 
 /// Returns the key of a source's Secret.
@@ -121,7 +118,7 @@ pub fn write_app(view: &Snapshot, source: &str, app: &App) -> Change {
             matches!(app.state, State::RolledBack | State::Failed | State::Invalid | State::Refused | State::Waiting);
         let problem = format!("Commit {} of {} {}. {}", app.commit.short(), app.name, outcome(app.state), app.message);
         set_problem(secret, source, is_stuck.then_some(problem));
-        secret["metadata"]["annotations"][PROBLEM_NAMESPACE] = app.namespace.as_str().into();
+        secret["metadata"]["annotations"][APP_NAMESPACE] = app.namespace.as_str().into();
     })
 }
 
@@ -161,7 +158,7 @@ fn set_document(secret: &mut Value, document: &impl Serialize) {
 fn set_problem(object: &mut Value, source: &str, problem: Option<String>) {
     object["metadata"]["labels"] = json!({PROBLEM: problem.is_some().to_string()});
     let problem = text::shorten(&problem.unwrap_or_default(), MAX_PROBLEM_CHARS);
-    object["metadata"]["annotations"] = json!({PROBLEM: problem, PROBLEM_SOURCE: source});
+    object["metadata"]["annotations"] = json!({PROBLEM: problem, SOURCE: source});
 }
 
 fn set_owner(object: &mut Value, view: &Snapshot, source: &str) {

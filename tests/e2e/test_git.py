@@ -153,6 +153,15 @@ class Commits(GitLab):
         self.assertIn("empty", self.wait_for("store", "Waiting", split)["message"])
         self.assertEqual(pods("store"), [])
 
+    def test_a_first_version_that_fails_stays_and_its_advice_names_the_source(self):
+        repository = self.repository("first")
+        commit = repository.commit({"fresh/compose.yaml": web("1", image="web:late", pull_policy="never")})
+        self.add(repository)
+        self.wait_for("fresh", "Failed", commit)
+        self.assertIn("agent sync now first", laptop("why", "fresh", code=None))
+        web_image("web:late")
+        self.wait_for("fresh", commit=commit)
+
     def test_only_a_version_that_has_passed_becomes_the_good_one(self):
         def app(text, **keys):
             return {"trial/compose.yaml": web(text, **keys) + f"  spare: {json.dumps({'image': 'web:1', 'scale': 0, 'command': ['echo', text]})}\n"}

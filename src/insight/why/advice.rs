@@ -5,7 +5,7 @@ use std::collections::BTreeMap;
 use skein_object::Key;
 use skein_state::store::Entry;
 
-use super::support;
+use super::{sources, support};
 use super::workloads::{self, kubectl, owners};
 use crate::apps::{self, App};
 use crate::text::{self, operand};
@@ -25,7 +25,7 @@ pub fn adapt(scope: &Scope<'_>, findings: &mut [Finding]) {
         if origin::is_composed(entry)
             && let Some(app) = projects.entry(namespace).or_insert_with(|| origin::project(scope, namespace))
         {
-            for_compose(finding, entry, app);
+            for_compose(scope, finding, entry, app);
         } else if let Some(release) = apps::release_of(entry).filter(|_| is_edit(finding, &entry.key)) {
             let edit = finding.command.replace(format!("helm get values {} -n {namespace} --all", operand(&release)));
             finding
@@ -41,7 +41,7 @@ pub fn subject<'a>(scope: &Scope<'a>, finding: &Finding) -> Option<&'a Entry> {
     Some(owners::workload(scope, scope.get(&finding.object.key()?).found()?))
 }
 
-fn for_compose(finding: &mut Finding, entry: &Entry, app: &App) {
+fn for_compose(scope: &Scope<'_>, finding: &mut Finding, entry: &Entry, app: &App) {
     let (compose, service) = (format!("agent compose -p {}", operand(&app.name)), apps::service_name(entry));
     if let Some((node, paths)) = origin::pin(entry).filter(|_| PLACEMENT.contains(&finding.cause.as_str())) {
         finding.evidence.push(format!("The bind mount of {} pins it to node {node}.", support::list(&paths)));
@@ -51,8 +51,12 @@ fn for_compose(finding: &mut Finding, entry: &Entry, app: &App) {
             true => format!("{}the service {service}", setting(&finding.cause)),
             false => "this".into(),
         };
-        finding.evidence.push(format!("Change {part} in the Compose file, and run the command in its directory."));
-        finding.command = Some(format!("{compose} up -d"));
+        let (step, command) = match sources::of_namespace(scope, &entry.key.namespace) {
+            Some(source) => ("push it", format!("agent sync now {} --wait", operand(&source))),
+            None => ("run the command in its directory", format!("{compose} up -d")),
+        };
+        finding.evidence.push(format!("Change {part} in the Compose file, and {step}."));
+        finding.command = Some(command);
     } else if finding.log.as_ref().is_some_and(|log| log.container == entry.key.name) {
         finding.command = Some(format!("{compose} logs --tail 50 {}", operand(&service)));
     }

@@ -10,7 +10,7 @@ mod locks;
 mod notes;
 mod other;
 mod outage;
-mod sources;
+pub mod sources;
 mod storage;
 pub(crate) mod support;
 pub(crate) mod traffic;

@@ -15,11 +15,17 @@ use crate::text;
 /// The cause for an app. Its verdict is notified instead.
 pub const NOT_DEPLOYED: &str = "CommitNotDeployed";
 
+/// The start of the names of a source's objects.
+pub const PREFIX: &str = "skein-sync.";
+/// The label of an object with a problem, and the annotation that describes it.
+pub const PROBLEM: &str = "skein.dev/sync-problem";
+/// The annotation with the name of an object's source.
+pub const SOURCE: &str = "skein.dev/sync-source";
+/// The annotation of an app's record with its namespace.
+pub const APP_NAMESPACE: &str = "skein.dev/sync-namespace";
+
 const STUCK: &str = "SourceStuck";
 const NAMESPACE: &str = "kube-system";
-const PREFIX: &str = "skein-sync.";
-/// The label of an object with a problem, and the annotation that describes it.
-const PROBLEM: &str = "skein.dev/sync-problem";
 /// The time within which a node takes a new source.
 const START_TIMEOUT: Duration = Duration::from_secs(60);
 
@@ -38,10 +44,19 @@ pub fn problems(scope: &Scope<'_>, namespace: Option<&str>) -> Vec<Finding> {
     all.filter(|entry| is_of_source(&entry.key)).filter_map(|entry| finding(entry)).collect()
 }
 
+/// Returns the source that deploys an app in `namespace`.
+pub(super) fn of_namespace(scope: &Scope<'_>, namespace: &str) -> Option<String> {
+    scope.snapshot.list(&kinds::SECRET, Some(NAMESPACE)).filter(|it| is_of_source(&it.key)).find_map(|entry| {
+        let object = entry.mentions(namespace).then(|| entry.value())?;
+        let metadata = Metadata::of_object(&object);
+        metadata.annotation(SOURCE).filter(|_| metadata.annotation(APP_NAMESPACE) == Some(namespace)).map(str::to_owned)
+    })
+}
+
 fn marked(scope: &Scope<'_>, entry: &Entry, namespace: Option<&str>) -> Option<Finding> {
     let object = entry.value();
     let annotation = |name: &str| Metadata::of_object(&object).annotation(name).filter(|it| !it.is_empty());
-    let own = annotation("skein.dev/sync-namespace");
+    let own = annotation(APP_NAMESPACE);
     let is_visible = scope.may_get(&entry.key) || (own.is_some() && scope.may_list(&kinds::POD, own));
     if !is_visible || (namespace.is_some() && namespace != own) {
         return None;
@@ -50,7 +65,7 @@ fn marked(scope: &Scope<'_>, entry: &Entry, namespace: Option<&str>) -> Option<F
     let key = own.map_or_else(|| entry.key.clone(), |name| Key::cluster(&kinds::NAMESPACE, name));
     let mut finding = Finding::warning(cause, &key, annotation(PROBLEM)?);
     finding.remove_logs();
-    Some(finding.command(status_command(annotation("skein.dev/sync-source")?)))
+    Some(finding.command(status_command(annotation(SOURCE)?)))
 }
 
 fn unstarted(scope: &Scope<'_>, entry: &Entry) -> Option<Finding> {

@@ -13,7 +13,8 @@ CRATES = sorted(f"skein_{manifest.parent.name}" for manifest in ROOT.glob("src/*
 # Crates whose unit tests use sockets, files or timers.
 IO_CRATES = {
     f"skein_{name}"
-    for name in "agent api backup blockdev certificates cli config disk distribution handle host http images io mesh net pki runtime volumes web".split()
+    for name in """agent api backup blockdev certificates cli client config deploy disk distribution gitsync handle host http images io
+                   mesh net pki runner runtime volumes web""".split()
 }
 
 AGENT = "testnet/build"
@@ -92,6 +93,7 @@ GATE = {
     "kubectl": modules("kubectl/kubectl workloads"),
     "clients": modules("clients/clients"),
     "compose": modules("compose container_options compose_networks images image_push compose_adopt compose_routes"),
+    "sources": [python("git", "-k", "a_bad_commit", "-k", "no_rename")],
     "differential": modules("differential/replay nginx/nginx"),
     # `synchronous` runs alone, since another testnet's mount namespaces would keep the disks alive whose power it cuts.
     "e2e": modules("""

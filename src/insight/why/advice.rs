@@ -5,8 +5,8 @@ use std::collections::BTreeMap;
 use skein_object::Key;
 use skein_state::store::Entry;
 
-use super::{sources, support};
 use super::workloads::{self, kubectl, owners};
+use super::{sources, support};
 use crate::apps::{self, App};
 use crate::text::{self, operand};
 use crate::{Finding, Scope, origin};

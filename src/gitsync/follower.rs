@@ -13,7 +13,7 @@ use skein_sources::schedule::Schedule;
 use skein_sources::{App, Source, State, Verdict, judge, stored};
 use skein_state::store::Snapshot;
 
-use crate::lease::{self, Lease};
+use crate::lease::Lease;
 use crate::poll::{self, Head, Polled};
 use crate::report;
 use crate::steps::Work;
@@ -157,16 +157,12 @@ impl Follower {
     async fn judge(&self, view: &Snapshot) -> Option<Duration> {
         let mut intervals = Vec::new();
         for app in stored::apps(view, &self.source.name).iter().filter(|app| !self.schedule.is_busy(&app.name)) {
+            intervals.extend(self.lease.annotate(app).await.err().map(|_| RETRY_INTERVAL));
             intervals.push(match app.progress() {
                 Some(State::Watching) => WATCH_INTERVAL,
                 Some(State::Waiting | State::Failed) => RETRY_INTERVAL,
                 _ => continue,
             });
-            for change in judge::retries(view, app) {
-                if self.lease.renew().await.is_ok() {
-                    lease::commit(&self.lease.context, change).await.ok();
-                }
-            }
             let judgement = judge::of(view, app, self.started, clock::now().wall);
             self.lease.update_app(&app.name, &mut |view, app| app.judged(view, &judgement)).await.ok();
         }

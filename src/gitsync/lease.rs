@@ -7,13 +7,13 @@
 use std::sync::{Arc, Mutex, PoisonError};
 use std::time::Duration;
 
-use anyhow::ensure;
+use anyhow::{bail, ensure};
 use tokio::time::{sleep, timeout};
 
 use skein_base::time::Mono;
 use skein_host::clock;
 use skein_object::{Key, kinds};
-use skein_sources::{App, Status, stored};
+use skein_sources::{App, Status, judge, mounts, stored};
 use skein_state::storage::disk::is_reachable;
 use skein_state::store::{Change, Snapshot};
 
@@ -27,6 +27,8 @@ const RENEW_INTERVAL: Duration = Duration::from_secs(3);
 const FAILOVER_DELAY: Duration = Duration::from_secs(5);
 /// The label of a node that lets the others go first, since it is often far from the repository.
 const WITNESS_ROLE: &str = "node-role.kubernetes.io/witness";
+/// The tries to change workloads, whose controllers write them too.
+const MAX_TRIES: usize = 5;
 /// Timeout for a write.
 const WRITE_TIMEOUT: Duration = Duration::from_secs(10);
 
@@ -121,6 +123,22 @@ impl Lease {
             tracing::info!(source = self.source, app = name, commit = app.commit.short(), state = ?app.state, "sync");
         }
         Ok(())
+    }
+
+    /// Writes the annotations by which an app's record steers the rollback controller.
+    pub async fn annotate(&self, app: &App) -> anyhow::Result<()> {
+        for _ in 0..MAX_TRIES {
+            let view = self.view();
+            let changes = Vec::from_iter(mounts::marks(&view, app).into_iter().chain(judge::retries(&view, app)));
+            if changes.is_empty() {
+                return Ok(());
+            }
+            self.renew().await?;
+            for change in changes {
+                commit(&self.context, change).await.ok();
+            }
+        }
+        bail!("failed to annotate the workloads of {}", app.name)
     }
 
     async fn write_status(&self, is_renewal: bool, edit: &(dyn Fn(&mut Status) + Sync)) -> anyhow::Result<()> {

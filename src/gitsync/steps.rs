@@ -151,6 +151,7 @@ impl Work {
 
     /// Applies the job of an attempt or of its return, and records its end.
     async fn complete(&self, proposal: Proposal, is_last: bool) -> anyhow::Result<bool> {
+        self.lease.annotate(&stored::app(&self.lease.view(), &self.source.name, &self.name)?).await?;
         let done = self.apply(proposal).await?;
         self.update(&mut |view, app| match &done {
             Ok((plan, warnings)) => app.applied(view, plan, warnings),

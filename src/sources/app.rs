@@ -95,6 +95,8 @@ pub struct Attempt {
     pub state: State,
     /// The cause of that state.
     pub message: String,
+    /// Whether mounted files have changed since the last good commit.
+    pub changes_files: bool,
     /// The time at which it began.
     pub began: Wall,
     /// The workloads before it, by their uids.
@@ -168,6 +170,11 @@ impl App {
 }
 
 impl Attempt {
+    /// Whether the app has mounted files that are not known to be good, and can still go back.
+    pub fn has_new_files(&self) -> bool {
+        self.changes_files && (self.is_unfinished() || matches!(self.state, State::Watching | State::Waiting))
+    }
+
     /// Whether it still has objects to write.
     pub fn is_unfinished(&self) -> bool {
         matches!(self.state, State::Applying | State::Returning)

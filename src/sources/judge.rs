@@ -93,11 +93,12 @@ pub(crate) fn with_applied(view: &Snapshot, app: &App) -> BTreeMap<String, Basel
 
 /// Returns the changes that let templates start which failed in an earlier commit: the repair may be in another service.
 pub fn retries(view: &Snapshot, app: &App) -> Vec<Change> {
+    let Some(attempt) = app.attempt.as_ref().filter(|it| it.state == State::Watching) else { return Vec::new() };
     let retry = |mut it: Subject<'_>| {
         let (failure, hold) = it.record.failure.as_ref().zip(it.record.hold.as_ref())?;
         let is_held = it.record.phase == Phase::Idle && hold.version == failure.version && hold.version == it.wanted();
         let is_due = is_held && it.before.failed_at == Some(failure.at) && failure.not_reverted.is_none();
-        let token = app.attempt.as_ref()?.began.0.to_string();
+        let token = attempt.began.0.to_string();
         (is_due && Workload::of(&it.object).metadata().annotation(RETRY) != Some(&token)).then(|| {
             it.object["metadata"]["annotations"][RETRY] = token.into();
             storage::update(it.entry, it.object)

@@ -9,6 +9,7 @@ pub mod drift;
 pub mod job;
 pub mod judge;
 pub mod layout;
+pub mod mounts;
 pub mod schedule;
 pub mod settings;
 mod source;

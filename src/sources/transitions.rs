@@ -11,7 +11,7 @@ use skein_state::store::Snapshot;
 
 use crate::job::{Error, Format, Item, Job, Plan, Problem};
 use crate::judge::{self, Judgement};
-use crate::{App, Attempt, Commit, Question, Source, State, Verdict, drift, stored};
+use crate::{App, Attempt, Commit, Question, Source, State, Verdict, drift, mounts, stored};
 
 /// The most verdicts that wait for the webhook, and the most warnings that are kept.
 const MAX_LISTED: usize = 20;
@@ -95,6 +95,7 @@ impl App {
             dir: job.dir.clone(),
             format: job.format,
             digest: plan.digest.clone(),
+            changes_files: mounts::are_changed_by(plan) || self.attempt.as_ref().is_some_and(Attempt::has_new_files),
             began: now,
             before: judge::baselines(view, self),
             ..Attempt::default()

@@ -8,6 +8,7 @@ Invariants:
 
 import json
 import os
+import shutil
 import signal
 import time
 import unittest
@@ -86,6 +87,29 @@ class Commits(GitLab):
         self.assertIn("wiki/compose.yaml:3", self.wait_for("wiki", "Invalid", fixed)["message"])
         self.wait_for("shop", commit=fixed)
         self.assertEqual((self.page(8101), inside("shop", "cat /data/rows"), pods("wiki")), ("3", "old", wiki))
+
+    def test_the_old_version_never_starts_with_the_files_of_a_failed_commit(self):
+        def apps(image, mode):
+            script = "cat /conf/mode >>/data/starts; grep -q good /conf/mode && exec sleep 9999; sleep 4; exit 1"
+            keys = {"image": image, "volume": True, "command": ["sh", "-c", script], "x-skein": {"rollback": True}}
+            files = {f"{app}/compose.yaml": web("1", volumes=["data:/data", f"./conf:/conf:{access}"], **keys) for app, access in kinds.items()}
+            return files | {f"{app}/conf/mode": f"{mode}\n" for app in kinds}
+
+        kinds = {"map": "ro", "claim": "rw"}
+        repository, _ = self.deploy("files", apps("web:1", "good"))
+        bad, holder = repository.commit(apps("web:2", "bad")), self.status()["node"]
+        self.wait_for_head(bad)
+        # The return is late while the last good commit cannot be read.
+        self.addCleanup(self.server.start)
+        self.server.stop()
+        shutil.rmtree(RUN / holder / "data/git")
+        for app in kinds:
+            self.wait_for(app, "Refused", bad, poll=False)
+        time.sleep(10)
+        self.server.start()
+        for app in kinds:
+            self.wait_for(app, "RolledBack", bad)
+            self.assertEqual(set(inside(app, "cat /data/starts /conf/mode").split()), {"good"}, app)
 
     def test_a_repair_waits_for_no_verdict_and_a_failed_version_can_be_retried(self):
         repository, _ = self.deploy("repair", {"slow/compose.yaml": web("1", 8111, volume=True, **QUICK)})

@@ -76,6 +76,7 @@ mod tests;
 
 use std::time::Duration;
 
+pub use rollback::gate::FILES_CHANGED;
 pub use affected::{affected, always, keys_for_entry};
 pub use caretaker::{MADE_BY_CARETAKER, is_made_by_caretaker, reconcile_as_caretaker};
 pub use horizontal_pod_autoscaler::{

@@ -16,6 +16,11 @@ use skein_updates::rollback::{self, History, Phase, Policy, REPORT_LOG, Record, 
 use super::super::{Plan, edit};
 use super::{deleted, jobs, stalled};
 
+/// Annotation of a workload whose update has also changed files that its old version mounts, with the Unix time of
+/// that update. After a failure no pod is created until its author has put the files back and removed it.
+pub const FILES_CHANGED: &str = "skein.dev/rollback-files-changed";
+/// Maximum seconds for which the old version waits for that.
+const FILES_TIMEOUT: i64 = 300;
 /// Retry interval for a pod that may not be created yet.
 const RETRY_INTERVAL: Duration = Duration::from_millis(250);
 
@@ -101,7 +106,7 @@ pub fn restrict(view: &Snapshot, key: &Key, mut plan: Plan, now: Wall) -> Plan {
     }
     annotate_pods(record.as_ref(), owner, &mut plan.changes);
     name_retained_images(view, owner, &mut plan.changes);
-    let may_create = record.is_none_or(|record| may_create(&record, owner)) && !jobs::is_held(view, owner, now);
+    let may_create = record.is_none_or(|record| may_create(&record, owner) && !awaits_files(view, &record, owner, now)) && !jobs::is_held(view, owner, now);
     let active = Record::active(view, &key.namespace).into_iter().filter_map(|lease| Record::read(lease));
     let stopped: Vec<Record> = active.filter(Record::is_stopped).collect();
     let is_stopped =
@@ -112,6 +117,14 @@ pub fn restrict(view: &Snapshot, key: &Key, mut plan: Plan, now: Wall) -> Plan {
         plan.requeue_after(RETRY_INTERVAL);
     }
     plan.restrict(is_allowed)
+}
+
+/// Returns whether the old version would start with the files of the failed one, which could damage the restored data.
+fn awaits_files(view: &Snapshot, record: &Record, owner: &Entry, now: Wall) -> bool {
+    let Some(failure) = record.failure.as_ref().filter(|it| it.not_reverted.is_none()) else { return false };
+    let changed = || edit::annotation(&rollback::workload_of(view, owner.uid)?.value(), FILES_CHANGED)?.parse().ok();
+    now < Wall::from_secs(failure.at.max(record.watch.at).saturating_add(FILES_TIMEOUT))
+        && changed().is_some_and(|since: i64| since <= failure.at)
 }
 
 fn annotate_pods(record: Option<&Record>, owner: &Arc<Entry>, changes: &mut [Change]) {

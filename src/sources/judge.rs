@@ -126,12 +126,10 @@ pub fn objections(view: &Snapshot, app: &App) -> Vec<String> {
     subjects(view, app).iter().filter_map(objection).collect()
 }
 
-/// Says which workloads have run a new image on data that no rollback restores.
+/// Says which workloads may have run a new version on data that no rollback restores.
 pub(crate) fn unrestored(view: &Snapshot, app: &App) -> Option<String> {
     let is_affected = |it: &&Subject<'_>| {
-        let applied = History::of(view, it.entry).find(&it.before.applied).map(|it| images::declared(&it.template));
-        it.restores_data() == Some(false)
-            && applied.is_some_and(|images| !it.before.images.is_empty() && images != it.before.images)
+        it.restores_data() == Some(false) && !it.before.images.is_empty() && it.before.applied != it.before.version
     };
     let names = Vec::from_iter(subjects(view, app).iter().filter(is_affected).map(Subject::name)).join(", ");
     (!names.is_empty()).then(|| format!("The data of {names} is not restored, which needs `rollback: true`."))

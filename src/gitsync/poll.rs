@@ -131,6 +131,10 @@ async fn examine(
     {
         reasons.push(format!("It does not follow {}, as after a force-push, and may be older.", former.short()));
     }
+    if let Some(former) = former.filter(|_| status.head.is_none()) {
+        reasons
+            .push(format!("The cluster was restored at commit {}, and a later one may be the reason.", former.short()));
+    }
     let head = Head::load(lease, source, commit).await?;
     ensure!(
         !head.layout.is_empty() || apps.iter().any(|app| app.running().is_some()),

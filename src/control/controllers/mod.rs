@@ -76,7 +76,6 @@ mod tests;
 
 use std::time::Duration;
 
-pub use rollback::gate::FILES_CHANGED;
 pub use affected::{affected, always, keys_for_entry};
 pub use caretaker::{MADE_BY_CARETAKER, is_made_by_caretaker, reconcile_as_caretaker};
 pub use horizontal_pod_autoscaler::{
@@ -84,6 +83,7 @@ pub use horizontal_pod_autoscaler::{
     plan as scale_by_load,
 };
 pub use registry::Controller;
+pub use rollback::gate::FILES_CHANGED;
 pub use service_account_token::{Unsigned, holds_token};
 pub use volume::{Candidate, candidates as failover_candidates};
 

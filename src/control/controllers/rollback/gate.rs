@@ -106,7 +106,8 @@ pub fn restrict(view: &Snapshot, key: &Key, mut plan: Plan, now: Wall) -> Plan {
     }
     annotate_pods(record.as_ref(), owner, &mut plan.changes);
     name_retained_images(view, owner, &mut plan.changes);
-    let may_create = record.is_none_or(|record| may_create(&record, owner) && !awaits_files(view, &record, owner, now)) && !jobs::is_held(view, owner, now);
+    let may_create = record.is_none_or(|record| may_create(&record, owner) && !awaits_files(view, &record, owner, now))
+        && !jobs::is_held(view, owner, now);
     let active = Record::active(view, &key.namespace).into_iter().filter_map(|lease| Record::read(lease));
     let stopped: Vec<Record> = active.filter(Record::is_stopped).collect();
     let is_stopped =

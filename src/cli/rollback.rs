@@ -60,7 +60,11 @@ pub fn run(args: &Args, settings_file: Option<PathBuf>) -> anyhow::Result<()> {
     let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build()?;
     let steps = runtime.block_on(plan(args, &client, &text, &named))?;
     steps.iter().flat_map(|(_, proposal)| &proposal.effects).try_for_each(|line| say(&printable(line)))?;
-    if named.app.as_ref().is_some_and(|app| app.source == Source::Compose) && !args.keep && !args.retry {
+    let first = steps.first().filter(|_| !args.keep && !args.retry);
+    if let Some(reminder) = first.and_then(|(subject, _)| super::sync::reminder(&client.detached(), subject.namespace))
+    {
+        say(&format!("Mounted files are not taken back. {reminder}"))?;
+    } else if named.app.as_ref().is_some_and(|app| app.source == Source::Compose) && !args.keep && !args.retry {
         say("Other services stay as they are. Change the Compose file too, since the next `up` applies it.")?;
     }
     if args.dry_run {

@@ -24,10 +24,24 @@ pub struct Remembered {
     pub files: Vec<(String, String)>,
     /// The variables. Their values are empty unless they come from the browser, and so exist nowhere else.
     pub variables: BTreeMap<String, String>,
+    /// The kind of value that each used variable had.
+    #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
+    pub supplies: BTreeMap<String, Supply>,
     /// The reason why the first file and the variables alone would give another app, as a clause.
     pub obstacle: Option<String>,
     /// The sender of the files.
     pub origin: Origin,
+}
+
+/// The kinds of a variable's value, the weakest first.
+#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
+pub enum Supply {
+    /// It is empty or not set.
+    Empty,
+    /// It is a default, or comes from a service's `env_file`.
+    Other,
+    /// It is set for the project.
+    Set,
 }
 
 /// The sender of a project's files.

@@ -188,6 +188,17 @@ class Compose(Lab):
         for command in ("up", "down"):
             self.assertIn('git source "taken"', project("--dry-run", command))
 
+    def test_a_takeover_waits_for_a_variable_that_git_lacks(self):
+        text = file(text="$PW ${WORD:-default}")
+        Project("unset", text, node=None, files={".env": "PW=a\nWORD=b"})("up", "--wait")
+        self.name, self.repo = "unset", self.repository("unset")
+        self.repo.commit(self.files(text, None))
+        self.add(self.repo)
+        self.assertIn("PW, WORD", str(self.wait_for("unset", "Waiting")["question"]))
+        self.push(text, {".env": "PW=a\nWORD=c"})
+        self.assertIn("lose theirs: PW", self.preview(text, {".env": ""}))
+        self.assertIn("agent sync pause unset", laptop("rollback", "unset/web", "--dry-run"))
+
     def test_up_remembers_its_files_without_values(self):
         project = Project("typed", web("plain"), node=None, files={".env": "WORD=hunter2"})
         project("up", "-d")

@@ -188,6 +188,7 @@ fn restore_object(args: &Args, wanted: Wanted, dir: &Path) -> anyhow::Result<()>
     source.images = images::Images::plan((dir, &cluster), request, &source, &live, &mut plan)?;
     review::check(&cluster, &mut plan, &live)?;
     restore::check_quotas(&plan, &request.to, &live)?;
+    plan.warnings.extend(super::sync::reminder(&Client::of(&kubeconfig::read(dir)?)?, &request.to));
     review::print(&plan, &source);
     if let Some(saved) = source.generation().filter(|_| args.options.delegated) {
         println!("{}{}", delegated::GENERATION_PREFIX, saved.generation.id);

@@ -10,7 +10,7 @@ use std::process::Command;
 use anyhow::{Context as _, ensure};
 
 use skein_client::Client;
-use skein_sources::job::{File, MAX_TREE_BYTES, MAX_TREE_FILES, Mode, Tree};
+use skein_sources::job::{File, MAX_TREE_BYTES, MAX_TREE_FILES, Mode, Tree, Verb};
 use skein_sources::{Preview, wire};
 
 use super::remote::{act, list, print};
@@ -53,7 +53,7 @@ fn describe(Preview { app, outcome, questions, .. }: &Preview) -> Vec<String> {
     let mut lines = vec![format!("{app}:{}", if plan.changes.is_empty() { " no changes" } else { "" })];
     for change in &plan.changes {
         lines.push(format!("  {:?} {}", change.verb, change.item));
-        lines.extend(change.diff.iter().map(|it| format!("    {it}")));
+        lines.extend(change.diff.iter().filter(|_| change.verb != Verb::Create).map(|it| format!("    {it}")));
     }
     lines.extend(plan.kept.iter().map(|it| format!("  Keep {it} with its data")));
     lines.extend(plan.warnings.iter().map(|it| format!("  Warning: {it}")));

@@ -20,7 +20,7 @@ use crate::status::Format;
 use crate::{findings, prompt};
 use remote::{PATH, act, list, post, print};
 use settings::Flags;
-pub use status::origin;
+pub use status::{origin, reminder};
 
 /// The arguments of `agent sync`.
 #[derive(clap::Args)]

@@ -34,6 +34,16 @@ pub fn origin(client: &Client, app: &App) -> String {
     lines.iter().map(|line| printable(line) + "\n").collect()
 }
 
+/// Says that going back by hand does not last, if one of the user's sources deploys to `namespace`.
+pub fn reminder(client: &Client, namespace: &str) -> Option<String> {
+    let mut sources = list(client, &[]).ok()?.sources.into_iter();
+    let name = sources.find(|it| it.apps.iter().any(|app| app.namespace == namespace))?.name;
+    Some(printable(&format!(
+        "The source {name} deploys to namespace {namespace}, and an app's next commit brings its newer version back: \
+         use `git revert`, or `agent sync pause {name}`."
+    )))
+}
+
 /// Describes a source and its apps.
 pub fn describe(source: &SourceSummary) -> Vec<String> {
     let SourceSummary { name, node, owner, .. } = source;

@@ -86,7 +86,7 @@ impl Run<'_> {
         for edits in edits {
             edits.send().await?;
         }
-        if !updates.is_empty() && edits.iter().any(|it| !it.services().is_empty()) {
+        if !self.target.is_from_git && !updates.is_empty() && edits.iter().any(|it| !it.services().is_empty()) {
             report::note("a rollback does not take back the edited files; if a service fails, mend them and run `up`");
         }
         replicas::configure_image_volumes(&self.namespace, &self.selection, conversion).await?;

@@ -6,7 +6,7 @@ use serde_json::Value;
 
 use skein_compose::convert::{Target, convert};
 use skein_compose::load::{Options, load};
-use skein_compose::remembered::{self, Origin, Remembered};
+use skein_compose::remembered::{self, Origin, Remembered, Supply};
 use skein_compose::{Files, Project};
 use skein_object::typed::StringMap;
 
@@ -75,7 +75,33 @@ pub fn describe(run: &Run<'_>, options: &Options, origin: Origin) -> Remembered 
         [(_, text)] => obstacle(project, text),
         _ => Some("it has several Compose files"),
     };
-    Remembered { obstacle: obstacle.map(str::to_owned), files, variables, origin }
+    Remembered { obstacle: obstacle.map(str::to_owned), files, variables, supplies: supplies(project), origin }
+}
+
+/// Names the variables that lose their values, such as a password in an `.env` that is not in git.
+pub fn lost_variables(run: &Run<'_>, is_first: bool) -> Option<String> {
+    let (last, mut lost) = (find(&run.survey.contents).and_then(remembered::read), supplies(&run.selection.project));
+    lost.retain(|name, now| match &last {
+        // The return from a failed commit may go back to a default, and must not wait.
+        Some(last) => last.supplies.get(name).is_some_and(|was| *was > *now) && (is_first || *now == Supply::Empty),
+        None => is_first && *now == Supply::Empty && !run.survey.snapshot.workloads.is_empty(),
+    });
+    let names = Vec::from_iter(lost.into_keys()).join(", ");
+    (!names.is_empty())
+        .then(|| format!("git has no value for variables that the app may depend on, so they lose theirs: {names}"))
+}
+
+fn supplies(project: &Project) -> BTreeMap<String, Supply> {
+    let mut all = BTreeMap::new();
+    for (name, text) in project.substituted.values().flat_map(|it| it.iter()) {
+        let supply = match project.environment.get(name) {
+            Some(value) if !value.is_empty() => Supply::Set,
+            _ if text.is_empty() => Supply::Empty,
+            _ => Supply::Other,
+        };
+        all.entry(name.clone()).and_modify(|known| *known = supply.min(*known)).or_insert(supply);
+    }
+    all
 }
 
 /// Reads the Compose files again, also those that are included or extended.

@@ -272,6 +272,8 @@ class Remotes(GitLab):
             DB_TYPE = sqlite3
             [security]
             INSTALL_LOCK = true
+            [queue]
+            TYPE = channel
             [webhook]
             ALLOWED_HOST_LIST = private,loopback
             SKIP_TLS_VERIFY = true

@@ -241,8 +241,11 @@ class Secrets(GitLab):
 
     def test_the_key_survives_backup_and_restore(self):
         repository, recipient, backup = self.repository("restored"), self.recipient(), self.dir / "cluster.backup"
-        repository.commit({"restored/a.yaml": self.encrypt("a.yaml", f"{SECRET}stringData: {{a: {self.value}}}\n")})
+        repository.commit({"restored/a.yaml": f"{SECRET}stringData: {{a: old}}\n"})
+        self.add(repository)
+        self.wait_for("restored")
         on("n1", AGENT, "backup", backup)
+        newer = repository.commit({"restored/a.yaml": self.encrypt("a.yaml", f"{SECRET}stringData: {{a: {self.value}}}\n")})
         testnet("kill", "n1")
         for container in docker("ps", "-aq").split():
             docker("rm", "-f", container)
@@ -258,8 +261,10 @@ class Secrets(GitLab):
         eventually("the new kubeconfig", (DATA / "kubeconfig").exists, 120)
         testnet("kubeconfig")
         self.assertEqual(eventually("the key", self.recipient, 120), recipient)
-        self.add(repository)
-        self.wait_for("restored")
+        self.assertIn("was restored", " ".join(self.wait_until("a question", lambda it: it["question"])["reasons"]))
+        self.assertEqual(stored("restored"), {"a": b"old"})
+        self.sync("approve", self.source, "--yes")
+        self.wait_for("restored", commit=newer)
         self.assertEqual(stored("restored"), {"a": self.value.encode()})
 
 

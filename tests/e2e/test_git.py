@@ -91,7 +91,8 @@ class Commits(GitLab):
     def test_the_old_version_never_starts_with_the_files_of_a_failed_commit(self):
         def apps(image, mode):
             script = "cat /conf/mode >>/data/starts; grep -q good /conf/mode && exec sleep 9999; sleep 4; exit 1"
-            keys = {"image": image, "volume": True, "command": ["sh", "-c", script], "x-skein": {"rollback": True}}
+            keys = {"image": image, "volume": True, "command": ["sh", "-c", script], "x-skein": {"rollback": True},
+                    "healthcheck": {"test": ["CMD", "grep", "good", "/conf/mode"], "interval": "5s"}}
             files = {f"{app}/compose.yaml": web("1", volumes=["data:/data", f"./conf:/conf:{access}"], **keys) for app, access in kinds.items()}
             return files | {f"{app}/conf/mode": f"{mode}\n" for app in kinds}
 
@@ -110,6 +111,13 @@ class Commits(GitLab):
         for app in kinds:
             self.wait_for(app, "RolledBack", bad)
             self.assertEqual(set(inside(app, "cat /data/starts /conf/mode").split()), {"good"}, app)
+
+    def test_two_apps_that_fail_together_do_not_excuse_each_other(self):
+        repository, _ = self.deploy("twins", {f"{app}/compose.yaml": web(app) for app in ("left", "right")})
+        script = f"until [ $$(date +%s) -ge {int(time.time()) + 20} ]; do sleep 0.1; done; exit 1"
+        bad = repository.commit({f"{app}/compose.yaml": web(app, command=["sh", "-c", script]) for app in ("left", "right")})
+        for app in ("left", "right"):
+            self.wait_for(app, "RolledBack", bad)
 
     def test_a_repair_waits_for_no_verdict_and_a_failed_version_can_be_retried(self):
         repository, _ = self.deploy("repair", {"slow/compose.yaml": web("1", 8111, volume=True, **QUICK)})

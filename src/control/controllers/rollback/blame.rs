@@ -11,7 +11,7 @@ use skein_object::typed::{Condition, Metadata, Pod, Service};
 use skein_object::{Selector, kinds};
 use skein_state::storage::disk::StorageNode;
 use skein_state::store::Entry;
-use skein_updates::rollback::{self, Watch, claims, dependencies};
+use skein_updates::rollback::{self, Phase, Record, Watch, claims, dependencies};
 
 use super::super::names;
 use super::health::seconds;
@@ -108,9 +108,19 @@ impl Update<'_> {
             (created < *began && !idle_services.contains(&hash(service)))
                 .then_some(idle_services.len() < MAX_IDLE_SERVICES)?
         } else {
-            pods.iter().map(changed).filter(|it| *it >= since).min()? <= at
+            pods.iter().map(changed).filter(|it| *it >= since).min()? <= at && !pods.iter().all(|pod| self.is_fellow_suspect(pod))
         };
         Some(Fault { text: format!("{name} has no ready pod"), came_first })
+    }
+
+    /// Returns whether `pod` is of another update, and both have been excused before. Two bad versions would otherwise
+    /// go on excusing each other. A doubt remains, so no writes are given up unasked.
+    fn is_fellow_suspect(&self, pod: &Entry) -> bool {
+        let was_excused = |it: &Record| it.phase == Phase::Watching && it.watch.excused > 0 && !it.watch.had_outage;
+        let other = || Record::of(self.view, rollback::workload_of(self.view, pod.controller?)?.uid);
+        was_excused(&self.record)
+            && (self.record.checkpoints.is_none() || self.is_established())
+            && other().is_some_and(|it| was_excused(&it))
     }
 
     fn lost_node(&self, since: i64) -> Option<Fault> {

@@ -195,7 +195,7 @@ impl Update<'_> {
     }
 
     /// Returns whether the candidate has taken writes for longer than one crash may cost.
-    fn is_established(&self) -> bool {
+    pub(super) fn is_established(&self) -> bool {
         let Watch { ready_at, up, excused, had_outage, .. } = self.record.watch;
         // A group's first ready pod is its database's, and the last member may start much later.
         let is_starting = self.record.group.is_some() && up < EARLY_PERIOD && excused == 0 && !had_outage;

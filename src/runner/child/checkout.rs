@@ -45,7 +45,7 @@ impl<'a> Checkout<'a> {
         match file.mode {
             Mode::Link => drop(self.links.insert(path, String::from_utf8_lossy(&file.bytes).into_owned())),
             Mode::Submodule => {
-                self.unusable.push(problem(&path, "a submodule is not fetched; commit its files instead"))
+                self.unusable.push(problem(&path, "a submodule is not fetched; commit its files instead"));
             }
             _ if file.bytes.starts_with(LFS_POINTER) => {
                 self.unusable.push(problem(&path, "a file in Git LFS is not fetched; commit the file itself"));

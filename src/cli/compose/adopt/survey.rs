@@ -103,6 +103,9 @@ fn alias(name: &str, id: &str) -> String {
 
 #[cfg(test)]
 mod tests {
+    use serde_json::json;
+
+    use skein_deploy::compose::adopted::add_adopted_volumes;
     use skein_insight::text::items;
 
     use super::*;

@@ -122,6 +122,10 @@ enum Command {
     },
 }
 
+/// A job sees no node's Docker, so only the user can know of such a project.
+const ADOPT_FIRST: &str = "if Docker itself runs one of these projects, take it over with `agent compose up --adopt` first. \
+                           Otherwise its volumes start empty, and two copies write to its host paths.";
+
 /// Runs a subcommand.
 pub fn run(args: Args, settings_file: Option<PathBuf>) -> anyhow::Result<()> {
     let client = &args.connection.client(settings_file)?;
@@ -129,7 +133,14 @@ pub fn run(args: Args, settings_file: Option<PathBuf>) -> anyhow::Result<()> {
         print(&act(client, name, operation, &[], json!(settings).to_string().into_bytes())?.notes)
     };
     match args.command {
-        Command::Add { name, url, flags } => configure(&name, "add", Settings { url: Some(url), ..flags.read()? }),
+        Command::Add { name, url, flags } => {
+            let settings = Settings { url: Some(url), ..flags.read()? };
+            eprintln!("warning: {ADOPT_FIRST}");
+            if !settings.paused {
+                prompt::confirm_at_terminal("Deploy the repository's apps now?")?;
+            }
+            configure(&name, "add", settings)
+        }
         Command::Set { name, url, flags, unset, take_over } => {
             configure(&name, "set", Settings { url, unset, take_over, ..flags.read()? })
         }

@@ -108,7 +108,8 @@ impl Update<'_> {
             (created < *began && !idle_services.contains(&hash(service)))
                 .then_some(idle_services.len() < MAX_IDLE_SERVICES)?
         } else {
-            pods.iter().map(changed).filter(|it| *it >= since).min()? <= at && !pods.iter().all(|pod| self.is_fellow_suspect(pod))
+            pods.iter().map(changed).filter(|it| *it >= since).min()? <= at
+                && !pods.iter().all(|pod| self.is_fellow_suspect(pod))
         };
         Some(Fault { text: format!("{name} has no ready pod"), came_first })
     }

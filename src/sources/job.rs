@@ -199,12 +199,14 @@ pub enum Concern {
     GivesUpWrites(String),
     /// It leaves data behind while a service gets an empty place, or lets a controller delete data.
     LosesData(String),
+    /// It takes the values of variables away, which a return to the last good commit may do.
+    LosesValues(String),
 }
 
 impl Concern {
     /// Returns the sentence.
     pub fn text(&self) -> &str {
-        let (Self::GivesUpWrites(text) | Self::LosesData(text)) = self;
+        let (Self::GivesUpWrites(text) | Self::LosesData(text) | Self::LosesValues(text)) = self;
         text
     }
 }

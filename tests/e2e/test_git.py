@@ -58,14 +58,14 @@ class Commits(GitLab):
 
         repository, first = self.deploy("home", {
             "shop/compose.yaml": shop("1"), "blog/compose.yaml": web("1", 8102), "wiki/compose.yaml": web("1"),
-            "notes/compose.yaml": web("1", 8103, volume=True), "typo/compose.yaml": web("1", 8104),
+            "notes/.env": "MODE=\n", "notes/compose.yaml": web("1$MODE", 8103, volume=True), "typo/compose.yaml": web("1", 8104),
         })
         for app in ("shop", "notes"):
             inside(app, "echo old >/data/rows")
         wiki, migrates = pods("wiki"), {"image": "web:2", "command": ["sh", "-c", "echo migrated >/data/rows; exit 1"]}
         bad = repository.commit({
             "shop/compose.yaml": shop("2", **migrates), "blog/compose.yaml": web("2", 8102),
-            "notes/compose.yaml": web("2", 8105, volume=True, **migrates),
+            "notes/.env": "MODE=fast\n", "notes/compose.yaml": web("2$MODE", 8105, volume=True, **migrates),
             "typo/compose.yaml": web("2", 8104, image="web:none", pull_policy="never"),
         })
         self.wait_for("blog", commit=bad)

@@ -48,9 +48,13 @@ pub async fn run_down(
         keeps_namespace: false,
     };
     let removal = Removal::plan(namespace, &survey, project.map(|it| (it, &session.options)), flags).await?;
+    let loss = remember::loss(&survey.contents).filter(|_| removal.forgets_files()).inspect(|it| report::warn(it));
     if session.dry_run {
         removal.show();
         return Ok(());
+    }
+    if loss.is_some() {
+        crate::prompt::confirm_at_terminal("Discard them?")?;
     }
     removal.apply().await
 }

@@ -97,6 +97,12 @@ impl<'a> Removal<'a> {
         self.kept.iter().filter(|workload| !self.survey.snapshot.workloads.contains(workload))
     }
 
+    /// Whether the remembered files go too. They may have the only copy of the password for data that stays.
+    pub fn forgets_files(&self) -> bool {
+        let has_paths = source::entries(&record::read(&self.survey.contents, record::HOST_PATHS)).next().is_some();
+        self.kept.is_empty() && self.deletable.is_empty() && self.lasting.is_empty() && !has_paths
+    }
+
     /// Makes the changes.
     pub async fn apply(&self) -> anyhow::Result<()> {
         let Self { namespace, survey, flags, kept, doomed, deletable, lasting } = self;
@@ -120,9 +126,7 @@ impl<'a> Removal<'a> {
         let pins: Vec<_> = source::entries(&host_paths)
             .map(|(service, it)| format!("{service} on {}", Remembered::of(it).node()))
             .collect();
-        // The files may have the only copy of the password for data that stays.
-        let has_data = !(pins.is_empty() && deletable.is_empty() && lasting.is_empty());
-        if let Some(files) = remember::find(&survey.contents).filter(|_| !has_data) {
+        if let Some(files) = remember::find(&survey.contents).filter(|_| self.forgets_files()) {
             namespace.delete(files, None).await?;
         }
         if !pins.is_empty() {

@@ -50,11 +50,11 @@ pub fn warn_of_source(contents: &[Value]) {
     }
 }
 
-/// Says what is lost if other files replace those from the browser, which may exist nowhere else.
+/// Says what is lost with the files from the browser, which may exist nowhere else.
 pub fn loss(contents: &[Value]) -> Option<String> {
     find(contents).and_then(remembered::read).filter(|it| it.origin == Origin::Browser)?;
     Some(format!(
-        "this replaces the file and the variables that were entered in the browser, which only secret/{} has",
+        "this discards the file and the variables that were entered in the browser, which only secret/{} has",
         remembered::NAME
     ))
 }
@@ -81,8 +81,12 @@ pub fn describe(run: &Run<'_>, options: &Options, origin: Origin) -> Remembered 
 /// Names the variables that lose their values, such as a password in an `.env` that is not in git.
 pub fn lost_variables(run: &Run<'_>, is_first: bool) -> Option<String> {
     let (last, mut lost) = (find(&run.survey.contents).and_then(remembered::read), supplies(&run.selection.project));
+    // A variable that is only passed through leaves no trace once it is unset.
+    for name in last.iter().filter(|_| is_first).flat_map(|it| it.supplies.keys()) {
+        lost.entry(name.clone()).or_insert(Supply::Empty);
+    }
     lost.retain(|name, now| match &last {
-        // The return from a failed commit may go back to a default, and must not wait.
+        // A commit that goes back to a default means it.
         Some(last) => last.supplies.get(name).is_some_and(|was| *was > *now) && (is_first || *now == Supply::Empty),
         None => is_first && *now == Supply::Empty && !run.survey.snapshot.workloads.is_empty(),
     });

@@ -50,7 +50,7 @@ pub async fn run(cx: &Context<'_>, rendered: &Rendered<'_>) -> anyhow::Result<()
     let has_host_paths = former.iter().any(|it| data::has_project_paths(&it.survey.contents));
     plan.concerns.extend(renaming(cx, &run, &plan, has_host_paths));
     if cx.job.source.is_some() {
-        plan.concerns.extend(remember::lost_variables(&run, cx.job.inventory.is_empty()).map(Concern::LosesData));
+        plan.concerns.extend(remember::lost_variables(&run, cx.job.inventory.is_empty()).map(Concern::LosesValues));
         plan.concerns.extend(remember::loss(&run.survey.contents).map(Concern::LosesData));
     }
     plan.warnings = describe::warnings(cx);

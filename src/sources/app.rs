@@ -1,6 +1,6 @@
 //! The record of one app of a source.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
 use serde::{Deserialize, Serialize};
 
@@ -95,8 +95,8 @@ pub struct Attempt {
     pub state: State,
     /// The cause of that state.
     pub message: String,
-    /// Whether mounted files have changed since the last good commit.
-    pub changes_files: bool,
+    /// The names of the objects with files that have changed since the last good commit.
+    pub changed_files: BTreeSet<String>,
     /// The time at which it began.
     pub began: Wall,
     /// The workloads before it, by their uids.
@@ -172,7 +172,7 @@ impl App {
 impl Attempt {
     /// Whether the app has mounted files that are not known to be good, and can still go back.
     pub fn has_new_files(&self) -> bool {
-        self.changes_files && (self.is_unfinished() || matches!(self.state, State::Watching | State::Waiting))
+        !self.changed_files.is_empty() && (self.is_unfinished() || matches!(self.state, State::Watching | State::Waiting))
     }
 
     /// Whether it still has objects to write.

@@ -42,9 +42,11 @@ pub enum Judgement {
     Good,
     /// It has no verdict yet. The text says what blocks it, if anything does.
     Open(String),
+    /// A user has stopped, deleted or replaced it.
+    Disturbed(String),
     /// It has failed.
     Failed(String),
-    /// The rollback controller asks the user, or a user has interfered.
+    /// The rollback controller asks the user.
     Undecided(String),
     /// The rollback controller is restoring it, and must not be disturbed.
     Reverting,
@@ -62,7 +64,7 @@ pub fn of(view: &Snapshot, app: &App, observed_since: Wall, now: Wall) -> Judgem
         false => it.judge(attempt, age, now),
     };
     let missing = app.inventory.iter().find(|it| it.is_workload() && it.find(view).is_none());
-    let missing = missing.map(|it| Judgement::Undecided(format!("{it} was deleted before its verdict. {RETRY_HINT}.")));
+    let missing = missing.map(|it| Judgement::Disturbed(format!("{it} was deleted before its verdict. {RETRY_HINT}.")));
     all.iter().map(judge).chain(missing).max().unwrap_or(Judgement::Good)
 }
 
@@ -174,7 +176,7 @@ impl Subject<'_> {
         }
         let is_untouched = !before.images.is_empty() && before.version == before.applied;
         if before.applied.is_empty() || self.is_idle() && !before.is_idle && !is_untouched {
-            return Judgement::Undecided(
+            return Judgement::Disturbed(
                 self.says(&format!("It was stopped or replaced before its verdict. {RETRY_HINT}")),
             );
         }

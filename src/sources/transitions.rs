@@ -95,7 +95,7 @@ impl App {
             dir: job.dir.clone(),
             format: job.format,
             digest: plan.digest.clone(),
-            changes_files: mounts::are_changed_by(plan) || self.attempt.as_ref().is_some_and(Attempt::has_new_files),
+            changed_files: mounts::changed(self, plan),
             began: now,
             before: judge::baselines(view, self),
             ..Attempt::default()
@@ -157,7 +157,7 @@ impl App {
                 self.good = self.attempt.clone().map(|it| Attempt { before: Default::default(), ..it });
             }
             (Some(State::Watching | State::Waiting), Judgement::Open(why)) => self.advance(State::Watching, why),
-            (Some(State::Watching), Judgement::Undecided(why)) => self.advance(State::Waiting, why),
+            (Some(State::Watching), Judgement::Undecided(why) | Judgement::Disturbed(why)) => self.advance(State::Waiting, why),
             (Some(State::Watching | State::Waiting), Judgement::Failed(why)) => self.fail(view, why),
             _ => {}
         }

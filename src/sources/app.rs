@@ -172,7 +172,8 @@ impl App {
 impl Attempt {
     /// Whether the app has mounted files that are not known to be good, and can still go back.
     pub fn has_new_files(&self) -> bool {
-        !self.changed_files.is_empty() && (self.is_unfinished() || matches!(self.state, State::Watching | State::Waiting))
+        !self.changed_files.is_empty()
+            && (self.is_unfinished() || matches!(self.state, State::Watching | State::Waiting))
     }
 
     /// Whether it still has objects to write.

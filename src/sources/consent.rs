@@ -73,7 +73,10 @@ pub fn review_resume(
     }
     let is_return = app.progress() == Some(State::Returning);
     // The attempt had consent to the rest, but the writes at stake may be new.
-    let concerns = plan.concerns.iter().filter(|it| matches!((it, is_return), (Concern::GivesUpWrites(_), _) | (Concern::LosesData(_), true)));
+    let concerns = plan
+        .concerns
+        .iter()
+        .filter(|it| matches!((it, is_return), (Concern::GivesUpWrites(_), _) | (Concern::LosesData(_), true)));
     let mut reasons = Vec::from_iter(concerns.map(|it| it.text().to_owned()));
     if is_return {
         reasons.extend(judge::objections(view, app).into_iter().chain(missing_claims(app, plan)));

@@ -26,7 +26,8 @@ pub(crate) fn changed(app: &App, plan: &Plan) -> BTreeSet<String> {
 pub fn marks(view: &Snapshot, app: &App) -> Vec<Change> {
     let attempt = app.attempt.as_ref().filter(|it| it.has_new_files() && app.good.is_some());
     let mark = |entry: &Entry| {
-        let is_user = attempt.is_some_and(|it| it.changed_files.iter().any(|name| entry.mentions(&format!("{name:?}"))));
+        let is_user =
+            attempt.is_some_and(|it| it.changed_files.iter().any(|name| entry.mentions(&format!("{name:?}"))));
         let mut object = (is_user || entry.mentions(FILES_CHANGED)).then(|| entry.value())?;
         let present = Metadata::of_object(&object).annotation(FILES_CHANGED).map(str::to_owned);
         // A failure of the attempt before counts until this one has written its files.

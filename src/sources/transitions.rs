@@ -157,7 +157,9 @@ impl App {
                 self.good = self.attempt.clone().map(|it| Attempt { before: Default::default(), ..it });
             }
             (Some(State::Watching | State::Waiting), Judgement::Open(why)) => self.advance(State::Watching, why),
-            (Some(State::Watching), Judgement::Undecided(why) | Judgement::Disturbed(why)) => self.advance(State::Waiting, why),
+            (Some(State::Watching), Judgement::Undecided(why) | Judgement::Disturbed(why)) => {
+                self.advance(State::Waiting, why)
+            }
             (Some(State::Watching | State::Waiting), Judgement::Failed(why)) => self.fail(view, why),
             _ => {}
         }

@@ -7,11 +7,11 @@ use std::sync::Arc;
 
 use sha2::{Digest, Sha256};
 
-use skein_object::typed::{Condition, Metadata, Pod, Service};
+use skein_object::typed::{Condition, Event, Metadata, Pod, Service};
 use skein_object::{Selector, kinds};
 use skein_state::storage::disk::StorageNode;
 use skein_state::store::Entry;
-use skein_updates::rollback::{self, Phase, Record, Watch, claims, dependencies};
+use skein_updates::rollback::{self, Phase, Record, UPDATE_EXCUSED, Watch, claims, dependencies};
 
 use super::super::names;
 use super::health::seconds;
@@ -117,11 +117,14 @@ impl Update<'_> {
     /// Returns whether `pod` is of another update, and both have been excused before. Two bad versions would otherwise
     /// go on excusing each other. A doubt remains, so no writes are given up unasked.
     fn is_fellow_suspect(&self, pod: &Entry) -> bool {
-        let was_excused = |it: &Record| it.phase == Phase::Watching && it.watch.excused > 0 && !it.watch.had_outage;
-        let other = || Record::of(self.view, rollback::workload_of(self.view, pod.controller?)?.uid);
-        was_excused(&self.record)
-            && (self.record.checkpoints.is_none() || self.is_established())
-            && other().is_some_and(|it| was_excused(&it))
+        let was_excused = |workload: &Entry| {
+            // The record alone does not tell an excuse from a pause or a change of the leader.
+            Record::of(self.view, workload.uid).is_some_and(|it| it.phase == Phase::Watching && it.watch.excused > 0)
+                && self.view.events_about(workload.uid).any(|it| Event::of(&it.value()).reason() == UPDATE_EXCUSED)
+        };
+        (self.record.checkpoints.is_none() || self.is_established())
+            && was_excused(self.entry)
+            && pod.controller.and_then(|it| rollback::workload_of(self.view, it)).is_some_and(|it| was_excused(it))
     }
 
     fn lost_node(&self, since: i64) -> Option<Fault> {

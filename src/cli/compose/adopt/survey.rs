@@ -105,7 +105,7 @@ fn alias(name: &str, id: &str) -> String {
 mod tests {
     use serde_json::json;
 
-    use skein_deploy::compose::adopted::add_adopted_volumes;
+    use skein_deploy::compose::adopted::{ANONYMOUS, add_adopted_volumes};
     use skein_insight::text::items;
 
     use super::*;

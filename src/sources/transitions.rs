@@ -158,7 +158,7 @@ impl App {
             }
             (Some(State::Watching | State::Waiting), Judgement::Open(why)) => self.advance(State::Watching, why),
             (Some(State::Watching), Judgement::Undecided(why) | Judgement::Disturbed(why)) => {
-                self.advance(State::Waiting, why)
+                self.advance(State::Waiting, why);
             }
             (Some(State::Watching | State::Waiting), Judgement::Failed(why)) => self.fail(view, why),
             _ => {}

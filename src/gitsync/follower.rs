@@ -20,12 +20,14 @@ use crate::steps::Work;
 
 /// Interval between two judgements of an app that is watched.
 const WATCH_INTERVAL: Duration = Duration::from_secs(1);
-/// The same for an app that has failed or waits, and the time after which a failed write or notification is repeated.
+/// The same for an app that has failed or waits, and the time after which a failed write is repeated.
 const RETRY_INTERVAL: Duration = Duration::from_secs(10);
 /// The longest time for which a rejected commit is not examined again. The time doubles, since a fetch may have failed.
 const MAX_REJECTION: Duration = Duration::from_hours(1);
 /// The time for which verdicts are collected into one notification.
 const REPORT_DELAY: Duration = Duration::from_secs(2);
+/// Interval between the tries of a notification. Each failure writes an Event.
+const REPORT_RETRY_INTERVAL: Duration = Duration::from_mins(1);
 
 /// The state of the loop.
 pub struct Follower {
@@ -211,7 +213,7 @@ async fn send_verdicts(lease: Arc<Lease>, cluster: Option<String>) {
     let waiting = Vec::from_iter(stored::apps(&lease.view(), &lease.source).into_iter().flat_map(|app| app.unreported));
     let complete = |it: &Verdict| Verdict { source: lease.source.clone(), cluster: cluster.clone(), ..it.clone() };
     if !report::send(&lease.context, &Vec::from_iter(waiting.iter().map(complete))).await {
-        return sleep(RETRY_INTERVAL).await;
+        return sleep(REPORT_RETRY_INTERVAL).await;
     }
     for sent in waiting.chunk_by(|a, b| a.app == b.app) {
         // Without a leader they would be sent again and again.

@@ -14,8 +14,8 @@ use crate::Context;
 use crate::follower::Follower;
 use crate::lease::Lease;
 
-/// Interval between checks of the feature level.
-const LEVEL_INTERVAL: Duration = Duration::from_secs(5);
+/// Interval between checks of the feature level, and the pause that keeps a task which panics from spinning.
+const RETRY_INTERVAL: Duration = Duration::from_secs(5);
 
 impl Context {
     /// Runs until the event loop stops. Sets no timer while there is no source.
@@ -35,12 +35,13 @@ impl Context {
 
     async fn follow(self, source: String) -> Option<()> {
         while !Feature::Grants.is_enabled(self.handle.trust_state().level) {
-            tokio::time::sleep(LEVEL_INTERVAL).await;
+            tokio::time::sleep(RETRY_INTERVAL).await;
         }
         loop {
             let lease = Lease::acquire(&self, &source).await?;
             tracing::info!(source, "following a git source");
             Follower::new(lease).run().await;
+            tokio::time::sleep(RETRY_INTERVAL).await;
         }
     }
 }

@@ -54,7 +54,7 @@ pub async fn plan(access: Access, job: &Job, tree: Arc<Tree>) -> Result<Option<P
 
 /// A job that has written nothing yet. It takes one of the node's slots, and is killed on drop.
 pub struct Proposal {
-    /// What it would do.
+    /// The changes that it would make.
     pub plan: Plan,
     process: Process,
 }

@@ -58,7 +58,7 @@ pub fn validate(remote: &Remote) -> Result<(), Error> {
 /// Parses a URL or scp's `USER@HOST:PATH`.
 pub fn parse(url: &str) -> Result<Address<'_>, Error> {
     split(url).ok_or_else(|| {
-        // What precedes an @ or follows a ? may be a token.
+        // Text before an @ or after a ? may be a token.
         let (hidden, rest) = url.rsplit_once('@').map_or(("", url), |it| ("***@", it.1));
         let shown = format!("{hidden}{:.200}", rest.split('?').next().unwrap_or_default());
         Error::Invalid(format!(

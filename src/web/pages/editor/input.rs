@@ -19,7 +19,7 @@ pub const MAX_FORM_BYTES: usize = 1 << 20;
 const COMPOSE_FILE: &str = "compose.yaml";
 const ENV_FILE: &str = ".env";
 
-/// What the user wants to deploy.
+/// The app that the user wants to deploy.
 pub struct Input<'a> {
     fields: &'a Fields,
     stored: &'a BTreeMap<String, String>,

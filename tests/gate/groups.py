@@ -166,7 +166,9 @@ LONG = {
         *long_rust("api skein_api skein_backup", "--test-threads=1", lane=Lane.REAL_TIME),
         *long_rust("skein_volumes", "--test-threads=1", lane=Lane.ALONE),
     ],
-    "package": [script("tests/lint/deny"), script("tests/lint/workflows"), python("package/package", builds=(PACKAGES["x86_64"],))],
+    "package": [script("tests/lint/deny"), script("tests/lint/workflows"), python("package/package", builds=(PACKAGES["x86_64"],)),
+                # A static binary needs other files in the sandbox of a job.
+                python("git_secrets", builds=(PACKAGES["x86_64"],), **PACKAGED_AGENT)],
     "docker-trixie": engine("trixie"),
     "docker-sid": engine("sid"),
     "podman": engine("podman", "podman"),

@@ -21,15 +21,17 @@ pub const TREE: &str = "/repository";
 const ID: u32 = 65_529;
 /// Where the root is assembled: a directory that every host has, and that holds no program.
 const STAGE: &str = "/proc";
+/// In a static binary the `getrandom` crate cannot look up the system call's wrapper, and opens the last two instead.
+const DEVICES: [&str; 3] = ["/dev/null", "/dev/random", "/dev/urandom"];
 /// The size fits the largest tree, also with pages of 16 KiB.
 const TMPFS_OPTIONS: &str = "mode=755,size=512m,nr_inodes=200k";
 /// The most threads of all jobs of a node.
 const MAX_THREADS: nix::sys::resource::rlim_t = 2_048;
 
-/// Leaves the process only [`TREE`], `/tmp`, `/dev/null` and, in `/bin`, those `programs` that `search_path` has.
+/// Leaves the process only [`TREE`], `/tmp`, [`DEVICES`] and, in `/bin`, those `programs` that `search_path` has.
 pub fn enter(programs: &[&str], search_path: &OsStr) -> anyhow::Result<()> {
     let mut files: Vec<_> = programs.iter().filter_map(|it| files_of(it, search_path)).flatten().collect();
-    files.push(("/dev/null".into(), "/dev/null".into()));
+    files.extend(DEVICES.map(|path| (path.into(), path.into())));
     unshare(CloneFlags::CLONE_NEWNS | CloneFlags::CLONE_NEWNET | CloneFlags::CLONE_NEWIPC | CloneFlags::CLONE_NEWUTS)
         .context("failed to create namespaces")?;
     unistd::sethostname("skein")?;

@@ -1,4 +1,4 @@
-//! What the pages show of the apps that come from git.
+//! The panels and marks of the apps that come from git.
 
 use maud::{Markup, Render as _, html};
 

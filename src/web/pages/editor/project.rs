@@ -1,4 +1,4 @@
-//! What the cluster has under a project's name, and the guards around a job that changes it.
+//! The stored state of a project, and the guards around a job that changes it.
 
 use std::collections::BTreeMap;
 use std::sync::{Arc, LazyLock};

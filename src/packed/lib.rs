@@ -27,27 +27,36 @@ enum Encoding {
 #[derive(Debug)]
 struct Compressed {
     dictionary: Arc<[u8]>,
-    /// The length before compression as a `u16`, then the LZ4 block. A field for the length would put every string into
+    /// The length before compression as a `u32`, then the LZ4 block. A field for the length would put every string into
     /// the allocator's next size class.
     bytes: Box<[u8]>,
 }
 
 impl Compressed {
     fn new(dictionary: Arc<[u8]>, len: usize, block: &[u8]) -> Self {
-        let len = u16::try_from(len).expect("long strings are not compressed");
+        let len = u32::try_from(len).expect("objects and records are far below 4 GiB");
         Self { dictionary, bytes: [&len.to_ne_bytes(), block].concat().into() }
     }
 
     fn len(&self) -> usize {
-        u16::from_ne_bytes([self.bytes[0], self.bytes[1]]).into()
+        u32::from_ne_bytes([self.bytes[0], self.bytes[1], self.bytes[2], self.bytes[3]]) as usize
     }
 
     fn block(&self) -> &[u8] {
-        &self.bytes[size_of::<u16>()..]
+        &self.bytes[size_of::<u32>()..]
     }
 }
 
 impl Packed {
+    /// Compresses a string that repeats itself and so needs no dictionary, if that saves a quarter of it.
+    pub fn compress(&mut self) {
+        let Encoding::Plain(bytes) = &self.0 else { return };
+        let block = lz4_flex::block::compress_with_dict(bytes, &[]);
+        if block.len() + size_of::<Compressed>() <= bytes.len() / 4 * 3 {
+            self.0 = Encoding::Compressed(Arc::new(Compressed::new(Arc::default(), bytes.len(), &block)));
+        }
+    }
+
     /// Returns the bytes, decompressing them if necessary.
     pub fn get(&self) -> Cow<'_, [u8]> {
         match &self.0 {

@@ -115,6 +115,17 @@ mod tests {
     }
 
     #[test]
+    fn only_repetitive_strings_compress_without_a_dictionary() {
+        for (len, times) in [(0, 1), (3, 1), (70_000, 1), (100, 10), (257, 255), (256, 256), (1_000, 4_000)] {
+            let bytes = noise(0, len).repeat(times);
+            let mut string = Packed::from(bytes.clone());
+            string.compress();
+            assert!(*string.get() == *bytes && string.len() == bytes.len());
+            assert!(if times == 1 { stored_bytes(&string) == len } else { stored_bytes(&string) < bytes.len() / 4 });
+        }
+    }
+
+    #[test]
     fn unused_dictionaries_are_dropped() {
         let mut packer = Packer::default();
         (3..40).for_each(|n| drop(pack(&mut packer, &noise(n, n * 100))));

@@ -56,7 +56,7 @@ impl CrdCache {
             let known = before.as_ref().and_then(|read| read.definitions.get(&entry.uid));
             let read = match known.filter(|(at, _)| *at == entry.revision) {
                 Some((_, definition)) => Some(Arc::clone(definition)),
-                None => Definition::parse(entry.json.shared())
+                None => Definition::parse(entry.json.clone())
                     .map(|definition| Arc::new(Definition { created_micros: entry.created_micros, ..definition })),
             };
             definitions.extend(read.map(|definition| (entry.uid, (entry.revision, definition))));

@@ -5,6 +5,8 @@ use std::sync::Arc;
 use serde::{Deserialize, Serialize};
 use serde_json::Value;
 
+use skein_packed::Packed;
+
 use super::storage::Storage;
 use super::version::Version;
 
@@ -84,8 +86,8 @@ impl Definition {
     }
 
     /// Like [`Definition::of`], for a CRD as JSON. The definition keeps `json`, to parse each schema on first use.
-    pub fn parse(json: Arc<[u8]>) -> Option<Self> {
-        let crd = outline(&json)?;
+    pub fn parse(json: Packed) -> Option<Self> {
+        let crd = outline(&json.get())?;
         let mut definition = Self::without_versions(&crd)?;
         let (namespaced, storage) = (crd["spec"]["scope"] == "Namespaced", Arc::new(Storage::of(&crd, json)));
         let all = crd["spec"]["versions"].as_array().into_iter().flatten().enumerate();

@@ -2,10 +2,12 @@
 //!
 //! An object is stored in the version that was the storage version at its last write, which its `apiVersion` names.
 
-use std::sync::{Arc, OnceLock};
+use std::sync::OnceLock;
 
 use serde::Deserialize;
 use serde_json::Value;
+
+use skein_packed::Packed;
 
 use super::conversion::ConversionWebhook;
 use super::defaulting;
@@ -15,7 +17,7 @@ use super::schema::Schema;
 #[derive(Debug)]
 pub struct Storage {
     /// The CRD as JSON, shared with the store. Most CRDs are never used, so a schema is parsed when first needed.
-    source: Arc<[u8]>,
+    source: Packed,
     forms: Vec<Form>,
     /// Index of the storage version.
     current: usize,
@@ -33,7 +35,7 @@ struct Form {
 
 impl Storage {
     /// Reads the versions of `crd`, which is `source` without its schemas.
-    pub(super) fn of(crd: &Value, source: Arc<[u8]>) -> Self {
+    pub(super) fn of(crd: &Value, source: Packed) -> Self {
         let (spec, group) = (&crd["spec"], crd["spec"]["group"].as_str().unwrap_or_default());
         let versions = || spec["versions"].as_array().into_iter().flatten();
         let form = |version: &Value| Form {
@@ -62,7 +64,7 @@ impl Storage {
             versions: Value,
         }
         self.forms[index].schema.get_or_init(|| {
-            let versions = serde_json::from_slice(&self.source).map(|crd: Crd| crd.spec.versions).unwrap_or_default();
+            let versions = serde_json::from_slice(&self.source.get()).map(|crd: Crd| crd.spec.versions).unwrap_or_default();
             Schema::of(&versions[index]["schema"]["openAPIV3Schema"])
         })
     }

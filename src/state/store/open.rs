@@ -245,7 +245,7 @@ impl Store {
                 ImageError::TooLate => {}
                 ImageError::Missing if found.base < assembled.epoch.as_ref().map(|epoch| epoch.name) => {
                     // A late change that was already waiting before the restart.
-                    assembled.former.push(Arc::clone(&found.record));
+                    assembled.former.push(Packed::from(&found.record));
                     if let Ok(record) = Record::read(Arc::clone(&found.record)) {
                         self.waiting.push(uid, record);
                     }

@@ -387,8 +387,8 @@ impl Store {
     }
 }
 
-fn serial_of(raw: &Arc<[u8]>) -> Option<Serial> {
-    Record::read(Arc::clone(raw)).ok().map(|record| Serial::of(&record))
+fn serial_of(raw: &skein_packed::Packed) -> Option<Serial> {
+    Record::read(raw.shared()).ok().map(|record| Serial::of(&record))
 }
 
 /// Returns the byte range of the chunk or value in a record written by this node.

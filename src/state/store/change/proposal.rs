@@ -74,7 +74,7 @@ impl Store {
         };
         let epoch = object.epoch.as_ref().map(|epoch| epoch.name);
         let from = std::mem::replace(position, HistoryPosition { epoch, changes: object.changes.len(), proposed });
-        let start = object.epoch.iter().filter(|_| from.epoch != epoch).map(|epoch| Arc::clone(&epoch.record));
+        let start = object.epoch.iter().filter(|_| from.epoch != epoch).map(|epoch| epoch.record.shared());
         let changes = object.changes.iter().skip(if from.epoch == epoch { from.changes } else { 0 });
         let changes = changes.map(|it| it.record.shared()).filter(|raw| !from.proposed.contains(&RecordId::of(raw)));
         let mut bytes = 0;

@@ -4,6 +4,7 @@ use std::collections::BTreeSet;
 use std::sync::Arc;
 
 use skein_base::ids::Uid;
+use skein_packed::Packed;
 
 use crate::store::document::{Chunk, Document, Hash, Leaves};
 use crate::store::intake::{Rank, earlier_birth, evict, evicted, winning_birth};
@@ -26,7 +27,7 @@ pub struct Assembled {
     /// The changes in the document.
     pub changes: Vec<StoredChange>,
     /// The retained records of the previous epoch.
-    pub former: Vec<Arc<[u8]>>,
+    pub former: Vec<Packed>,
     /// The number of changes that touched the spec.
     pub spec_changes: u64,
     /// The changes that could not be placed, by index in the input.
@@ -62,7 +63,7 @@ pub fn assemble(uid: Uid, epochs: Vec<Epoch>, found: &[ChangeRecord]) -> Assembl
     let mut late = Vec::new();
     if let Some(epoch) = out.epoch.clone() {
         let before = epoch.decision.former.and_then(|hash| epochs.iter().find(|e| e.name.hash == hash));
-        out.former.extend(before.map(|before| Arc::clone(&before.record)));
+        out.former.extend(before.map(|before| before.record.clone()));
         out.skip_covered(&epoch, before.map(Arc::as_ref), found, &mut todo);
         todo.retain(|at| found[*at].base == Some(epoch.name) || !misnamed.contains(&found[*at].chunk.hash()));
         late = out.rebase_late(uid, &epoch, found, &mut todo);
@@ -100,7 +101,7 @@ impl Assembled {
                 }
                 Coverage::Covered => {
                     if before.is_none_or(|before| before.coverage(change.serial) != Coverage::Covered) {
-                        self.former.push(Arc::clone(&change.record));
+                        self.former.push(Packed::from(&change.record));
                     }
                     false
                 }
@@ -124,6 +125,9 @@ impl Assembled {
             }
             own
         });
+        if late.is_empty() {
+            return Vec::new();
+        }
         let mut images = ImageBuilder::new(uid, Arc::clone(epoch), &[]);
         let mut built_images = Vec::new();
         loop {

@@ -2,6 +2,7 @@
 
 use skein_base::ids::Uid;
 use skein_base::time::Now;
+use skein_packed::Packed;
 
 use crate::store::parts::{Object, StoredChange};
 use crate::store::record::{Draft, Record};
@@ -128,6 +129,6 @@ fn needs_compaction(object: &Object) -> bool {
     // Each compaction retains the previous decision, which is far larger than the JSON if many short leaves have long
     // paths.
     let retained_floor = object.epoch.as_ref().map_or(0, |epoch| 2 * epoch.record.len());
-    let former: usize = object.former.iter().map(|record| record.len()).sum();
+    let former: usize = object.former.iter().map(Packed::len).sum();
     bytes > MIN_COMPACTION_BYTES.max(max) || bytes + former > MIN_RETAINED_BYTES.max(max).max(retained_floor)
 }

@@ -12,6 +12,7 @@ use std::ops::Range;
 use std::sync::Arc;
 
 use skein_base::ids::{NodeId, Uid};
+use skein_packed::Packed;
 
 use crate::store::document::{Actor, Chunk, Document, DocumentError, Hash};
 use crate::store::parts::Birth;
@@ -118,13 +119,11 @@ pub struct Epoch {
     pub birth: Birth,
     /// The decision.
     pub decision: EpochDecision,
-    /// The base change.
-    pub chunk: Chunk,
     /// An empty change on top of the base change. Writers that know the epoch depend on this marker, while images of
     /// late changes depend on the base change. So the document stays forked until a writer has seen the late changes.
     pub mark: Chunk,
     /// The signed record.
-    pub record: Arc<[u8]>,
+    pub record: Packed,
 }
 
 impl Epoch {
@@ -154,21 +153,26 @@ impl Epoch {
             return refused("a decision must have exactly one covered head");
         }
         let name = EpochName { number: decision.number, hash: chunk.hash() };
-        let mark = Document::default().merged(chunk.clone())?.write_empty(&actor);
+        let mark = Document::default().merged(chunk)?.write_empty(&actor);
         let mark = Chunk::read(&mark.chunk)?;
-        let (birth, decision, record) = (birth.clone(), decision.clone(), Arc::clone(raw));
-        Ok(Self { name, birth, decision, chunk, mark, record })
+        let (birth, decision, record) = (birth.clone(), decision.clone(), Packed::from(raw));
+        Ok(Self { name, birth, decision, mark, record })
     }
 
     /// Returns whether this epoch wins over `other`. The higher name wins; for equal names the record bytes break the
     /// tie.
     pub fn wins_over(&self, other: &Self) -> bool {
-        self.name > other.name || self.name == other.name && self.record < other.record
+        self.name > other.name || self.name == other.name && self.record.get() < other.record.get()
+    }
+
+    /// Parses the base change. It is as large as the object, so only the record holds it.
+    pub fn base(&self) -> Chunk {
+        Chunk::read(&self.record.slice(self.decision.chunk.clone())).expect("the base change was parsed before")
     }
 
     /// Returns the changes that the epoch's document starts with: the base change and the marker.
     pub fn chunks(&self) -> [Chunk; 2] {
-        [self.chunk.clone(), self.mark.clone()]
+        [self.base(), self.mark.clone()]
     }
 
     /// Returns whether `hash` is the base change or the marker.

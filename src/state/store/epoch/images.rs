@@ -104,7 +104,7 @@ impl ImageBuilder {
     /// Starts from the images among `changes`. Changes written in the epoch itself are skipped, because no late change
     /// can depend on them.
     pub fn new(uid: Uid, epoch: Arc<Epoch>, changes: &[StoredChange]) -> Self {
-        let chunks = BTreeMap::from([(epoch.name.hash, epoch.chunk.clone())]);
+        let chunks = BTreeMap::from([(epoch.name.hash, epoch.base())]);
         let mut images = Self { uid, epoch, by_serial: BTreeMap::new(), chunks, last: None };
         for stored in changes.iter().filter(|stored| stored.image.is_some()) {
             if let Ok(chunk) = Chunk::read(&stored.in_document()) {
@@ -117,7 +117,7 @@ impl ImageBuilder {
     /// Returns whether this builder is for the given object and epoch, and knows all the images among `changes`.
     pub fn fits(&self, uid: Uid, epoch: &Epoch, changes: &[StoredChange]) -> bool {
         let images = changes.iter().filter(|stored| stored.image.is_some()).count();
-        self.uid == uid && Arc::ptr_eq(&self.epoch.record, &epoch.record) && self.chunks.len() == images + 1
+        self.uid == uid && self.epoch.record == epoch.record && self.chunks.len() == images + 1
     }
 
     /// Adds an image that has been applied to the document.

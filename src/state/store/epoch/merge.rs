@@ -6,6 +6,7 @@ use std::sync::Arc;
 use serde_json::{Map, Value};
 
 use skein_base::ids::{NodeId, Uid};
+use skein_packed::Packed;
 
 use crate::store::conflicts::materialize;
 use crate::store::document::{Chunk, DocumentError, Leaves};
@@ -134,7 +135,7 @@ impl Store {
         let decided: Vec<StoredChange> =
             object.changes.iter().filter(|k| epoch.coverage(k.serial()) == Coverage::Covered).cloned().collect();
         let Some(base) = compute_base(uid, epoch.name.number, object.epoch.as_deref(), &decided) else { return true };
-        base.chunk != epoch.chunk.bytes()
+        base.chunk != *epoch.record.slice(epoch.decision.chunk.clone())
             || base.heads != epoch.decision.heads
             || base.generation != epoch.decision.generation
     }
@@ -158,7 +159,7 @@ impl Store {
         }
         // A record rejected in one epoch may be valid in the next.
         self.quarantine.forget_object(uid);
-        let raw = Arc::clone(&epoch.record);
+        let raw = epoch.record.shared();
         let key = epoch.birth.key.clone();
         self.rebuild(uid, vec![epoch], Vec::new());
         // Only a late change can still have this node as its author, so no loss is reported at every compaction.
@@ -181,7 +182,7 @@ impl Store {
     fn rebuild(&mut self, uid: Uid, mut epochs: Vec<Epoch>, more: Vec<Record>) {
         let Some(object) = self.objects.get(&uid) else { return };
         epochs.extend(object.epoch.as_deref().cloned());
-        let raws = object.former.iter().cloned().chain(object.changes.iter().map(|stored| stored.record.shared()));
+        let raws = object.former.iter().chain(object.changes.iter().map(|stored| &stored.record)).map(Packed::shared);
         let mut records: Vec<Record> = raws.filter_map(|raw| Record::read(raw).ok()).collect();
         records.extend(more);
         epochs.extend(records.iter().filter_map(|record| Epoch::of(record)?.1.ok()));
@@ -192,7 +193,7 @@ impl Store {
             match reason {
                 ImageError::Missing | ImageError::Unreadable => {
                     // Retain the record so that it keeps waiting after a restart.
-                    assembled.former.push(Arc::clone(&records[at].raw));
+                    assembled.former.push(Packed::from(&records[at].raw));
                     self.waiting.push(uid, records[at].clone());
                     if records[at].author == self.record_writer.node {
                         // Later changes won't depend on this one, but a vector clock needs each run's changes to form a
@@ -214,6 +215,7 @@ impl Store {
             object.working.birth = Arc::new(birth);
         }
         object.working.spec_changes = assembled.spec_changes;
+        self.packer.pack_epochs(object);
         self.pack_saved_changes(uid);
         self.index_object(uid);
         self.epochs.forget_images();

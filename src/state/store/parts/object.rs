@@ -233,7 +233,7 @@ pub struct Object {
     /// The document's changes in this epoch, parents before children.
     pub changes: Vec<StoredChange>,
     /// Records of the previous epoch, retained in case a competing decision wins. They are not replicated.
-    pub former: Vec<Arc<[u8]>>,
+    pub former: Vec<Packed>,
     /// The deletion marks. Only those that no other mark covers are stored, so every node stores the same set.
     pub marks: Vec<StoredMark>,
     /// The status observed by each kubelet. Published immediately.

@@ -19,7 +19,7 @@ impl Store {
         let mut records: Vec<Packed> = self.revisions.record().into_iter().map(Packed::from).collect();
         for (uid, object) in self.objects.iter().filter(|(_, object)| !object.working.gone) {
             visit_documents(object, &mut |record| records.push(record));
-            records.extend(object.former.iter().map(Packed::from));
+            records.extend(object.former.iter().cloned());
             visit_parts(&object.working, &mut |record| records.push(record));
             records.extend(object.observed.values().map(|register| self.observation_record(*uid, register)));
         }
@@ -63,7 +63,7 @@ impl Store {
         }
         for (uid, records) in by_object.iter_mut().filter(|(_, records)| records.len() > 1) {
             let object = self.objects.get(uid);
-            let epoch = object.and_then(|object| object.epoch.as_ref()).map(|epoch| RecordId::of(&epoch.record));
+            let epoch = object.and_then(|object| object.epoch.as_ref()).map(|epoch| RecordId::of(&epoch.record.get()));
             let changes = object.map(|object| &*object.changes).unwrap_or_default();
             let changes = changes.iter().map(|stored| RecordId::of(&stored.record.get()));
             let positions: BTreeMap<_, usize> = epoch.into_iter().chain(changes).zip(0..).collect();
@@ -160,16 +160,17 @@ impl Store {
         if self.is_live(uid, record) {
             let packed = self.pack_change(uid, record);
             self.held.insert(packed.unwrap_or_else(|| record.into()));
-        } else if let Some(packed) = self.find_register(uid, record) {
+        } else if let Some(packed) = self.find_packed(uid, record) {
             self.held.insert(packed.clone());
         }
     }
 
-    /// Returns the stored form of `record` if it is that of a published register of the object.
-    fn find_register(&self, uid: Uid, record: &Arc<[u8]>) -> Option<&Packed> {
+    /// Returns the stored form of `record` if it is that of a published register or of the object's epoch decision.
+    fn find_packed(&self, uid: Uid, record: &Arc<[u8]>) -> Option<&Packed> {
         let object = self.objects.get(&uid)?;
         let registers = object.published.as_ref()?.registers.values().chain(object.observed.values());
-        registers.filter_map(Register::record).find(|known| record == *known)
+        let decision = object.epoch.as_ref().map(|epoch| &epoch.record);
+        registers.filter_map(Register::record).chain(decision).find(|known| record == *known)
     }
 
     /// Compresses `record` if it is a change of the object. It must be durable: until then its address identifies it.
@@ -180,7 +181,7 @@ impl Store {
         Some(stored.record.clone())
     }
 
-    /// Returns whether `record` is a live record of the object, other than a register's.
+    /// Returns whether `record` is a live record of the object, other than a register's or an epoch decision.
     fn is_live(&self, uid: Uid, record: &Arc<[u8]>) -> bool {
         let is = |known: &Arc<[u8]>| Arc::ptr_eq(known, record);
         let mut lists = self.batches.records().chain(self.manifests.records());
@@ -189,8 +190,7 @@ impl Store {
         }
         let Some(object) = self.objects.get(&uid) else { return false };
         let Some(published) = &object.published else { return false };
-        object.epoch.as_ref().is_some_and(|epoch| is(&epoch.record))
-            || object.changes.iter().rev().any(|stored| stored.record.ptr_eq(record))
+        object.changes.iter().rev().any(|stored| stored.record.ptr_eq(record))
             || object.marks.iter().any(|stored| is(&stored.record))
             || client_records(published).any(is)
     }
@@ -223,7 +223,7 @@ fn address(record: &Arc<[u8]>) -> usize {
 
 /// Visits an object's epoch decision, its changes (parents first) and its deletion marks.
 pub(in crate::store) fn visit_documents(object: &Object, visit: &mut dyn FnMut(Packed)) {
-    object.epoch.iter().for_each(|epoch| visit(Packed::from(&epoch.record)));
+    object.epoch.iter().for_each(|epoch| visit(epoch.record.clone()));
     object.changes.iter().for_each(|stored| visit(stored.record.clone()));
     object.marks.iter().for_each(|stored| visit(Packed::from(&stored.record)));
 }

@@ -414,8 +414,8 @@ fn epoch_base_cannot_be_evicted() {
     let mut record_writer = RecordWriter::new(config(9, 1).node, 1, config(9, 1).key);
     let head = &epoch.decision.heads;
     let delta = || vec![("/data/k".to_owned(), Some(Leaf::Text("bad".into())))];
-    let root = Document::default().write(&epoch.chunk.actor(), delta()).unwrap().chunk;
-    let beside = Document::of(std::slice::from_ref(&epoch.chunk)).write(&epoch.chunk.actor(), delta()).unwrap().chunk;
+    let root = Document::default().write(&epoch.base().actor(), delta()).unwrap().chunk;
+    let beside = Document::of(&[epoch.base()]).write(&epoch.base().actor(), delta()).unwrap().chunk;
     for (birth, chunk) in [(Some(&*birth), root), (None, beside)] {
         let (base, parents) = (Some(epoch.name), Some(&head[..]));
         let record = record_writer.write(Draft::Change { uid, birth, spec: false, chunk: &chunk, base, parents });

@@ -6,9 +6,9 @@ use super::*;
 
 /// Returns the anonymous resident memory of this process, in bytes.
 fn resident() -> usize {
-    let text = std::fs::read_to_string("/proc/self/statm").expect("Linux");
-    let pages: Vec<usize> = text.split_whitespace().map(|pages| pages.parse().unwrap()).collect();
-    4096 * (pages[1] - pages[2])
+    let status = std::fs::read_to_string("/proc/self/status").expect("Linux");
+    let mut words = status.split_whitespace().skip_while(|word| *word != "RssAnon:");
+    1024 * words.nth(1).unwrap().parse::<usize>().unwrap()
 }
 
 /// Creates a typical Deployment pod, bound and running: about 2 KB of JSON, a third of it status.
@@ -58,17 +58,86 @@ fn create_pods(rig: &mut Rig, numbers: std::ops::Range<usize>) {
     }
 }
 
+/// Returns whether `test` has this process to itself. Otherwise runs it in another, where other tests do not count.
+fn is_alone(test: &str) -> bool {
+    const IS_ALONE: &str = "SKEIN_TEST_IS_ALONE";
+    if std::env::var_os(IS_ALONE).is_some() {
+        return true;
+    }
+    let mut command = std::process::Command::new(std::env::current_exe().unwrap());
+    let output = command.args([test, "--nocapture"]).env(IS_ALONE, "1").output().unwrap();
+    let text = String::from_utf8_lossy(&output.stdout);
+    println!("{text}{}", String::from_utf8_lossy(&output.stderr));
+    assert!(text.contains(" 1 passed"));
+    false
+}
+
+/// Returns a CRD of 70 kB that repeats itself. Each release differs in its schema.
+fn definition(n: usize, release: usize) -> Value {
+    let field = |at: usize| json!({"type": "string", "description": format!("Field {at} of {release}. ").repeat(200)});
+    let properties: serde_json::Map<_, _> = (0..24).map(|at| (format!("f{at}"), field(at))).collect();
+    json!({"apiVersion": "apiextensions.k8s.io/v1", "kind": "CustomResourceDefinition",
+        "metadata": {"name": format!("w{n}s.example.com")},
+        "spec": {"group": "example.com", "scope": "Cluster", "names": {"plural": format!("w{n}s"), "kind": format!("W{n}")},
+            "versions": [{"name": "v1", "served": true, "storage": true,
+                "schema": {"openAPIV3Schema": {"type": "object", "properties": properties}}}]}})
+}
+
+/// Creates a CRD, and upgrades it until its history is compacted. Only the two stores keep anything of it.
+fn upgrade_definition(rig: &mut Rig, peer: &mut Rig, n: usize) {
+    rig.create(definition(n, 0));
+    (1..5).for_each(|release| drop(rig.update(definition(n, release))));
+    let due = rig.store.compaction_candidates(1)[0];
+    assert!(rig.store.compact(rig.now, due));
+    rig.flush();
+    peer.merge_all_from(rig);
+    for rig in [rig, peer] {
+        rig.disk.clear();
+        rig.store.take_news();
+        rig.store.documents = crate::store::document::Cache::default();
+    }
+}
+
+#[test]
+fn a_crd_with_its_history_takes_less_memory_than_its_json() {
+    if !is_alone("a_crd_with_its_history_takes_less_memory_than_its_json") {
+        return;
+    }
+    let (mut rig, mut peer) = (Rig::new(1), Rig::bare(2));
+    (0..4).for_each(|n| upgrade_definition(&mut rig, &mut peer, n));
+    let before = resident();
+    (4..28).for_each(|n| upgrade_definition(&mut rig, &mut peer, n));
+    let (bytes, json) = (resident().saturating_sub(before) / 24 / 2, definition(0, 0).to_string().len());
+    println!("{bytes} bytes a CRD of {json}");
+    assert!(bytes < json);
+}
+
+#[test]
+fn a_compacted_crd_is_edited_sent_and_reopened() {
+    let (mut rig, mut peer, mut newcomer) = (Rig::new(1), Rig::bare(2), Rig::bare(3));
+    upgrade_definition(&mut rig, &mut peer, 0);
+    let check = |rig: &Rig, release: usize| {
+        let wanted = definition(0, release);
+        let entry = rig.entry(&Key::of(&wanted).unwrap());
+        assert_eq!(entry.value()["spec"]["versions"], wanted["spec"]["versions"]);
+        let (records, held) = (rig.store.packed_records(), rig.store.held());
+        let indexed = held.ids(Range::ALL).filter_map(|id| held.get(id));
+        let all = records.iter().chain(indexed).chain([&entry.json, &rig.store.objects[&entry.uid].working.intent]);
+        assert!(all.filter(|bytes| bytes.len() > 10_000).all(is_compressed));
+    };
+    check(&rig, 4);
+    check(&peer, 4);
+    peer.update(definition(0, 5));
+    rig.merge_all_from(&peer);
+    rig.disk = rig.store.records().collect();
+    rig.crash();
+    super::epochs::send_missing(&rig, &mut newcomer);
+    [&rig, &peer, &newcomer].into_iter().for_each(|rig| check(rig, 5));
+}
+
 #[test]
 fn a_running_pod_takes_little_memory() {
-    const IS_ALONE: &str = "SKEIN_TEST_IS_ALONE";
-    if std::env::var_os(IS_ALONE).is_none() {
-        // The memory of other tests must not count.
-        let mut command = std::process::Command::new(std::env::current_exe().unwrap());
-        let output =
-            command.args(["a_running_pod_takes_little_memory", "--nocapture"]).env(IS_ALONE, "1").output().unwrap();
-        let text = String::from_utf8_lossy(&output.stdout);
-        println!("{text}{}", String::from_utf8_lossy(&output.stderr));
-        assert!(text.contains(" 1 passed"));
+    if !is_alone("a_running_pod_takes_little_memory") {
         return;
     }
     // The first pods also fill the caches and the watch history.

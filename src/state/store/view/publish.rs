@@ -94,7 +94,7 @@ impl Store {
         object.pending -= u32::from(outdates_version);
         if !parts.gone {
             let before = object.published.replace(parts.clone());
-            self.packer.pack_published(object, before.as_ref().is_none_or(|before| before.intent != parts.intent));
+            self.packer.pack_published(object, before.as_ref().map(|before| &before.intent));
             match before {
                 Some(before) => self.unindex_replaced(&before, parts),
                 None => self.index_object(uid),

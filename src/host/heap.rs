@@ -27,8 +27,8 @@ const CHECK_INTERVAL: Duration = Duration::from_secs(1);
 /// Ratio of waiting time to trimming time. A trim blocks allocations for about 1 ms, or 100 ms with a heap of hundreds
 /// of MB.
 const WAIT_TO_TRIM_RATIO: u32 = 250;
-/// Growth in resident pages that triggers a trim.
-const GROWTH_THRESHOLD_PAGES: usize = 512;
+/// Growth in resident memory that triggers a trim.
+const GROWTH_THRESHOLD_BYTES: usize = 2 << 20;
 /// The requests that caused growth free their memory at once, and caches free theirs within minutes.
 const PHASES: [Phase; 3] = [
     Phase { until: 3, check_every: 1, trim_every: 1 },
@@ -75,7 +75,7 @@ pub fn start_trimming() {
 /// Decides when to trim.
 #[derive(Default)]
 struct TrimSchedule {
-    /// Resident pages after the last trim.
+    /// Resident bytes after the last trim.
     baseline: usize,
     /// Number of intervals since the last growth.
     quiet_intervals: u32,
@@ -88,18 +88,21 @@ impl TrimSchedule {
 
     fn is_due(&mut self, resident: usize) -> bool {
         let phase = self.phase();
-        let grown = resident > self.baseline + GROWTH_THRESHOLD_PAGES;
+        let grown = resident > self.baseline + GROWTH_THRESHOLD_BYTES;
         self.quiet_intervals = if grown { 0 } else { self.quiet_intervals + phase.check_every };
         self.quiet_intervals.is_multiple_of(phase.trim_every)
     }
 }
 
-/// Returns the number of resident pages of this process, or 0 if unknown.
+/// Returns the resident bytes of this process, or 0 if unknown.
 fn resident() -> usize {
     static STATM: LazyLock<Option<File>> = LazyLock::new(|| File::open("/proc/self/statm").ok());
     let mut text = [0; 64];
     let length = STATM.as_ref().and_then(|file| file.read_at(&mut text, 0).ok()).unwrap_or_default();
-    String::from_utf8_lossy(&text[..length]).split(' ').nth(1).and_then(|pages| pages.parse().ok()).unwrap_or_default()
+    let pages: Option<usize> = String::from_utf8_lossy(&text[..length]).split(' ').nth(1).and_then(|n| n.parse().ok());
+    // SAFETY: `sysconf` has no preconditions.
+    let page_bytes = unsafe { nix::libc::sysconf(nix::libc::_SC_PAGESIZE) };
+    pages.unwrap_or_default() * usize::try_from(page_bytes).unwrap_or_default()
 }
 
 #[cfg(test)]
@@ -108,17 +111,17 @@ mod tests {
 
     #[test]
     fn trims_during_and_after_growth_and_rarely_when_idle() {
-        let mut schedule = TrimSchedule { baseline: 5_000, ..TrimSchedule::default() };
-        assert!(schedule.is_due(9_000));
-        schedule.baseline = 6_000;
+        let mut schedule = TrimSchedule { baseline: 20_000_000, ..TrimSchedule::default() };
+        assert!(schedule.is_due(36_000_000));
+        schedule.baseline = 24_000_000;
         let due: Vec<u32> =
-            (1..140).filter_map(|_| schedule.is_due(6_100).then_some(schedule.quiet_intervals)).collect();
+            (1..140).filter_map(|_| schedule.is_due(24_400_000).then_some(schedule.quiet_intervals)).collect();
         assert_eq!(due, [1, 2, 3, 15, 30, 45, 60, 75, 90, 105, 120, 135, 150, 165, 180, 300, 600]);
-        assert!(schedule.is_due(6_600));
+        assert!(schedule.is_due(26_400_000));
     }
 
     #[test]
-    fn reads_resident_pages() {
-        assert!(resident() > 256);
+    fn reads_resident_bytes() {
+        assert!(resident() > 1 << 20);
     }
 }

@@ -64,7 +64,8 @@ impl Storage {
             versions: Value,
         }
         self.forms[index].schema.get_or_init(|| {
-            let versions = serde_json::from_slice(&self.source.get()).map(|crd: Crd| crd.spec.versions).unwrap_or_default();
+            let versions =
+                serde_json::from_slice(&self.source.get()).map(|crd: Crd| crd.spec.versions).unwrap_or_default();
             Schema::of(&versions[index]["schema"]["openAPIV3Schema"])
         })
     }

@@ -1,5 +1,7 @@
 //! OpenAPI documents for custom resources.
 
+use std::collections::BTreeMap;
+
 use serde_json::{Map, Value, json};
 
 use crate::{Kind, schema};
@@ -9,27 +11,27 @@ use super::{paths, write_schemas};
 const META: &str = "#/components/schemas/io.k8s.apimachinery.pkg.apis.meta.v1";
 
 /// Builds the document for the custom kinds of one group version. Each kind comes with its list kind and its CRD's
-/// schema.
-pub fn custom_document(kinds: &[(&'static Kind, &str, Value)]) -> String {
-    let all = kinds.iter().flat_map(|(kind, _, _)| paths::of(kind, &name(kind)));
-    let paths = Value::Object(all.collect::<Map<_, _>>()).to_string();
-    let mut schemas = Map::new();
+/// schema. A parsed schema takes ten times the memory of its text, so only one is held at a time.
+pub fn custom_document(kinds: &mut dyn Iterator<Item = (&'static Kind, &str, Value)>) -> String {
+    let (mut paths, mut schemas) = (Map::new(), BTreeMap::new());
     for (kind, list_kind, schema) in kinds {
         let name = name(kind);
+        paths.extend(paths::of(kind, &name));
         let item = format!("#/components/schemas/{name}");
-        schemas.insert(list_name(kind), list(kind, list_kind, &item));
-        schemas.insert(name, object(kind, schema));
+        schemas.insert(list_name(kind), list(kind, list_kind, &item).to_string());
+        schemas.insert(name, object(kind, schema).to_string());
     }
-    let schemas = Value::Object(schemas).to_string();
+    let paths = Value::Object(paths).to_string();
+    let members = schemas.into_iter().map(|(name, schema)| format!("{}:{schema}", Value::String(name)));
+    let schemas = members.collect::<Vec<_>>().join(",");
     let info = json!({"title": "Kubernetes", "version": schema::VERSION});
     let mut document = format!(r#"{{"openapi":"3.0.0","info":{info},"paths":{paths},"components":{{"schemas":{{"#);
-    // Write the referenced built-in schemas first, then the custom schemas without their enclosing braces.
     let before = document.len();
     write_schemas(&mut document, &[&*paths, &*schemas].concat());
     if document.len() > before {
         document.push(',');
     }
-    document.push_str(&schemas[1..schemas.len() - 1]);
+    document.push_str(&schemas);
     document.push_str("}}}");
     document
 }
@@ -71,9 +73,9 @@ pub(super) fn type_meta() -> Map<String, Value> {
     members
 }
 
-pub(super) fn object(kind: &Kind, schema: &Value) -> Value {
-    let mut object = if schema.is_object() { schema.clone() } else { json!({"type": "object"}) };
-    let mut properties = object["properties"].as_object().cloned().unwrap_or_default();
+pub(super) fn object(kind: &Kind, schema: Value) -> Value {
+    let mut object = if schema.is_object() { schema } else { json!({"type": "object"}) };
+    let mut properties = object["properties"].as_object_mut().map(std::mem::take).unwrap_or_default();
     properties.extend(type_meta());
     let description = "Standard object's metadata. More info: \
                  https://git.k8s.io/community/contributors/devel/sig-architecture/api-conventions.md#metadata";

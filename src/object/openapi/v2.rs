@@ -39,7 +39,7 @@ pub fn for_each_definition(mut each: impl FnMut(&str, &Value)) {
 pub fn custom_definitions(kind: &Kind, list_kind: &str, mut schema: Value) -> [(String, Value); 2] {
     let mut object = if schema.is_object() && schema[PRESERVES_UNKNOWN] != true {
         visit(&mut schema, &mut weaken);
-        custom::object(kind, &schema)
+        custom::object(kind, schema)
     } else {
         json!({"type": "object", "x-kubernetes-group-version-kind": custom::gvk(kind, kind.kind)})
     };

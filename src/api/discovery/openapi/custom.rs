@@ -64,16 +64,16 @@ impl Documents {
             return Ok(document.clone());
         }
         let snapshot = handle.snapshot();
-        let kinds: Vec<_> = catalog
+        let mut kinds = catalog
             .in_version(group, version)
             .map(|(definition, version)| {
                 (version.kind, definition.list_kind.as_str(), schema(&snapshot, &definition.name, version.kind.version))
             })
-            .collect();
-        if kinds.is_empty() {
+            .peekable();
+        if kinds.peek().is_none() {
             return Err(Status::no_such_path());
         }
-        let document = Document::compress(&openapi::custom_document(&kinds), name)?;
+        let document = Document::compress(&openapi::custom_document(&mut kinds), name)?;
         let mut cache = cache();
         if cache.len() == MAX_CACHED_DOCUMENTS {
             cache.remove(0);

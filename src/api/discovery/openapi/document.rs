@@ -35,7 +35,7 @@ impl Document {
     pub fn compress(text: &str, hash: String) -> Result<Self, Status> {
         let mut encoder = GzEncoder::new(Vec::new(), Compression::default());
         encoder.write_all(text.as_bytes()).map_err(Status::internal)?;
-        Ok(Self { gzipped: encoder.finish().map_err(Status::internal)?.into(), hash })
+        Ok(Self { gzipped: encoder.finish().map_err(Status::internal)?.into_boxed_slice().into(), hash })
     }
 
     /// Serves the document. A response to a request with the matching hash may be cached forever.

@@ -49,7 +49,7 @@ impl Api {
         let mut pending = Pending::new(self.audit.as_ref().zip(http));
         // This node relays to itself from the kubelet's port.
         if let Some(relay) = request.extensions().get::<Relay>().filter(|relay| relay.worker != self.node) {
-            pending.trace.annotations.add(vec![("skein.dev/relayed-by", relay.worker.clone())]);
+            pending.trace.relayed_by = Some(relay.worker.clone());
         }
         let timer = self.requests.start(&request);
         let (request, unread) = body::Unread::track(request);

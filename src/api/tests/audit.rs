@@ -78,3 +78,52 @@ async fn policies_annotate_the_event_of_a_denied_request() {
         "validationActions": ["Audit", "Deny"]}]);
     assert_eq!(serde_json::from_str::<Value>(failures).unwrap(), expected);
 }
+
+#[tokio::test]
+async fn only_repeated_renewals_and_reads_of_a_lease_are_left_out() {
+    const LEASES: &str = "/apis/coordination.k8s.io/v1/namespaces/shop/leases";
+    let (dir, (handle, inbox)) = (tempfile::tempdir().unwrap(), channel(fake::empty()));
+    tokio::spawn(fake::run(inbox));
+    let (api, lock) = (audited(handle, dir.path()), format!("{LEASES}/lock"));
+    let send = async |user: &str, method: &str, path: &str, body: Value| {
+        let media = if method == "PATCH" { "application/merge-patch+json" } else { "application/json" };
+        let request = Request::builder().method(method).uri(path).header("content-type", media);
+        let user = User { name: user.into(), ..admin() };
+        api.handle_as(request.body(Body::from(body.to_string())).unwrap(), Some(&user)).await.status()
+    };
+    let lease = |holder: &str, second: u32| {
+        json!({"metadata": {"name": "lock"},
+            "spec": {"holderIdentity": holder, "renewTime": format!("2027-01-01T00:00:{second}.000000Z")}})
+    };
+    api.handle_as(create_namespace(), Some(&admin())).await;
+    assert_eq!(send("a", "POST", LEASES, lease("a", 10)).await, 201);
+    for second in 11..16 {
+        assert_eq!(send("a", "GET", &lock, Value::Null).await, 200);
+        assert_eq!(send("a", "PATCH", &lock, lease("a", second)).await, 200);
+    }
+    // Another user, a takeover, an earlier time, another field, and failures.
+    let label = json!({"metadata": {"labels": {"a": "b"}}});
+    for (user, patch) in [("b", lease("a", 20)), ("a", lease("b", 21)), ("a", lease("b", 10)), ("a", label)] {
+        assert_eq!(send(user, "PATCH", &lock, patch).await, 200);
+    }
+    for _ in 0..2 {
+        assert_eq!(send("a", "GET", &format!("{LEASES}/none"), Value::Null).await, 404);
+    }
+    let rule = json!({"operations": ["UPDATE"], "apiGroups": ["*"], "apiVersions": ["v1"], "resources": ["leases"]});
+    let policy = json!({"matchConstraints": {"resourceRules": [rule]},
+        "auditAnnotations": [{"key": "seen", "valueExpression": "'yes'"}]});
+    let binding = json!({"policyName": "p", "validationActions": ["Audit"]});
+    for (resource, spec) in [("policies", policy), ("policybindings", binding)] {
+        let path = format!("/apis/admissionregistration.k8s.io/v1/validatingadmission{resource}");
+        assert_eq!(send("a", "POST", &path, json!({"metadata": {"name": "p"}, "spec": spec})).await, 201);
+    }
+    for second in 30..32 {
+        assert_eq!(send("a", "PATCH", &lock, lease("b", second)).await, 200);
+    }
+    drop(api);
+    let line = |event: &Value| {
+        [&event["verb"], &event["annotations"]["skein.dev/omitted-requests"]].map(|it| it.as_str().unwrap_or("")).concat()
+    };
+    let lines: Vec<_> = events(dir.path())[2..].iter().map(line).collect();
+    assert_eq!(lines.join(" "), "get patch patch patch patch patch get get create create patch patch get4 patch4");
+}

@@ -14,7 +14,7 @@ use skein_state::store::{Entry, Rejected};
 use skein_updates::rollback::loss::Warning;
 
 use crate::admission::dynamic::{Objects, ProposedWrite};
-use crate::serving::audit::AuditAnnotations;
+use crate::serving::audit::{self, AuditAnnotations};
 use crate::serving::clock::now;
 use crate::serving::errors;
 use crate::serving::present::Renderer;
@@ -267,6 +267,9 @@ impl Request<'_> {
         }
         if let Some(uid) = self.api.charge(proposed, Objects { new: &written.object, old: current }).await? {
             written.object["metadata"]["uid"] = uid.to_string().into();
+        }
+        if let Some(annotations) = self.annotations.filter(|_| *proposed.key.kind == skein_object::kinds::LEASE) {
+            annotations.set_renewal(audit::is_renewal(current, &written.object));
         }
         Ok(())
     }

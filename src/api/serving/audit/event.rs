@@ -3,7 +3,7 @@
 use std::borrow::Cow;
 use std::collections::BTreeMap;
 use std::net::{IpAddr, SocketAddr};
-use std::sync::{Arc, Mutex, PoisonError};
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
 use axum::http::{HeaderMap, header};
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::MicroTime;
@@ -37,13 +37,21 @@ pub struct Trace {
     pub allowed: bool,
     /// Whether the response is long-running.
     pub long: bool,
+    /// The worker that relayed the request.
+    pub relayed_by: Option<String>,
     /// Annotations added during admission.
     pub annotations: AuditAnnotations,
 }
 
 /// Audit annotations added while a request is handled. Stored in the request's extensions.
 #[derive(Clone, Debug, Default)]
-pub struct AuditAnnotations(Arc<Mutex<BTreeMap<String, String>>>);
+pub struct AuditAnnotations(Arc<Mutex<Admission>>);
+
+#[derive(Debug, Default)]
+struct Admission {
+    annotations: BTreeMap<String, String>,
+    is_renewal: bool,
+}
 
 impl AuditAnnotations {
     /// Adds annotations. The last value for a key wins, since a write may be retried.
@@ -54,15 +62,33 @@ impl AuditAnnotations {
     }
 
     pub(super) fn set(&self, key: String, value: String) {
-        self.0.lock().unwrap_or_else(PoisonError::into_inner).insert(key, value);
+        self.lock().annotations.insert(key, value);
+    }
+
+    /// Records whether the last attempt of a write only renews a Lease.
+    pub fn set_renewal(&self, is_renewal: bool) {
+        self.lock().is_renewal = is_renewal;
+    }
+
+    pub(super) fn is_renewal(&self) -> bool {
+        self.lock().is_renewal
+    }
+
+    pub(super) fn is_empty(&self) -> bool {
+        self.lock().annotations.is_empty()
     }
 
     fn take(&self) -> BTreeMap<String, String> {
-        std::mem::take(&mut *self.0.lock().unwrap_or_else(PoisonError::into_inner))
+        std::mem::take(&mut self.lock().annotations)
+    }
+
+    fn lock(&self) -> MutexGuard<'_, Admission> {
+        self.0.lock().unwrap_or_else(PoisonError::into_inner)
     }
 }
 
 /// HTTP-level details of a request.
+#[derive(Debug)]
 pub struct HttpInfo {
     /// Time of arrival.
     pub received: Wall,
@@ -165,6 +191,9 @@ pub fn event<'a>(http: &'a HttpInfo, trace: &'a Trace, code: u16, now: Wall) -> 
         annotations.insert("authorization.k8s.io/decision".into(), decision.into());
         annotations.insert("authorization.k8s.io/reason".into(), trace.reason.as_str().into());
     }
+    if let Some(worker) = &trace.relayed_by {
+        annotations.insert("skein.dev/relayed-by".into(), worker.as_str().into());
+    }
     annotations.extend(trace.annotations.take().into_iter().map(|(key, text)| (Cow::from(key), Cow::from(text))));
     Event {
         annotations,
@@ -255,6 +284,7 @@ mod tests {
             reason: "RBAC: why".into(),
             allowed: true,
             long: true,
+            relayed_by: None,
             annotations: AuditAnnotations::default(),
         };
         trace.annotations.add(vec![("example.com/why", "because".into())]);

@@ -3,9 +3,11 @@
 //! A dedicated thread formats the events and writes them every few seconds without `fsync`, so a crash may lose the last
 //! ones. Two files of bounded size are kept. A failing disk stops the log, not the API. Denied unauthenticated requests
 //! are aggregated ([`refused`]), and requests that need no permissions are rate-limited ([`unprivileged`]).
+//! Repetitions of Lease renewals and scrapes are only counted ([`repeated`]).
 
 mod event;
 mod refused;
+mod repeated;
 mod unprivileged;
 
 use std::fs::{self, File, OpenOptions};
@@ -28,9 +30,11 @@ use crate::serving::clock::now;
 
 use event::{event, line};
 use refused::Refused;
+use repeated::Repeated;
 use unprivileged::Unprivileged;
 
 pub(crate) use event::{AuditAnnotations, HttpInfo, Trace};
+pub(crate) use repeated::is_renewal;
 
 /// File name in the data directory. The previous file has the suffix `.1`.
 pub const FILE: &str = "audit.log";
@@ -77,8 +81,7 @@ type LazyLine = Box<dyn FnOnce() -> String + Send>;
 #[derive(Debug)]
 pub struct Audit {
     lines: Option<SyncSender<LazyLine>>,
-    refused: Arc<Mutex<Refused>>,
-    unprivileged: Arc<Mutex<Unprivileged>>,
+    counts: Arc<Mutex<Counts>>,
     /// Number of lines queued so far.
     queued: AtomicU64,
     lost: AtomicU64,
@@ -93,13 +96,11 @@ impl Audit {
     /// Fails if the writer thread cannot be spawned.
     pub fn open(dir: &Path, limit: u64) -> io::Result<Self> {
         let (sender, lines) = sync_channel(QUEUE_CAPACITY);
-        let refused = Arc::<Mutex<Refused>>::default();
-        let unprivileged = Arc::<Mutex<Unprivileged>>::default();
+        let counts = Arc::<Mutex<Counts>>::default();
         let writer = Writer {
             path: dir.join(FILE),
             limit,
-            refused: Arc::clone(&refused),
-            unprivileged: Arc::clone(&unprivileged),
+            counts: Arc::clone(&counts),
             file: None,
             buffer: Vec::new(),
             warned: false,
@@ -107,8 +108,7 @@ impl Audit {
         let writer = std::thread::Builder::new().name("audit".into()).spawn(move || writer.run(&lines))?;
         Ok(Self {
             lines: Some(sender),
-            refused,
-            unprivileged,
+            counts,
             queued: AtomicU64::new(0),
             lost: AtomicU64::new(0),
             warned: false.into(),
@@ -118,20 +118,27 @@ impl Audit {
 
     /// Records a request and its response code.
     pub(crate) fn record(&self, http: HttpInfo, trace: Trace, code: u16, now: Wall) {
+        let is_routine = repeated::is_routine(&http, &trace, code);
+        if is_routine && lock(&self.counts).repeated.count(&http, &trace, now) {
+            return;
+        }
         let value = || json!(event(&http, &trace, code, now));
         let is_unauthenticated = trace.user.as_ref().is_none_or(User::is_anonymous);
         let to_write = if is_unauthenticated && !trace.allowed {
-            lock(&self.refused).count(http.from, now, value)
+            lock(&self.counts).refused.count(http.from, now, value)
         } else if let Some(bucket) = unprivileged::bucket(&trace) {
-            lock(&self.unprivileged).count(bucket, now, value)
-        } else if http.is_truncated() {
-            // The trace has the names at their full length, which the queue must not hold.
+            lock(&self.counts).unprivileged.count(bucket, now, value)
+        } else if is_routine || http.is_truncated() {
+            // The queue cannot have the trace, which is still needed or has the names at their full length.
             Some(value())
         } else {
             return self.enqueue(move |lost| line_after_gap(&event(&http, &trace, code, now), lost));
         };
         if let Some(event) = to_write {
             self.write(event);
+            if is_routine {
+                lock(&self.counts).repeated.insert(http, trace, now);
+            }
         }
     }
 
@@ -208,15 +215,32 @@ impl Drop for Pending<'_> {
     }
 }
 
-fn lock<T>(counts: &Mutex<T>) -> MutexGuard<'_, T> {
+/// The requests that get no line of their own.
+#[derive(Debug, Default)]
+struct Counts {
+    refused: Refused,
+    repeated: Repeated,
+    unprivileged: Unprivileged,
+}
+
+impl Counts {
+    fn due(&mut self, now: Wall) -> Vec<Value> {
+        [self.refused.due(now), self.repeated.due(now), self.unprivileged.due(now)].concat()
+    }
+
+    fn drain(&mut self) -> Vec<Value> {
+        [self.refused.drain(), self.repeated.drain(), self.unprivileged.drain()].concat()
+    }
+}
+
+fn lock(counts: &Mutex<Counts>) -> MutexGuard<'_, Counts> {
     counts.lock().unwrap_or_else(PoisonError::into_inner)
 }
 
 struct Writer {
     path: PathBuf,
     limit: u64,
-    refused: Arc<Mutex<Refused>>,
-    unprivileged: Arc<Mutex<Unprivileged>>,
+    counts: Arc<Mutex<Counts>>,
     file: Option<(File, u64)>,
     buffer: Vec<u8>,
     warned: bool,
@@ -237,7 +261,7 @@ impl Writer {
                     std::thread::park_timeout(FLUSH_INTERVAL);
                 }
                 Err(TryRecvError::Disconnected) => {
-                    let rest = [lock(&self.refused).drain(), lock(&self.unprivileged).drain()].concat();
+                    let rest = lock(&self.counts).drain();
                     rest.iter().for_each(|event| self.append_line(&line(event)));
                     return self.flush();
                 }
@@ -251,7 +275,7 @@ impl Writer {
     }
 
     fn flush_with_summaries(&mut self) {
-        let due = [lock(&self.refused).due(now()), lock(&self.unprivileged).due(now())].concat();
+        let due = lock(&self.counts).due(now());
         due.iter().for_each(|event| self.append_line(&line(event)));
         self.flush();
     }
@@ -355,11 +379,9 @@ mod tests {
     #[test]
     fn the_event_after_a_gap_counts_the_lost_ones() {
         let (sender, lines) = sync_channel(1);
-        let (refused, unprivileged) = (Arc::default(), Arc::default());
         let audit = Audit {
             lines: Some(sender),
-            refused,
-            unprivileged,
+            counts: Arc::default(),
             queued: 0.into(),
             lost: 0.into(),
             warned: false.into(),

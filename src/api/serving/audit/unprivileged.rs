@@ -16,7 +16,7 @@ const MAX_EVENTS: u64 = 200;
 /// Buckets tracked in a window. Further users share one.
 const MAX_BUCKETS: usize = 1_024;
 /// Annotation of a summary event: the number of requests that it stands for.
-const OMITTED: &str = "skein.dev/omitted-requests";
+pub const OMITTED: &str = "skein.dev/omitted-requests";
 
 /// A user, and whether the requests were allowed: routine discovery must not hide forbidden requests.
 pub type Bucket = (String, bool);

@@ -5,6 +5,11 @@ use std::io::{self, Seek, SeekFrom, Write};
 use std::os::unix::fs::{FileExt, OpenOptionsExt};
 use std::path::PathBuf;
 
+/// The smallest page size of Linux.
+const PAGE_BYTES: usize = 4_096;
+/// Number of zeros at the end of a write from which they count as preallocation.
+const MIN_PREALLOCATED_BYTES: usize = 64;
+
 /// The files of one directory, by name. Contents are durable only after [`Files::sync`], and names only after
 /// [`Files::sync_dir`].
 pub trait Files: Send {
@@ -66,6 +71,12 @@ pub fn remove_if_exists(files: &mut (impl Files + ?Sized), name: &str) -> io::Re
         Err(error) if error.kind() != io::ErrorKind::NotFound => Err(error),
         _ => Ok(()),
     }
+}
+
+/// Returns the position of the preallocated zeros that `bytes` ends in, if it does.
+fn preallocation_start(bytes: &[u8]) -> Option<usize> {
+    let zeros = bytes.iter().rev().take_while(|byte| **byte == 0).count();
+    (zeros >= MIN_PREALLOCATED_BYTES).then_some(bytes.len() - zeros)
 }
 
 /// [`Files`] backed by a real directory. Files are readable by their owner only.
@@ -130,7 +141,17 @@ impl Files for DirFiles {
     }
 
     fn write_at(&mut self, name: &str, offset: u64, bytes: &[u8]) -> io::Result<()> {
-        self.file(name)?.write_all_at(bytes, offset)
+        let file = self.file(name)?;
+        let Some(zeros) = preallocation_start(bytes) else { return file.write_all_at(bytes, offset) };
+        // Linux may cache one large write in one large folio, and each later write into it would dirty all of that.
+        let in_page = (offset % PAGE_BYTES as u64) as usize;
+        let first_page = ((in_page + zeros) / PAGE_BYTES * PAGE_BYTES).max(PAGE_BYTES) - in_page;
+        let mut start = 0;
+        for end in (first_page..bytes.len()).step_by(PAGE_BYTES).chain([bytes.len()]) {
+            file.write_all_at(&bytes[start..end], offset + start as u64)?;
+            start = end;
+        }
+        Ok(())
     }
 
     fn sync(&mut self, name: &str) -> io::Result<()> {

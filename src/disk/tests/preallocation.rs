@@ -71,3 +71,17 @@ fn the_stored_tail_is_one_mark_and_zeros() {
     let whole = Recovered { records: vec![b"record".to_vec()], ..Recovered::default() };
     assert_eq!([&recover(&segment), &recover(&segment[..end])], [&whole; 2]);
 }
+
+#[test]
+fn zeros_are_written_whole_from_any_offset() {
+    let dir = tempfile::tempdir().unwrap();
+    let mut files = DirFiles::open(dir.path().into()).unwrap();
+    for (offset, data, zeros) in [(0, 0, 9_000), (100, 10, 600), (4_095, 1, 4_096), (4_096, 9_000, 9_000), (7, 5, 1)] {
+        let mut expected = vec![9; 30_000];
+        files.write_at("file", 0, &expected).unwrap();
+        let bytes = [vec![1; data], vec![0; zeros]].concat();
+        files.write_at("file", offset as u64, &bytes).unwrap();
+        expected[offset..][..bytes.len()].copy_from_slice(&bytes);
+        assert!(files.read("file").unwrap() == expected, "{data} bytes at {offset}");
+    }
+}

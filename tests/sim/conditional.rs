@@ -123,6 +123,10 @@ fn contest(seed: u64, by_leader: bool) -> Result<Counts, String> {
     contest.run(15, 0.0)?;
     for host in &contest.world.hosts {
         contest.history.at_rest(&host.view)?;
+    }
+    // The register of the last update is cleared later.
+    contest.world.run_until(contest.world.now + Duration::from_secs(19))?;
+    for host in &contest.world.hosts {
         let registers = &host.disk.registers;
         let newest = |name: &String| registers.get(&format!("~{name}")).unwrap_or(&registers[name]);
         if let Some(name) = registers.keys().find(|name| name.contains(WRITE_LOG) && !newest(name).value.is_empty()) {

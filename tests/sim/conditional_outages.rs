@@ -8,7 +8,7 @@ use skein_base::ids::RequestId;
 use skein_node::{Conditional, Input, Request};
 use skein_object::{Key, kinds};
 use skein_state::locks::POSSIBLE_LOCK;
-use skein_state::store::{Change, Committed, Precondition, Rejected};
+use skein_state::store::{Change, Committed, DeleteOptions, Precondition, Rejected};
 
 use crate::world::{SCENARIO_REQUEST_BASE, SimConfig, World};
 
@@ -67,6 +67,36 @@ impl Cluster {
             self.pass(STEP);
         }
     }
+}
+
+#[test]
+fn periodic_updates_reuse_a_register_that_does_not_outlast_their_object() {
+    // An odd seed checks that no node oversleeps.
+    let mut cluster = Cluster::settled(1, 3);
+    cluster.world.idle = true;
+    let (leader, follower) = cluster.roles();
+    let key = cluster.create(follower).expect("the leader decides").entry.key.clone();
+    let is_filled_after = |cluster: &mut Cluster, seconds| {
+        cluster.pass(Duration::from_secs(seconds));
+        let registers = &cluster.world.hosts[leader].disk.registers;
+        !registers.get("~write/0").unwrap_or(&registers["write/0"]).value.is_empty()
+    };
+    assert!(!is_filled_after(&mut cluster, 2));
+    for n in 1..=3 {
+        let entry = cluster.world.hosts[follower].view.get(&key).expect("was created");
+        let (mut object, when) = (entry.value(), Precondition::unchanged(entry));
+        object["data"] = json!({"renewed": n.to_string()});
+        let conditional = Conditional { by_leader: true, pod_node: None };
+        let request = Request { conditional, ..Change::Update { key: key.clone(), object, when }.into() };
+        let id = RequestId(cluster.last_request + n);
+        cluster.world.deliver(follower, Input::Request { id, request }).expect("invariants hold");
+        assert!(is_filled_after(&mut cluster, 10), "update {n}");
+        assert!(n != 2 || !is_filled_after(&mut cluster, 11));
+    }
+    let request = Change::Delete { key, options: DeleteOptions::default() }.into();
+    let id = RequestId(cluster.last_request + 4);
+    cluster.world.deliver(follower, Input::Request { id, request }).expect("invariants hold");
+    assert!(!is_filled_after(&mut cluster, 1));
 }
 
 #[test]

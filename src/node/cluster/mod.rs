@@ -182,11 +182,11 @@ impl Cluster {
             && self.removal_review.is_idle()
             && self.joins.is_idle()
             && !self.joins.awaits_leader()
-            && self.conditional.is_idle()
             && !may_raise_level;
         self.leases
             .deadline(self.leadership.is_leader())
             .min(self.dissemination.deadline())
+            .min(self.conditional.deadline())
             .min(self.caretaker.deadline())
             .min(self.watermarks.deadline())
             .or_now_if(!is_steady)

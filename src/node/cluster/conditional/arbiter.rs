@@ -7,9 +7,10 @@ use skein_base::crypto::KeyId;
 use skein_base::ids::{NodeId, Term, Uid};
 use skein_base::time::{Mono, Now};
 use skein_consensus::election::{self, MAX_STATE, Stamp};
-use skein_state::store::{HistoryPosition, Proposal};
+use skein_state::store::{HistoryPosition, Proposal, RecordId};
 
 use crate::Node;
+use crate::sleep::Deadline;
 
 use super::log::Log;
 use super::slots::{self, MAX_PART_BYTES};
@@ -25,6 +26,8 @@ const MERGE_TIMEOUT: Duration = Duration::from_millis(200);
 const ENTRY_TIMEOUT: Duration = Duration::from_secs(20);
 /// Time without a write after which the registers are cleared. Until then, each write reuses one at no cost.
 const CLEAR_DELAY: Duration = Duration::from_secs(1);
+/// The same for the register of a small update, since clients repeat those every few seconds and clearing costs a save.
+const UPDATE_CLEAR_DELAY: Duration = Duration::from_secs(20);
 /// Maximum time for which no part is proposed so that the voters can change, and the first interval between pauses.
 const VOTER_CHANGE_PAUSE: Duration = Duration::from_secs(1);
 const VOTER_CHANGE_INTERVAL: Duration = Duration::from_secs(15);
@@ -60,6 +63,10 @@ pub(super) struct Arbiter {
     last_number: u64,
     /// The time at which the last part was proposed.
     progressed: Mono,
+    /// The last entry and its records, if [`UPDATE_CLEAR_DELAY`] applies to it.
+    last_update: Option<(EntryId, Vec<RecordId>)>,
+    /// The time until which no register has to be cleared.
+    clear_at: Mono,
     /// While there are uncommitted parts: the commit stamp, and the time since which it has not moved.
     committing: Option<(Stamp, Mono)>,
     /// While the voters should change: the start of the last pause for that, and the time until the next.
@@ -89,6 +96,10 @@ impl Open {
 impl Arbiter {
     pub fn is_idle(&self) -> bool {
         self.queue.is_empty() && self.open.is_empty()
+    }
+
+    pub fn deadline(&self, log: &Log) -> Deadline {
+        Deadline(self.clear_at).only_if(!log.is_empty()).or_now_if(!self.is_idle())
     }
 
     /// Returns whether this term has a write that only the stores of the present voters may have.
@@ -189,7 +200,7 @@ impl Node {
             self.decide_queued(now, &mut arbiter);
         }
         self.propose_parts(now, &mut arbiter);
-        self.clear_registers(now, &arbiter);
+        self.clear_registers(now, &mut arbiter);
         self.cluster.conditional.arbiter = Some(arbiter);
     }
 
@@ -242,7 +253,11 @@ impl Node {
         arbiter.last_number += 1;
         let id = EntryId { term: arbiter.term.0, number: arbiter.last_number };
         arbiter.open.insert(id, Open::of(&entry));
-        let parts = slots::split(id, &minicbor::to_vec(entry).expect("writing to a Vec cannot fail"));
+        let parts = slots::split(id, &minicbor::to_vec(&entry).expect("writing to a Vec cannot fail"));
+        // Encrypted values must not outlast a rotation of their key.
+        let is_small_update = parts.len() == 1 && entry.request.expected.is_some() && entry.request.key_id.is_none();
+        let records = entry.request.records.iter().chain(&entry.dependencies);
+        arbiter.last_update = is_small_update.then(|| (id, records.map(|raw| RecordId::of(raw)).collect()));
         match <[Vec<u8>; 1]>::try_from(parts) {
             // The renewal of a lock must not wait for the rest of a large object.
             Ok([part]) => {
@@ -299,12 +314,20 @@ impl Node {
         }
     }
 
-    fn clear_registers(&mut self, now: Now, arbiter: &Arbiter) {
+    fn clear_registers(&mut self, now: Now, arbiter: &mut Arbiter) {
+        let is_quiet = now.mono.since(arbiter.progressed) >= CLEAR_DELAY;
+        // A node that restarts merges the entry again, which must not bring back what was deleted or compacted.
+        let kept = arbiter.last_update.as_ref().filter(|(_, records)| {
+            is_quiet
+                && now.mono.since(arbiter.progressed) < UPDATE_CLEAR_DELAY
+                && records.iter().all(|record| self.ledger.store.held().get(record).is_some())
+        });
+        arbiter.clear_at = arbiter.progressed + if kept.is_some() { UPDATE_CLEAR_DELAY } else { CLEAR_DELAY };
+        let stays = |id| arbiter.open.contains_key(&id) || kept.is_some_and(|(kept, _)| *kept == id);
         let unneeded = || {
             let all = slots::filled(self.cluster.leadership.election.held());
-            all.filter(|(_, register)| slots::entry_in(register).is_none_or(|id| !arbiter.open.contains_key(&id)))
+            all.filter(|(_, register)| slots::entry_in(register).is_none_or(|id| !stays(id)))
         };
-        let is_quiet = now.mono.since(arbiter.progressed) >= CLEAR_DELAY;
         let is_wasteful = || unneeded().map(|(_, it)| it.value.len()).sum::<usize>() > MAX_UNNEEDED_BYTES;
         if is_quiet || arbiter.parts.is_empty() && is_wasteful() {
             for key in unneeded().map(|(key, _)| key.clone()).collect::<Vec<_>>() {

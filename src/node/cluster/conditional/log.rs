@@ -8,6 +8,7 @@ use skein_base::time::{Mono, Now};
 use skein_consensus::election::Stamp;
 
 use crate::Node;
+use crate::sleep::Deadline;
 
 use super::slots;
 use super::wire::{Entry, EntryId, WriteMessage};
@@ -28,6 +29,8 @@ pub(super) struct Log {
     read_at: Option<Stamp>,
     has_values: bool,
     reported_at: Mono,
+    /// The time of the next report, while there is something to report.
+    report_at: Option<Mono>,
 }
 
 pub(super) struct Logged {
@@ -42,6 +45,11 @@ pub(super) struct Logged {
 impl Log {
     pub fn is_empty(&self) -> bool {
         !self.has_values
+    }
+
+    pub fn deadline(&self) -> Deadline {
+        let is_merging = self.entries.values().any(|logged| logged.merged.is_none());
+        self.report_at.map_or(Deadline::NEVER, Deadline).or_now_if(is_merging)
     }
 }
 
@@ -99,17 +107,19 @@ impl Node {
     pub(super) fn report_stored_entries(&mut self, now: Now) {
         let (me, durable) = (self.ledger.store.node_id(), self.ledger.durable);
         let (leadership, log) = (&self.cluster.leadership, &mut self.cluster.conditional.log);
-        let Some(leader) = leadership.leader(me) else { return };
         let is_due = |logged: &Logged| {
             logged.merged.is_some_and(|batch| batch <= durable)
                 && (logged.entry.origin == me.0 || leadership.voters().members.contains(&me))
         };
+        log.report_at = log.entries.values().any(is_due).then_some(now.mono);
+        let Some(leader) = leadership.leader(me).filter(|_| log.report_at.is_some()) else { return };
         let pause = match log.entries.values().filter(|logged| !logged.is_reported && is_due(logged)).count() {
             0 => REPORT_INTERVAL,
             1..MAX_UNREPORTED if leader != me => REPORT_DELAY,
             _ => Duration::ZERO,
         };
         if now.mono.since(log.reported_at) < pause {
+            log.report_at = Some(log.reported_at + pause);
             return;
         }
         let mut entries = Vec::new();
@@ -117,9 +127,7 @@ impl Node {
             logged.is_reported = true;
             entries.push(*id);
         }
-        if !entries.is_empty() {
-            log.reported_at = now.mono;
-            self.send_write_message(now, leader, WriteMessage::Stored { entries });
-        }
+        (log.reported_at, log.report_at) = (now.mono, Some(now.mono + REPORT_INTERVAL));
+        self.send_write_message(now, leader, WriteMessage::Stored { entries });
     }
 }

@@ -24,6 +24,7 @@ use skein_base::ids::NodeId;
 use skein_base::time::Now;
 
 use crate::Node;
+use crate::sleep::Deadline;
 
 pub use slots::REGISTERS as WRITE_LOG;
 pub use wire::{EntryId, WriteMessage, WriteRefusal, WriteRequest};
@@ -49,12 +50,10 @@ impl ConditionalWrites {
         self.arbiter.as_ref().is_some_and(arbiter::Arbiter::has_decided)
     }
 
-    /// Returns whether no write is under way, so that no timer runs.
-    pub fn is_idle(&self) -> bool {
-        self.origin.is_idle()
-            && self.log.is_empty()
-            && self.hints.is_idle()
-            && self.arbiter.as_ref().is_none_or(arbiter::Arbiter::is_idle)
+    /// Returns the time of the next timed work.
+    pub fn deadline(&self) -> Deadline {
+        let arbiter = self.arbiter.as_ref().map_or(Deadline::NEVER, |arbiter| arbiter.deadline(&self.log));
+        arbiter.min(self.log.deadline()).or_now_if(!self.origin.is_idle() || !self.hints.is_idle())
     }
 }
 

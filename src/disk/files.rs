@@ -74,7 +74,7 @@ pub fn remove_if_exists(files: &mut (impl Files + ?Sized), name: &str) -> io::Re
 }
 
 /// Returns the position of the preallocated zeros that `bytes` ends in, if it does.
-fn preallocation_start(bytes: &[u8]) -> Option<usize> {
+pub(super) fn preallocation_start(bytes: &[u8]) -> Option<usize> {
     let zeros = bytes.iter().rev().take_while(|byte| **byte == 0).count();
     (zeros >= MIN_PREALLOCATED_BYTES).then_some(bytes.len() - zeros)
 }

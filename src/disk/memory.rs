@@ -95,7 +95,7 @@ impl MemoryFiles {
         self.disk().operations
     }
 
-    /// Returns the total number of bytes written.
+    /// Returns the total number of bytes written, without preallocated zeros.
     pub fn written(&self) -> u64 {
         self.disk().written
     }
@@ -275,7 +275,7 @@ impl Files for MemoryFiles {
             disk.rename(NameChange::Created(name.to_owned(), inode));
         }
         let written = if result.is_ok() { bytes } else { &bytes[..bytes.len() / 2] };
-        disk.written += written.len() as u64;
+        disk.written += super::files::preallocation_start(written).unwrap_or(written.len()) as u64;
         disk.contents_mut(name)?.write_at(offset as usize, written);
         result
     }

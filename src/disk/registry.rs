@@ -5,7 +5,7 @@
 //! since. It starts with the checkpoint's checksum, followed by one frame per save, and stores only the differing bytes
 //! of a changed value. Each frame's checksum covers the previous one, so frames are valid only in order. Reading stops
 //! at the first invalid frame, which was never acknowledged. Both files have a redundant copy, and the longer journal
-//! wins.
+//! wins. A journal ends in [preallocated zeros](super::wal#preallocation), which are an invalid frame to every release.
 //!
 //! A new checkpoint is written when the journal has grown as large as the checkpoint or a write has failed. A leftover
 //! journal then starts with the wrong checksum and is ignored.
@@ -19,7 +19,9 @@ use super::files::{Files, remove_if_exists};
 use super::identity::{REGISTERS, REGISTERS_COPY, REGISTERS_LOG, REGISTERS_LOG_COPY, Registry};
 
 /// Size up to which a journal may always grow, however small the checkpoint is.
-const MIN_JOURNAL_LIMIT_BYTES: usize = 64 << 10;
+const MIN_JOURNAL_LIMIT_BYTES: usize = 512 << 10;
+/// A journal doubles in size until it grows by this much at a time.
+const MAX_PREALLOCATION_BYTES: usize = 32 << 10;
 /// The register that changes with the cluster's keys. A change forces a new checkpoint, so that no old key remains in a
 /// file.
 pub const KEYS: &str = "keys";
@@ -68,6 +70,8 @@ struct Journal {
     /// The checksum of the last frame, or of the checkpoint if there is none.
     last: u32,
     bytes: usize,
+    /// The size of the files, including the zeros.
+    allocated: usize,
     max_bytes: usize,
 }
 
@@ -107,25 +111,30 @@ fn write_checkpoint(files: &mut dyn Files, registry: &Registry) -> Result<Journa
         remove_if_exists(files, name).map_err(|error| FileError::Io { name: name.to_owned(), error })?;
     }
     let (last, size) = checksummed::sum(files, REGISTERS)?.unwrap_or_default();
-    Ok(Journal { last, bytes: 0, max_bytes: MIN_JOURNAL_LIMIT_BYTES.max(size) })
+    Ok(Journal { last, bytes: 0, allocated: 0, max_bytes: MIN_JOURNAL_LIMIT_BYTES.max(size) })
 }
 
 impl Journal {
-    fn append(self, files: &mut dyn Files, entry: &JournalEntry) -> Result<Self, FileError> {
+    fn append(mut self, files: &mut dyn Files, entry: &JournalEntry) -> Result<Self, FileError> {
         let payload = minicbor::to_vec(entry).expect("encoding into a Vec cannot fail");
         let sum = checksum(self.last, &payload);
         let mut bytes = if self.bytes == 0 { self.last.to_le_bytes().to_vec() } else { Vec::new() };
         bytes.extend(u32::try_from(payload.len()).expect("registers are bounded").to_le_bytes());
         bytes.extend(sum.to_le_bytes());
         bytes.extend(payload);
+        let end = self.bytes + bytes.len();
+        if end > self.allocated {
+            self.allocated = end + end.min(MAX_PREALLOCATION_BYTES).min(self.max_bytes.saturating_sub(end));
+            bytes.resize(self.allocated - self.bytes, 0);
+        }
         for name in [REGISTERS_LOG, REGISTERS_LOG_COPY] {
-            let mut written = files.append(name, &bytes).and_then(|()| files.sync(name));
+            let mut written = files.write_at(name, self.bytes as u64, &bytes).and_then(|()| files.sync(name));
             if self.bytes == 0 {
                 written = written.and_then(|()| files.sync_dir());
             }
             written.map_err(|error| FileError::Io { name: name.to_owned(), error })?;
         }
-        Ok(Self { last: sum, bytes: self.bytes + bytes.len(), ..self })
+        Ok(Self { last: sum, bytes: end, ..self })
     }
 }
 
@@ -393,6 +402,18 @@ mod tests {
         assert_eq!(found(&files), Some(registry(3)));
         files.damage(REGISTERS, 100);
         assert_eq!(read(&files, REGISTERS_COPY).expect("is intact"), Some(registry(3)));
+    }
+
+    #[test]
+    fn few_saves_change_the_size_of_the_journal() {
+        let (mut files, mut writer, mut sizes) = (MemoryFiles::default(), RegistryWriter::default(), Vec::new());
+        for n in 0..200 {
+            writer.save(&mut files, &registry(n)).expect("writes");
+            sizes.push(files.read(REGISTERS_LOG).unwrap_or_default().len());
+        }
+        sizes.dedup();
+        assert!(sizes.len() <= 10, "{sizes:?}");
+        assert_eq!(found(&files), Some(registry(199)));
     }
 
     #[test]

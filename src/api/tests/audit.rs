@@ -122,7 +122,9 @@ async fn only_repeated_renewals_and_reads_of_a_lease_are_left_out() {
     }
     drop(api);
     let line = |event: &Value| {
-        [&event["verb"], &event["annotations"]["skein.dev/omitted-requests"]].map(|it| it.as_str().unwrap_or("")).concat()
+        [&event["verb"], &event["annotations"]["skein.dev/omitted-requests"]]
+            .map(|it| it.as_str().unwrap_or(""))
+            .concat()
     };
     let lines: Vec<_> = events(dir.path())[2..].iter().map(line).collect();
     assert_eq!(lines.join(" "), "get patch patch patch patch patch get get create create patch patch get4 patch4");

@@ -5,7 +5,7 @@
 //! Neither is a distant member, whose round trip is long but steady and causes no timeout.
 //!
 //! Above 17 members, a node whose acks are mostly late probes up to five times less often, and allows up to 5 s more
-//! for an ack and for a refutation.
+//! for an ack and for a refutation. So does a node that keeps stalling, whose acks may not have been read yet.
 
 use std::collections::{BTreeMap, VecDeque};
 use std::time::Duration;
@@ -17,6 +17,8 @@ use super::swim::ACK_TIMEOUT;
 
 /// Number of members whose last ack counts. Most of them must be slow.
 const SAMPLES: usize = 7;
+/// Number of stalls within [`SAMPLE_TTL`] that show this node to be short of CPU time.
+const STALLS: usize = 3;
 const SAMPLE_TTL: Duration = Duration::from_secs(10);
 /// The longest round trip that is never late.
 const NORMAL_ROUND_TRIP: Duration = Duration::from_millis(100);
@@ -31,6 +33,8 @@ pub(super) struct Congestion {
     /// The latest acks, each with its member, its time and its lateness.
     samples: VecDeque<(NodeId, Mono, Duration)>,
     last_round_trips: BTreeMap<NodeId, Duration>,
+    /// The end and the length of this node's latest stalls, oldest first.
+    stalls: [(Mono, Duration); STALLS],
 }
 
 impl Congestion {
@@ -44,6 +48,11 @@ impl Congestion {
         self.samples.push_front((from, now, lateness));
     }
 
+    pub fn record_stall(&mut self, now: Mono, length: Duration) {
+        self.stalls[0] = (now, length);
+        self.stalls.rotate_left(1);
+    }
+
     /// Drops the round trips of former members.
     pub fn retain(&mut self, is_member: impl Fn(&NodeId) -> bool) {
         self.last_round_trips.retain(|id, _| is_member(id));
@@ -55,6 +64,7 @@ impl Congestion {
         let recent = self.samples.iter().filter(|(_, at, _)| now.since(*at) < SAMPLE_TTL);
         lateness.iter_mut().zip(recent).for_each(|(slot, (.., late))| *slot = *late);
         lateness.sort_unstable();
-        (lateness[SAMPLES / 2] * 8).min(MAX_SLACK)
+        let stalls = self.stalls.iter().map(|(at, length)| (now.since(*at) < SAMPLE_TTL).then_some(*length));
+        (lateness[SAMPLES / 2].max(stalls.min().flatten().unwrap_or_default()) * 8).min(MAX_SLACK)
     }
 }

@@ -38,6 +38,11 @@
 //! applies its own clock to the findings of all, and a member behind one bad link is not even suspected while helpers
 //! reach it.
 //!
+//! # Joins
+//! A member is admitted before it starts, and then needs a handshake with every other. So in a large cluster each of its
+//! links is *new* until a probe on it is acked in time and without congestion, for 30 s at most. Neither end accuses the
+//! other over a new link, and both allow 5 s more for the refutation of a rumor. A restart makes no link new.
+//!
 //! # Refused connections
 //! A host that refuses connections is up while its agent is not: the kernel reports that nothing listens on the mesh
 //! port. Its pods keep running. Such a member is unreachable as soon as it also misses a probe, but lost only after 30
@@ -204,6 +209,8 @@ pub struct Membership {
     /// The peers of a large cluster.
     swim: Swim,
     relays: Relays,
+    /// Whether this is the first run of a node that has joined.
+    has_just_joined: bool,
     uses_rings: bool,
     /// The known sites of the members, including this node's.
     sites: BTreeMap<NodeId, String>,
@@ -229,6 +236,7 @@ impl Membership {
             peers: BTreeMap::new(),
             swim: Swim::new(me, seed.rotate_left(1), config.local_health),
             relays: Relays::default(),
+            has_just_joined: false,
             uses_rings: false,
             sites: BTreeMap::new(),
             has_several_sites: false,
@@ -259,6 +267,11 @@ impl Membership {
     /// Sets which members are workers, possibly including this node. Their rumors are verified by probing.
     pub fn set_workers(&mut self, workers: BTreeSet<NodeId>) {
         self.swim.set_workers(workers);
+    }
+
+    /// Declares that this node has just joined, so that its links to the first [`Input::Members`] are new too.
+    pub fn mark_joined(&mut self) {
+        self.has_just_joined = true;
     }
 
     /// Sets the factor by which the clock that is passed in runs slower than real time.
@@ -298,7 +311,7 @@ impl Membership {
             self.relays.shift(missed);
         }
         if gap > SWIM_STALL_THRESHOLD {
-            self.swim.shift(missed);
+            self.swim.on_stall(now, gap, missed);
         }
     }
 
@@ -390,7 +403,7 @@ impl Membership {
     fn set_members(&mut self, now: Mono, members: &BTreeSet<NodeId>) -> Vec<Output> {
         // SWIM has the timers of a LAN, and its random probes would cross the uplinks all the time.
         if members.len() > self.config.direct && !self.has_several_sites() {
-            self.use_swim(members);
+            self.use_swim(now, members);
         } else {
             self.use_direct_probing(now, members);
         }
@@ -410,13 +423,15 @@ impl Membership {
     }
 
     /// Switches to SWIM, carrying over the state known from direct probing.
-    fn use_swim(&mut self, members: &BTreeSet<NodeId>) {
+    fn use_swim(&mut self, now: Mono, members: &BTreeSet<NodeId>) {
+        let is_restart = self.peers.is_empty() && !self.uses_swim() && !self.has_just_joined;
         let peers = std::mem::take(&mut self.peers);
         let record_of = |id: &NodeId| match peers.get(id).map(|peer| (peer, peer.silent_since())) {
             Some((peer, Some(since))) if peer.state != State::Alive => {
                 MemberRecord::silent(self.me, peer.state, since, peer.refusal(), &self.config)
             }
-            _ => MemberRecord::alive(),
+            known if is_restart || known.is_some_and(|(peer, _)| peer.has_acked()) => MemberRecord::alive(),
+            _ => MemberRecord::joined(now),
         };
         self.swim.set_members(members.iter().map(|id| (*id, record_of(id))).collect());
     }

@@ -200,6 +200,11 @@ impl Peer {
         }
     }
 
+    /// Returns whether the member has ever acked a probe.
+    pub fn has_acked(&self) -> bool {
+        self.last_acked != Mono::default()
+    }
+
     /// Records that the member's host refused a connection.
     pub fn refused(&mut self, now: Mono) {
         self.refused = Some(now);

@@ -13,6 +13,10 @@ use super::{Config, REFUSAL_TTL, State};
 /// counts for less (Lifeguard).
 const SUSPICION_TIMEOUTS: [Duration; MAX_ACCUSERS] =
     [Duration::from_millis(4_000), Duration::from_millis(2_500), Duration::from_millis(1_200)];
+/// Maximum time for which a link counts as new.
+const JOIN_GRACE: Duration = Duration::from_secs(30);
+/// Additional time for a refutation, while the link that may have to carry it is new.
+const JOIN_SLACK: Duration = Duration::from_secs(5);
 
 /// The gossiped state of one member.
 #[derive(Clone, Debug)]
@@ -29,6 +33,10 @@ pub(super) struct MemberRecord {
     refused: Option<Mono>,
     /// The time of the last change to this record.
     updated: Option<Mono>,
+    /// The time until which the link to the member is new.
+    new_until: Mono,
+    /// The largest slack since the member became suspected. A few timely acks do not mean that an overload is over.
+    slack: Duration,
 }
 
 impl MemberRecord {
@@ -42,7 +50,24 @@ impl MemberRecord {
             unreachable_since: None,
             refused: None,
             updated: None,
+            new_until: Mono::default(),
+            slack: Duration::ZERO,
         }
+    }
+
+    /// Creates the record of a member when it, or this node, has just joined.
+    pub fn joined(now: Mono) -> Self {
+        Self { new_until: now + JOIN_GRACE, ..Self::alive() }
+    }
+
+    /// Returns whether the link is so new that silence on it says nothing about the member.
+    pub fn is_new(&self, now: Mono) -> bool {
+        now < self.new_until
+    }
+
+    /// Records that the link works as it should.
+    pub fn establish(&mut self) {
+        self.new_until = Mono::default();
     }
 
     /// Creates the record of a member that this node has itself found silent. `refused` is the time of the last refused
@@ -122,8 +147,8 @@ impl MemberRecord {
 
     fn add(&mut self, now: Mono, accuser: NodeId) -> bool {
         let new = self.accusers.len() < MAX_ACCUSERS && self.accusers.insert(accuser);
-        if new {
-            self.suspected_at.get_or_insert(now);
+        if new && self.suspected_at.is_none() {
+            (self.suspected_at, self.slack) = (Some(now), Duration::ZERO);
         }
         new
     }
@@ -132,6 +157,8 @@ impl MemberRecord {
     pub fn update_state(&mut self, now: Mono, slack: Duration, config: &Config) -> Option<State> {
         let count = if config.local_health { self.accusers.len().min(MAX_ACCUSERS) } else { MAX_ACCUSERS };
         let refuses = self.refused.is_some_and(|at| now.since(at) < REFUSAL_TTL);
+        self.slack = self.slack.max(slack);
+        let slack = if self.is_new(now) { self.slack + JOIN_SLACK } else { self.slack };
         // If connections are refused, there is no agent that could refute.
         let late = self
             .suspected_at

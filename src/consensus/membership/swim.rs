@@ -195,7 +195,7 @@ impl Swim {
         for mut probe in std::mem::take(&mut self.probes) {
             match probe.indirect_sent {
                 None if now.since(probe.sent) >= ACK_TIMEOUT * multiplier + slack => {
-                    probe.helpers = self.sample_unsuspected(&[probe.peer], HELPERS).into_iter().collect();
+                    probe.helpers = self.helpers_for(now, probe.peer);
                     probe.indirect_sent = Some(now);
                     let message = Message::IndirectProbe { number: probe.number, about: probe.peer };
                     out.extend(probe.helpers.iter().map(|to| Output::Send { to: *to, message: message.clone() }));
@@ -203,7 +203,8 @@ impl Swim {
                 Some(sent_at) if now.since(sent_at) >= INDIRECT_TIMEOUT * multiplier => {
                     // If the helpers are silent too, this node may be the one at fault.
                     helpers_were_silent |= !probe.helpers.is_empty();
-                    failed.push(probe.peer);
+                    let is_new = self.records.get(&probe.peer).is_some_and(|record| record.is_new(sent_at));
+                    failed.extend((!is_new).then_some(probe.peer));
                     continue;
                 }
                 _ => {}
@@ -216,6 +217,16 @@ impl Swim {
         for peer in failed {
             self.accuse(now, peer, out);
         }
+    }
+
+    /// Samples the helpers for an indirect probe of `peer`. A new link neither needs one nor can be relied on for one.
+    fn helpers_for(&mut self, now: Mono, peer: NodeId) -> BTreeSet<NodeId> {
+        let mut except: Vec<_> = self.records.iter().filter(|(_, it)| it.is_new(now)).map(|(id, _)| *id).collect();
+        if except.contains(&peer) {
+            return BTreeSet::new();
+        }
+        except.push(peer);
+        self.sample_unsuspected(&except, HELPERS).into_iter().collect()
     }
 
     /// Samples `count` unsuspected members.
@@ -249,9 +260,10 @@ impl Swim {
 
     /// Handles an ack. Returns whether it matches a probe from this node.
     pub fn on_ack(&mut self, now: Mono, from: NodeId, number: u64) -> bool {
+        let round_trip = now.0.saturating_sub(Duration::from_micros(number));
         // A worker could answer late on purpose.
         if self.local_health && self.records.contains_key(&from) && !self.is_worker(&from) {
-            self.congestion.record(now, from, now.0.saturating_sub(Duration::from_micros(number)));
+            self.congestion.record(now, from, round_trip);
         }
         let answered = self.probes.iter().any(|probe| probe.number == number && probe.peer == from);
         if answered {
@@ -260,6 +272,9 @@ impl Swim {
             self.health_score = self.health_score.saturating_sub(1);
             let was_away = self.state(&from).is_some_and(|state| state != State::Alive);
             self.records.entry(from).and_modify(MemberRecord::clear_suspicion);
+            if round_trip < ACK_TIMEOUT && self.congestion.slack(now).is_zero() {
+                self.records.entry(from).and_modify(MemberRecord::establish);
+            }
             if was_away && !self.workers.is_empty() && self.priority_probes.is_empty() {
                 // A partition may have healed, and no refutation will clear suspicions that only workers raised.
                 self.priority_probes
@@ -395,8 +410,9 @@ impl Swim {
         (!rumours.is_empty()).then(|| self.send_rumours(to, rumours))
     }
 
-    /// Moves all timers forward by `missed`, the time for which this node was stalled, and worsens its health score.
-    pub fn shift(&mut self, missed: Duration) {
+    /// Handles a `gap` in which this node did not run: moves all timers forward by `missed`, and worsens its health.
+    pub fn on_stall(&mut self, now: Mono, gap: Duration, missed: Duration) {
+        self.congestion.record_stall(now, gap);
         self.degrade_health();
         for probe in &mut self.probes {
             probe.sent = probe.sent + missed;

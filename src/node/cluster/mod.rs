@@ -95,9 +95,13 @@ impl Cluster {
     /// Creates the cluster state. `seed` seeds this run's randomized timers.
     pub fn new(config: &Config, seed: u64, now: Mono) -> Self {
         let (me, run) = (config.store.node, config.store.incarnation);
+        let mut peers = Peers::new(me, seed, config.cluster, config.seeds.clone(), config.advertised_seeds.clone());
+        if config.ballot.term == Term(0) && config.ballot.voters.members.is_empty() {
+            peers.membership.mark_joined();
+        }
         Self {
             leadership: Leadership::new(me, seed, config.ballot.clone(), config.registers.clone()),
-            peers: Peers::new(me, seed, config.cluster, config.seeds.clone(), config.advertised_seeds.clone()),
+            peers,
             watermarks: Watermarks::new(),
             caretaker: CaretakerState::new(now),
             partitions: PartitionHistory::default(),

@@ -5,6 +5,7 @@ use super::*;
 const TICK: Duration = Duration::from_millis(100);
 
 mod congestion;
+mod joins;
 mod rings;
 #[path = "../../../../tests/harness/sample.rs"]
 mod sample;

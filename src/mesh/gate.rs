@@ -146,6 +146,11 @@ impl Gate {
         overdue
     }
 
+    /// Returns whether [`Self::check_timeouts`] would find nothing to do at the next tick.
+    pub(super) fn may_skip_tick(&self) -> bool {
+        self.with_spare_links.is_empty() && self.links.values().all(|link| link.health().may_skip_tick())
+    }
+
     /// Tests all connections. What breaks one, such as a new address, often breaks the idle ones too.
     pub(super) fn suspect_all(&self) {
         self.links.values().for_each(|link| link.health().suspect());

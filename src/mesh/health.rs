@@ -32,6 +32,8 @@ impl Rtt {
 pub(super) struct Traffic {
     pub(super) now: Duration,
     pub(super) last_received: Duration,
+    /// The longest pause before any data that was received since the last check, if that is known.
+    pub(super) longest_gap: Option<Duration>,
     /// The time of the first data that was sent since then, other than a reply.
     pub(super) unanswered: Option<Duration>,
     pub(super) rtt: Option<Rtt>,
@@ -59,6 +61,7 @@ pub(super) struct Health {
     pinged: Option<Duration>,
     is_overdue: bool,
     is_suspect: bool,
+    has_time_to_spare: bool,
 }
 
 impl Health {
@@ -75,12 +78,17 @@ impl Health {
         self.is_overdue
     }
 
-    /// Returns the step that is due. Call it every [`limits::TICK_INTERVAL`].
+    /// Returns whether no step can be due at the next tick, whatever is sent or received until then.
+    pub(super) fn may_skip_tick(&self) -> bool {
+        self.has_time_to_spare && self.pinged.is_none() && !self.is_suspect
+    }
+
+    /// Returns the step that is due. Call it every [`limits::TICK_INTERVAL`], unless [`Self::may_skip_tick`].
     pub(super) fn check(&mut self, traffic: &Traffic) -> Option<Verdict> {
         let &Traffic { now, last_received, is_slow, .. } = traffic;
         if last_received > self.last_received {
-            // A gap of up to one tick may hide any amount of traffic.
-            let gap = (last_received - self.last_received).saturating_sub(limits::TICK_INTERVAL);
+            // A gap of up to one tick counts as continuous traffic.
+            let gap = traffic.longest_gap.unwrap_or(last_received - self.last_received).saturating_sub(limits::TICK_INTERVAL);
             let usual_gap = gap.max(self.usual_gap * 9 / 10);
             *self = Self { last_received, usual_gap, is_suspect: self.is_suspect, ..Self::default() };
         }
@@ -88,7 +96,10 @@ impl Health {
         let rtt = traffic.rtt.unwrap_or_else(|| Rtt::with_sample(None, assumed));
         let is_suspect = std::mem::take(&mut self.is_suspect);
         let Some(pinged) = self.pinged else {
-            self.pinged = (is_suspect || now >= self.next_ping(traffic, rtt)).then_some(now);
+            let next_ping = self.next_ping(traffic, rtt);
+            self.pinged = (is_suspect || now >= next_ping).then_some(now);
+            // A long usual gap needs every tick to decay.
+            self.has_time_to_spare = next_ping > now + limits::TICK_INTERVAL && self.usual_gap < limits::TICK_INTERVAL;
             return self.pinged.map(|_| Verdict::Ping);
         };
         let timeout = if is_slow {

@@ -99,6 +99,8 @@ pub(super) struct Link {
     opens: mpsc::Sender<OpenRequest>,
     /// The time of the last received data, in microseconds after `since`.
     last_activity: AtomicU64,
+    /// The largest step of `last_activity` since the last check.
+    longest_gap: AtomicU64,
     /// The time of the first sent data that needs an answer. It has one once `last_activity` is later.
     unanswered: AtomicU64,
     /// Number of readers blocked on this node's own event loop. Silence during that time is not the peer's fault.
@@ -132,6 +134,7 @@ impl Link {
             health: Mutex::default(),
             opens,
             last_activity: AtomicU64::new(0),
+            longest_gap: AtomicU64::new(0),
             unanswered: AtomicU64::new(0),
             blocked_readers: AtomicUsize::new(0),
             calls_in: Arc::default(),
@@ -165,7 +168,9 @@ impl Link {
 
     /// Records that data was received.
     pub(super) fn record_activity(&self) {
-        self.last_activity.store(self.age_micros(), Ordering::Relaxed);
+        let now = self.age_micros();
+        let gap = now.saturating_sub(self.last_activity.swap(now, Ordering::Relaxed));
+        self.longest_gap.fetch_max(gap, Ordering::Relaxed);
     }
 
     /// Records that data was sent. It needs an answer, unless something was received within `reply_window`.
@@ -212,7 +217,9 @@ impl Link {
             [&self.last_activity, &self.unanswered].map(|at| Duration::from_micros(at.load(Ordering::Relaxed)));
         let unanswered = (sent > last_received).then_some(sent);
         let (now, rtt, is_on_lan) = (now.duration_since(self.since), self.probe.rtt(), self.kind.is_on_lan);
-        self.health().check(&Traffic { now, last_received, unanswered, rtt, is_on_lan, is_slow, is_overloaded })
+        let longest_gap = Some(Duration::from_micros(self.longest_gap.swap(0, Ordering::Relaxed)));
+        let traffic = Traffic { now, last_received, longest_gap, unanswered, rtt, is_on_lan, is_slow, is_overloaded };
+        self.health().check(&traffic)
     }
 
     /// Returns this node's address as the peer sees it.

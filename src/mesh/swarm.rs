@@ -4,11 +4,13 @@ use std::future::poll_fn;
 use std::net::{IpAddr, Ipv6Addr, SocketAddr};
 use std::num::NonZeroU8;
 use std::sync::Arc;
+use std::task::Poll;
 use std::time::Instant;
 
 use futures_util::StreamExt;
 use futures_util::future::BoxFuture;
 use futures_util::stream::FuturesUnordered;
+use futures_util::task::AtomicWaker;
 use libp2p::core::Endpoint;
 use libp2p::core::upgrade::Version;
 use libp2p::swarm::behaviour::toggle::Toggle;
@@ -22,6 +24,7 @@ use tracing::{debug, warn};
 
 use skein_base::ids::NodeId;
 use skein_base::time::Mono;
+use skein_io::WakeFlag;
 use skein_io::alarm::Alarm;
 
 use super::claims::Claims;
@@ -53,6 +56,23 @@ pub(super) struct Behaviour {
     circuits: libp2p::relay::client::Behaviour,
     punch: Puncher,
     mdns: Toggle<mdns::tokio::Behaviour>,
+}
+
+/// The outcome of one iteration of the swarm task.
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum Step {
+    /// The swarm may have been used.
+    Work,
+    /// A tick had nothing to dial.
+    IdleTick,
+    /// A tick had nothing to dial, and no deadline falls on the next.
+    SkipTick,
+}
+
+impl Step {
+    fn wake_at(self, next_tick: Mono) -> Mono {
+        if self == Self::SkipTick { next_tick + limits::TICK_INTERVAL } else { next_tick }
+    }
 }
 
 /// The state of the swarm task.
@@ -157,9 +177,26 @@ impl SwarmTask {
         mut directory: watch::Receiver<Arc<Directory>>,
         mut dial_requests: mpsc::Receiver<DialRequest>,
     ) {
-        let mut next_tick = Mono::default();
+        let (mut next_tick, mut planned) = (Mono::default(), None);
         let mut shutdown = std::pin::pin!(self.shutdown.clone().cancelled_owned());
+        let task = Arc::<AtomicWaker>::default();
+        let (swarm_woken, mut last_step) = (WakeFlag::new(&task), Step::Work);
         loop {
+            let step = std::mem::replace(&mut last_step, Step::Work);
+            let wake_at = step.wake_at(next_tick);
+            if step == Step::Work {
+                // A dial wakes nothing, and one event may be followed by more.
+                swarm_woken.reset().waker().wake_by_ref();
+            }
+            // Polling the swarm visits every behaviour and listener, which costs more than the tick itself.
+            let swarm_event = poll_fn(|cx| {
+                task.register(cx.waker());
+                if swarm_woken.is_set() {
+                    self.swarm.poll_next_unpin(&mut swarm_woken.reset())
+                } else {
+                    Poll::Pending
+                }
+            });
             tokio::select! {
                 () = &mut shutdown => break,
                 Ok(()) = directory.changed() => {
@@ -171,13 +208,12 @@ impl SwarmTask {
                     self.dialer.resolved(node, addresses);
                     self.redial();
                 }
-                event = self.swarm.select_next_some() => self.handle_event(event),
-                now = poll_fn(|cx| self.alarm.poll_at(cx, next_tick)) => {
-                    if next_tick != Mono::default() {
-                        self.lag.record(now.since(next_tick));
-                    }
-                    next_tick = now + limits::TICK_INTERVAL;
-                    self.tick();
+                Some(event) = swarm_event => self.handle_event(event),
+                now = poll_fn(|cx| self.alarm.poll_at(cx, wake_at)) => {
+                    // A skipped tick that an event has brought back is not late.
+                    self.lag.record(planned.map(|planned| now.since(planned)).unwrap_or_default());
+                    (last_step, next_tick) = (self.tick(), now + limits::TICK_INTERVAL);
+                    planned = Some(last_step.wake_at(next_tick));
                 }
             }
         }
@@ -223,7 +259,7 @@ impl SwarmTask {
         }
     }
 
-    fn tick(&mut self) {
+    fn tick(&mut self) -> Step {
         let (now, is_slow) = (Instant::now(), self.shared.slow.load(std::sync::atomic::Ordering::Relaxed));
         let is_overloaded = self.lag.is_overloaded();
         if is_overloaded != self.dialer.is_overloaded {
@@ -231,12 +267,15 @@ impl SwarmTask {
         }
         (self.dialer.is_slow, self.dialer.is_overloaded) = (is_slow, is_overloaded);
         let overdue = self.swarm.behaviour_mut().gate.check_timeouts(now, is_slow, is_overloaded);
-        if !overdue.is_empty() || self.settled_until.is_none_or(|until| now >= until) {
-            self.redial();
+        if overdue.is_empty() && self.settled_until.is_some_and(|until| now < until) {
+            let may_skip = !is_overloaded && self.swarm.behaviour().gate.may_skip_tick();
+            return if may_skip { Step::SkipTick } else { Step::IdleTick };
         }
+        self.redial();
         for node in overdue.into_iter().filter(|_| !is_overloaded) {
             self.dialer.spare_circuit(node).into_iter().for_each(|attempt| self.start(node, attempt));
         }
+        Step::Work
     }
 
     /// Returns the connection in use to each connected member.

@@ -97,6 +97,31 @@ fn new_neighbour_has_five_seconds_for_its_first_answer() {
     }
 }
 
+/// Runs a connection that receives every `period` ms until `cut`. Returns its verdicts, and its checks before the cut.
+fn cut_off(period: u64, cut: u64, skips: bool) -> (Vec<(u64, Verdict)>, usize) {
+    let (Connection(mut health, mut traffic), ms) = (Connection::new(0), Duration::from_millis);
+    let (mut verdicts, mut checks, mut now) = (Vec::new(), 0, 0);
+    while verdicts.last().is_none_or(|(_, verdict)| *verdict != Verdict::Dead) {
+        now += if skips && health.may_skip_tick() { 500 } else { 250 };
+        (traffic.now, traffic.last_received) = (ms(now), ms(now.min(cut) / period * period));
+        (traffic.longest_gap, traffic.unanswered) = (Some(ms(period)), (now > cut).then_some(ms(cut)));
+        verdicts.extend(health.check(&traffic).map(|verdict| (now, verdict)));
+        checks += usize::from(now <= cut);
+    }
+    (verdicts, checks)
+}
+
+#[test]
+fn skipping_ticks_halves_the_checks_and_delays_no_verdict() {
+    for period in [100, 400] {
+        for cut in (10_000..12_000).step_by(30) {
+            let [(expected, all), (verdicts, checks)] = [false, true].map(|skips| cut_off(period, cut, skips));
+            assert_eq!(verdicts, expected, "every {period} ms until {cut}");
+            assert!(checks <= all / 2 + 1, "{checks} of {all}");
+        }
+    }
+}
+
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn idle_neighbours_stay_connected() {
     let two = Node::start(2, free(), directory(&[(1, None)])).await;

@@ -47,7 +47,9 @@ const QUERY_INTERVAL: Duration = Duration::from_secs(3);
 /// their own.
 pub(crate) async fn poll(mesh: Mesh, directory: watch::Receiver<Arc<Directory>>, node: mpsc::Sender<Input>) {
     for attempt in 0_usize.. {
-        sleep(QUERY_INTERVAL).await;
+        // The wait ends on a full second, when other checks wake the process anyway.
+        let second = Duration::from_secs(1);
+        sleep(QUERY_INTERVAL - second + skein_io::poll::delay(second)).await;
         let members = Arc::clone(&directory.borrow());
         let disconnected: Vec<_> = members.iter().filter(|(id, _)| !mesh.is_up(id)).collect();
         let Some(&(&from, peer)) = disconnected.get(attempt % disconnected.len().max(1)) else { continue };

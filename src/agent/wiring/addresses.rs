@@ -7,7 +7,8 @@ use tokio::sync::watch;
 use skein_config::PortMapping;
 use skein_host::address_book::{self, AddressBook, AddressSources};
 use skein_host::port_mapping::PortMapper;
-use skein_host::{address, dialable, ipv6, observed};
+use skein_host::{address, dialable, host_info, ipv6, observed};
+use skein_kubelet::action::DnsSpec;
 use skein_mesh::{Directory, Mesh};
 use skein_node::DiscoveredAddresses;
 use skein_pki::node_certs::extra_names;
@@ -68,8 +69,8 @@ impl StartupContext<'_> {
         }
     }
 
-    /// Starts the tasks that follow this host's addresses and store the address book.
-    pub(super) fn follow_addresses(&self, watched: Watched, mesh: &Mesh) {
+    /// Starts the tasks that follow this host's addresses and name servers, and store the address book.
+    pub(super) fn follow_addresses(&self, watched: Watched, mesh: &Mesh, resolver: watch::Sender<DnsSpec>) {
         let Watched { address, discovered, directory, address_book } = watched;
         let known = address_book.subscribe();
         let dir = self.dir.path().to_owned();
@@ -93,6 +94,10 @@ impl StartupContext<'_> {
         let own = (self.config.address, self.config.mesh_port, self.config.advertised.clone());
         self.tasks.spawn(address_book::maintain(dir, own, sources, address_book, self.shutdown.clone()));
         let (given, api) = (self.config.address, self.config.api_port);
-        self.tasks.spawn(address::follow(given, api, known, address, self.shutdown.clone()));
+        // Both poll at the same instant. As two tasks, they would wake a second thread.
+        self.tasks.spawn(futures_util::future::join(
+            address::follow(given, api, known, address, self.shutdown.clone()),
+            host_info::follow_resolver(self.config.dns_address(), resolver, self.shutdown.clone()),
+        ));
     }
 }

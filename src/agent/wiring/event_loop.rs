@@ -99,9 +99,8 @@ impl StartupContext<'_> {
         });
         let (address, directory) = (watched.address.subscribe(), watched.directory.clone());
         let discovered = watched.discovered.subscribe();
-        self.follow_addresses(watched.clone(), mesh);
         let (resolver_tx, resolver) = watch::channel(host_info::resolv_conf(self.config.dns_address()));
-        self.tasks.spawn(host_info::follow_resolver(self.config.dns_address(), resolver_tx, self.shutdown.clone()));
+        self.follow_addresses(watched.clone(), mesh, resolver_tx);
         let driver = Driver {
             node,
             inbox,

@@ -15,11 +15,11 @@ const POLL_INTERVAL: Duration = Duration::from_secs(5);
 /// Waits for firewalld and adds our interfaces to its `trusted` zone. Opening `ports` is left to the administrator;
 /// closed ones are logged.
 pub async fn trust(ports: Vec<u16>) {
-    let mut wait = POLL_INTERVAL;
+    let mut backoff = Duration::ZERO;
     while !(may_run() && change("add").await) {
-        tokio::time::sleep(wait).await;
+        tokio::time::sleep(backoff.saturating_add(skein_io::poll::delay(POLL_INTERVAL))).await;
         // Back off, because each call starts Python.
-        wait = if may_run() { wait.saturating_mul(2) } else { POLL_INTERVAL };
+        backoff = if may_run() { backoff.saturating_mul(2).saturating_add(POLL_INTERVAL) } else { Duration::ZERO };
     }
     for port in ports {
         if !firewall_cmd(&[format!("--query-port={port}/tcp")]).await {

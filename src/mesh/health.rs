@@ -88,7 +88,8 @@ impl Health {
         let &Traffic { now, last_received, is_slow, .. } = traffic;
         if last_received > self.last_received {
             // A gap of up to one tick counts as continuous traffic.
-            let gap = traffic.longest_gap.unwrap_or(last_received - self.last_received).saturating_sub(limits::TICK_INTERVAL);
+            let gap =
+                traffic.longest_gap.unwrap_or(last_received - self.last_received).saturating_sub(limits::TICK_INTERVAL);
             let usual_gap = gap.max(self.usual_gap * 9 / 10);
             *self = Self { last_received, usual_gap, is_suspect: self.is_suspect, ..Self::default() };
         }

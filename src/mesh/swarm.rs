@@ -191,11 +191,7 @@ impl SwarmTask {
             // Polling the swarm visits every behaviour and listener, which costs more than the tick itself.
             let swarm_event = poll_fn(|cx| {
                 task.register(cx.waker());
-                if swarm_woken.is_set() {
-                    self.swarm.poll_next_unpin(&mut swarm_woken.reset())
-                } else {
-                    Poll::Pending
-                }
+                if swarm_woken.is_set() { self.swarm.poll_next_unpin(&mut swarm_woken.reset()) } else { Poll::Pending }
             });
             tokio::select! {
                 () = &mut shutdown => break,

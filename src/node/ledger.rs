@@ -8,6 +8,7 @@ use std::collections::BTreeMap;
 use skein_base::ids::{NodeId, PersistId, RequestId, Revision, Term};
 use skein_base::time::Now;
 use skein_base::transport::Lane;
+use skein_object::Key;
 use skein_state::store::{Author, Change, Committed, Receipt, Rejected, Store, Ticket};
 
 use super::Effect;
@@ -144,6 +145,12 @@ impl Ledger {
             self.published = view.revision();
             Effect::Publish(view.clone())
         })
+    }
+
+    /// Sets whether a Lease is withheld from clients. The snapshot is published again, although its revision stays.
+    pub fn set_outdated(&mut self, key: &Key, is_outdated: bool) {
+        self.store.set_outdated(key, is_outdated);
+        self.published = Revision::default();
     }
 }
 

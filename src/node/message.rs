@@ -24,6 +24,7 @@ use super::{Order, OrderResult, run_leases};
 
 pub use super::cluster::conditional::{EntryId, WriteMessage, WriteRefusal, WriteRequest};
 pub use super::cluster::leases::record::{LeaseWrite, Refusal};
+pub use super::cluster::leases::renewal::RenewalMessage;
 pub use super::run_leases::{RunLease, SlotReport};
 
 /// A message to a peer.
@@ -76,6 +77,8 @@ pub enum Message {
         /// The stamp at which the write was committed, or the reason it was not.
         answer: Result<election::Stamp, Refusal>,
     },
+    /// A message about Lease renewals that skip the disk.
+    Renewal(RenewalMessage),
     /// A message about conditional writes. Sent on the bulk lane, behind the records that a write builds on.
     Write(WriteMessage),
     /// A command for the leader. Answered, if at all, by a [`Message::Done`] with the same ID.
@@ -205,6 +208,7 @@ const VOUCHED: u8 = 35;
 const CLOCK: u8 = 42;
 const GRANT: u8 = 45;
 const WRITE: u8 = 46;
+const RENEWAL: u8 = 47;
 const ORDER: u8 = 50;
 const DONE: u8 = 51;
 
@@ -349,6 +353,7 @@ impl Message {
             Self::Progress { report, ask } => (PROGRESS, encode_progress(*report, *ask)),
             Self::LeaseRequest { id, write } => (LEASE_REQUEST, record::encode_request(*id, write)),
             Self::LeaseResponse { id, answer } => (LEASE_RESPONSE, record::encode_response(*id, answer)),
+            Self::Renewal(message) => (RENEWAL, minicbor::to_vec(message).expect("writing to a Vec cannot fail")),
             Self::Write(message) => (WRITE, minicbor::to_vec(message).expect("writing to a Vec cannot fail")),
             Self::Order { id, order } => (ORDER, numbered(*id, order)),
             Self::Done { id, done } => (DONE, numbered(*id, done)),
@@ -415,6 +420,7 @@ impl Message {
                 let (term, at) = run_leases::decode_vouch(bytes).map_err(bad)?;
                 Self::Vouched { term, at }
             }
+            RENEWAL => Self::Renewal(minicbor::decode(bytes).map_err(bad)?),
             WRITE => Self::Write(minicbor::decode(bytes).map_err(bad)?),
             ORDER => read_numbered(bytes).map(|(id, order)| Self::Order { id, order })?,
             DONE => read_numbered(bytes).map(|(id, done)| Self::Done { id, done })?,

@@ -68,6 +68,7 @@ pub fn message_name(message: &Message) -> String {
         Message::Order { .. } => "Order".into(),
         Message::Done { .. } => "Done".into(),
         Message::Grant(message) => format!("Key{}", first_word(&format!("{message:?}"))),
+        Message::Renewal(message) => format!("Renewal{}", first_word(&format!("{message:?}"))),
         Message::Write(message) => format!("Write{}", first_word(&format!("{message:?}"))),
         Message::Vouch { .. } => "Vouch".into(),
         Message::Vouched { .. } => "Vouched".into(),

@@ -8,8 +8,8 @@ use axum::body::Body;
 use axum::http::{HeaderMap, Response, StatusCode};
 
 use skein_base::ids::Revision;
-use skein_object::{Key, Kind};
-use skein_state::store::{Entry, Snapshot};
+use skein_object::{Key, Kind, kinds};
+use skein_state::store::{Entry, Rejected, Snapshot};
 
 use crate::serving::params::Params;
 use crate::serving::present::{ListMeta, Renderer};
@@ -28,6 +28,7 @@ const REVISION_TIMEOUT: Duration = Duration::from_secs(3);
 /// 404 if it does not exist.
 pub async fn get(api: &Api, key: &Key, headers: &HeaderMap, params: &Params) -> Result<Response<Body>, Status> {
     let renderer = api.renderer(key.kind, headers, params)?;
+    await_renewals(api, key.kind, &|_, outdated| outdated == key).await?;
     let snapshot = fresh(api, params.revision()?).await?;
     let entry = snapshot.get(&key.stored()).ok_or_else(|| Status::not_found(key))?;
     renderer.check_shape(false)?;
@@ -60,6 +61,11 @@ pub async fn collection(
     let renderer = api.renderer(kind, headers, params)?;
     let (early, late) = filters(api, kind, &renderer, params)?;
     let scope = Scope { kind: kind.stored(), namespace, filter: early };
+    let is_selected = |snapshot: &Snapshot, key: &Key| {
+        scope.namespace.as_ref().is_none_or(|namespace| *namespace == key.namespace)
+            && snapshot.get(key).is_none_or(|entry| scope.filter.matches(entry))
+    };
+    await_renewals(api, kind, &is_selected).await?;
     if !params.flag("watch") {
         return list(api, &scope, late.as_ref(), renderer, params).await;
     }
@@ -205,6 +211,24 @@ async fn requested_view(api: &Api, kind: &'static Kind, params: &Params) -> Resu
     let snapshot = snapshot.or_else(|| api.lists.find(kind, revision, Instant::now()));
     let gone = || Status::expired("The resourceVersion for the provided list is too old.");
     snapshot.map(|snapshot| View { snapshot, revision }).ok_or_else(gone)
+}
+
+/// Waits briefly until no selected Lease is [outdated](Snapshot::outdated), since it would look expired.
+async fn await_renewals(
+    api: &Api,
+    kind: &Kind,
+    is_selected: &(dyn Fn(&Snapshot, &Key) -> bool + Sync),
+) -> Result<(), Status> {
+    if *kind != kinds::LEASE {
+        return Ok(());
+    }
+    let outdated = |snapshot: &Snapshot| snapshot.outdated().find(|key| is_selected(snapshot, key)).cloned();
+    let mut snapshots = api.handle.snapshots();
+    drop(tokio::time::timeout(REVISION_TIMEOUT, snapshots.wait_for(|snapshot| outdated(snapshot).is_none())).await);
+    let Some(key) = outdated(&api.handle.snapshot()) else { return Ok(()) };
+    let message =
+        format!("this node has restarted, and no leader has sent it the latest renewal of {key} yet: try again");
+    Err(Rejected::NoLeader { key, message }.into())
 }
 
 /// Returns a snapshot at least as new as `requested`, waiting briefly for it. Revisions from different nodes are not

@@ -272,6 +272,7 @@ impl Node {
                 Message::Response { id, answer } => self.cluster.joins.on_response(&mut self.ledger.out, id, answer),
                 Message::LeaseRequest { id, write } => self.on_lease_request(now, from, id, write),
                 Message::LeaseResponse { id, answer } => self.on_lease_response(now, from, id, answer),
+                Message::Renewal(message) => self.on_renewal_message(now, from, message),
                 Message::Write(message) => self.on_write_message(now, from, message),
                 Message::Order { id, order } => self.on_peer_order(now, from, id, *order),
                 Message::Done { id, done } => self.on_order_response(now, id, done),
@@ -413,6 +414,7 @@ impl Node {
                     self.holder_decided(now, id, result);
                     self.join_decided(now, id, result);
                     self.guard_decided(now, id, result);
+                    self.advance_renewals(now);
                 }
             }
         }
@@ -424,7 +426,7 @@ impl Node {
     /// Applies newly committed registers to the modules.
     fn on_committed(&mut self, now: Now, new: &Registers) {
         self.cluster.publish_leases(now, &mut self.ledger, new);
-        let frequent = [leases::record::REGISTERS, budget::SLOT_REGISTERS, WRITE_LOG];
+        let frequent = [leases::record::REGISTERS, leases::renewal::CEILING, budget::SLOT_REGISTERS, WRITE_LOG];
         if new.keys().all(|key| frequent.iter().any(|prefix| key.starts_with(prefix))) {
             // Tenants write these constantly, and they affect neither the members nor the GC watermark.
             return;
@@ -442,6 +444,7 @@ impl Node {
         match role {
             Role::Leader(term) => {
                 tracing::info!(term = term.0, "elected");
+                let is_recovery = self.cluster.leadership.recovering.is_some();
                 self.cluster.leadership.recovered(&mut self.ledger.out);
                 self.ledger.term = self.ledger.term.max(term);
                 self.cluster.leadership.mark_leader(now.mono);
@@ -450,6 +453,7 @@ impl Node {
                 self.leader_tasks.start(now, &mut self.ledger, &self.cluster);
                 // A member's records are not known to be complete until an anti-entropy session with it in this term.
                 self.cluster.refresh_reaches(now, &mut self.ledger);
+                self.inherit_leases(now, is_recovery);
             }
             Role::Follower { term, leader } => {
                 self.ledger.term = self.ledger.term.max(term);
@@ -473,6 +477,7 @@ impl Node {
         self.cluster.refresh_reaches(now, &mut self.ledger);
         self.cluster.joins.fail_all(&mut self.ledger.out);
         self.fail_queued_lease_writes(now);
+        self.abandon_renewals(now);
     }
 
     /// Handles a join request.

@@ -16,7 +16,7 @@ use skein_state::store::{Slot, Store};
 
 use crate::Node;
 use crate::ledger::Ledger;
-use crate::message::Message;
+use crate::message::{Message, RenewalMessage};
 
 use super::Cluster;
 
@@ -147,7 +147,7 @@ impl Cluster {
             Message::Held { .. } | Message::LeaseRequest { .. } | Message::Order { .. } | Message::Recovery(_) => {
                 return Some(message);
             }
-            Message::Grant(_) => return Some(message),
+            Message::Grant(_) | Message::Renewal(RenewalMessage::Query { .. }) => return Some(message),
             // Every member sends these, but they are only as trustworthy as their sender.
             Message::Heartbeat(_) | Message::Clock(_) | Message::Members(_) => return None,
             Message::Election(inner) => {
@@ -158,6 +158,7 @@ impl Cluster {
                     .filter_election_message(now, ledger, from, inner)
                     .map(|inner| Message::ElectionOf(generation, inner));
             }
+            Message::Renewal(_) => "a worker may not commit or confirm renewals",
             Message::Write(_) => "a worker takes no part in conditional writes",
             Message::Request { .. } => "a worker may not forward join requests",
             Message::Response { .. } | Message::LeaseResponse { .. } | Message::Done { .. } => {

@@ -26,6 +26,7 @@ impl Cluster {
     pub fn publish_all_leases(&mut self, now: Now, ledger: &mut Ledger) {
         let all = self.leadership.registers().clone();
         self.publish_leases(now, ledger, &all);
+        self.withhold_marked_leases(ledger);
     }
 
     /// Publishes the Leases in `registers` to the store.
@@ -33,6 +34,11 @@ impl Cluster {
         let leases = registers.range(REGISTERS.to_owned()..).take_while(|(key, _)| key.starts_with(REGISTERS));
         for (name, register) in leases {
             let read = Record::read(&register.value);
+            self.leases.renewals.on_durable_write(
+                now.mono,
+                name,
+                read.as_ref().filter(|_| self.leadership.is_leader()),
+            );
             let found = read.as_ref().and_then(|(record, object)| Some((record, key_of(object)?, uid_of(object)?)));
             match found {
                 Some((record, key, uid)) if register_of(&key) == *name => {
@@ -51,8 +57,10 @@ impl Cluster {
 }
 
 impl Node {
-    /// Leader only: runs the Lease maintenance if it is due.
+    /// Repeats unanswered messages, and runs the leader's maintenance if it is due.
     pub(crate) fn maintain_leases(&mut self, now: Now) {
+        self.advance_renewals(now);
+        self.refresh_outdated_leases(now);
         if !self.cluster.leadership.is_leader()
             || now.mono < self.cluster.leases.next_check
             || !self.may_use(Feature::Leases)
@@ -60,6 +68,7 @@ impl Node {
             return;
         }
         self.cluster.leases.next_check = now.mono + MAINTENANCE_INTERVAL;
+        self.maintain_renewals(now);
         self.migrate_leases(now);
         self.delete_orphaned_leases(now);
         self.compact_registers(now);
@@ -110,7 +119,7 @@ impl Node {
             namespace.is_some_and(|namespace| self.ledger.store.snapshot().is_gone(namespace))
         };
         let orphaned = leases.filter(|(_, register)| orphaned(&register.value));
-        let orphaned: Vec<_> = orphaned.map(|(key, register)| (key.clone(), version_of(&register.value))).collect();
+        let orphaned: Vec<_> = orphaned.map(|(key, _)| (key.clone(), version_of(self.current_lease(key)))).collect();
         for (register, expected) in orphaned {
             self.submit_lease_write(now, LeaseRequester::Internal, LeaseWrite { register, expected, record: None });
         }

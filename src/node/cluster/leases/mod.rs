@@ -8,8 +8,7 @@
 //!
 //! The expected version is the object's UID plus a write counter stored in the register. The register's own stamp would
 //! not do, because it changes with each new leader. Every write is durable on a majority before it is acknowledged,
-//! even a plain renewal. If renewals were lost when a majority crashes at once, a holder could rely on its Lease for
-//! longer than others wait for it.
+//! except for a plain renewal (see `renewal`).
 //!
 //! Leases stored as documents before the cluster's level included [`Feature::Leases`] are migrated by the leader, which
 //! then removes the documents.
@@ -17,6 +16,7 @@
 mod maintain;
 mod propose;
 pub mod record;
+pub(crate) mod renewal;
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::sync::Arc;
@@ -61,6 +61,7 @@ pub(crate) struct Leases {
     queue: VecDeque<(LeaseRequester, LeaseWrite)>,
     /// Leader only: each member's recent request IDs, to drop duplicated frames.
     recent_ids: BTreeMap<NodeId, BTreeSet<u64>>,
+    renewals: renewal::Renewals,
     next_check: Mono,
     /// Whether the startup grace period is running, and its end.
     is_starting: bool,
@@ -90,7 +91,9 @@ impl Leases {
 
     /// Returns the time of the next maintenance.
     pub fn deadline(&self, is_leader: bool) -> Deadline {
-        Deadline(self.next_check).only_if(is_leader).or_now_if(self.is_starting || !self.pending.is_empty())
+        Deadline(self.next_check)
+            .only_if(is_leader)
+            .or_now_if(self.is_starting || !self.pending.is_empty() || self.renewals.is_busy())
     }
 }
 
@@ -111,7 +114,7 @@ impl Cluster {
 
     fn prepare(&mut self, now: Now, ledger: &mut Ledger, change: Change) -> Result<PreparedWrite, Rejected> {
         let key = change.key().clone();
-        if self.may_have_missed_leases() {
+        if self.may_have_missed_leases() || ledger.store.snapshot().outdated().any(|outdated| *outdated == key) {
             return Err(no_leader(&key, NO_LEADER_MESSAGE));
         }
         let creates = matches!(change, Change::Create { .. });
@@ -150,6 +153,9 @@ impl Node {
                 {
                     return Err(Rejected::NoSpace { key, message });
                 }
+                if write.record.is_none() {
+                    self.check_protection(now, &write).map_err(|message| no_leader(&key, &message))?;
+                }
                 self.cluster.leases.last_id += 1;
                 let id = self.cluster.leases.last_id;
                 let until = now.mono + WRITE_TIMEOUT;
@@ -185,7 +191,7 @@ impl Node {
             Refusal::Stale if pending.creates => Rejected::AlreadyExists { key },
             Refusal::Stale => Rejected::Stale { key },
             Refusal::NotLeader => no_leader(&key, NO_LEADER_MESSAGE),
-            Refusal::QueueFull(message) => Rejected::NoLeader { key, message },
+            Refusal::TryLater(message) => Rejected::NoLeader { key, message },
             Refusal::OverBudget(message) => Rejected::NoSpace { key, message },
             Refusal::RegistersFull => {
                 let limit = record::MAX_TOTAL_LEASE_BYTES;
@@ -210,7 +216,16 @@ impl Node {
             return;
         }
         let commit_stamp = self.cluster.leadership.commit_stamp();
-        let done = |pending: &PendingLeaseWrite| pending.decided.is_some_and(|stamp| stamp <= commit_stamp);
+        // A volatile renewal has no stamp of its own.
+        let is_behind = |pending: &PendingLeaseWrite| {
+            let shown = self.cluster.leases.published.get(&register_of(&pending.key));
+            shown
+                .zip(pending.result_version)
+                .is_some_and(|((_, shown), own)| shown.uid == own.uid && shown.number < own.number)
+        };
+        let done = |pending: &PendingLeaseWrite| {
+            pending.decided.is_some_and(|stamp| stamp <= commit_stamp) && !is_behind(pending)
+        };
         let done: Vec<u64> = self
             .cluster
             .leases

@@ -58,25 +58,40 @@ impl Node {
         }
         let queued = self.cluster.leases.queue.iter().map(|(_, write)| write.register.as_str());
         if let Err(message) = check_queue(queued, &write.register) {
-            return self.respond_to_lease_write(now, requester, Err(Refusal::QueueFull(message)));
+            return self.respond_to_lease_write(now, requester, Err(Refusal::TryLater(message)));
         }
         self.cluster.leases.queue.push_back((requester, write));
     }
 
     fn propose_lease(&mut self, now: Now, requester: LeaseRequester, write: LeaseWrite) {
-        let LeaseWrite { register: key, expected, record } = write;
-        let registers = self.cluster.leadership.registers();
         // The committed value is current: this leader is established, and no other write to this register is in flight.
-        let current = registers.get(&key).and_then(|register| version_of(&register.value));
-        if current != expected {
+        if version_of(self.current_lease(&write.register)) != write.expected {
+            if let LeaseRequester::Remote(member, _) = requester
+                && self.cluster.leases.renewals.is_marked(&write.register)
+            {
+                // The member may have missed a renewal.
+                self.announce_lease(now, &write.register, Some(member));
+            }
             return self.respond_to_lease_write(now, requester, Err(Refusal::Stale));
         }
-        let value = record.unwrap_or_default();
+        if let Err(message) = self.check_protection(now, &write) {
+            return self.respond_to_lease_write(now, requester, Err(Refusal::TryLater(message)));
+        }
+        let LeaseWrite { register: key, record, .. } = write;
+        let (value, volatile_time) = self.classify_lease_write(now, &key, record.unwrap_or_default());
         if !value.is_empty()
             && let Err(message) = self.charge_lease(now, &key, &value, false)
         {
             return self.respond_to_lease_write(now, requester, Err(Refusal::OverBudget(message)));
         }
+        match volatile_time {
+            Some(time) => self.propose_renewal(now, requester, key, value, time),
+            None => self.propose_durably(now, requester, key, value),
+        }
+    }
+
+    /// Proposes a value for a Lease's register, to which no other write is in flight.
+    pub(super) fn propose_durably(&mut self, now: Now, requester: LeaseRequester, key: String, value: Vec<u8>) {
         let id = self.cluster.leadership.next_proposal_id();
         self.cluster.leases.proposed.insert(key.clone(), (id, requester));
         self.elect(now, election::Input::Propose { id, key, value });

@@ -26,13 +26,16 @@ pub struct Record {
     /// The object as JSON, without a `resourceVersion`.
     #[cbor(n(0), with = "minicbor::bytes")]
     pub object: Vec<u8>,
-    /// Number of writes to this object, starting at 1. With the UID it identifies the version that a node has seen. The
+    /// A counter that each write raises, starting at 1. With the UID it identifies the version that a node has seen. The
     /// register's own stamp would change with each new leader.
     #[n(1)]
     pub version: u64,
     /// The UID of the Lease's namespace.
     #[n(2)]
     pub namespace_uid: Option<ByteVec>,
+    /// The mark that later renewals may exist only in memory. Absent if false, as in the records of older builds.
+    #[n(3)]
+    pub volatile: Option<bool>,
 }
 
 /// Identifies one version of one Lease.
@@ -66,8 +69,8 @@ pub enum Refusal {
     RegistersFull,
     /// The write exceeds the limit named in the message. An older build reads this as [`Refusal::RegistersFull`].
     OverBudget(String),
-    /// The namespace has too many queued writes. An older build reads this as [`Refusal::NotLeader`].
-    QueueFull(String),
+    /// The write must wait for the reason in the message. An older build reads this as [`Refusal::NotLeader`].
+    TryLater(String),
     /// The write may or may not have been committed.
     Unknown,
     /// The request is invalid.
@@ -77,7 +80,21 @@ pub enum Refusal {
 impl Record {
     /// Creates the record for `object`.
     pub fn new(object: &Value, version: u64, namespace_uid: Option<Uid>) -> Self {
-        Self { object: json::write(object), version, namespace_uid: namespace_uid.map(|uid| uid.0.to_vec().into()) }
+        Self {
+            object: json::write(object),
+            version,
+            namespace_uid: namespace_uid.map(|uid| uid.0.to_vec().into()),
+            volatile: None,
+        }
+    }
+
+    /// Returns whether later renewals may exist only in memory.
+    pub fn is_marked(&self) -> bool {
+        self.volatile == Some(true)
+    }
+
+    pub(super) fn with_mark(self, is_marked: bool) -> Self {
+        Self { volatile: is_marked.then_some(true), ..self }
     }
 
     /// Encodes the record as CBOR.
@@ -216,13 +233,13 @@ pub fn encode_response(id: u64, result: &Result<Stamp, Refusal>) -> Vec<u8> {
     let refusal = match result {
         Ok(_) => 0,
         Err(Refusal::Stale) => 1,
-        Err(Refusal::NotLeader | Refusal::QueueFull(_)) => 2,
+        Err(Refusal::NotLeader | Refusal::TryLater(_)) => 2,
         Err(Refusal::RegistersFull | Refusal::OverBudget(_)) => 3,
         Err(Refusal::Unknown) => 4,
         Err(Refusal::Malformed) => 5,
     };
     let message = match result {
-        Err(Refusal::OverBudget(message) | Refusal::QueueFull(message)) => Some(message.clone()),
+        Err(Refusal::OverBudget(message) | Refusal::TryLater(message)) => Some(message.clone()),
         _ => None,
     };
     let Stamp { term, seq } = result.as_ref().copied().unwrap_or_default();
@@ -238,7 +255,7 @@ pub fn decode_response(bytes: &[u8]) -> Result<(u64, Result<Stamp, Refusal>), mi
     let result = match refusal {
         0 => Ok(Stamp { term: Term(term), seq }),
         1 => Err(Refusal::Stale),
-        2 => Err(message.map_or(Refusal::NotLeader, Refusal::QueueFull)),
+        2 => Err(message.map_or(Refusal::NotLeader, Refusal::TryLater)),
         3 => Err(message.map_or(Refusal::RegistersFull, Refusal::OverBudget)),
         5 => Err(Refusal::Malformed),
         // An unknown code from a newer leader could mean anything.

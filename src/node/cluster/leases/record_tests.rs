@@ -31,7 +31,7 @@ fn requests_and_responses_round_trip() {
     }
     let stamp = Stamp { term: Term(3), seq: 4 };
     let refusals = [Refusal::Stale, Refusal::NotLeader, Refusal::RegistersFull, Refusal::Unknown, Refusal::Malformed];
-    let explained = [Refusal::OverBudget("a".into()), Refusal::QueueFull("b".into())];
+    let explained = [Refusal::OverBudget("a".into()), Refusal::TryLater("b".into())];
     for answer in refusals.into_iter().chain(explained).map(Err).chain([Ok(stamp)]) {
         assert_eq!(decode_response(&encode_response(8, &answer)).expect("the response decodes"), (8, answer));
     }

@@ -105,6 +105,15 @@ impl Store {
         self.publish_or_queue(key);
     }
 
+    /// Sets whether the snapshot lists `key` as outdated.
+    pub fn set_outdated(&mut self, key: &Key, is_outdated: bool) {
+        if is_outdated {
+            self.snapshot.outdated.insert(key.clone());
+        } else {
+            self.snapshot.outdated.remove(key);
+        }
+    }
+
     /// Returns whether the object published at `key` matches the latest committed value.
     pub fn is_decided_published(&self, key: &Key) -> bool {
         let published = self.snapshot.get(key);

@@ -43,6 +43,8 @@ pub struct Snapshot {
     displaced: OrdSet<Uid>,
     /// Secrets that this node cannot decrypt.
     undecryptable: OrdSet<Key>,
+    /// Leases whose latest renewals this node may have lost in a restart.
+    pub(in crate::store) outdated: OrdSet<Key>,
     /// Whether records were lost on disk, so that a missing object may still exist.
     lost: bool,
     /// Whether other members may hold records that this node has not received.
@@ -71,6 +73,11 @@ impl Snapshot {
     /// lost to disk damage, and while other members may hold records that this node lacks.
     pub fn is_complete(&self) -> bool {
         !self.lost && !self.incomplete
+    }
+
+    /// Lists the Leases whose latest renewals this node may have lost in a restart. Clients must not see them.
+    pub fn outdated(&self) -> impl Iterator<Item = &Key> {
+        self.outdated.iter()
     }
 
     /// Sets whether this node has received everything that other members may hold.

@@ -12,8 +12,8 @@ use skein_consensus::election::{self, AckedState, Register, Registers, Stamp, Vo
 use skein_consensus::membership::{self, Rumour};
 use skein_node::leases::record;
 use skein_node::message::{
-    Heartbeat, LeaderRequest, LeaseWrite, Message, ProgressReport, Refusal, RunLease, SlotReport, WriteMessage,
-    WriteRefusal, WriteRequest,
+    Heartbeat, LeaderRequest, LeaseWrite, Message, ProgressReport, Refusal, RenewalMessage, RunLease, SlotReport,
+    WriteMessage, WriteRefusal, WriteRequest,
 };
 use skein_node::{CaRotation, ForwardedWrite};
 use skein_object::hold::Slot;
@@ -28,7 +28,7 @@ type MembershipMessage = membership::Message;
 type GossipMessage = gossip::Message;
 
 kinds_of!(Message as MessageKind: Membership, Election, ElectionOf, Recovery, Gossip, Progress, Request, Response, LeaseRequest, LeaseResponse,
-    Order, Done, Grant, Level, Heartbeat, Clock, Members, Held, Leased, Vouch, Vouched, Write);
+    Order, Done, Grant, Level, Heartbeat, Clock, Members, Held, Leased, Vouch, Vouched, Write, Renewal);
 kinds_of!(ElectionMessage as ElectionKind: PreVote, PreVoted, Vote, Voted, Heartbeat, Ack, Read, Held, Write, Newer, HandOver, Recall,
     Recalled, KeepAlive);
 kinds_of!(MembershipMessage as MembershipKind: Probe, Ack, IndirectProbe, IndirectAck, News, Alert, Stopped);
@@ -100,6 +100,17 @@ impl Attacker {
             MessageKind::Leased => {
                 let leased = vec![RunLease { slot, pod: self.uid(world), millis: self.number() }];
                 vec![Message::Leased { term, run: 1, number, leased }]
+            }
+            MessageKind::Renewal => {
+                let LeaseWrite { register, expected, record } = self.lease_write(world);
+                let (term, base) = (term.0, expected.map_or(number, |version| version.number));
+                let messages = [
+                    RenewalMessage::Hold { term, id: number, register: register.clone(), time: i64::MAX },
+                    RenewalMessage::Held { term, id: number },
+                    RenewalMessage::Current { term, base, record: record.unwrap_or_default().into() },
+                    RenewalMessage::Query { register },
+                ];
+                messages.map(Message::Renewal).into()
             }
             MessageKind::Write => {
                 let request = Box::new(WriteRequest { id, uid: self.uid(world).0, ..WriteRequest::default() });

@@ -16,9 +16,11 @@ use skein_node::leases::record::{Record, uid_of, version_of};
 use skein_node::message::LeaseWrite;
 use skein_node::{Input, Node, Request};
 use skein_object::time::KubeTime;
+use skein_object::typed::Lease;
 use skein_object::{Key, kinds, write};
 use skein_state::store::{Change, Committed, DeleteOptions, Precondition, Rejected};
 
+use crate::host::WALL;
 use crate::sample;
 use crate::world::{SCENARIO_REQUEST_BASE, SimConfig, World};
 
@@ -33,7 +35,7 @@ const REQUEST_TIMEOUT: Duration = Duration::from_secs(10);
 /// Number of seeds in a default run.
 const SEEDS: u64 = 24;
 
-fn key(name: &str) -> Key {
+pub fn key(name: &str) -> Key {
     Key::new(&kinds::LEASE, "default", name)
 }
 
@@ -116,6 +118,13 @@ impl Contest {
         Ok(())
     }
 
+    /// Kills all agents at once, and starts them again while the holder still relies on its last renewal.
+    fn restart_all(&mut self) -> Result<(), String> {
+        let running: Vec<_> = (0..self.world.hosts.len()).filter(|host| self.world.hosts[*host].node.is_some()).collect();
+        running.iter().try_for_each(|host| self.world.kill(*host).map(drop))?;
+        running.iter().try_for_each(|host| self.world.start_agent(*host))
+    }
+
     fn act(&mut self, n: usize) -> Result<(), String> {
         let now = self.world.now;
         let candidate = &mut self.candidates[n];
@@ -192,7 +201,9 @@ impl Contest {
         let seen = candidate.observed.as_ref().map_or(now, |(_, at)| *at);
         let other = current["holderIdentity"].as_str().filter(|holder| !holder.is_empty() && *holder != candidate.name);
         let lasts = Duration::from_secs(current["leaseDurationSeconds"].as_u64().unwrap_or(0));
-        if other.is_some() && now < seen + lasts {
+        // Other libraries compare `renewTime` with their clock, so a lost renewal would mislead them at once.
+        let renewed = Lease::of(&object).spec().renew_time().filter(|_| n % 2 == 1).map(|time| time.since(WALL));
+        if other.is_some() && now < renewed.unwrap_or(seen) + lasts {
             return None;
         }
         let transitions = current["leaseTransitions"].as_u64().unwrap_or(0) + u64::from(other.is_some());
@@ -212,7 +223,10 @@ impl Contest {
         match result {
             Ok(_) if releases => self.count("releases"),
             Ok(committed) => self.holds(n, host, sent, committed)?,
-            Err(Rejected::Stale { .. } | Rejected::AlreadyExists { .. }) => self.count("conflicts"),
+            Err(Rejected::Stale { .. } | Rejected::AlreadyExists { .. }) => {
+                self.candidates[n].own = None;
+                self.count("conflicts");
+            }
             Err(Rejected::NoLeader { .. }) => self.count("no leader"),
             Err(Rejected::Unknown { .. }) => self.count("unknown outcomes"),
             Err(Rejected::NoNamespace { .. } | Rejected::Unavailable { .. }) => self.count("not ready"),
@@ -255,7 +269,11 @@ impl Contest {
 fn contest(seed: u64, skip_version_check: bool) -> Result<BTreeMap<&'static str, u64>, String> {
     let mut contest = Contest::new(seed);
     contest.world.skip_version_check = skip_version_check;
-    contest.run(Duration::from_secs(60))?;
+    for seconds in [35, 20] {
+        contest.run(Duration::from_secs(seconds))?;
+        contest.restart_all()?;
+    }
+    contest.run(Duration::from_secs(5))?;
     contest.world.stop_faults()?;
     contest.run(Duration::from_secs(45))?;
     // After a release, another candidate takes over.
@@ -303,15 +321,19 @@ fn leader_without_version_check_is_caught() {
 
 // Deterministic scenarios.
 
-/// A cluster of three running hosts, without faults or users.
-struct QuietCluster {
-    world: World,
+/// A cluster of running hosts, without faults or users.
+pub struct QuietCluster {
+    pub world: World,
     last_request: u64,
 }
 
 impl QuietCluster {
     fn new(level: u32) -> Self {
-        let mut world = World::of(1, SimConfig::default(), 3);
+        Self::of(level, 3)
+    }
+
+    pub fn of(level: u32, hosts: usize) -> Self {
+        let mut world = World::of(1, SimConfig::default(), hosts);
         world.faults_enabled = false;
         world.hosts.iter_mut().for_each(|host| host.level = level);
         let mut cluster = Self { world, last_request: SCENARIO_REQUEST_BASE };
@@ -319,12 +341,12 @@ impl QuietCluster {
         cluster
     }
 
-    fn pass(&mut self, seconds: u64) {
+    pub fn pass(&mut self, seconds: u64) {
         self.world.run_until(self.world.now + Duration::from_secs(seconds)).expect("invariants hold");
     }
 
     /// Submits a change to a host and waits for the response.
-    fn submit(&mut self, host: usize, change: Change) -> Result<Committed, Rejected> {
+    pub fn submit(&mut self, host: usize, change: Change) -> Result<Committed, Rejected> {
         self.last_request += 1;
         let id = RequestId(self.last_request);
         let request = Request::from(change);
@@ -338,7 +360,7 @@ impl QuietCluster {
         panic!("no answer in ten seconds");
     }
 
-    fn create(&mut self, host: usize, name: &str, more: &Value) -> Result<Committed, Rejected> {
+    pub fn create(&mut self, host: usize, name: &str, more: &Value) -> Result<Committed, Rejected> {
         let mut object = json!({"apiVersion": "coordination.k8s.io/v1", "kind": "Lease",
             "metadata": {"name": name, "namespace": "default"}, "spec": {"holderIdentity": "a"}});
         for (field, value) in more.as_object().into_iter().flatten() {
@@ -348,22 +370,22 @@ impl QuietCluster {
         self.submit(host, Change::Create { key: key(name), object: written.object })
     }
 
-    fn get(&self, host: usize, name: &str) -> Option<Value> {
+    pub fn get(&self, host: usize, name: &str) -> Option<Value> {
         Some(self.world.hosts[host].view.get(&key(name))?.value())
     }
 
-    fn hold(&mut self, host: usize, name: &str, holder: &str) -> Result<Committed, Rejected> {
+    pub fn hold(&mut self, host: usize, name: &str, holder: &str) -> Result<Committed, Rejected> {
         let entry = self.world.hosts[host].view.get(&key(name)).expect("object exists").clone();
         let mut object = entry.value();
         object["spec"]["holderIdentity"] = holder.into();
         self.submit(host, Change::Update { key: key(name), object, when: Precondition::unchanged(&entry) })
     }
 
-    fn delete(&mut self, host: usize, name: &str) -> Result<Committed, Rejected> {
+    pub fn delete(&mut self, host: usize, name: &str) -> Result<Committed, Rejected> {
         self.submit(host, Change::Delete { key: key(name), options: DeleteOptions::default() })
     }
 
-    fn leader(&self) -> usize {
+    pub fn leader(&self) -> usize {
         let leads = |host: &crate::host::Host| host.node.as_ref().and_then(Node::leads).is_some();
         self.world.hosts.iter().position(leads).expect("a leader exists")
     }

@@ -49,6 +49,7 @@ mod quotas;
 mod rare;
 mod rebalancing;
 mod recovery;
+mod renewals;
 mod reviews;
 mod run_leases;
 #[path = "../harness/sample.rs"]

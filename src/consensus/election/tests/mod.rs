@@ -7,6 +7,7 @@ mod links;
 mod pacing;
 mod protocol;
 mod recover;
+mod renewals;
 mod scenarios;
 mod sim;
 mod wire;

@@ -1,0 +1,218 @@
+//! Lease renewals that skip the disk: what they cost, and what holds after each way to lose them.
+
+use std::time::Duration;
+
+use serde_json::{Value, json};
+
+use skein_base::features::LEVEL;
+use skein_base::ids::RequestId;
+use skein_base::time::Wall;
+use skein_node::Input;
+use skein_object::time::KubeTime;
+use skein_object::typed::Lease;
+use skein_object::{Key, kinds, write};
+use skein_state::store::{Change, Committed, DeleteOptions, Precondition, Rejected};
+
+use crate::host::WALL;
+use crate::leases::{QuietCluster, key};
+
+const DURATION: u64 = 30;
+
+fn renew_time(lease: &Value) -> Wall {
+    Lease::of(lease).spec().renew_time().expect("it was renewed")
+}
+
+impl QuietCluster {
+    fn edit(&mut self, host: usize, name: &str, edit: impl FnOnce(&mut Value)) -> Result<Committed, Rejected> {
+        let entry = self.world.hosts[host].view.get(&key(name)).expect("object exists").clone();
+        let mut object = entry.value();
+        edit(&mut object);
+        self.submit(host, Change::Update { key: key(name), object, when: Precondition::unchanged(&entry) })
+    }
+
+    fn renew(&mut self, host: usize, name: &str) -> Wall {
+        let time = WALL + self.world.now;
+        let renewed = self.edit(host, name, |lease| {
+            lease["spec"]["renewTime"] = json!(time.micro_time());
+            lease["spec"]["leaseDurationSeconds"] = DURATION.into();
+            lease["metadata"]["managedFields"] = json!([{"manager": "a", "operation": "Update", "time": time.time()}]);
+        });
+        assert_eq!(Some(renewed.expect("the holder renews").entry.value()), self.get(host, name));
+        self.pass(1);
+        time
+    }
+
+    /// Creates a Lease and renews it until that skips the disk. Returns the time of the last renewal.
+    fn acquire(&mut self, name: &str, metadata: &Value) -> Wall {
+        self.create(0, name, metadata).expect("create succeeds");
+        for _ in 0..4 {
+            self.renew(0, name);
+        }
+        self.renew(0, name)
+    }
+
+    fn durable_writes(&self) -> u64 {
+        self.world.hosts[0].disk.registers.values().map(|register| register.stamp).max().unwrap_or_default().seq
+    }
+
+    fn restart(&mut self, hosts: &[usize]) {
+        for host in hosts {
+            self.world.kill(*host).expect("invariants hold");
+        }
+        for host in hosts {
+            self.world.start_agent(*host).expect("invariants hold");
+        }
+    }
+
+    /// Lets time pass, and checks that no node serves a time before `renewed`.
+    fn watch(&mut self, seconds: u64, renewed: Wall) {
+        for _ in 0..seconds * 100 {
+            for host in self.world.hosts.iter().filter(|host| host.view.outdated().next().is_none()) {
+                let shown = renew_time(&host.view.get(&key("a")).expect("object exists").value());
+                assert!(shown >= renewed, "{} shows {shown} after {renewed}", host.name());
+            }
+            self.world.run_until(self.world.now + Duration::from_millis(10)).expect("invariants hold");
+        }
+    }
+
+    fn assert_protected(&mut self, host: usize) {
+        let shortened = self.edit(host, "a", |lease| lease["spec"]["leaseDurationSeconds"] = 1.into());
+        for result in [shortened, self.hold(host, "a", "b"), self.hold(host, "a", ""), self.delete(host, "a")] {
+            assert!(matches!(&result, Err(Rejected::NoLeader { message, .. }) if message.contains("taken over,")), "{result:?}");
+        }
+    }
+}
+
+/// Loses a renewal through `fault`, and checks every promise at the host that this returns.
+fn survives(hosts: usize, fault: impl FnOnce(&mut QuietCluster) -> usize) {
+    let mut cluster = QuietCluster::of(LEVEL, hosts);
+    let renewed = cluster.acquire("a", &json!({}));
+    let views: Vec<_> = cluster.world.hosts.iter().map(|host| host.view.clone()).collect();
+    let host = fault(&mut cluster);
+    cluster.watch(6, renewed);
+    let old = views[host].get(&key("a")).expect("object exists");
+    let stale = Change::Update { key: key("a"), object: old.value(), when: Precondition::unchanged(old) };
+    assert!(matches!(cluster.submit(host, stale), Err(Rejected::Stale { .. })));
+    cluster.assert_protected(host);
+    cluster.renew(host, "a");
+    cluster.pass(DURATION - 12);
+    cluster.assert_protected(host);
+    cluster.pass(12);
+    cluster.hold(host, "a", "b").expect("the protection has ended");
+}
+
+#[test]
+fn only_plain_renewals_of_users_leases_skip_the_disk() {
+    for (level, name, expected) in [(LEVEL, "a", 1..=3), (LEVEL, "skein-a", 60..=62), (9, "a", 60..=62)] {
+        let mut cluster = QuietCluster::of(level, 3);
+        cluster.acquire(name, &json!({}));
+        let before = cluster.durable_writes();
+        for round in 0..60 {
+            cluster.renew(round % 3, name);
+        }
+        let after = cluster.durable_writes();
+        assert!(expected.contains(&(after - before)), "{name} at level {level}: {} writes", after - before);
+        cluster.edit(0, name, |lease| lease["metadata"]["labels"] = json!({"a": "b"})).expect("write succeeds");
+        cluster.restart(&[0, 1, 2]);
+        cluster.pass(6);
+        let taken = cluster.hold(1, name, "b").expect("nothing can be lost, so nothing is protected");
+        assert_eq!(taken.entry.value()["metadata"]["labels"]["a"], "b");
+    }
+}
+
+#[test]
+fn hold_survives_a_crash_of_all_nodes_whatever_their_clocks_say() {
+    for (hosts, hours) in [(&[0][..], 0), (&[0], -1), (&[0, 1, 2], 0), (&[0, 1, 2], -1), (&[0, 1, 2], 1)] {
+        survives(hosts.len(), |cluster| {
+            cluster.world.hosts.iter_mut().for_each(|host| host.ahead = hours * 3_600_000_000);
+            cluster.restart(hosts);
+            0
+        });
+    }
+}
+
+#[test]
+fn hold_survives_restarts_in_turn() {
+    survives(3, |cluster| {
+        let leader = cluster.leader();
+        for step in 1..=3 {
+            cluster.pass(3);
+            cluster.restart(&[(leader + step) % 3]);
+        }
+        leader
+    });
+}
+
+#[test]
+fn hold_survives_a_second_crash_after_a_durable_write() {
+    survives(3, |cluster| {
+        cluster.restart(&[0, 1, 2]);
+        cluster.pass(6);
+        cluster.edit(0, "a", |lease| lease["metadata"]["labels"] = json!({"a": "b"})).expect("the holder stays");
+        cluster.restart(&[0, 1, 2]);
+        0
+    });
+}
+
+#[test]
+fn minority_with_a_lost_renewal_commits_no_more_and_is_overruled() {
+    survives(3, |cluster| {
+        let (leader, time) = (cluster.leader(), json!((WALL + cluster.world.now).micro_time()));
+        cluster.world.isolate(leader);
+        cluster.restart(&[(leader + 1) % 3, (leader + 2) % 3]);
+        let alone = cluster.edit(leader, "a", |lease| lease["spec"]["renewTime"] = time);
+        assert!(matches!(alone, Err(Rejected::Unknown { .. })), "{alone:?}");
+        cluster.pass(2);
+        cluster.world.heal();
+        leader
+    });
+}
+
+#[test]
+fn recovery_protects_a_lease_whose_mark_is_lost() {
+    let mut cluster = QuietCluster::of(LEVEL, 3);
+    cluster.create(0, "a", &json!({})).expect("create succeeds");
+    cluster.renew(0, "a");
+    cluster.world.isolate(2);
+    cluster.pass(3);
+    let [.., renewed] = [0; 3].map(|host| cluster.renew(host, "a"));
+    for host in [0, 1] {
+        cluster.world.kill(host).expect("invariants hold");
+    }
+    cluster.pass(10);
+    cluster.world.deliver(2, Input::Recover { id: RequestId(7), force: true }).expect("invariants hold");
+    cluster.pass(3);
+    cluster.watch(1, renewed);
+    cluster.assert_protected(2);
+}
+
+#[test]
+fn restarted_follower_fetches_the_renewal_and_an_idle_lease_is_saved() {
+    let mut cluster = QuietCluster::of(LEVEL, 3);
+    let renewed = cluster.acquire("a", &json!({}));
+    let follower = (cluster.leader() + 1) % 3;
+    for hosts in [&[follower][..], &[0, 1, 2]] {
+        cluster.restart(hosts);
+        cluster.watch(4, renewed);
+        assert_eq!(cluster.world.hosts[follower].view.outdated().count(), 0);
+        assert_eq!(cluster.get(follower, "a").as_ref().map(renew_time), Some(renewed));
+        cluster.pass(65);
+    }
+}
+
+#[test]
+fn garbage_collection_waits_for_the_protection() {
+    let mut cluster = QuietCluster::of(LEVEL, 3);
+    let owner = Key::new(&kinds::CONFIG_MAP, "default", "owner");
+    let object = json!({"apiVersion": "v1", "kind": "ConfigMap", "metadata": {"name": "owner"}});
+    let object = write::create_value(&kinds::CONFIG_MAP, "default", object).expect("valid object").object;
+    let uid = cluster.submit(0, Change::Create { key: owner.clone(), object }).expect("create succeeds").entry.uid;
+    let references = json!([{"apiVersion": "v1", "kind": "ConfigMap", "name": "owner", "uid": uid}]);
+    let renewed = cluster.acquire("a", &json!({"ownerReferences": references}));
+    cluster.restart(&[0, 1, 2]);
+    cluster.pass(5);
+    cluster.submit(0, Change::Delete { key: owner, options: DeleteOptions::default() }).expect("delete succeeds");
+    cluster.watch(DURATION - 5, renewed);
+    cluster.pass(60);
+    assert!((0..3).all(|host| cluster.get(host, "a").is_none()));
+}

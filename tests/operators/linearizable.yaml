@@ -30,8 +30,8 @@ apiVersion: rbac.authorization.k8s.io/v1
 kind: ClusterRole
 metadata: {name: history}
 rules:
-  - apiGroups: ["", example.com]
-    resources: [configmaps, registers, registers/status]
+  - apiGroups: ["", example.com, coordination.k8s.io]
+    resources: [configmaps, registers, registers/status, leases]
     verbs: [get, list, create, update, patch, delete]
 ---
 apiVersion: rbac.authorization.k8s.io/v1

@@ -56,8 +56,8 @@ def repair():
 class Clients:
     """A running tests/go/history."""
 
-    def __init__(self, prefix):
-        command = [golang.build("history"), "-kubeconfig", RUN / "kubeconfig", "-prefix", prefix]
+    def __init__(self, prefix, *flags):
+        command = [golang.build("history"), "-kubeconfig", RUN / "kubeconfig", "-prefix", prefix, *flags]
         env = os.environ | {"TOKEN": kubectl("create", "token", "history").strip()}
         self.process = subprocess.Popen(command, env=env, stdin=subprocess.PIPE, stdout=subprocess.PIPE, text=True)
 
@@ -90,10 +90,10 @@ class Clients:
 
 class Linearizable(unittest.TestCase):
     @contextlib.contextmanager
-    def history(self, partitions=False):
+    def history(self, *flags, partitions=False):
         """Runs clients around the faults of its block, and checks their history."""
         common_leader()
-        clients = Clients(self.id().rpartition(".test_")[2].replace("_", "-"))
+        clients = Clients(self.id().rpartition(".test_")[2].replace("_", "-"), *flags)
         self.addCleanup(clients.process.kill)
         with self.subTest("progress"):
             clients.progress()
@@ -181,6 +181,24 @@ class Linearizable(unittest.TestCase):
                     time.sleep(seconds)
                     testnet("heal")
                 clients.progress()
+
+    def test_6_leases_through_kills_of_all_nodes(self):
+        with self.history("-leases") as clients:
+            for _ in range(ROUNDS):
+                clients.progress(count=3)
+                for node in NODES:
+                    testnet("kill", node)
+                repair()
+                clients.progress(count=3)
+
+                # Only the isolated leader remembers the last renewals.
+                first = common_leader()
+                isolate(first)
+                for verb in ("kill", "start"):
+                    for node in others(first):
+                        testnet(verb, node)
+                clients.progress(others(first))
+                repair()
 
 
 if __name__ == "__main__":

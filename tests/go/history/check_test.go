@@ -35,3 +35,28 @@ func TestCheck(t *testing.T) {
 		}
 	}
 }
+
+func TestCheckLease(t *testing.T) {
+	// The write of a case follows the creation of "a@1" and its renewal to "a@3".
+	for name, c := range map[string]struct {
+		legal bool
+		last  write
+	}{
+		"takeover":       {true, write{Verb: takeOver, From: "a@3", To: "b@4"}},
+		"fence":          {true, write{From: "a@9", To: "a@4"}},
+		"late takeover":  {true, write{Verb: takeOver, From: "a@9", To: "b@4", Call: leaseDuration}},
+		"early takeover": {false, write{Verb: takeOver, From: "a@9", To: "b@4"}},
+		"lost renewal":   {false, write{From: "a@1", To: "a@4"}},
+		"early fence":    {false, write{Node: "other", From: "a@2", To: "a@4"}},
+		"other holder":   {false, write{From: "b@9", To: "b@4"}},
+	} {
+		var h history
+		for i, w := range []write{{From: absent, To: "a@1"}, {From: "a@1", To: "a@3"}, c.last} {
+			w.Outcome, w.Call, w.Return = accepted, w.Call+time.Duration(2*i), w.Call+time.Duration(2*i+1)
+			h.add(w)
+		}
+		if problems := h.checkLease(c.last.To); (len(problems) == 0) != c.legal {
+			t.Errorf("%s: legal is %v, but the problems are %v", name, c.legal, problems)
+		}
+	}
+}

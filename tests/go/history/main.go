@@ -19,13 +19,17 @@ func main() {
 	kubeconfig := flag.String("kubeconfig", "", "a kubeconfig with one context for each node")
 	prefix := flag.String("prefix", "history", "the prefix of the objects' names, which must be new")
 	evidence := flag.String("evidence", os.TempDir(), "the directory for the histories that fail")
+	leases := flag.Bool("leases", false, "write Leases instead of other objects")
 	flag.Parse()
 	nodes, err := connect(*kubeconfig, os.Getenv("TOKEN"))
 	if err != nil {
 		log.Fatalf("failed to load %s: %v", *kubeconfig, err)
 	}
 
-	objects := newObjects(*prefix)
+	objects := newObjects(*prefix, workloads)
+	if *leases {
+		objects = newObjects(*prefix, []workload{leaseWorkload})
+	}
 	writing, stop := context.WithCancel(context.Background())
 	var clients sync.WaitGroup
 	for _, object := range objects {
@@ -46,6 +50,8 @@ func judge(o *object, nodes []node, evidence string) []string {
 	problems := []string{}
 	if final, err := o.converged(nodes); err != nil {
 		problems = append(problems, err.Error())
+	} else if o.isLease() {
+		problems = append(problems, o.history.checkLease(final)...)
 	} else {
 		problems = append(problems, o.history.check(final, o.marking != unmarked)...)
 	}

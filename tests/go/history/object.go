@@ -42,6 +42,8 @@ const (
 	patchStatus     verb = "patch status"
 	deleteByVersion verb = "delete by version"
 	deleteByUID     verb = "delete by uid"
+	renew           verb = "renew"
+	takeOver        verb = "take over"
 )
 
 // A workload lists the verbs to draw from while its object exists.
@@ -59,18 +61,22 @@ var workloads = []workload{
 	{"name", false, []verb{deleteByUID}},
 }
 
-// A document is a ConfigMap or a Register, the test's custom resource.
+// A document is a ConfigMap, a Lease or a Register, the test's custom resource.
 type document struct {
 	metav1.TypeMeta   `json:",inline"`
 	metav1.ObjectMeta `json:"metadata"`
 	Data              map[string]string `json:"data,omitempty"`
 	Status            map[string]string `json:"status,omitempty"`
+	Spec              *leaseSpec        `json:"spec,omitempty"`
 }
 
 // state spans several fields, of which a write changes one. A merge of two writes thus gives a state that nobody wrote.
 func (d *document) state() state {
 	if d == nil {
 		return absent
+	}
+	if d.Spec != nil {
+		return state(d.Spec.Holder + "@" + d.Spec.RenewTime)
 	}
 	return state(d.Data["put"] + "|" + d.Data["patch"] + "/" + d.Status["value"])
 }
@@ -85,7 +91,7 @@ type object struct {
 	history history
 }
 
-func newObjects(prefix string) []*object {
+func newObjects(prefix string, workloads []workload) []*object {
 	var objects []*object
 	for _, m := range []marking{unmarked, markedObject, markedNamespace} {
 		for _, w := range workloads {
@@ -112,7 +118,12 @@ func (o *object) keepWriting(ctx context.Context, nodes []node, index int) {
 	}
 }
 
+func (o *object) isLease() bool { return o.workload.name == leaseWorkload.name }
+
 func (o *object) collection(request *rest.Request) *rest.Request {
+	if o.isLease() {
+		return request.AbsPath("/apis/coordination.k8s.io/v1").Namespace(string(o.marking)).Resource("leases")
+	}
 	if o.workload.custom {
 		return request.AbsPath("/apis/example.com/v1").Namespace(string(o.marking)).Resource("registers")
 	}
@@ -145,6 +156,12 @@ func (o *object) write(n node, d *document, value string) {
 		request, body = n.api.Post(), d
 	case put:
 		d.Data["put"] = value
+		request, body = n.api.Put().Name(o.name), d
+	case renew:
+		d.Spec = heldBy(d.Spec.Holder)
+		request, body = n.api.Put().Name(o.name), d
+	case takeOver:
+		d.Spec = heldBy(value)
 		request, body = n.api.Put().Name(o.name), d
 	case patch:
 		d.Data["patch"] = value
@@ -179,6 +196,9 @@ func (o *object) newDocument(value string) *document {
 	d.APIVersion, d.Kind, d.Name = "v1", "ConfigMap", o.name
 	if o.workload.custom {
 		d.APIVersion, d.Kind = "example.com/v1", "Register"
+	}
+	if o.isLease() {
+		d.APIVersion, d.Kind, d.Data, d.Spec = "coordination.k8s.io/v1", "Lease", nil, heldBy(value)
 	}
 	if o.marking == markedObject {
 		d.Annotations = map[string]string{"skein.dev/lock": "true"}

@@ -120,7 +120,8 @@ impl Contest {
 
     /// Kills all agents at once, and starts them again while the holder still relies on its last renewal.
     fn restart_all(&mut self) -> Result<(), String> {
-        let running: Vec<_> = (0..self.world.hosts.len()).filter(|host| self.world.hosts[*host].node.is_some()).collect();
+        let running: Vec<_> =
+            (0..self.world.hosts.len()).filter(|host| self.world.hosts[*host].node.is_some()).collect();
         running.iter().try_for_each(|host| self.world.kill(*host).map(drop))?;
         running.iter().try_for_each(|host| self.world.start_agent(*host))
     }

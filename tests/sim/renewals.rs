@@ -78,7 +78,10 @@ impl QuietCluster {
     fn assert_protected(&mut self, host: usize) {
         let shortened = self.edit(host, "a", |lease| lease["spec"]["leaseDurationSeconds"] = 1.into());
         for result in [shortened, self.hold(host, "a", "b"), self.hold(host, "a", ""), self.delete(host, "a")] {
-            assert!(matches!(&result, Err(Rejected::NoLeader { message, .. }) if message.contains("taken over,")), "{result:?}");
+            assert!(
+                matches!(&result, Err(Rejected::NoLeader { message, .. }) if message.contains("taken over,")),
+                "{result:?}"
+            );
         }
     }
 }

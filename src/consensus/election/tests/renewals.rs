@@ -180,9 +180,11 @@ impl Model for Renewals {
                 }
             }
             Action::Elect { voter } => {
-                let (term, State { disk, ceiling, .. }) = (state.terms[node].max(state.terms[voter]) + 1, state.clone());
+                let (term, State { disk, ceiling, .. }) =
+                    (state.terms[node].max(state.terms[voter]) + 1, state.clone());
                 let protects_for = if disk.is_marked { disk.duration } else { 0 };
-                let leader = Leader { current: disk, base: disk.version, ceiling, needs_fence: disk.is_marked, protects_for };
+                let leader =
+                    Leader { current: disk, base: disk.version, ceiling, needs_fence: disk.is_marked, protects_for };
                 (next.terms[node], next.terms[voter]) = (term, term);
                 (next.leaders[node], next.leaders[voter]) = (Some(leader), None);
                 (next.lost_for, next.relies_for) = (state.lost_for.max(state.relies_for), 0);

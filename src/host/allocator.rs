@@ -7,12 +7,20 @@
 #![allow(unsafe_code)]
 
 use std::alloc::{GlobalAlloc, Layout, System};
+use std::cell::Cell;
 use std::sync::atomic::{AtomicUsize, Ordering};
+use std::time::{Duration, Instant};
 
 use mimalloc::MiMalloc;
 
 /// The largest block that mimalloc serves. The nodes of a JSON object's B-tree fit.
 const MAX_SMALL_BYTES: usize = 1024;
+/// A thread that has worked for this long without a pause may have filled many pages. Giving them up takes far less.
+const MIN_BURST: Duration = Duration::from_millis(5);
+
+thread_local! {
+    static BUSY_SINCE: Cell<Option<Instant>> = const { Cell::new(None) };
+}
 
 /// The number of allocations and reallocations, counted in debug builds only. `tests/lib/costs.py` reads it by name.
 #[unsafe(no_mangle)]
@@ -70,9 +78,86 @@ unsafe impl GlobalAlloc for Allocator {
     }
 }
 
+/// Notes that this thread starts to work.
+pub fn on_unpark() {
+    BUSY_SINCE.set(Some(Instant::now()));
+}
+
+/// Leaves this thread's pages to whichever thread needs them next, if it ends a burst of work.
+///
+/// A large JSON value fills hundreds of pages, and the few blocks that outlive it keep theirs resident. Only its owner
+/// allocates from a page, so each thread of a pool would otherwise gather nearly empty pages of its own.
+pub fn on_park() {
+    if BUSY_SINCE.take().is_some_and(|since| since.elapsed() >= MIN_BURST) {
+        // SAFETY: this thread owns its default heap, which stays usable, and live blocks stay where they are.
+        unsafe { mimalloc::sys::mi_theap_quiescent_abandon(mimalloc::sys::mi_theap_get_default()) };
+    }
+}
+
 #[cfg(test)]
 mod tests {
+    use std::collections::BTreeSet;
+    use std::sync::mpsc;
+
     use super::*;
+
+    /// Returns the share of the gaps between this thread's blocks that another thread fills after `pause`, in percent.
+    fn reused_percent(size: usize, pause: fn()) -> usize {
+        let layout = Layout::from_size_align(size, 8).unwrap();
+        // SAFETY: the layout is not empty.
+        let allocate = move || (0..5_000).map(move |_| unsafe { Allocator.alloc(layout) });
+        let blocks: Vec<_> = allocate().collect();
+        let mut gaps = BTreeSet::new();
+        for block in blocks.chunks(20).flat_map(|chunk| &chunk[1..]) {
+            gaps.insert(block.addr());
+            // SAFETY: each block is freed once, with its layout.
+            unsafe { Allocator.dealloc(*block, layout) };
+        }
+        pause();
+        let reuse = move || 100 * allocate().filter(|block| gaps.contains(&block.addr())).count() / gaps.len();
+        std::thread::spawn(reuse).join().unwrap()
+    }
+
+    fn end_burst() {
+        BUSY_SINCE.set(Instant::now().checked_sub(MIN_BURST));
+        on_park();
+    }
+
+    #[test]
+    fn other_threads_fill_the_gaps_that_a_burst_leaves() {
+        assert!(reused_percent(320, on_park) < 10);
+        assert!(reused_percent(640, end_burst) > 90);
+    }
+
+    #[test]
+    fn blocks_stay_intact_while_their_pages_change_threads() {
+        let layout = |byte: u8| Layout::from_size_align(usize::from(byte) + 1, 1).unwrap();
+        let (mut senders, receivers): (Vec<_>, Vec<_>) = (0..4).map(|_| mpsc::channel::<(usize, u8)>()).unzip();
+        senders.rotate_left(1);
+        let work = |to: mpsc::Sender<_>, from: mpsc::Receiver<(usize, u8)>| {
+            // SAFETY: a block belongs to the thread that has its address, and its byte determines its layout.
+            (0..200).for_each(|_| unsafe {
+                for byte in 0..=u8::MAX {
+                    let block = Allocator.alloc(layout(byte));
+                    block.write_bytes(byte, layout(byte).size());
+                    to.send((block.expose_provenance(), byte)).unwrap();
+                }
+                end_burst();
+                for (address, byte) in from.iter().take(250) {
+                    let block = std::ptr::with_exposed_provenance_mut::<u8>(address);
+                    assert_eq!(std::slice::from_raw_parts(block, layout(byte).size()), vec![byte; layout(byte).size()]);
+                    Allocator.dealloc(block, layout(byte));
+                }
+            });
+            drop(to);
+            from.iter().count()
+        };
+        std::thread::scope(|scope| {
+            for (to, from) in senders.into_iter().zip(receivers) {
+                scope.spawn(move || work(to, from));
+            }
+        });
+    }
 
     #[test]
     fn a_block_keeps_its_bytes_and_alignment_when_it_changes_allocator() {

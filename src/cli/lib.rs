@@ -518,7 +518,12 @@ fn up(
     }
     let config = Config { log_json, witness, ..complete(settings, file)? };
     skein_host::open_files::raise();
-    let runtime = tokio::runtime::Builder::new_multi_thread().worker_threads(WORKER_THREADS).on_thread_unpark(skein_host::allocator::on_unpark).on_thread_park(skein_host::allocator::on_park).enable_all().build()?;
+    let runtime = tokio::runtime::Builder::new_multi_thread()
+        .worker_threads(WORKER_THREADS)
+        .on_thread_unpark(skein_host::allocator::on_unpark)
+        .on_thread_park(skein_host::allocator::on_park)
+        .enable_all()
+        .build()?;
     runtime.block_on(skein_agent::run(config, join_options))
 }
 

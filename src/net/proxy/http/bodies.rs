@@ -6,7 +6,7 @@ use std::task::{Context, Poll, ready};
 use std::time::Duration;
 
 use bytes::Bytes;
-use hyper::body::{Body, Incoming, SizeHint};
+use hyper::body::{Body, SizeHint};
 use hyper::{Response, StatusCode};
 use tokio::time::{Instant, Sleep, sleep, sleep_until};
 
@@ -51,9 +51,7 @@ impl Stages {
 }
 
 pub(super) struct Backend {
-    // Declared before `body`, because dropping the body first would close the connection.
     pub conn: PooledConn,
-    body: Incoming,
     deadline: Option<Pin<Box<Sleep>>>,
     idle_timeout: Option<Duration>,
     /// Idle timer. Runs only while waiting for the backend, not for the client.
@@ -67,10 +65,10 @@ impl ResponseBody {
         response
     }
 
-    pub fn of(body: Incoming, conn: PooledConn, deadline: Option<Instant>, idle_timeout: Option<Duration>) -> Self {
+    pub fn of(conn: PooledConn, deadline: Option<Instant>, idle_timeout: Option<Duration>) -> Self {
         let deadline = deadline.map(|at| Box::pin(sleep_until(at)));
         Self {
-            backend: Some(Box::new(Backend { conn, body, deadline, idle_timeout, idle_timer: None })),
+            backend: Some(Box::new(Backend { conn, deadline, idle_timeout, idle_timer: None })),
             ..Self::default()
         }
     }
@@ -78,9 +76,9 @@ impl ResponseBody {
 
 impl Backend {
     fn next(&mut self, cx: &mut Context<'_>) -> Next {
-        if let Poll::Ready(frame) = self.conn.poll_with(cx, |cx| Pin::new(&mut self.body).poll_frame(cx)) {
+        if let Poll::Ready(frame) = Pin::new(&mut self.conn).poll_frame(cx) {
             self.idle_timer = None;
-            return Poll::Ready(frame.map(|frame| frame.map_err(io::Error::other)));
+            return Poll::Ready(frame);
         }
         if self.idle_timer.is_none() {
             self.idle_timer = self.idle_timeout.map(|idle_timeout| Box::pin(sleep(idle_timeout)));
@@ -112,7 +110,7 @@ impl Body for ResponseBody {
     }
 
     fn is_end_stream(&self) -> bool {
-        self.backend.as_ref().map_or(self.text.is_empty(), |backend| backend.body.is_end_stream())
+        self.backend.as_ref().map_or(self.text.is_empty(), |backend| backend.conn.is_end_stream())
             && !self.stages.as_deref().is_some_and(Stages::alters_length)
     }
 
@@ -122,6 +120,6 @@ impl Body for ResponseBody {
         }
         self.backend
             .as_ref()
-            .map_or_else(|| SizeHint::with_exact(self.text.len() as u64), |backend| backend.body.size_hint())
+            .map_or_else(|| SizeHint::with_exact(self.text.len() as u64), |backend| backend.conn.size_hint())
     }
 }

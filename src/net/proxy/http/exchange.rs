@@ -1,7 +1,6 @@
 //! Handling of one HTTP request, from its head to the head of the response.
 
 use std::convert::Infallible;
-use std::future::poll_fn;
 use std::io;
 use std::sync::Arc;
 
@@ -11,6 +10,7 @@ use hyper::http::request::Parts;
 use hyper::upgrade::OnUpgrade;
 use hyper::{Response, StatusCode, Version};
 use hyper_util::rt::TokioIo;
+use tokio::io::AsyncWriteExt;
 
 use skein_gateway::{CHALLENGE_PATH, normalize};
 
@@ -107,12 +107,15 @@ async fn route(
 
 /// Copies between client and backend after a protocol upgrade.
 fn join(client: OnUpgrade, response: &mut Response<ResponseBody>) -> impl Future<Output = io::Result<()>> + use<> {
-    let (backend, mut server) = (response.body_mut().backend.take(), hyper::upgrade::on(response));
+    let backend = response.body_mut().backend.take();
     async move {
         let mut backend = backend.ok_or(io::ErrorKind::InvalidData)?;
-        let server = poll_fn(|cx| backend.conn.poll_with(cx, |cx| server.poll_unpin(cx)));
-        let (client, server) = tokio::try_join!(client, server).map_err(io::Error::other)?;
-        tokio::io::copy_bidirectional(&mut TokioIo::new(client), &mut TokioIo::new(server)).await.map(drop)
+        let (mut server, early) = backend.conn.take_http1().ok_or(io::ErrorKind::InvalidData)?.upgrade().await?;
+        let mut client = TokioIo::new(client.await.map_err(io::Error::other)?);
+        client.write_all(&early).await?;
+        client.flush().await?;
+        drop(early);
+        tokio::io::copy_bidirectional(&mut client, &mut server).await.map(drop)
     }
 }
 

@@ -63,6 +63,11 @@ impl RequestBody {
         (Box::new(head), body)
     }
 
+    /// Returns the progress of a body that is streamed.
+    pub fn progress(&self) -> Option<Arc<Progress>> {
+        if let Self::Streaming(streaming) = self { Some(Arc::clone(&streaming.progress)) } else { None }
+    }
+
     fn of(body: Incoming, headers: &HeaderMap, connection: &Arc<Connection>) -> Self {
         if body.is_end_stream() {
             return Self::Buffered(Bytes::new());

@@ -3,21 +3,19 @@
 //! Closing a socket with unread data resets the connection, and most clients report the reset instead of reading the
 //! answer. So the rest of a refused request is read and discarded, within nginx's default limits.
 
-use std::io::{self, IoSlice};
+use std::io;
 use std::pin::Pin;
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
-use std::task::{Context, Poll, Waker, ready};
+use std::task::{Context, Poll, ready};
 use std::time::Duration;
 
 use bytes::Bytes;
 use http_body_util::BodyExt;
 use hyper::body::{Body, Frame, Incoming, SizeHint};
-use tokio::io::{AsyncRead, AsyncWrite, AsyncWriteExt, ReadBuf};
+use tokio::io::AsyncWriteExt;
 use tokio::net::TcpStream;
 use tokio::time::{sleep, timeout};
-
-use skein_io::Stream;
 
 use super::state::Connection;
 
@@ -86,77 +84,4 @@ pub async fn refuse_plain_text(mut stream: TcpStream) -> io::Result<()> {
     stream.write_all(format!("{head}\r\nContent-Length: {}\r\n\r\n{TEXT}", TEXT.len()).as_bytes()).await?;
     stream.shutdown().await?;
     timeout(LINGER_IDLE_TIMEOUT, tokio::io::copy(&mut stream, &mut tokio::io::sink())).await?.map(drop)
-}
-
-/// A connection to a backend that reports a failed write only once reading has ended too. A backend may answer before it
-/// has read the request and close, and hyper would give up on the answer at the failed write.
-pub struct BackendStream {
-    stream: Stream,
-    has_ended: bool,
-    failed: Option<(io::ErrorKind, Waker)>,
-}
-
-impl BackendStream {
-    pub fn new(stream: Stream) -> Self {
-        Self { stream, has_ended: false, failed: None }
-    }
-
-    fn guard<T>(
-        &mut self,
-        cx: &mut Context<'_>,
-        write: impl FnOnce(Pin<&mut Stream>, &mut Context<'_>) -> Poll<io::Result<T>>,
-    ) -> Poll<io::Result<T>> {
-        let kind = match &self.failed {
-            Some((kind, _)) => *kind,
-            None => match ready!(write(Pin::new(&mut self.stream), cx)) {
-                Err(error) if matches!(error.kind(), io::ErrorKind::BrokenPipe | io::ErrorKind::ConnectionReset) => {
-                    error.kind()
-                }
-                outcome => return Poll::Ready(outcome),
-            },
-        };
-        self.failed = Some((kind, cx.waker().clone()));
-        if self.has_ended { Poll::Ready(Err(kind.into())) } else { Poll::Pending }
-    }
-}
-
-impl AsyncRead for BackendStream {
-    fn poll_read(mut self: Pin<&mut Self>, cx: &mut Context<'_>, buf: &mut ReadBuf<'_>) -> Poll<io::Result<()>> {
-        let room = buf.remaining();
-        let outcome = ready!(Pin::new(&mut self.stream).poll_read(cx, buf));
-        if room > 0 && buf.remaining() == room && !std::mem::replace(&mut self.has_ended, true) {
-            self.failed.iter().for_each(|(_, writer)| writer.wake_by_ref());
-        }
-        Poll::Ready(outcome)
-    }
-}
-
-impl AsyncWrite for BackendStream {
-    fn poll_write(mut self: Pin<&mut Self>, cx: &mut Context<'_>, buf: &[u8]) -> Poll<io::Result<usize>> {
-        self.guard(cx, |stream, cx| stream.poll_write(cx, buf))
-    }
-
-    fn poll_write_vectored(
-        mut self: Pin<&mut Self>,
-        cx: &mut Context<'_>,
-        bufs: &[IoSlice<'_>],
-    ) -> Poll<io::Result<usize>> {
-        match bufs {
-            // send(2) skips the file layer that writev(2) passes through.
-            [only] => self.poll_write(cx, only),
-            _ => self.guard(cx, |stream, cx| stream.poll_write_vectored(cx, bufs)),
-        }
-    }
-
-    fn is_write_vectored(&self) -> bool {
-        self.stream.is_write_vectored()
-    }
-
-    fn poll_flush(mut self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<io::Result<()>> {
-        self.guard(cx, AsyncWrite::poll_flush)
-    }
-
-    fn poll_shutdown(mut self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<io::Result<()>> {
-        Pin::new(&mut self.stream).poll_shutdown(cx)
-    }
 }

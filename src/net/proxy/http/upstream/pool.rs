@@ -4,17 +4,19 @@
 //! request, and an idle connection causes no wake-ups.
 
 use std::collections::BTreeMap;
-use std::future::poll_fn;
+use std::io;
 use std::net::SocketAddrV4;
+use std::pin::Pin;
 use std::sync::{Arc, Mutex};
-use std::task::{Context, Poll, Waker};
+use std::task::{Context, Poll, ready};
 use std::time::{Duration, Instant};
 
 use futures_util::FutureExt;
 use futures_util::future::BoxFuture;
-use hyper::body::Incoming;
-use hyper::client::conn::{http1, http2};
-use hyper::{Request, Response};
+use hyper::body::{Body, Incoming, SizeHint};
+use hyper::client::conn::http2;
+use hyper::http::request::Parts;
+use hyper::{HeaderMap, Request, Response};
 use hyper_util::rt::{TokioExecutor, TokioIo};
 
 use skein_gateway::Upstream;
@@ -23,10 +25,9 @@ use skein_io::Stream;
 use crate::proxy::shared::lock;
 use crate::proxy::target::Pick;
 
-use super::inline_task::InlineTask;
-use crate::proxy::http::connection::linger::BackendStream;
+use super::http1::Http1Conn;
 use crate::proxy::http::connection::state::BUFFER_BYTES;
-use crate::proxy::http::request_body::RequestBody;
+use crate::proxy::http::request_body::{Next, RequestBody};
 
 /// Maximum number of pooled connections in total.
 const MAX_IDLE_CONNECTIONS: usize = 1_024;
@@ -39,9 +40,17 @@ const MAX_IDLE_WITHOUT_RETRY: Duration = Duration::from_secs(1);
 const MAX_STREAMS: usize = 100;
 
 pub enum BackendConn {
-    Http1(http1::SendRequest<RequestBody>, InlineTask),
-    /// The `Arc` counts the connection's users.
-    Http2(http2::SendRequest<RequestBody>, Arc<()>),
+    Http1(Box<Http1Conn>),
+    Http2(Box<Http2Conn>),
+}
+
+/// A share of an HTTP/2 connection, for one request.
+pub struct Http2Conn {
+    sender: http2::SendRequest<RequestBody>,
+    /// Counts the connection's users.
+    users: Arc<()>,
+    response: Option<BoxFuture<'static, hyper::Result<Response<Incoming>>>>,
+    body: Option<Incoming>,
 }
 
 impl BackendConn {
@@ -56,47 +65,27 @@ impl BackendConn {
             let (sender, connection) =
                 builder.max_header_list_size(buffer_bytes as u32).handshake(TokioIo::new(stream)).await?;
             tokio::spawn(connection);
-            return Ok(Self::Http2(sender, Arc::default()));
+            return Ok(Self::http2(sender, Arc::default()));
         }
-        let (sender, connection) = http1::Builder::new()
-            .title_case_headers(true)
-            .allow_spaces_after_header_name_in_responses(true)
-            .allow_obsolete_multiline_headers_in_responses(true)
-            .ignore_invalid_headers_in_responses(true)
-            .max_buf_size(buffer_bytes)
-            .handshake(TokioIo::new(BackendStream::new(stream)))
-            .await?;
-        // Connection errors are reported through the request.
-        Ok(Self::Http1(sender, InlineTask::new(connection.with_upgrades().map(drop).boxed())))
+        Ok(Self::Http1(Http1Conn::new(stream, buffer_bytes)))
+    }
+
+    fn http2(sender: http2::SendRequest<RequestBody>, users: Arc<()>) -> Self {
+        Self::Http2(Box::new(Http2Conn { sender, users, response: None, body: None }))
     }
 
     /// Returns whether an idle connection can take a request now. Detects a close by the backend.
     fn is_ready(&mut self) -> bool {
         match self {
-            Self::Http1(sender, task) => {
-                if task.is_woken() {
-                    task.run();
-                }
-                sender.is_ready()
-            }
-            Self::Http2(sender, _) => sender.is_ready(),
+            Self::Http1(conn) => conn.is_quiet(),
+            Self::Http2(conn) => conn.sender.is_ready(),
         }
-    }
-
-    /// Ends a request, and returns whether the connection can take another.
-    fn finish(&mut self) -> bool {
-        if let Self::Http1(_, task) = self {
-            task.release();
-            // Even without a wake-up: hyper has to notice any bytes that it has read beyond the response.
-            task.run();
-        }
-        self.is_ready()
     }
 
     fn share(&self) -> Option<Self> {
-        let Self::Http2(sender, users) = self else { return None };
-        (sender.is_ready() && Arc::strong_count(users) <= MAX_STREAMS)
-            .then(|| Self::Http2(sender.clone(), Arc::clone(users)))
+        let Self::Http2(conn) = self else { return None };
+        (conn.sender.is_ready() && Arc::strong_count(&conn.users) <= MAX_STREAMS)
+            .then(|| Self::http2(conn.sender.clone(), Arc::clone(&conn.users)))
     }
 }
 
@@ -178,30 +167,80 @@ impl PooledConn {
         Self { address, pick, is_new, conn: Some(conn), return_to }
     }
 
-    /// Polls something that depends on this connection. An HTTP/1.1 connection only makes progress here, so only its
-    /// socket needs to wake the task.
-    pub fn poll_with<T>(&mut self, cx: &mut Context<'_>, mut poll: impl FnMut(&mut Context<'_>) -> Poll<T>) -> Poll<T> {
-        let Some(BackendConn::Http1(_, task)) = &mut self.conn else { return poll(cx) };
-        task.poll_for(cx, || {
-            tokio::task::unconstrained(poll_fn(&mut poll)).poll_unpin(&mut Context::from_waker(Waker::noop()))
+    fn conn(&mut self) -> &mut BackendConn {
+        self.conn.as_mut().expect("connection is present until an upgrade")
+    }
+
+    /// Queues a request.
+    pub fn send(&mut self, head: &Parts, body: RequestBody) {
+        match self.conn() {
+            BackendConn::Http1(conn) => conn.start(head, body),
+            BackendConn::Http2(conn) => {
+                conn.response = Some(conn.sender.send_request(Request::from_parts(head.clone(), body)).boxed());
+            }
+        }
+    }
+
+    /// Polls for the head of the response. No error has a kind of its own, since kinds select the client's status.
+    pub fn poll_head(&mut self, cx: &mut Context<'_>) -> Poll<io::Result<Response<()>>> {
+        match self.conn() {
+            BackendConn::Http1(conn) => conn.poll_head(cx).map_err(io::Error::other),
+            BackendConn::Http2(conn) => {
+                let response = ready!(conn.response.as_mut().expect("a request was sent").poll_unpin(cx));
+                Poll::Ready(Ok(response.map_err(io::Error::other)?.map(|body| conn.body = Some(body))))
+            }
+        }
+    }
+
+    /// Offers the memory of a request's headers for the next response.
+    pub fn recycle(&mut self, headers: HeaderMap) {
+        if let BackendConn::Http1(conn) = self.conn() {
+            conn.recycle(headers);
+        }
+    }
+
+    /// Takes an HTTP/1.1 connection for another protocol. It counts as load until this is dropped.
+    pub fn take_http1(&mut self) -> Option<Box<Http1Conn>> {
+        if let BackendConn::Http1(conn) = self.conn.take()? { Some(conn) } else { None }
+    }
+}
+
+/// The body of the response, once its head has arrived.
+impl Body for PooledConn {
+    type Data = bytes::Bytes;
+    type Error = io::Error;
+
+    fn poll_frame(mut self: Pin<&mut Self>, cx: &mut Context<'_>) -> Next {
+        match self.conn() {
+            BackendConn::Http1(conn) => conn.poll_frame(cx),
+            BackendConn::Http2(conn) => {
+                conn.body.as_mut().map_or(Poll::Ready(None), |body| Pin::new(body).poll_frame(cx).map_err(io::Error::other))
+            }
+        }
+    }
+
+    fn is_end_stream(&self) -> bool {
+        self.conn.as_ref().is_none_or(|conn| match conn {
+            BackendConn::Http1(conn) => conn.remaining() == Some(0),
+            BackendConn::Http2(conn) => conn.body.as_ref().is_none_or(Body::is_end_stream),
         })
     }
 
-    /// Queues a request. Its response must be polled through [`Self::poll_with`].
-    pub fn send(&mut self, request: Request<RequestBody>) -> BoxFuture<'static, hyper::Result<Response<Incoming>>> {
-        match self.conn.as_mut().expect("connection is present until drop") {
-            BackendConn::Http1(sender, _) => sender.send_request(request).boxed(),
-            BackendConn::Http2(sender, _) => sender.send_request(request).boxed(),
-        }
+    fn size_hint(&self) -> SizeHint {
+        let known = self.conn.as_ref().and_then(|conn| match conn {
+            BackendConn::Http1(conn) => conn.remaining().map(SizeHint::with_exact),
+            BackendConn::Http2(conn) => conn.body.as_ref().map(Body::size_hint),
+        });
+        known.unwrap_or_default()
     }
 }
 
 impl Drop for PooledConn {
     fn drop(&mut self) {
-        if let (Some(mut conn), Some((pool, key))) = (self.conn.take(), self.return_to.take())
+        if let (Some(BackendConn::Http1(mut conn)), Some((pool, key))) = (self.conn.take(), self.return_to.take())
             && conn.finish()
         {
-            pool.put(key, conn);
+            pool.put(key, BackendConn::Http1(conn));
         }
     }
 }

@@ -7,8 +7,6 @@ use tokio::time::Instant;
 
 use skein_gateway::{NextUpstream, Rule};
 
-use crate::proxy::http::bodies::ResponseBody;
-
 /// Number of retries for idempotent requests if the route sets none.
 const DEFAULT_RETRIES: u32 = 2;
 
@@ -47,7 +45,7 @@ impl<'a> Retries<'a> {
     }
 
     /// Uses up a retry if `outcome` calls for one and there is time for it.
-    pub fn take(&mut self, outcome: &io::Result<Response<ResponseBody>>) -> bool {
+    pub fn take(&mut self, outcome: &io::Result<Response<()>>) -> bool {
         let has_failed = match (outcome.as_ref().map(|response| response.status().as_u16()), self.next) {
             (Ok(status), Some(next)) => next.statuses.contains(&status),
             (Ok(status), None) => self.rule.retry_codes.contains(&status),

@@ -8,10 +8,10 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
 use http_body_util::BodyExt;
-use hyper::body::{Body, Incoming};
-use hyper::header::{HOST, HeaderValue, TRANSFER_ENCODING};
+use hyper::body::Body;
+use hyper::header::{HOST, HeaderValue};
 use hyper::http::request::Parts;
-use hyper::{Request, Response, Uri, Version};
+use hyper::{Response, Uri, Version};
 use tokio::time::{Instant, sleep, timeout, timeout_at};
 
 use skein_base::transport::Protocol;
@@ -81,10 +81,10 @@ pub async fn send_preferred(
     if retries.left > 0 && body.size_hint().exact().is_some_and(|length| (1..=BUFFER_BYTES as u64).contains(&length)) {
         body = Box::pin(buffer(body, retries.deadline)).await?;
     }
-    set_target(&mut head, to, &body, rule).or(Err(ErrorKind::InvalidInput))?;
+    set_target(&mut head, to, rule).or(Err(ErrorKind::InvalidInput))?;
     loop {
         let replay = match &body {
-            RequestBody::Buffered(bytes) if retries.left > 0 => Some((head.clone(), bytes.clone())),
+            RequestBody::Buffered(bytes) if retries.left > 0 => Some(bytes.clone()),
             _ => None,
         };
         let until = retries.attempt_deadline();
@@ -97,16 +97,19 @@ pub async fn send_preferred(
                 Box::pin(within(connected, connect(connection, to, first, demands))).await?
             }
         };
-        let address = conn.address;
-        address_to(&mut head, address, connection, rule);
-        (head, body) = {
-            let outcome = attempt(&mut conn, head, body, until, rule).await;
-            let outcome = outcome.map(|it| it.map(|body| ResponseBody::of(body, conn, until, rule.idle_timeout)));
-            let Some((same, bytes)) = replay.filter(|_| retries.take(&outcome)) else { return outcome };
-            (same, RequestBody::Buffered(bytes))
+        let progress = body.progress();
+        conn.send(addressed(&head, conn.address, connection, rule).as_deref().unwrap_or(&head), body);
+        body = {
+            let outcome = receive(&mut conn, progress, until, rule).await;
+            let Some(bytes) = replay.filter(|_| retries.take(&outcome)) else {
+                conn.recycle(std::mem::take(&mut head.headers));
+                return outcome.map(|it| it.map(|()| ResponseBody::of(conn, until, rule.idle_timeout)));
+            };
+            RequestBody::Buffered(bytes)
         };
-        preference.iter_mut().for_each(|preference| preference.failed.push(address));
-        sleep(rule.backoff.unwrap_or_default()).await;
+        preference.iter_mut().for_each(|preference| preference.failed.push(conn.address));
+        drop(conn);
+        Box::pin(sleep(rule.backoff.unwrap_or_default())).await;
     }
 }
 
@@ -116,16 +119,18 @@ async fn buffer(body: RequestBody, deadline: Option<Instant>) -> io::Result<Requ
     Ok(RequestBody::Buffered(timeout_at(until, body.collect()).await?.or(Err(ErrorKind::InvalidInput))?.to_bytes()))
 }
 
-/// Sets the headers that depend on the endpoint.
-fn address_to(head: &mut Parts, endpoint: SocketAddrV4, connection: &Connection, rule: &Rule) {
-    if !connection.shared.config.pods.contains(endpoint.ip()) {
+/// Returns `head` with the headers that depend on the endpoint, if there are any.
+fn addressed(head: &Parts, endpoint: SocketAddrV4, connection: &Connection, rule: &Rule) -> Option<Box<Parts>> {
+    let is_external = !connection.shared.config.pods.contains(endpoint.ip());
+    let is_host = rule.options.as_ref().is_some_and(|options| options.endpoint_as_host);
+    let mut head = (is_external || is_host).then(|| Box::new(head.clone()))?;
+    if is_external {
         head.headers.append(HOPS, HeaderValue::from_static("1"));
     }
-    if rule.options.as_ref().is_some_and(|options| options.endpoint_as_host)
-        && let (Some(host), Ok(address)) = (head.headers.get_mut(HOST), endpoint.to_string().parse())
-    {
+    if is_host && let (Some(host), Ok(address)) = (head.headers.get_mut(HOST), endpoint.to_string().parse()) {
         *host = address;
     }
+    Some(head)
 }
 
 /// The demands of one attempt on its connection.
@@ -151,7 +156,7 @@ async fn within<T>(until: Option<Instant>, work: impl Future<Output = io::Result
 }
 
 /// Formats the request target for the backend's HTTP version.
-fn set_target(head: &mut Parts, to: &Upstream, body: &RequestBody, rule: &Rule) -> hyper::http::Result<()> {
+fn set_target(head: &mut Parts, to: &Upstream, rule: &Rule) -> hyper::http::Result<()> {
     head.extensions.clear();
     head.version = match &rule.options {
         _ if to.h2 => Version::HTTP_2,
@@ -164,27 +169,15 @@ fn set_target(head: &mut Parts, to: &Upstream, body: &RequestBody, rule: &Rule) 
     } else if head.uri.authority().is_some() {
         head.uri = path().build()?;
     }
-    if !to.h2 && body.size_hint().exact().is_none() {
-        // Otherwise hyper assumes that a GET has no body.
-        head.headers.insert(TRANSFER_ENCODING, HeaderValue::from_static("chunked"));
-    }
     Ok(())
 }
 
-async fn attempt(
-    conn: &mut PooledConn,
-    head: Box<Parts>,
-    body: RequestBody,
-    until: Option<Instant>,
-    rule: &Rule,
-) -> io::Result<Response<Incoming>> {
-    let progress =
-        if let RequestBody::Streaming(streaming) = &body { Some(Arc::clone(&streaming.progress)) } else { None };
+/// Waits for the head of the response, while the request's body makes `progress`.
+async fn receive(conn: &mut PooledConn, progress: Option<Arc<Progress>>, until: Option<Instant>, rule: &Rule) -> io::Result<Response<()>> {
     let take_flag = |flag: fn(&Progress) -> &AtomicBool| {
         progress.as_deref().is_some_and(|p| flag(p).swap(false, Ordering::Relaxed))
     };
-    let mut sent = conn.send(Request::from_parts(*head, body));
-    let response = poll_fn(|cx| conn.poll_with(cx, |cx| sent.as_mut().poll(cx)).map_err(io::Error::other));
+    let response = poll_fn(|cx| conn.poll_head(cx));
     let timeouts = Timeouts { send: rule.options.as_ref().and_then(|o| o.send_timeout), read: rule.idle_timeout };
     let outcome = if timeouts.send.or(timeouts.read).is_some() {
         Box::pin(within(until, timeouts.watch(response, progress.as_ref()))).await

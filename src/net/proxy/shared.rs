@@ -155,9 +155,10 @@ impl Shared {
     pub(super) fn target(&self, listen: Listen) -> Option<Arc<Target>> {
         // Locked throughout, or a thread that has read older routes could bring removed endpoints back.
         let mut targets = lock(&self.targets);
-        let backends = Arc::clone(self.access.routes().backends(listen)?);
+        let routes = self.access.routes_rx.borrow();
+        let backends = routes.backends(listen)?;
         let target =
-            Arc::clone(targets.entry(listen).or_insert_with(|| Arc::new(Target::new(listen, Arc::clone(&backends)))));
+            Arc::clone(targets.entry(listen).or_insert_with(|| Arc::new(Target::new(listen, Arc::clone(backends)))));
         if backends.on_demand && !target.set_requested(true) {
             self.demand.notify_one();
         }
@@ -169,7 +170,7 @@ impl Shared {
     pub(super) fn update_targets(&self, routes: &Routes) {
         lock(&self.targets).retain(|listen, target| {
             let backends = routes.backends(*listen);
-            target.replace(backends.cloned().unwrap_or_default());
+            target.replace(&backends.cloned().unwrap_or_default());
             backends.is_some()
         });
     }

@@ -37,10 +37,10 @@ impl Target {
     }
 
     /// Sends new clients to `backends` from now on.
-    pub(super) fn replace(&self, backends: Arc<Backends>) {
-        if !Arc::ptr_eq(&self.backends.load(), &backends) {
-            self.balancer().retain(&backends);
-            self.backends.store(backends);
+    pub(super) fn replace(&self, backends: &Arc<Backends>) {
+        if !Arc::ptr_eq(&self.backends.load(), backends) {
+            self.balancer().retain(backends);
+            self.backends.store(Arc::clone(backends));
         }
     }
 

@@ -179,7 +179,7 @@ impl Drop for H2Stream {
     /// which discards unsent data.
     fn drop(&mut self) {
         if let Some(mut incoming) = self.incoming.take().filter(|incoming| self.finished && !incoming.is_end_stream()) {
-            tokio::spawn(tokio::time::timeout(LINGER_TIMEOUT, async move { incoming.data().await }));
+            crate::task::spawn(tokio::time::timeout(LINGER_TIMEOUT, async move { incoming.data().await }));
         }
     }
 }

@@ -72,10 +72,10 @@ const MODULES: &[(&str, &[&str])] = &[
     ("auth/authorization", &["trust"]),
     ("control/controllers", &[]),
     ("control/scheduler", &[]),
-    ("net/tunnel", &["buffer_pool", "h2_stream"]),
+    ("net/tunnel", &["buffer_pool", "h2_stream", "task"]),
     ("net/dns", &[]),
-    ("net/firewall", &[]),
-    ("net/proxy", &["firewall", "h2_stream"]),
+    ("net/firewall", &["task"]),
+    ("net/proxy", &["firewall", "h2_stream", "task"]),
     ("volumes/precopy", &[]),
     ("volumes/replication", &["precopy"]),
 ];

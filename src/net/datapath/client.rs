@@ -52,7 +52,7 @@ impl DataPathClient {
         let failed = |error: io::Error| io::Error::other(format!("failed to start the data path process: {error}"));
         let mut child = command.spawn().map_err(failed)?;
         let (mut input, mut output) = child.stdin.take().zip(child.stdout.take()).ok_or(io::ErrorKind::BrokenPipe)?;
-        tokio::spawn(async move { child.wait().await });
+        crate::task::spawn(async move { child.wait().await });
         tokio::io::AsyncWriteExt::write_all(&mut input, &serde_json::to_vec(&*self.setup)?).await.map_err(failed)?;
         drop(input);
         receive::<Result<(), String>>(&mut output).await.map_err(failed)?.map_err(io::Error::other)?;
@@ -109,7 +109,7 @@ impl DataPathClient {
     /// Spawns `work` if a permit is free. Otherwise drops it, which closes the caller's stream.
     fn spawn(&self, work: impl Future<Output = io::Result<()>> + Send + 'static) {
         let Ok(permit) = Arc::clone(&self.permits).try_acquire_owned() else { return };
-        tokio::spawn(async move {
+        crate::task::spawn(async move {
             work.await.unwrap_or_else(|error| tracing::debug!(%error, "traffic through the agent ended early"));
             drop(permit);
         });

@@ -122,7 +122,7 @@ impl Fencer {
             for member in members {
                 links.entry(member.clone()).or_insert_with(|| {
                     let link = Arc::clone(&self).query_loop(Arc::clone(&dialer), has_agent, member, query.subscribe());
-                    AbortOnDropHandle::new(tokio::spawn(link))
+                    AbortOnDropHandle::new(crate::task::spawn(link))
                 });
             }
             tokio::select! {
@@ -211,7 +211,7 @@ impl Fencer {
         until: impl Future<Output = ()> + Send + 'static,
     ) {
         let Some(member) = session.tunnel_conns.name_of(from) else { return };
-        let task = tokio::spawn(async move {
+        let task = crate::task::spawn(async move {
             tokio::select! {
                 _ = answer(&session, &member, Link::new(stream)) => {}
                 () = until => {}

@@ -57,13 +57,7 @@ struct Process {
 ///
 /// # Errors
 /// Fails if it cannot start.
-// An `async fn` is compiled in the crate that polls it. Boxing it here gives it this crate's optimisation level.
-#[inline(never)]
-pub fn run(setup: Setup, reporter: Reporter) -> futures_util::future::LocalBoxFuture<'static, io::Result<()>> {
-    Box::pin(start_and_serve(setup, reporter))
-}
-
-async fn start_and_serve(setup: Setup, reporter: Reporter) -> io::Result<()> {
+pub async fn run(setup: Setup, reporter: Reporter) -> io::Result<()> {
     let (started, mut status) = (start(setup, reporter).await, Vec::new());
     send(&mut status, &started.as_ref().map(drop).map_err(io::Error::to_string)).await?;
     io::stdout().write_all(&status).and_then(|()| io::stdout().flush())?;
@@ -112,7 +106,7 @@ async fn start(setup: Setup, reporter: Reporter) -> io::Result<(Arc<Process>, Ar
         Arc::new(host_resources),
     );
     let (process, host_resources) = both.clone();
-    tokio::spawn(async move {
+    crate::task::spawn(async move {
         // Wait for routes: without them, the process would deny all names and remove all policies.
         first.changed().await.ok();
         process.serve(proxy, names, host_resources);
@@ -126,6 +120,8 @@ async fn start(setup: Setup, reporter: Reporter) -> io::Result<(Arc<Process>, Ar
 }
 
 impl Process {
+    // Leaves the tasks to the calling crate, which is optimised for size.
+    #[inline]
     fn serve(
         self: &Arc<Self>,
         mut proxy: Proxy,
@@ -139,13 +135,13 @@ impl Process {
         );
         self.tasks.spawn(names.with_firewall(proxy.has_firewall()).run(udp, tcp, self.retired.clone()));
         let reporter = self.session.reporter.clone();
-        tokio::spawn(proxy.demand().map(move |services| reporter.send(Report::Demand(services))).collect::<()>());
+        crate::task::spawn(proxy.demand().map(move |services| reporter.send(Report::Demand(services))).collect::<()>());
         let (fencer, name) = (Arc::clone(&host_resources.fencer), self.setup.proxy.node.clone());
         let blocked = proxy.fence(fencer.addresses.subscribe());
         let fencing = fencer.run(Arc::clone(&self.session), Arc::clone(&self.dialer), blocked, name);
-        tokio::spawn(self.retired.clone().run_until_cancelled_owned(fencing));
+        crate::task::spawn(self.retired.clone().run_until_cancelled_owned(fencing));
         let offering = Arc::clone(self).offer_tunnel_conns(Arc::downgrade(&host_resources));
-        tokio::spawn(self.retired.clone().run_until_cancelled_owned(offering));
+        crate::task::spawn(self.retired.clone().run_until_cancelled_owned(offering));
         self.tasks.spawn(proxy.run(self.retired.clone()));
         let (process, lan, watched) = (Arc::clone(self), Arc::clone(&host_resources), routes.clone());
         self.until_retired("ARP responder failed; LAN addresses are not announced", async move {
@@ -197,7 +193,7 @@ impl Process {
 
     fn until_retired(&self, message: &'static str, work: impl Future<Output = io::Result<()>> + Send + 'static) {
         let work = async move { work.await.unwrap_or_else(|error| tracing::error!(%error, "{message}")) };
-        tokio::spawn(self.retired.clone().run_until_cancelled_owned(work));
+        crate::task::spawn(self.retired.clone().run_until_cancelled_owned(work));
     }
 
     /// Serves the control socket. Returns `true` if a successor has taken over, or `false` if the process must exit
@@ -216,14 +212,14 @@ impl Process {
             let (process, weak) = (Arc::clone(self), Arc::downgrade(&host_resources));
             match hello {
                 Hello::Attach(theirs) if theirs == fingerprint => {
-                    drop(tokio::spawn(async move { process.session.run(stream).await }));
+                    drop(crate::task::spawn(async move { process.session.run(stream).await }));
                 }
                 Hello::Attach(_) => drop(send(&mut stream, &false).await),
-                Hello::Scrape => drop(tokio::spawn(process.serve_scrape(stream))),
+                Hello::Scrape => drop(crate::task::spawn(process.serve_scrape(stream))),
                 Hello::TunnelConn => {
                     drop(self.tasks.spawn(async move { process.serve_tunnel_conn(stream, weak).await }));
                 }
-                Hello::Call(from, call) => drop(tokio::spawn(async move {
+                Hello::Call(from, call) => drop(crate::task::spawn(async move {
                     process.serving.cancelled().await;
                     process.dialer.tunnel_conns.bypassed_by(from);
                     process.bypassed_by.send_modify(|all| all.extend(process.dialer.tunnel_conns.name_of(from)));
@@ -302,7 +298,7 @@ impl Process {
             return;
         };
         let routes = self.session.routes.subscribe();
-        tokio::spawn(self.retired.clone().run_until_cancelled_owned(async move {
+        crate::task::spawn(self.retired.clone().run_until_cancelled_owned(async move {
             if let Some(tunnel) = &resources.tunnel {
                 tunnel.receive(&node, &routes, stream).await;
             }

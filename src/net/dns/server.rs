@@ -6,6 +6,7 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
 use hickory_proto::op::{Query, ResponseCode};
+use futures_util::future::BoxFuture;
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::{TcpListener, TcpStream, UdpSocket};
 use tokio::sync::{Semaphore, watch};
@@ -76,13 +77,14 @@ impl Server {
     }
 
     /// Serves both sockets until `shutdown`, and returns once they are closed.
-    pub async fn run(self, udp: UdpSocket, tcp: TcpListener, shutdown: CancellationToken) {
+    #[inline(never)]
+    pub fn run(self, udp: UdpSocket, tcp: TcpListener, shutdown: CancellationToken) -> BoxFuture<'static, ()> {
         let own = udp.local_addr().map_or(IpAddr::V4(Ipv4Addr::UNSPECIFIED), |address| address.ip());
         let Config { upstreams, upstream_timeout, forwards, .. } = self.config.clone();
         let forwarder = Forwarder::new(upstreams, own, upstream_timeout, forwards);
         let Self { config, routes, has_firewall } = self;
         let worker = Arc::new(Worker { config, routes, has_firewall, forwarder });
-        tokio::join!(serve_udp(&worker, udp, &shutdown), serve_tcp(&worker, tcp, &shutdown));
+        Box::pin(async move { tokio::join!(serve_udp(&worker, udp, &shutdown), serve_tcp(&worker, tcp, &shutdown)); })
     }
 }
 

@@ -71,7 +71,7 @@ fn pods_behind(rules: &Rules, client: Ipv4Addr, address: Ipv4Addr) -> Option<&Ve
 
 async fn delete_matching(is_stale: impl Fn(Flow) -> bool) -> io::Result<()> {
     let (connection, kernel, _) = rtnetlink::proto::new_connection::<NetfilterMessage>(NETLINK_NETFILTER)?;
-    let _connection = AbortOnDropHandle::new(tokio::spawn(connection));
+    let _connection = AbortOnDropHandle::new(crate::task::spawn(connection));
     let request_fn = |message: ConntrackMessage, flags| {
         let mut request = NetlinkMessage::from(NetfilterMessage::new(
             NetfilterHeader::new(NetfilterProtoFamily::IPv4, 0, 0),

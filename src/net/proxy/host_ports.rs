@@ -51,7 +51,7 @@ impl HostPorts {
         }
         let (state, (own, claims)) = (read.unwrap_or_default(), Default::default());
         let (tracker, saved) = (Tracker::resume(&state.listeners), watch::Sender::new(state.clone()));
-        tokio::spawn(write_changes(file, saved.subscribe()));
+        crate::task::spawn(write_changes(file, saved.subscribe()));
         Self { state, saved, tracker, started: Instant::now(), own, claims }
     }
 

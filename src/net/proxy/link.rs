@@ -26,7 +26,7 @@ impl Links {
     /// Connects to the namespace of the calling thread. Must be called within a tokio runtime.
     pub(super) fn connect() -> io::Result<Self> {
         let (connection, handle, _) = rtnetlink::new_connection()?;
-        tokio::spawn(connection);
+        crate::task::spawn(connection);
         Ok(Self { handle })
     }
 

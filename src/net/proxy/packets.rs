@@ -14,6 +14,7 @@ use std::time::Duration;
 
 use futures_util::StreamExt;
 use ipnet::Ipv4Net;
+use futures_util::future::BoxFuture;
 use tokio::io::unix::AsyncFd;
 use tokio::io::{AsyncWriteExt, Interest};
 use tokio::sync::{mpsc, watch};
@@ -87,7 +88,12 @@ impl Tunnel {
     ///
     /// # Errors
     /// Fails if the device is gone.
-    pub async fn send(&self, routes: watch::Receiver<Arc<Routes>>, calls: Arc<dyn Calls>) -> io::Result<()> {
+    #[inline(never)]
+    pub fn send(&self, routes: watch::Receiver<Arc<Routes>>, calls: Arc<dyn Calls>) -> BoxFuture<'_, io::Result<()>> {
+        Box::pin(self.send_all(routes, calls))
+    }
+
+    async fn send_all(&self, routes: watch::Receiver<Arc<Routes>>, calls: Arc<dyn Calls>) -> io::Result<()> {
         let (mut buffer, mut queues) = (vec![0; MAX_PACKET_BYTES], BTreeMap::<String, mpsc::Sender<Vec<u8>>>::new());
         loop {
             let length = self.device.async_io(Interest::READABLE, |mut device| device.read(&mut buffer)).await?;
@@ -96,7 +102,7 @@ impl Tunnel {
             let Some(node) = addresses(packet).and_then(|(_, to)| routes.node_of(to)) else { continue };
             if queues.get(node).is_none_or(mpsc::Sender::is_closed) {
                 let (queue, packets) = mpsc::channel(MAX_QUEUED_PACKETS);
-                tokio::spawn(forward_to_node(Arc::clone(&calls), node.to_owned(), packets));
+                crate::task::spawn(forward_to_node(Arc::clone(&calls), node.to_owned(), packets));
                 queues.insert(node.to_owned(), queue);
             }
             if let Ok(permit) = queues[node].try_reserve() {

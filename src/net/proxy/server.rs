@@ -412,7 +412,7 @@ impl Proxy {
             }
             Protocol::Udp => {
                 let socket = Arc::new(UdpSocket::from_std(socket.into())?);
-                (socket.clone(), tokio::spawn(udp::serve(socket, listen, shared)))
+                (socket.clone(), udp::spawn(socket, listen, shared))
             }
         };
         lock(&self.sockets.open).insert(listen, shared_fd);

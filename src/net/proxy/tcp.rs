@@ -30,10 +30,9 @@ use super::when_woken::when_woken;
 const ACCEPT_RETRY_DELAY: Duration = Duration::from_millis(100);
 
 /// Accepts connections for `listen` or, if that is `None`, those redirected on their way to another node's pod.
-// An `async fn` is compiled in the crate that polls it. Spawning here gives it this crate's optimisation level.
 #[inline(never)]
 pub(super) fn spawn(listener: Arc<AsyncFd<File>>, listen: Option<Listen>, shared: Arc<Shared>) -> JoinHandle<()> {
-    tokio::spawn(serve(listener, listen, shared))
+    crate::task::spawn(serve(listener, listen, shared))
 }
 
 async fn serve(listener: Arc<AsyncFd<File>>, listen: Option<Listen>, shared: Arc<Shared>) {

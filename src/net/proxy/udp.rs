@@ -27,7 +27,12 @@ const ERROR_DELAY: Duration = Duration::from_millis(10);
 const MAX_QUEUED_DATAGRAMS: usize = 64;
 
 /// Forwards the datagrams that arrive on `listen`.
-pub(super) async fn serve(socket: Arc<UdpSocket>, listen: Listen, shared: Arc<Shared>) {
+#[inline(never)]
+pub(super) fn spawn(socket: Arc<UdpSocket>, listen: Listen, shared: Arc<Shared>) -> tokio::task::JoinHandle<()> {
+    crate::task::spawn(serve(socket, listen, shared))
+}
+
+async fn serve(socket: Arc<UdpSocket>, listen: Listen, shared: Arc<Shared>) {
     let mut listener = Listener {
         socket: Arc::clone(&socket),
         listen,

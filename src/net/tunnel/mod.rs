@@ -26,7 +26,6 @@ use bytes::Bytes;
 use futures_util::future::{BoxFuture, FutureExt, Shared, select_ok};
 use h2::client::SendRequest;
 use socket2::{SockRef, Socket};
-use tokio::io::{AsyncRead, AsyncWrite};
 use tokio::net::TcpStream;
 use tokio::sync::{oneshot, watch};
 use tokio::time::{Instant, timeout, timeout_at};
@@ -58,7 +57,10 @@ const MAX_BACKOFF: Duration = Duration::from_secs(60);
 const MAX_URGENT_BACKOFF: Duration = Duration::from_secs(4);
 
 type Dialled = Shared<BoxFuture<'static, Option<SendRequest<Bytes>>>>;
-type DialledStream = tokio_rustls::client::TlsStream<PacedSocket>;
+/// One type for both ends, so that HTTP/2 is compiled once.
+type TlsStream = tokio_rustls::TlsStream<PacedSocket>;
+type ServerConn = h2::server::Connection<TlsStream, Bytes>;
+type OnCall<'a> = Box<dyn Fn(NodeId, Call, Stream) + Send + 'a>;
 /// The number of open tunnel connections over which each member can be called.
 type OpenTunnelConns = watch::Sender<BTreeMap<NodeId, usize>>;
 
@@ -85,7 +87,7 @@ struct TunnelConn {
     sender: Dialled,
     slots: BulkSlots,
     /// For a reverse tunnel, the task that releases it when this process retires.
-    _release: Option<Arc<AbortOnDropHandle<Option<()>>>>,
+    _release: Option<Arc<AbortOnDropHandle<()>>>,
 }
 
 impl TunnelConns {
@@ -235,7 +237,7 @@ impl TunnelConns {
         });
         let dialled = timeout(line::dial_timeout(line), select_ok(dials));
         let sender = dialled.map(|dialled| Some(dialled.ok()?.ok()?.0)).boxed().shared();
-        tokio::spawn(sender.clone());
+        crate::task::spawn(sender.clone());
         all.insert(
             node.to_owned(),
             TunnelConn { since: Instant::now(), wait, backoff, sender, slots: BulkSlots::new(), _release: None },
@@ -265,7 +267,7 @@ impl TunnelConns {
         &self,
         socket: TcpStream,
         leaving: &CancellationToken,
-        on_call: impl Fn(NodeId, Call, Stream),
+        on_call: impl Fn(NodeId, Call, Stream) + Send,
     ) -> io::Result<()> {
         let is_member = |node: &NodeId| self.directory.borrow().contains_key(node);
         let caller = socket.peer_addr()?.ip();
@@ -277,10 +279,10 @@ impl TunnelConns {
             limit_buffer(stream.get_mut().1, monitor.line());
             stream.get_mut().0.follow(from, self.lines.subscribe());
             if stream.get_ref().1.alpn_protocol() == Some(REVERSE_PROTOCOL) {
-                self.adopt(from, start_client(stream, monitor, self.open.clone()).await?, leaving);
+                self.adopt(from, start_client(stream.into(), monitor, self.open.clone()).await?, leaving);
                 return Ok(None);
             }
-            io::Result::Ok(Some((start_server(stream, monitor.line()).await?, monitor)))
+            io::Result::Ok(Some((start_server(stream.into(), monitor.line()).await?, monitor)))
         };
         // The dialer is not known before the handshake.
         let slowest = self.lines.borrow().values().copied().max_by_key(|line| line.round_trip);
@@ -288,7 +290,7 @@ impl TunnelConns {
         let Some((connection, monitor)) = done.ok_or(io::ErrorKind::ConnectionAborted)?? else {
             return Ok(());
         };
-        Self::accept(monitor, connection, leaving, &CancellationToken::new(), on_call).await
+        Self::accept(monitor, connection, leaving, &CancellationToken::new(), Box::new(on_call)).await
     }
 
     /// Dials a reverse tunnel to a member and serves it like [`Self::serve`]. Cancels `released` when the member needs
@@ -301,7 +303,7 @@ impl TunnelConns {
         node: &str,
         leaving: &CancellationToken,
         released: &CancellationToken,
-        on_call: impl Fn(NodeId, Call, Stream),
+        on_call: impl Fn(NodeId, Call, Stream) + Send,
     ) -> io::Result<()> {
         let (id, addresses) = self.find(node).ok_or(io::ErrorKind::NotFound)?;
         let line = self.line(node);
@@ -313,7 +315,7 @@ impl TunnelConns {
             io::Result::Ok((start_server(stream, line).await?, socket))
         };
         let (connection, socket) = timeout(line::dial_timeout(line), handshake).await??;
-        Self::accept(self.monitor(id, true)(socket), connection, leaving, released, on_call).await
+        Self::accept(self.monitor(id, true)(socket), connection, leaving, released, Box::new(on_call)).await
     }
 
     /// Uses a reverse tunnel for all further calls to a member.
@@ -327,19 +329,30 @@ impl TunnelConns {
                 own.send_request(hyper::Request::post("https://trunk/").body(()).ok()?, true).ok()?;
             response.await.ok().map(drop)
         };
-        let release = Some(Arc::new(AbortOnDropHandle::new(tokio::spawn(release))));
+        let release = Some(Arc::new(AbortOnDropHandle::new(crate::task::spawn(release))));
         let (wait, backoff) = (line::dial_wait(None), limits::REDIAL_INTERVAL);
         let tunnel_conn =
             TunnelConn { since: Instant::now(), wait, backoff, sender, slots: BulkSlots::new(), _release: release };
         self.dialled.lock().unwrap_or_else(PoisonError::into_inner).insert(name, tunnel_conn);
     }
 
-    async fn accept(
+    #[inline(never)]
+    fn accept<'a>(
         monitor: Monitor,
-        mut connection: h2::server::Connection<impl AsyncRead + AsyncWrite + Unpin, Bytes>,
+        connection: ServerConn,
+        leaving: &'a CancellationToken,
+        released: &'a CancellationToken,
+        on_call: OnCall<'a>,
+    ) -> BoxFuture<'a, io::Result<()>> {
+        Self::accept_calls(monitor, connection, leaving, released, on_call).boxed()
+    }
+
+    async fn accept_calls(
+        monitor: Monitor,
+        mut connection: ServerConn,
         leaving: &CancellationToken,
         released: &CancellationToken,
-        on_call: impl Fn(NodeId, Call, Stream),
+        on_call: OnCall<'_>,
     ) -> io::Result<()> {
         let (mut left, mut has_left) = (std::pin::pin!(leaving.cancelled()), false);
         let (from, pings) = (monitor.node, std::future::ready(connection.ping_pong()));
@@ -378,19 +391,19 @@ async fn dial(
     address: String,
     expected: NodeId,
     lines: watch::Receiver<Lines>,
-) -> io::Result<(DialledStream, Socket)> {
+) -> io::Result<(TlsStream, Socket)> {
     let (reader, socket) = prepare(TcpStream::connect(address).await?)?;
     let mut stream = tls.connect(Ipv4Addr::UNSPECIFIED.into(), reader).await?;
     peer(stream.get_ref().1).filter(|node| *node == expected).ok_or(io::ErrorKind::PermissionDenied)?;
     limit_buffer(stream.get_mut().1, lines.borrow().get(&expected).copied());
     stream.get_mut().0.follow(expected, lines);
-    Ok((stream, socket))
+    Ok((stream.into(), socket))
 }
 
-async fn start_server<S: AsyncRead + AsyncWrite + Unpin>(
-    stream: S,
+async fn start_server(
+    stream: TlsStream,
     line: Option<Line>,
-) -> io::Result<h2::server::Connection<S, Bytes>> {
+) -> io::Result<ServerConn> {
     let mut settings = h2::server::Builder::new();
     settings
         .initial_window_size(STREAM_WINDOW_BYTES)
@@ -402,8 +415,13 @@ async fn start_server<S: AsyncRead + AsyncWrite + Unpin>(
     settings.handshake(stream).await.map_err(io::Error::other)
 }
 
-async fn start_client(
-    stream: impl AsyncRead + AsyncWrite + Unpin + Send + 'static,
+#[inline(never)]
+fn start_client(stream: TlsStream, monitor: Monitor, open: OpenTunnelConns) -> BoxFuture<'static, io::Result<SendRequest<Bytes>>> {
+    handshake_as_client(stream, monitor, open).boxed()
+}
+
+async fn handshake_as_client(
+    stream: TlsStream,
     monitor: Monitor,
     open: OpenTunnelConns,
 ) -> io::Result<SendRequest<Bytes>> {
@@ -418,7 +436,7 @@ async fn start_client(
     let (node, (accepted, later_pings)) = (monitor.node, oneshot::channel());
     let removed = monitor.run(later_pings.map(Result::ok).boxed());
     open.send_modify(|open| *open.entry(node).or_default() += 1);
-    tokio::spawn(futures_util::future::select(connection, Box::pin(removed)).map(move |_| {
+    crate::task::spawn(futures_util::future::select(connection, Box::pin(removed)).map(move |_| {
         open.send_modify(|open| {
             open.entry(node).and_modify(|count| *count -= 1);
             open.retain(|_, count| *count > 0);

@@ -47,7 +47,7 @@ pub fn send(record: &RequestRecord, to: Upstream, mut head: Parts, body: Option<
         RequestBody::Streaming(streaming) => streaming.mirrors.push(copy_tx),
     }
     let (connection, route) = (Arc::clone(&record.connection), record.route.clone());
-    tokio::spawn(tokio::time::timeout(MIRROR_TIMEOUT, async move {
+    crate::task::spawn(tokio::time::timeout(MIRROR_TIMEOUT, async move {
         let (rule, body) = (Rule::default(), RequestBody::Buffered(copy.await.ok()?));
         let sent = sender::send(&connection, &to, &rule, head, body).await;
         let mut response = sent.map_err(|error| connection.shared.gateway.refusals.record(&route, &error)).ok()?;

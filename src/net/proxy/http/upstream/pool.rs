@@ -64,7 +64,7 @@ impl BackendConn {
                 .initial_connection_window_size((256 << 10) * (MAX_STREAMS as u32 + 1));
             let (sender, connection) =
                 builder.max_header_list_size(buffer_bytes as u32).handshake(TokioIo::new(stream)).await?;
-            tokio::spawn(connection);
+            crate::task::spawn(connection);
             return Ok(Self::http2(sender, Arc::default()));
         }
         Ok(Self::Http1(Http1Conn::new(stream, buffer_bytes)))

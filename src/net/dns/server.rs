@@ -5,8 +5,8 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
-use hickory_proto::op::{Query, ResponseCode};
 use futures_util::future::BoxFuture;
+use hickory_proto::op::{Query, ResponseCode};
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::{TcpListener, TcpStream, UdpSocket};
 use tokio::sync::{Semaphore, watch};
@@ -84,7 +84,9 @@ impl Server {
         let forwarder = Forwarder::new(upstreams, own, upstream_timeout, forwards);
         let Self { config, routes, has_firewall } = self;
         let worker = Arc::new(Worker { config, routes, has_firewall, forwarder });
-        Box::pin(async move { tokio::join!(serve_udp(&worker, udp, &shutdown), serve_tcp(&worker, tcp, &shutdown)); })
+        Box::pin(async move {
+            tokio::join!(serve_udp(&worker, udp, &shutdown), serve_tcp(&worker, tcp, &shutdown));
+        })
     }
 }
 

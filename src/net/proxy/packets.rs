@@ -13,8 +13,8 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use futures_util::StreamExt;
-use ipnet::Ipv4Net;
 use futures_util::future::BoxFuture;
+use ipnet::Ipv4Net;
 use tokio::io::unix::AsyncFd;
 use tokio::io::{AsyncWriteExt, Interest};
 use tokio::sync::{mpsc, watch};

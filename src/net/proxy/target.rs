@@ -36,9 +36,13 @@ impl Target {
         self.backends.load_full()
     }
 
+    pub(super) fn has(&self, backends: &Arc<Backends>) -> bool {
+        Arc::ptr_eq(&self.backends.load(), backends)
+    }
+
     /// Sends new clients to `backends` from now on.
     pub(super) fn replace(&self, backends: &Arc<Backends>) {
-        if !Arc::ptr_eq(&self.backends.load(), backends) {
+        if !self.has(backends) {
             self.balancer().retain(backends);
             self.backends.store(Arc::clone(backends));
         }

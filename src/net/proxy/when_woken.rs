@@ -6,19 +6,35 @@
 use std::future::poll_fn;
 use std::pin::pin;
 use std::sync::Arc;
-use std::task::Poll;
-
-use skein_io::WakeFlag;
+use std::sync::atomic::{AtomicBool, Ordering};
+use std::task::{Context, Poll, Wake, Waker};
 
 /// Awaits `future`, but polls it again only after its own wake-ups.
 pub(super) async fn when_woken<F: Future>(future: F) -> F::Output {
-    let (mut future, task) = (pin!(future), Arc::default());
-    let flag = WakeFlag::new(&task);
+    let (mut future, mut flag) = (pin!(future), None::<Arc<Flag>>);
     poll_fn(|cx| {
-        task.register(cx.waker());
-        if flag.is_set() { future.as_mut().poll(&mut flag.reset()) } else { Poll::Pending }
+        flag.take_if(|flag| !flag.task.will_wake(cx.waker()));
+        let flag = flag.get_or_insert_with(|| Arc::new(Flag { is_set: true.into(), task: cx.waker().clone() }));
+        if flag.is_set.load(Ordering::SeqCst) && flag.is_set.swap(false, Ordering::SeqCst) {
+            future.as_mut().poll(&mut Context::from_waker(&Arc::clone(flag).into()))
+        } else {
+            Poll::Pending
+        }
     })
     .await
+}
+
+/// Like [`skein_io::WakeFlag`], but for one task, which therefore need not register at every poll.
+struct Flag {
+    is_set: AtomicBool,
+    task: Waker,
+}
+
+impl Wake for Flag {
+    fn wake(self: Arc<Self>) {
+        self.is_set.swap(true, Ordering::SeqCst);
+        self.task.wake_by_ref();
+    }
 }
 
 #[cfg(test)]

@@ -400,10 +400,7 @@ async fn dial(
     Ok((stream.into(), socket))
 }
 
-async fn start_server(
-    stream: TlsStream,
-    line: Option<Line>,
-) -> io::Result<ServerConn> {
+async fn start_server(stream: TlsStream, line: Option<Line>) -> io::Result<ServerConn> {
     let mut settings = h2::server::Builder::new();
     settings
         .initial_window_size(STREAM_WINDOW_BYTES)
@@ -416,7 +413,11 @@ async fn start_server(
 }
 
 #[inline(never)]
-fn start_client(stream: TlsStream, monitor: Monitor, open: OpenTunnelConns) -> BoxFuture<'static, io::Result<SendRequest<Bytes>>> {
+fn start_client(
+    stream: TlsStream,
+    monitor: Monitor,
+    open: OpenTunnelConns,
+) -> BoxFuture<'static, io::Result<SendRequest<Bytes>>> {
     handshake_as_client(stream, monitor, open).boxed()
 }
 

@@ -67,10 +67,7 @@ impl ResponseBody {
 
     pub fn of(conn: PooledConn, deadline: Option<Instant>, idle_timeout: Option<Duration>) -> Self {
         let deadline = deadline.map(|at| Box::pin(sleep_until(at)));
-        Self {
-            backend: Some(Box::new(Backend { conn, deadline, idle_timeout, idle_timer: None })),
-            ..Self::default()
-        }
+        Self { backend: Some(Box::new(Backend { conn, deadline, idle_timeout, idle_timer: None })), ..Self::default() }
     }
 }
 

@@ -52,25 +52,25 @@ async fn route(
     body: RequestBody,
     reply: &mut ReplyHeaders,
 ) -> Result<Response<ResponseBody>, u16> {
-    let connection = Arc::clone(&record.connection);
-    let web = Arc::clone(&connection.shared.access.routes_rx.borrow().web);
+    let current = record.connection.routes();
+    let web = &current.routes.web;
     headers::receive(&mut head, record, &web.trusted_proxies)?;
-    let (authority, uri) = (record.host.clone(), record.uri.clone());
+    let (authority, target) = (record.host.clone(), record.uri.path_and_query().ok_or(400_u16)?.clone());
     let host = headers::host_name(authority.to_str().unwrap_or_default());
-    let path = normalize(uri.path()).ok_or(400_u16)?;
+    let path = normalize(target.path()).ok_or(400_u16)?;
     if let (Some(token), Some(proof)) = (path.strip_prefix(CHALLENGE_PATH), web.challenges.get(&*host))
         && proof.split('.').next() == Some(token)
     {
         return Ok(ResponseBody::local(200, proof.clone()));
     }
-    let route_match = web.port(connection.listen).ok_or(404_u16)?.choose(
-        connection.sni.as_deref(),
+    let route_match = web.port(record.connection.listen).ok_or(404_u16)?.choose(
+        record.connection.sni.as_deref(),
         &host,
         &path,
         &headers::RequestHead(&head),
     )?;
     let route_match = match route_match.backtracking() {
-        Some(_) => Box::pin(super::backtracking::choose(&web, record, (&host, &path), &mut head)).await?,
+        Some(_) => Box::pin(super::backtracking::choose(web, record, (&host, &path), &mut head)).await?,
         None => route_match,
     };
     let rule = &web.rules[route_match.rule];
@@ -90,14 +90,14 @@ async fn route(
         response
     } else {
         let to = weighted.ok_or(500_u16)?.to.as_ref().map_err(|status| *status)?;
-        let sent = upstream::send_preferred(&connection, to, rule, None, (chain.head, chain.body)).await;
+        let sent = upstream::send_preferred(&chain.record.connection, to, rule, None, (chain.head, chain.body)).await;
         sent.map_err(|error| upstream::report(&error, rule, record))?
     };
     record.pod = response.body().backend.as_ref().map(|backend| backend.conn.address);
     if response.status() == StatusCode::SWITCHING_PROTOCOLS {
         let slots = std::mem::take(&mut record.admission.slots);
         let joined = join(upgrade.ok_or(502_u16)?, &mut response).inspect(move |_| drop(slots));
-        *lock(&connection.upgraded) = Some(joined.boxed());
+        *lock(&record.connection.upgraded) = Some(joined.boxed());
     } else {
         headers::pass_response(&mut response);
     }

@@ -5,6 +5,7 @@
 
 mod auth;
 mod backtracking;
+mod batch;
 mod bodies;
 mod chain;
 mod client_cert;
@@ -21,6 +22,7 @@ mod middleware_auth;
 mod rate_limits;
 mod request_body;
 mod response;
+mod route_cache;
 mod signature;
 mod stats;
 mod tls;
@@ -50,6 +52,7 @@ pub(super) struct Gateway {
     access: auth::state::AccessState,
     /// The pool of each event loop.
     pools: Vec<Arc<Pool>>,
+    routes: [route_cache::RouteCache; MAX_EVENT_LOOPS],
     certificates: tls::Certificates,
     connectors: upstream::trust::Connectors,
     log: Option<Arc<log::Log>>,
@@ -59,8 +62,18 @@ impl Gateway {
     pub fn new(access_log: Option<PathBuf>) -> Self {
         let count = std::thread::available_parallelism().map_or(1, usize::from).min(MAX_EVENT_LOOPS);
         let (loops, pools) = (EventLoops::new(count), (0..count).map(|_| Arc::new(Pool::one_of(count))).collect());
-        let (refusals, stats, access, certificates, connectors) = Default::default();
-        Self { refusals, stats, loops, access, pools, certificates, connectors, log: access_log.map(log::Log::new) }
+        let (refusals, stats, access, routes, certificates, connectors) = Default::default();
+        Self {
+            refusals,
+            stats,
+            loops,
+            access,
+            pools,
+            routes,
+            certificates,
+            connectors,
+            log: access_log.map(log::Log::new),
+        }
     }
 
     /// Drops idle connections and threads, and the cached TLS state and counters that `web` does not use.
@@ -68,6 +81,7 @@ impl Gateway {
         self.access.prune();
         self.pools.iter().for_each(|pool| pool.prune());
         self.loops.prune(|index| !self.pools[index].is_empty());
+        self.routes.iter().for_each(route_cache::RouteCache::clear);
         self.stats.prune(web);
         self.certificates.prune(web);
         self.connectors.prune();

@@ -125,6 +125,7 @@ fn open(caller: Caller, session: Option<Session>, shared: &Arc<Shared>) -> io::R
     let proxied_port = caller.origin.map(|(_, port)| port);
     Ok(Connection {
         shared: Arc::clone(shared),
+        event_loop: caller.event_loop,
         pool: Arc::clone(&shared.gateway.pools[caller.event_loop]),
         listen: caller.listen,
         client: caller.client,

@@ -16,6 +16,7 @@ use crate::proxy::access::Client;
 use crate::proxy::shared::Shared;
 
 use crate::proxy::http::client_cert::handshake::Presented;
+use crate::proxy::http::route_cache::CachedRoutes;
 use crate::proxy::http::upstream::pool::Pool;
 
 /// Timeout for the TLS handshake, and for the head of the first request.
@@ -27,7 +28,8 @@ pub const BUFFER_BYTES: usize = 64 * 1024;
 
 pub struct Connection {
     pub shared: Arc<Shared>,
-    /// The pool of the event loop that serves this connection.
+    /// The index and the pool of the event loop that serves this connection.
+    pub event_loop: usize,
     pub pool: Arc<Pool>,
     pub listen: Listen,
     /// The identity with which pods are dialled.
@@ -53,6 +55,11 @@ pub struct Connection {
 }
 
 impl Connection {
+    /// Returns the current routes.
+    pub fn routes(&self) -> Arc<CachedRoutes> {
+        self.shared.gateway.routes[self.event_loop].get(&self.shared.access.routes_rx)
+    }
+
     /// Returns whether the client's connection uses TLS. As in ingress-nginx, a proxy that was dialled on 443 has ended it.
     pub fn is_https(&self) -> bool {
         self.sni.is_some() || self.proxied_port == Some(443)

@@ -213,9 +213,10 @@ impl Body for PooledConn {
     fn poll_frame(mut self: Pin<&mut Self>, cx: &mut Context<'_>) -> Next {
         match self.conn() {
             BackendConn::Http1(conn) => conn.poll_frame(cx),
-            BackendConn::Http2(conn) => {
-                conn.body.as_mut().map_or(Poll::Ready(None), |body| Pin::new(body).poll_frame(cx).map_err(io::Error::other))
-            }
+            BackendConn::Http2(conn) => conn
+                .body
+                .as_mut()
+                .map_or(Poll::Ready(None), |body| Pin::new(body).poll_frame(cx).map_err(io::Error::other)),
         }
     }
 

@@ -173,7 +173,12 @@ fn set_target(head: &mut Parts, to: &Upstream, rule: &Rule) -> hyper::http::Resu
 }
 
 /// Waits for the head of the response, while the request's body makes `progress`.
-async fn receive(conn: &mut PooledConn, progress: Option<Arc<Progress>>, until: Option<Instant>, rule: &Rule) -> io::Result<Response<()>> {
+async fn receive(
+    conn: &mut PooledConn,
+    progress: Option<Arc<Progress>>,
+    until: Option<Instant>,
+    rule: &Rule,
+) -> io::Result<Response<()>> {
     let take_flag = |flag: fn(&Progress) -> &AtomicBool| {
         progress.as_deref().is_some_and(|p| flag(p).swap(false, Ordering::Relaxed))
     };
@@ -205,15 +210,12 @@ fn pooled(connection: &Connection, to: &Upstream, demands: Demands) -> Result<Po
     else {
         return Err(None);
     };
-    let pick =
-        shared.target(*listen).ok_or(None)?.pick_preferred(*client.from.ip(), &[], demands.preference).ok_or(None)?;
+    let current = connection.routes();
+    let pick = current.with_target(shared, *listen, |it| it.pick_preferred(*client.from.ip(), &[], demands.preference));
+    let pick = pick.flatten().ok_or(None)?;
     let key = (pick.address, to.clone(), demands.max_head_bytes);
-    match shared
-        .access
-        .check(Protocol::Tcp, client.identity, pick.address)
-        .ok()
-        .and_then(|()| pool.take(&key, demands.repeatable))
-    {
+    let is_allowed = current.routes.policy.allows(Protocol::Tcp, client.identity, pick.address);
+    match is_allowed.then(|| pool.take(&key, demands.repeatable)).flatten() {
         Some(conn) => {
             pick.succeeded();
             Ok(PooledConn::new(conn, key, Some(pick), false, Some(pool)))

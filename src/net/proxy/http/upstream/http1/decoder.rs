@@ -74,6 +74,7 @@ fn take_chunk_size(received: &mut BytesMut) -> io::Result<Option<u64>> {
 
 /// Parses a number below 2^63. Unlike `from_str_radix`, it accepts no sign.
 pub fn parse_length(digits: &[u8], radix: u32) -> Option<u64> {
-    let append = |sum: i64, digit: &u8| sum.checked_mul(radix.into())?.checked_add(char::from(*digit).to_digit(radix)?.into());
+    let append =
+        |sum: i64, digit: &u8| sum.checked_mul(radix.into())?.checked_add(char::from(*digit).to_digit(radix)?.into());
     digits.iter().try_fold(0, append).filter(|_| !digits.is_empty()).map(i64::unsigned_abs)
 }

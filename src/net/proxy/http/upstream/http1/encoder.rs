@@ -98,7 +98,9 @@ impl<B: Body<Data = Bytes, Error = io::Error> + Unpin> Encoder<B> {
 
     /// Reads the body until it ends or there is enough to write.
     fn poll_fill(&mut self, cx: &mut Context<'_>) -> Poll<io::Result<()>> {
-        while let Some(body) = self.body.as_mut().filter(|_| self.data.is_empty() && self.buffer.len() < MAX_JOINED_BYTES) {
+        while let Some(body) =
+            self.body.as_mut().filter(|_| self.data.is_empty() && self.buffer.len() < MAX_JOINED_BYTES)
+        {
             match ready!(Pin::new(body).poll_frame(cx)).transpose()?.map(Frame::into_data) {
                 Some(Ok(data)) => self.put_data(data)?,
                 Some(Err(frame)) => self.put_end(frame.trailers_ref())?,
@@ -179,9 +181,11 @@ fn put_request_line(buffer: &mut Vec<u8>, head: &Parts) {
 /// Appends a field with its name in title case, which some servers depend on.
 fn put_field(buffer: &mut Vec<u8>, name: &HeaderName, value: &HeaderValue) {
     let mut previous = b'-';
-    buffer.extend(name.as_str().as_bytes().iter().map(|byte| {
-        if std::mem::replace(&mut previous, *byte) == b'-' { byte.to_ascii_uppercase() } else { *byte }
-    }));
+    buffer.extend(
+        name.as_str().as_bytes().iter().map(|byte| {
+            if std::mem::replace(&mut previous, *byte) == b'-' { byte.to_ascii_uppercase() } else { *byte }
+        }),
+    );
     buffer.extend_from_slice(b": ");
     buffer.extend_from_slice(value.as_bytes());
     buffer.extend_from_slice(b"\r\n");

@@ -6,7 +6,7 @@ use std::os::unix::fs::PermissionsExt as _;
 use std::sync::Arc;
 use std::time::Duration;
 
-use tokio::time::{Instant, timeout};
+use tokio::time::{Instant, sleep, timeout};
 
 use skein_base::ids::Revision;
 use skein_blockdev::VolumeFile;
@@ -34,7 +34,7 @@ use super::{quota, run_detached};
 
 /// Poll interval while waiting for containers to exit. Also the initial backoff.
 const SHORT_POLL_INTERVAL: Duration = Duration::from_millis(250);
-/// Interval at which the helper of a synchronous volume is checked.
+/// Interval at which the helper of a synchronous volume is checked until it has settled.
 const HELPER_POLL_INTERVAL: Duration = Duration::from_secs(1);
 /// Maximum backoff after a failure.
 const MAX_BACKOFF: Duration = Duration::from_secs(30);
@@ -88,7 +88,7 @@ impl VolumeWorker {
                     backoff = SHORT_POLL_INTERVAL;
                     let own_change =
                         async { while changes.changed().await.is_ok() && self.input_revisions() == revisions {} };
-                    timeout(wait, own_change).await.ok();
+                    tokio::select! { _ = timeout(wait, own_change) => {}, () = self.helper_exit() => {} }
                 }
                 Err((reason, error)) => {
                     // Do not report the first failure: another node may just not have seen the latest change yet.
@@ -100,6 +100,17 @@ impl VolumeWorker {
                 }
             }
         }
+    }
+
+    /// Waits until the helper of a synchronous volume has exited.
+    async fn helper_exit(&self) {
+        self.manager.supervisors.exited(&self.name).await;
+        // Its socket may close before its file is unlocked.
+        sleep(SHORT_POLL_INTERVAL).await;
+    }
+
+    fn is_helper_settled(&self) -> bool {
+        self.manager.supervisors.get(&self.name).is_some_and(|it| !it.is_waiting() && it.seen.borrow().is_settled)
     }
 
     /// Waits until a workload newly stops for a checkpoint.
@@ -166,7 +177,7 @@ impl VolumeWorker {
                 return Ok(Some(SHORT_POLL_INTERVAL));
             }
             (Progress::Blocked, _) if served.is_some_and(checkpoint::is_urgent) => SHORT_POLL_INTERVAL,
-            (Progress::Blocked | Progress::Idle, _) if is_file => HELPER_POLL_INTERVAL,
+            (Progress::Blocked, _) if is_file => HELPER_POLL_INTERVAL,
             (Progress::Blocked | Progress::Idle, _) => Duration::MAX,
         };
         if !matches!(
@@ -189,7 +200,8 @@ impl VolumeWorker {
             VolumeAction::Maintain(..) | VolumeAction::ReportMissing(_) => "VolumeFailed",
             _ => "MoveFailed",
         };
-        self.execute(action).await.map(|wait| Some(wait.min(max_wait))).map_err(|error| (reason, error))
+        let wait = self.execute(action).await.map_err(|error| (reason, error))?.min(max_wait);
+        Ok(Some(if is_file && !self.is_helper_settled() { wait.min(HELPER_POLL_INTERVAL) } else { wait }))
     }
 
     /// Takes down the synchronous volumes that this node does not serve any more. Returns whether there was one.

@@ -31,6 +31,7 @@ mod quota;
 pub mod replication;
 mod replicator;
 mod socket;
+mod stats;
 mod transfer;
 mod volume_dir;
 mod worker;

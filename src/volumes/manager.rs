@@ -21,6 +21,7 @@ use skein_state::storage::{self, VolumeBinding, snapshots};
 use skein_state::store::{Change, Entry, Rejected, Snapshot};
 
 use super::locks::Locks;
+use super::stats::VolumeStats;
 use super::synchronous::{PendingLinks, Supervisors};
 use super::volume_dir::{self, VolumeDir};
 use super::worker::VolumeWorker;
@@ -56,6 +57,7 @@ pub struct VolumeManager {
     pub(super) changes: watch::Sender<()>,
     /// The moment that the last sync of each replica reflects, by volume and node.
     pub(super) synced: Mutex<BTreeMap<(String, String), Wall>>,
+    pub(super) stats: Mutex<BTreeMap<String, VolumeStats>>,
     /// Notified when a volume enters or leaves the trash.
     pub(super) trash_changed: Notify,
     pub(super) supervisors: Supervisors,
@@ -88,6 +90,7 @@ impl VolumeManager {
             throttled_until: Mutex::new(Instant::now()),
             changes: watch::Sender::new(()),
             synced: Mutex::default(),
+            stats: Mutex::default(),
             trash_changed: Notify::new(),
             supervisors: Supervisors::default(),
             pending_links: PendingLinks::default(),
@@ -133,6 +136,7 @@ impl VolumeManager {
             while tasks.try_join_next().is_some() {}
             workers.retain(|_, task: &mut tokio::task::AbortHandle| !task.is_finished());
             self.synced.lock().await.retain(|(volume, _), _| workers.contains_key(volume));
+            self.stats.lock().await.retain(|volume, _| workers.contains_key(volume));
             for (volume_dir, name) in names.into_iter().filter_map(|name| Some((self.volume_dir(&name).ok()?, name))) {
                 workers
                     .entry(name.clone())

@@ -2,6 +2,7 @@
 
 use std::os::unix::fs::MetadataExt as _;
 use std::path::{Path, PathBuf};
+use std::time::Instant;
 
 use skein_io::metrics::Metrics;
 use skein_state::storage::{Claim, VolumeBinding, replicas};
@@ -39,17 +40,21 @@ impl VolumeManager {
                 .gauge("skein_volume_writes_waiting", "1 while a synchronous volume cannot complete a sync.")
                 .add(&labels, u64::from(self.supervisors.get(&volume.name).is_some_and(|it| it.is_waiting())));
             self.collect_replicas(&volume, &mut metrics);
+            self.collect_syncs(&volume, &mut metrics);
             collect_file_system(&volume, &mut metrics);
         }
         metrics
     }
 
-    /// Returns the space that each volume's files take. Visits every file.
+    /// Returns the space that each volume's files take. Visits every file, unless tracking shows little change.
     pub fn measure(&self) -> Metrics {
         let (volumes, mut metrics) = (self.local_volumes(&self.handle.snapshot()), Metrics::default());
         let used = metrics.gauge("skein_volume_used_bytes", "The disk space that a volume's files take.");
         for volume in volumes.iter().filter(|volume| volume.data.is_dir()) {
-            used.add(&[("claim", &volume.label)], disk_usage(&volume.data));
+            let known = self.stats.blocking_lock().entry(volume.name.clone()).or_default().reuse_usage(Instant::now());
+            let bytes = known.unwrap_or_else(|| disk_usage(&volume.data));
+            self.stats.blocking_lock().entry(volume.name.clone()).or_default().usage = Some(bytes);
+            used.add(&[("claim", &volume.label)], bytes);
         }
         metrics
     }
@@ -63,6 +68,19 @@ impl VolumeManager {
         };
         let node = &self.config.node;
         VolumeBinding::of_node(view, node).filter(|binding| binding.primary == *node).filter_map(read).collect()
+    }
+
+    fn collect_syncs(&self, volume: &LocalVolume, metrics: &mut Metrics) {
+        let stats = self.stats.blocking_lock().get(&volume.name).copied().unwrap_or_default();
+        let claim = ("claim", &*volume.label);
+        metrics.counter("skein_volume_syncs_total", "Completed syncs to replicas.").add(&[claim], stats.syncs);
+        metrics
+            .counter("skein_volume_scans_total", "Visits of all files of a volume.")
+            .add(&[claim, ("purpose", "sync")], stats.sync_scans)
+            .add(&[claim, ("purpose", "usage")], stats.usage_scans);
+        metrics
+            .gauge("skein_volume_freeze_seconds", "The duration of the last freeze for a sync.")
+            .add(&[claim], stats.last_freeze);
     }
 
     fn collect_replicas(&self, volume: &LocalVolume, metrics: &mut Metrics) {

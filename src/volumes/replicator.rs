@@ -7,6 +7,7 @@ use std::time::Duration;
 
 use tokio::time::Instant;
 
+use skein_base::features::Feature;
 use skein_base::time::Wall;
 use skein_object::NoteType::Warning;
 use skein_state::storage::disk::{self, StorageNode};
@@ -85,7 +86,7 @@ impl Replicator {
                 || host.is_some_and(|host| host.is_reachable()) && manager.discard_remote(binding, &node).await.is_ok()
             {
                 self.replicas.remove(&node);
-                std::fs::remove_file(volume_dir.index(&node)).ok();
+                Index::delete(&volume_dir.index(&node)).ok();
                 report(manager, binding, |claim| replicas::dropped(claim, &node)).await?;
             }
         }
@@ -161,6 +162,9 @@ impl Replicator {
         if let Some(as_of) = sent.as_ref().ok().and_then(as_of) {
             manager.synced.lock().await.insert((binding.volume.clone(), node.to_owned()), as_of);
         }
+        if let Ok(done) = &sent {
+            manager.stats.lock().await.entry(binding.volume.clone()).or_default().count_sync(done);
+        }
         let reported = report(manager, binding, |claim| match &sent {
             Ok(done) => {
                 let is_reported = known(claim).is_some_and(|replica| {
@@ -189,12 +193,16 @@ async fn send(
     if binding.to.is_some() && volume_dir.is_full() {
         // The final sync runs without the stored index, so that a node with a full disk can be drained.
         *cached_index = None;
-        std::fs::remove_file(volume_dir.index(node)).ok();
+        Index::delete(&volume_dir.index(node)).ok();
         return manager.sync_to(binding, node, None).await;
     }
     // Take the index out, so that it is reopened after a disk error.
     let (open, path) = (cached_index.take(), volume_dir.index(node));
     let index = run_detached(move || open.map_or_else(|| Index::open(&path).map(Arc::new), Ok)).await?;
+    // After a move, no scan could make up for a change without an event. Older builds cannot read the redo log.
+    if binding.to.is_some() || !Feature::Grants.is_enabled(manager.handle.trust_state().level) {
+        index.require_scan()?;
+    }
     let done = manager.sync_to(binding, node, Some(Arc::clone(&index))).await?;
     *cached_index = Some(index);
     Ok(done)

@@ -6,7 +6,7 @@
 //! VOLUME/claim          on the primary: the claim's name, for administrators
 //! VOLUME/claim.json     the claim's name and settings, for the trash; it stays while any data is kept
 //! VOLUME/cluster        the ID of the cluster that these directories belong to
-//! VOLUME/index-NODE     on the primary: the index of that node's replica
+//! VOLUME/index-NODE     on the primary: the index of that node's replica, with its redo log in `index-NODE+log`
 //! VOLUME/copy/          a replica, with the volume's UID in `of`, and `restored` if it came from a backup
 //! VOLUME/new/           a volume that is being populated
 //! VOLUME/kept-N/        a former primary's data after a failover; never deleted automatically

@@ -24,6 +24,8 @@ pub enum Order {
 
 /// Directories that a scan can skip, each with the sorted paths of its subdirectories.
 pub type Unchanged = BTreeMap<Vec<u8>, Vec<Vec<u8>>>;
+/// Directories in which a scan visits only the given names, which need not exist. It lists any other that it reaches.
+pub type Selection = BTreeMap<Vec<u8>, Vec<Vec<u8>>>;
 /// Names in descending order. A [`DirEntry`] makes `lstat` faster, but keeps its directory open.
 type Names = Vec<(Box<[u8]>, Option<Box<DirEntry>>)>;
 
@@ -31,7 +33,18 @@ type Names = Vec<(Box<[u8]>, Option<Box<DirEntry>>)>;
 pub fn scan(
     root: &Dir,
     order: Order,
+    unchanged: Unchanged,
+    visit: impl FnMut(&[u8], io::Result<&mut Listing<'_>>) -> io::Result<()>,
+) -> io::Result<()> {
+    scan_part(root, order, unchanged, Selection::new(), visit)
+}
+
+/// Like [`scan`], but limited to a selection.
+pub fn scan_part(
+    root: &Dir,
+    order: Order,
     mut unchanged: Unchanged,
+    mut selection: Selection,
     mut visit: impl FnMut(&[u8], io::Result<&mut Listing<'_>>) -> io::Result<()>,
 ) -> io::Result<()> {
     let mut stack = vec![(b".".to_vec(), None)];
@@ -40,10 +53,14 @@ pub fn scan(
             stack.extend(subdirs.into_iter().map(|path| (path, None)));
             continue;
         }
+        let selected = selection.remove(&path).map(|it| sorted(it.into_iter().map(|it| (it.into(), None)).collect()));
+        let (is_partial, rest) = (selected.is_some(), selected.or(rest));
         // Only the error of opening keeps its kind: a directory that cannot be listed must not pass for a deleted one.
         let names = |dir: &Dir| rest.map_or_else(|| list(dir).map_err(Error::other), Ok);
         match root.open_dir(OsStr::from_bytes(&path)).and_then(|dir| Ok((names(&dir)?, dir))) {
-            Ok((names, dir)) => visit(&path, Ok(&mut Listing { dir, path: &path, names, order, stack: &mut stack }))?,
+            Ok((names, dir)) => {
+                visit(&path, Ok(&mut Listing { dir, is_partial, path: &path, names, order, stack: &mut stack }))?;
+            }
             Err(error) => visit(&path, Err(error))?,
         }
     }
@@ -52,16 +69,21 @@ pub fn scan(
 
 fn list(dir: &Dir) -> io::Result<Names> {
     let named = |it: DirEntry| (it.file_name().into_vec().into(), Some(Box::new(it)));
-    let mut names: Names = fs::read_dir(safe_fs::fd_path(dir))?.map(|it| it.map(named)).collect::<io::Result<_>>()?;
+    fs::read_dir(safe_fs::fd_path(dir))?.map(|it| it.map(named)).collect::<io::Result<_>>().map(sorted)
+}
+
+fn sorted(mut names: Names) -> Names {
     names.sort_unstable_by(|a, b| b.0.cmp(&a.0));
     // A name that is replaced during the listing may appear twice.
     names.dedup_by(|a, b| a.0 == b.0);
-    Ok(names)
+    names
 }
 
 /// An open directory, and the entries that have yet to be visited.
 pub struct Listing<'a> {
     pub dir: Dir,
+    /// Whether the names come from a [`Selection`].
+    pub is_partial: bool,
     path: &'a [u8],
     names: Names,
     order: Order,

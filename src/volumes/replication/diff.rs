@@ -14,7 +14,7 @@ use super::blocks;
 use super::digests::DirDigests;
 use super::index::{IndexEntry, Rows, key};
 use super::wire::{FileOp, Message};
-use crate::precopy::scanner::{Listing, Order, Unchanged, Visited, scan};
+use crate::precopy::scanner::{Listing, Order, Selection, Unchanged, Visited, scan_part};
 use crate::precopy::{Attributes, EntryKind, Stamp, content, parallel, with_path};
 
 /// The conditions under which a directory is scanned.
@@ -56,6 +56,12 @@ impl<W: Write> Sink for W {
     }
 }
 
+/// The receiver of the entries that a pass has compared.
+pub trait Observer {
+    /// Takes an entry, and a directory before it is listed. The next pass must visit it unless it `is_stable`.
+    fn observe(&mut self, rows: &mut Rows<'_>, entry: Visited<'_>, found: &Metadata, is_stable: bool);
+}
+
 /// The result of a pass.
 #[derive(Default)]
 pub struct PassResult {
@@ -63,6 +69,8 @@ pub struct PassResult {
     pub touched: bool,
     /// Number of operations sent.
     pub ops: u64,
+    /// Number of entries visited.
+    pub entries: u64,
     /// Directory digests that speed up a following frozen pass.
     pub digests: DirDigests,
     /// Cloned files that still have to be compared.
@@ -79,22 +87,27 @@ pub struct Diff<'a, 'r> {
     linked: BTreeMap<(u64, u64), Vec<u8>>,
     /// Number of threads that read a file.
     threads: usize,
+    observer: Option<&'a mut dyn Observer>,
 }
 
 impl<'a, 'r> Diff<'a, 'r> {
     pub fn new(rows: &'a mut Rows<'r>, out: &'a mut dyn Sink, mode: PassMode<'a>) -> Self {
         let threads = if matches!(mode, PassMode::Frozen(_) | PassMode::Idle) { parallel::count() } else { 1 };
-        Self { rows, out, mode, result: PassResult::default(), linked: BTreeMap::new(), threads }
+        Self { rows, out, mode, result: PassResult::default(), linked: BTreeMap::new(), threads, observer: None }
+    }
+
+    pub fn observed(self, observer: &'a mut dyn Observer) -> Self {
+        Self { observer: Some(observer), ..self }
     }
 
     /// Scans the whole tree, in an order that depends only on the names.
     pub fn run(self, root: &Dir) -> io::Result<PassResult> {
-        self.run_skipping(root, Unchanged::new())
+        self.run_part(root, Unchanged::new(), Selection::new())
     }
 
-    /// Scans the tree, skipping the `unchanged` directories.
-    pub fn run_skipping(mut self, root: &Dir, unchanged: Unchanged) -> io::Result<PassResult> {
-        scan(root, Order::ByDirectory, unchanged, |path, listing| self.scan_dir(path, listing))?;
+    /// Scans a selection of the tree, skipping the `unchanged` directories.
+    pub fn run_part(mut self, root: &Dir, unchanged: Unchanged, selection: Selection) -> io::Result<PassResult> {
+        scan_part(root, Order::ByDirectory, unchanged, selection, |path, listing| self.scan_dir(path, listing))?;
         Ok(self.result)
     }
 
@@ -115,19 +128,28 @@ impl<'a, 'r> Diff<'a, 'r> {
         };
         let is_listed = |name: &[u8]| name == b"." || listing.as_ref().is_some_and(|listing| listing.contains(name));
         let is_gone = |name: &io::Result<Vec<u8>>| !name.as_deref().is_ok_and(is_listed);
-        let gone: Vec<_> = self.rows.children(path, &[])?.filter(is_gone).collect::<io::Result<_>>()?;
-        gone.iter().try_for_each(|name| self.remove(path, name))?;
+        let is_partial = listing.as_ref().is_some_and(|listing| listing.is_partial);
+        if !is_partial {
+            let gone: Vec<_> = self.rows.children(path, &[])?.filter(is_gone).collect::<io::Result<_>>()?;
+            gone.iter().try_for_each(|name| self.remove(path, name))?;
+        }
         let Some(listing) = listing else {
             self.result.touched = true;
             return Ok(());
         };
         // Becomes `None` at the first entry that the next pass must recheck.
-        let mut sum = Some(0);
+        let mut sum = (!is_partial).then_some(0);
         listing.for_each(|entry, found| {
             self.out.check()?;
             let scanned = found.and_then(|found| Ok((self.scan_entry(path, entry, &found)?, found)));
             let scanned = ignore_not_found(scanned).map_err(with_path(entry.name))?;
-            if scanned.is_none() {
+            self.result.entries += 1;
+            if let (Some((is_stable, found)), Some(observer)) = (&scanned, &mut self.observer) {
+                // A frozen pod should not wait for work that the next pass can do.
+                let is_stable = *is_stable && (self.mode == PassMode::Live || found.is_dir());
+                observer.observe(self.rows, entry, found, is_stable);
+            }
+            if scanned.is_none() && (!is_partial || self.rows.entry(&key(path, entry.name))?.is_some()) {
                 self.remove(path, entry.name)?;
             }
             let stable = scanned.as_ref().filter(|(is_stable, _)| *is_stable);

@@ -2,7 +2,7 @@
 //!
 //! Most of a pass is spent on index lookups. So each pass records a digest of the names and stamps in every directory
 //! that the index describes exactly. During the freeze, all cores recompute these digests without the index. Every file
-//! is still stat'ed: kernel notifications would be faster, but miss writes through `mmap`.
+//! is still stat'ed: only a tracked volume avoids that.
 
 use std::ffi::OsStr;
 use std::fs::{self, Metadata};
@@ -50,6 +50,9 @@ impl DirDigests {
     /// Returns the directories whose digest is unchanged. Unreadable ones are left to the pass, which reports the
     /// error.
     pub fn unchanged(&self, root: &Dir) -> Unchanged {
+        if self.sums.is_empty() {
+            return Unchanged::new();
+        }
         let found = parallel::map(&self.sums, &mut vec![(); parallel::count()], |(path, was), ()| {
             self.digest(root, path).ok().filter(|(is, _)| is == was).map(|(_, subdirs)| (path.clone(), subdirs))
         });

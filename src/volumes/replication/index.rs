@@ -2,55 +2,22 @@
 //!
 //! There is one table. `DIR 0 NAME` maps to an [`IndexEntry`], with the directory's own attributes under the name `.`.
 //! `FILE 0 SEGMENT` maps to the hashes of a segment's blocks. The empty key holds the sync ID.
+//! For a tracked volume, `# 0 INODE PATH` says where an inode was seen.
 
-use std::fs::{self, File, Metadata};
+use std::fs::Metadata;
 use std::io::{self, Error};
-use std::path::Path;
 
 use minicbor::{Decode, Encode};
-use redb::{Database, ReadableTable as _, Table, TableDefinition};
+use redb::{ReadableTable as _, Table, TableDefinition, WriteTransaction};
 
-use crate::precopy::{Attributes, EntryKind, Stamp, temp_file};
+use super::redo::Record;
+use crate::precopy::{Attributes, EntryKind, Stamp};
 
 const TABLE: TableDefinition<&[u8], &[u8]> = TableDefinition::new("rows-1");
-/// Size of the in-process cache. The kernel caches the rest.
-const CACHE_BYTES: usize = 1 << 20;
-
-/// The index of one replica. Keep it open between syncs, because opening writes to disk.
-pub struct Index(Database);
-
-impl Index {
-    /// Opens an index, or recreates it if it is unreadable.
-    pub fn open(path: &Path) -> io::Result<Self> {
-        let open = || Self::of(File::options().read(true).write(true).create(true).truncate(false).open(path)?);
-        open().or_else(|error| fs::remove_file(path).map_err(|_| error).and_then(|()| open()))
-    }
-
-    /// Creates a temporary index for a single sync.
-    pub fn temporary(dir: &Path) -> io::Result<Self> {
-        Self::of(temp_file(dir)?)
-    }
-
-    fn of(file: File) -> io::Result<Self> {
-        Database::builder()
-            .set_cache_size(CACHE_BYTES)
-            .create_with_backend(redb::backends::FileBackend::new(file))
-            .map(Self)
-            .map_err(Error::other)
-    }
-
-    /// Runs `work` in a transaction, which is committed only if `work` succeeds.
-    pub(super) fn with<T>(&self, work: impl FnOnce(&mut Rows<'_>) -> io::Result<T>) -> io::Result<T> {
-        let transaction = self.0.begin_write().map_err(Error::other)?;
-        let mut rows = Rows { table: transaction.open_table(TABLE).map_err(Error::other)?, changed: false };
-        let (done, changed) = (work(&mut rows)?, rows.changed);
-        drop(rows);
-        if changed {
-            transaction.commit().map_err(Error::other)?;
-        }
-        Ok(done)
-    }
-}
+/// The path whose children map inodes to paths.
+pub const INODES: &[u8] = b"#";
+/// The bytes of a file for each byte of its hashes.
+const BYTES_PER_ROW_BYTE: i64 = 512;
 
 /// The index entry for one name.
 #[derive(Clone, Debug, PartialEq, Eq, Encode, Decode)]
@@ -76,14 +43,33 @@ impl IndexEntry {
 /// The rows of an index within a transaction.
 pub(super) struct Rows<'a> {
     table: Table<'a, &'static [u8], &'static [u8]>,
-    changed: bool,
+    pub changed: bool,
+    /// The changes so far, if they are to be logged rather than committed.
+    pub record: Option<Record>,
+    /// A rough estimate of the bytes by which the changes have grown the tree.
+    pub growth: i64,
 }
 
 pub(super) fn key(path: &[u8], rest: &[u8]) -> Vec<u8> {
     [path, &[0], rest].concat()
 }
 
-impl Rows<'_> {
+impl<'a> Rows<'a> {
+    pub fn of(transaction: &'a WriteTransaction) -> io::Result<Self> {
+        Ok(Self {
+            table: transaction.open_table(TABLE).map_err(Error::other)?,
+            changed: false,
+            record: None,
+            growth: 0,
+        })
+    }
+
+    /// Asks for the changes to be logged, if none were made yet.
+    pub fn prefer_log(&mut self) -> io::Result<()> {
+        self.record = Some(Record::after(&self.get(&[])?)).filter(|_| !self.changed);
+        Ok(())
+    }
+
     pub fn get(&self, key: &[u8]) -> io::Result<Vec<u8>> {
         Ok(self.table.get(key).map_err(Error::other)?.map(|row| row.value().to_vec()).unwrap_or_default())
     }
@@ -91,9 +77,11 @@ impl Rows<'_> {
     /// Sets a row. An empty value deletes it.
     pub fn set(&mut self, key: &[u8], value: &[u8]) -> io::Result<()> {
         self.changed = true;
-        if value.is_empty() { self.table.remove(key) } else { self.table.insert(key, value) }
-            .map(drop)
-            .map_err(Error::other)
+        self.record.take_if(|record| !record.push(key, Some(value)));
+        let old = if value.is_empty() { self.table.remove(key) } else { self.table.insert(key, value) };
+        let old = old.map_err(Error::other)?.map_or(0, |old| old.value().len());
+        self.growth += (value.len() as i64 - old as i64) * BYTES_PER_ROW_BYTE;
+        Ok(())
     }
 
     pub fn entry(&self, key: &[u8]) -> io::Result<Option<IndexEntry>> {
@@ -125,9 +113,26 @@ impl Rows<'_> {
     /// Deletes the rows for a file's contents, or for everything below a directory.
     pub fn clear(&mut self, path: &[u8]) -> io::Result<()> {
         self.changed = true;
-        [0, b'/'].into_iter().try_for_each(|step| {
-            let [from, end] = [step, step + 1].map(|byte| [path, &[byte]].concat());
-            self.table.retain_in(&from[..]..&end[..], |_, _| false).map_err(Error::other)
-        })
+        self.record.take_if(|record| !record.push(path, None));
+        [0, b'/'].into_iter().try_for_each(|step| self.retain(path, step, &|_| false))
+    }
+
+    /// Deletes the rows of [`INODES`] whose keys `keep` rejects.
+    pub fn retain_inodes(&mut self, keep: &dyn Fn(&[u8]) -> bool) -> io::Result<()> {
+        self.record = None;
+        self.retain(INODES, 0, keep)
+    }
+
+    fn retain(&mut self, path: &[u8], step: u8, keep: &dyn Fn(&[u8]) -> bool) -> io::Result<()> {
+        let [from, end] = [step, step + 1].map(|byte| [path, &[byte]].concat());
+        let retained = self.table.retain_in(&from[..]..&end[..], |key, value| {
+            let is_kept = keep(key);
+            if !is_kept {
+                self.changed = true;
+                self.growth -= value.len() as i64 * BYTES_PER_ROW_BYTE;
+            }
+            is_kept
+        });
+        retained.map_err(Error::other)
     }
 }

@@ -13,8 +13,8 @@ use skein_io::safe_fs;
 
 use super::apply::Tree;
 use super::diff::{Diff, PassMode, Sink};
-use super::index::Index;
 use super::replica::{SPACE_CHECK_BYTES, free_and_reserve};
+use super::store::Index;
 use super::wire::FileOp;
 use crate::precopy::{Policy, scanner, temp_file};
 

@@ -26,8 +26,11 @@ mod diff;
 mod digests;
 mod index;
 mod mirror;
+mod redo;
 mod replica;
 mod sender;
+mod store;
+mod tracking;
 mod watched;
 mod wire;
 
@@ -39,7 +42,7 @@ pub(crate) use mirror::{MakeRoom, Mirror};
 pub(crate) use replica::reserve_bytes;
 pub(crate) use wire::FileOp;
 
-pub use index::Index;
 pub use replica::{Replica, ReplicaState};
 pub use sender::{SyncJob, SyncReport};
+pub use store::Index;
 pub use wire::{fuzz, refusal};

@@ -26,7 +26,7 @@ use skein_synchronous::Header;
 
 use super::apply::Tree;
 use super::diff::{Diff, PassMode};
-use super::index::Index;
+use super::store::Index;
 use super::watched::Watched;
 use super::wire::{FileOp, Message, VERSION, check_version, invalid_message, refusal};
 use crate::precopy::{EntryKind, temp_file, with_path};

@@ -10,8 +10,10 @@ use skein_io::safe_fs;
 
 use super::diff::{Diff, PassMode};
 use super::digests::DirDigests;
-use super::index::{Index, Rows};
+use super::index::{INODES, Rows};
 use super::replica::Replica;
+use super::store::Index;
+use super::tracking::Tracker;
 use super::watched::{Watched, expect_silence};
 use super::wire::{Message, check_version, invalid_message, refusal};
 use crate::precopy::{Freeze, Policy, run_frozen, temp_file};
@@ -27,6 +29,10 @@ pub struct SyncReport {
     pub sent: u64,
     /// The duration of the freeze.
     pub frozen: Duration,
+    /// The number of passes that visited every file.
+    pub scans: u32,
+    /// A rough estimate of the bytes by which the replica has grown.
+    pub growth: i64,
 }
 
 /// The parameters of one sync.
@@ -47,7 +53,10 @@ impl SyncJob<'_> {
     /// # Errors
     /// Fails if either end fails.
     pub fn send(&self, mut stream: &UnixStream) -> io::Result<SyncReport> {
-        let done = self.index.with(|rows| self.run_protocol(rows, stream));
+        let done = self.index.tracker().and_then(|mut tracker| {
+            // After a failure the index has lost the changes whose events the passes took.
+            self.index.with(|rows| self.run_protocol(rows, &mut tracker, stream)).inspect_err(|_| tracker.reset())
+        });
         if let Err(error) = &done {
             // Do not block: the receiver may itself be blocked in a write.
             stream.set_nonblocking(true).and_then(|()| stream.write_all(&refusal(&error.to_string()))).ok();
@@ -70,25 +79,33 @@ impl SyncJob<'_> {
         })
     }
 
-    fn run_protocol(&self, rows: &mut Rows<'_>, stream: &UnixStream) -> io::Result<SyncReport> {
+    fn run_protocol(&self, rows: &mut Rows<'_>, tracker: &mut Tracker, stream: &UnixStream) -> io::Result<SyncReport> {
         let root = safe_fs::open_root(self.dir)?;
-        let previous = refresh_index(rows, stream)?;
+        let previous = refresh_index(rows, tracker, stream)?;
+        tracker.start_sync();
+        if tracker.is_tracking() {
+            rows.prefer_log()?;
+        }
         let mut out = BufWriter::with_capacity(64 << 10, CountingWriter { stream, bytes: 0 });
-        let mut report = SyncReport { as_of: Instant::now(), changed: false, sent: 0, frozen: Duration::ZERO };
+        let mut report =
+            SyncReport { as_of: Instant::now(), changed: false, sent: 0, frozen: Duration::ZERO, scans: 0, growth: 0 };
         let mut digests = DirDigests::default();
         let backlog = Policy::SYNC.run_live(&mut || {
             (report.as_of, digests) = (Instant::now(), DirDigests::default());
-            let scanned = Diff::new(rows, &mut Watched { out: &mut out, stream }, PassMode::Live).run(&root)?;
+            let (mut sink, scans) = (Watched { out: &mut out, stream }, tracker.scans);
+            let scanned = tracker.pass((self.dir, &root), rows, &mut sink, PassMode::Live, &digests)?;
             report.changed |= scanned.ops > 0;
             digests = scanned.digests;
             out.write_all(&Message::EndPass.frame())?;
-            Ok(scanned.touched.then_some(0))
+            // A frozen scan would be slow without the digests of a live one.
+            let needs_scan = tracker.scans == scans && !tracker.is_tracking();
+            Ok(scanned.touched.then_some(if needs_scan { u64::MAX } else { 0 }))
         })?;
         if backlog.is_some() {
             let mut spool = BufWriter::new(temp_file(self.spool)?);
             let (scanned, frozen) = run_frozen(self.freeze, || {
                 report.as_of = Instant::now();
-                Diff::new(rows, &mut spool, PassMode::Frozen(self.spool)).run_skipping(&root, digests.unchanged(&root))
+                tracker.pass((self.dir, &root), rows, &mut spool, PassMode::Frozen(self.spool), &digests)
             })?;
             let (scanned, mut spool) = (scanned?, spool.into_inner()?);
             spool.rewind()?;
@@ -107,24 +124,26 @@ impl SyncJob<'_> {
         if rows.get(&[])? != sync_id.to_be_bytes() {
             rows.set(&[], &sync_id.to_be_bytes())?;
         }
-        Ok(SyncReport { sent: out.get_ref().bytes, ..report })
+        Ok(SyncReport { sent: out.get_ref().bytes, scans: tracker.scans, growth: rows.growth, ..report })
     }
 }
 
 /// Ensures that the index matches the replica, rebuilding it if needed. Returns the replica's sync ID.
-fn refresh_index(rows: &mut Rows<'_>, mut stream: &UnixStream) -> io::Result<Option<u64>> {
+fn refresh_index(rows: &mut Rows<'_>, tracker: &mut Tracker, mut stream: &UnixStream) -> io::Result<Option<u64>> {
     let mut input = BufReader::new(stream);
     let (Message::Hello(previous, version), _) = Message::read(&mut input)? else { return Err(invalid_message()) };
     check_version(version)?;
     if previous.map(|sync_id| sync_id.to_be_bytes().to_vec()) == Some(rows.get(&[])?) {
         return Ok(previous);
     }
+    tracker.reset();
     rows.clear(b".")?;
     stream.write_all(&Message::Describe.frame())?;
     loop {
         match Message::read(&mut input)?.0 {
             Message::Row(key, value) => rows.set(&key, &value)?,
-            Message::Done => return Ok(previous),
+            // The paths to visit must not come from a peer.
+            Message::Done => return rows.clear(INODES).map(|()| previous),
             _ => return Err(invalid_message()),
         }
     }

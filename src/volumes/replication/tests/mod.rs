@@ -4,6 +4,7 @@ mod changes;
 mod disks;
 mod format;
 mod mirror;
+mod tracking;
 
 use std::cell::{Cell, RefCell};
 use std::collections::BTreeMap;

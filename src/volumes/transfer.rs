@@ -11,6 +11,7 @@ use tokio::io::{AsyncRead, AsyncReadExt as _, AsyncWrite, AsyncWriteExt as _};
 use tokio::sync::{OwnedSemaphorePermit, Semaphore};
 use tokio::time::{Instant, sleep_until, timeout};
 
+use skein_base::features::Feature;
 use skein_base::ids::Uid;
 use skein_io::{Call, Stream, VolumeOp};
 use skein_object::NoteType::Warning;
@@ -151,8 +152,13 @@ impl VolumeManager {
                     }
                 };
                 let (local_end, thread_end) = UnixStream::pair()?;
+                let may_use_slot = Feature::Grants.is_enabled(self.handle.trust_state().level);
                 let work = move || {
                     set_niceness(SYNC_NICENESS);
+                    if may_use_slot {
+                        // Without it, syncs only write more.
+                        replica.create_slot().ok();
+                    }
                     replica.receive(&thread_end, &|bytes| {
                         // A current replica matters more than a second copy of a checkpoint.
                         if !make_room(&replica, bytes) && checkpoints.delete_replicas().is_ok() {

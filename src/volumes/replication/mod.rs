@@ -29,6 +29,7 @@ mod mirror;
 mod redo;
 mod replica;
 mod sender;
+mod slot;
 mod store;
 mod tracking;
 mod watched;

@@ -47,12 +47,12 @@ impl Record {
     }
 }
 
-fn put_field(out: &mut Vec<u8>, field: &[u8]) {
+pub fn put_field(out: &mut Vec<u8>, field: &[u8]) {
     out.extend(u32::try_from(field.len()).expect("rows and records are limited").to_be_bytes());
     out.extend(field);
 }
 
-fn take_field<'a>(bytes: &mut &'a [u8]) -> Option<&'a [u8]> {
+pub fn take_field<'a>(bytes: &mut &'a [u8]) -> Option<&'a [u8]> {
     let length = u32::from_be_bytes(*bytes.split_off(..4)?.first_chunk()?);
     bytes.split_off(..length as usize)
 }

@@ -5,6 +5,7 @@
 //! state        present once they are complete: the sync ID and format version
 //! journal/     an incoming sync: one file of operations per pass
 //! committed/   the journal after its commit, until it is applied
+//! slot         instead of those two, the journal of a small sync
 //! next         a synchronous replica's volume file, until it is whole and takes the place of `data`
 //! stage/       temporary: used to test whether this disk supports an operation
 //! ```
@@ -26,6 +27,7 @@ use skein_synchronous::Header;
 
 use super::apply::Tree;
 use super::diff::{Diff, PassMode};
+use super::slot::{self, Passes, Pending, Slot};
 use super::store::Index;
 use super::watched::Watched;
 use super::wire::{FileOp, Message, VERSION, check_version, invalid_message, refusal};
@@ -71,11 +73,28 @@ pub struct Replica(pub PathBuf);
 /// State of an incoming sync.
 #[derive(Default)]
 struct IncomingSync {
+    /// The ended passes and the current one, while they fit into the slot.
+    held: Option<Passes>,
     pass: Option<BufWriter<File>>,
     passes: usize,
     /// Bytes that the operations may need, and that value at the last free space check.
     bytes: u64,
     checked_at: u64,
+}
+
+impl IncomingSync {
+    fn is_in_pass(&self) -> bool {
+        self.pass.is_some() || self.held.as_ref().and_then(|passes| passes.last()).is_some_and(|pass| !pass.is_empty())
+    }
+
+    fn end_pass(&mut self) -> io::Result<()> {
+        if self.is_in_pass()
+            && let Some(passes) = &mut self.held
+        {
+            passes.push(Vec::new());
+        }
+        self.pass.take().map_or(Ok(()), |pass| pass.into_inner()?.sync_all())
+    }
 }
 
 impl Replica {
@@ -125,7 +144,16 @@ impl Replica {
 
     /// Returns whether the replica is complete, and no sync is partly applied to it.
     pub fn is_whole(&self) -> bool {
-        self.state().is_some() && !self.0.join("committed").exists()
+        self.state().is_some() && !self.0.join("committed").exists() && matches!(self.pending(), Ok(None))
+    }
+
+    /// Lets small syncs use a journal that costs fewer disk writes, but that older builds would not replay.
+    pub fn create_slot(&self) -> io::Result<()> {
+        File::options().append(true).create(true).open(Slot::of(&self.0).0).map(drop)
+    }
+
+    fn pending(&self) -> io::Result<Option<Pending>> {
+        read_state(&self.0).and_then(|state| state.sync_id).map_or(Ok(None), |id| Slot::of(&self.0).pending(id))
     }
 
     /// Creates the replica's directories. Returns whether they are new.
@@ -158,16 +186,12 @@ impl Replica {
         if self.0.join("journal").exists() {
             fs::remove_dir_all(self.0.join("journal"))?;
         }
+        self.replay_slot()?;
         let Some(passes) = ignore_not_found(fs::read_dir(&committed))? else { return Ok(()) };
         let mut passes: Vec<PathBuf> = passes.map(|entry| Ok(entry?.path())).collect::<io::Result<_>>()?;
         passes.sort();
         for pass in passes.iter().filter(|path| !path.ends_with("state")) {
-            if let Err(error) = self.replay(pass) {
-                if is_permanent(&error) {
-                    self.mark_incomplete()?;
-                }
-                return Err(error);
-            }
+            self.replay(&mut BufReader::new(File::open(pass)?))?;
             fs::remove_file(pass)?;
             File::open(&committed)?.sync_all()?;
         }
@@ -190,8 +214,32 @@ impl Replica {
         ignore_not_found(fs::remove_dir_all(self.0.join("committed"))).map(drop)
     }
 
-    fn replay(&self, pass: &Path) -> io::Result<()> {
-        let (mut tree, mut ops) = (Tree::open(&self.data())?, BufReader::new(File::open(pass)?));
+    fn replay_slot(&self) -> io::Result<()> {
+        let Some(Pending { sync_id, passes, applied }) = self.pending()? else { return Ok(()) };
+        for (number, pass) in (0..=u8::MAX).zip(&passes).skip(applied.into()) {
+            Slot::of(&self.0).set_applied(number)?;
+            self.replay(&mut &pass[..])?;
+        }
+        slot::overwrite(&self.0.join("state"), &self.padded_state(sync_id)?.ok_or_else(invalid_message)?)
+    }
+
+    /// Returns a state with the length of the present one, if it fits. A change of length would not be atomic.
+    fn padded_state(&self, sync_id: u64) -> io::Result<Option<Vec<u8>>> {
+        let mut state = serde_json::to_vec(&ReplicaState { sync_id: Some(sync_id), version: Some(VERSION) })?;
+        let (needed, length) = (state.len(), fs::read(self.0.join("state"))?.len());
+        state.resize(length, b' ');
+        Ok((needed <= length).then_some(state))
+    }
+
+    fn replay(&self, ops: &mut dyn BufRead) -> io::Result<()> {
+        match self.apply(ops) {
+            Err(error) if is_permanent(&error) => self.mark_incomplete().and(Err(error)),
+            done => done,
+        }
+    }
+
+    fn apply(&self, mut ops: &mut dyn BufRead) -> io::Result<()> {
+        let mut tree = Tree::open(&self.data())?;
         while !ops.fill_buf()?.is_empty() {
             let (Message::Op(path, op), _) = Message::read(&mut ops)? else { return Err(invalid_message()) };
             tree.apply(&path, &op)?;
@@ -216,6 +264,7 @@ impl Replica {
         self.recover()?;
         let (state, mut incoming, mut tree) = (self.state(), IncomingSync::default(), Tree::open(&self.data())?);
         let previous = state.and_then(|state| state.sync_id);
+        incoming.held = (previous.is_some() && Slot::of(&self.0).0.exists()).then(|| vec![Vec::new()]);
         out.write_all(&Message::Hello(previous, Some(VERSION)).frame())?;
         let sync_id = loop {
             match Message::read(input)? {
@@ -224,27 +273,57 @@ impl Replica {
                     self.check_space(&mut incoming, &op, state.is_some(), make_room)?;
                     if state.is_some() {
                         self.check_supported(&op).map_err(with_path(&path))?;
-                        self.journal(&mut incoming)?.write_all(&frame)?;
+                        self.append(&mut incoming, &frame)?;
                     } else {
                         tree.apply(&path, &op)?;
                     }
                 }
-                (Message::EndPass, _) => incoming.pass.take().map_or(Ok(()), |pass| pass.into_inner()?.sync_all())?,
-                (Message::Commit(sync_id), _) if incoming.pass.is_none() => break Some(sync_id),
+                (Message::EndPass, _) => incoming.end_pass()?,
+                (Message::Commit(sync_id), _) if !incoming.is_in_pass() => break sync_id,
                 _ => return Err(invalid_message()),
             }
         };
-        if sync_id != previous {
+        if previous.is_some_and(|id| id != sync_id) {
+            // A killed agent may have left the ID that this sync builds on unflushed.
+            File::open(self.0.join("state"))?.sync_data()?;
+        }
+        if let Some((passes, previous)) = incoming.held.as_ref().zip(previous.filter(|id| *id != sync_id))
+            && self.padded_state(sync_id)?.is_some()
+        {
+            Slot::of(&self.0).write(previous, sync_id, passes)?;
+            self.replay_slot()?;
+            if self.state().and_then(|state| state.sync_id) != Some(sync_id) {
+                return Err(io::Error::other("the replica has changed during the sync"));
+            }
+        } else if Some(sync_id) != previous {
+            self.spill(&mut incoming)?;
             if state.is_none() {
                 tree.sync_all()?;
             }
             let journal = self.0.join("journal");
             fs::create_dir_all(&journal)?;
-            write_state(&journal, sync_id)?;
+            write_state(&journal, Some(sync_id))?;
             safe_fs::rename(&journal, &self.0.join("committed"))?;
             self.recover()?;
         }
         out.write_all(&Message::Done.frame())
+    }
+
+    fn append(&self, incoming: &mut IncomingSync, frame: &[u8]) -> io::Result<()> {
+        let Some(passes) = &mut incoming.held else { return self.journal(incoming)?.write_all(frame) };
+        passes.last_mut().expect("there is a current pass").extend(frame);
+        if Slot::fits(passes) { Ok(()) } else { self.spill(incoming) }
+    }
+
+    /// Moves the held passes into the journal.
+    fn spill(&self, incoming: &mut IncomingSync) -> io::Result<()> {
+        for pass in incoming.held.take().unwrap_or_default() {
+            incoming.end_pass()?;
+            if !pass.is_empty() {
+                self.journal(incoming)?.write_all(&pass)?;
+            }
+        }
+        Ok(())
     }
 
     fn journal<'a>(&self, incoming: &'a mut IncomingSync) -> io::Result<&'a mut BufWriter<File>> {

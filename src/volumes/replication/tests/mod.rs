@@ -4,6 +4,7 @@ mod changes;
 mod disks;
 mod format;
 mod mirror;
+mod slot;
 mod tracking;
 
 use std::cell::{Cell, RefCell};

@@ -67,6 +67,7 @@ impl Lab {
         let to = Replica(self.top.path().join(format!("out/{replica}")));
         let job = SyncJob { dir: &self.from, spool: self.top.path(), index: &self.indexes[replica], freeze };
         let report = job.copy(&to)?;
+        to.create_slot()?;
         let (copy, source) = (listing(&to.data()), listing(&self.from));
         assert_eq!((copy.iter().zip(&source).find(|(a, b)| a != b), copy.len()), (None, source.len()));
         Ok(report)

@@ -17,6 +17,9 @@ use super::wire::{FileOp, Message};
 use crate::precopy::scanner::{Listing, Order, Selection, Unchanged, Visited, scan_part};
 use crate::precopy::{Attributes, EntryKind, Stamp, content, parallel, with_path};
 
+/// The entries between two calls of [`Sink::check`], which costs a system call.
+const CHECK_ENTRIES: u64 = 32;
+
 /// The conditions under which a directory is scanned.
 #[derive(Clone, Copy, PartialEq, Eq)]
 pub enum PassMode<'a> {
@@ -34,7 +37,7 @@ pub enum PassMode<'a> {
 pub trait Sink {
     fn send(&mut self, path: &[u8], op: FileOp) -> io::Result<()>;
 
-    /// Fails if the pass should end. It is called for each entry and between reads, which may yield no operation.
+    /// Fails if the pass should end. It is called every few entries and between reads, which may yield no operation.
     fn check(&self) -> io::Result<()> {
         Ok(())
     }
@@ -140,7 +143,9 @@ impl<'a, 'r> Diff<'a, 'r> {
         // Becomes `None` at the first entry that the next pass must recheck.
         let mut sum = (!is_partial).then_some(0);
         listing.for_each(|entry, found| {
-            self.out.check()?;
+            if self.result.entries.is_multiple_of(CHECK_ENTRIES) {
+                self.out.check()?;
+            }
             let scanned = found.and_then(|found| Ok((self.scan_entry(path, entry, &found)?, found)));
             let scanned = ignore_not_found(scanned).map_err(with_path(entry.name))?;
             self.result.entries += 1;

@@ -120,6 +120,7 @@ LONG = {
     "git": modules("git git_access git_compose git_fleet git_manifests git_remotes git_secrets ui_editor", lane=Lane.ALONE),
     "data": [
         python("random_updates", SKEIN_SEED=str(DRAWN_SEED)),
+        python("large_volume", lane=Lane.ALONE, SKEIN_SEED=str(DRAWN_SEED)),
         *whole_modules("rollback restore scheduled_backups updates update_groups image_updates trash checkpoints compose_storage"),
     ],
     "backups": [

@@ -180,7 +180,8 @@ fn long_a_lease_renewed_for_a_day_writes_under_10_mb() {
     assert!(renew(43_200) < 10e6);
 }
 
-/// Renews a Lease `times` times, and returns the bytes that a day of renewals would write.
+/// Renews a Lease `times` times, and returns the bytes that a day of renewals would write. Their times are far from
+/// the node's clock, so they are durable.
 fn renew(times: u32) -> f64 {
     let mut bench = Bench::new();
     let key = Key::new(&kinds::LEASE, "default", "operator");

@@ -31,7 +31,7 @@ impl QuietCluster {
     }
 
     fn renew(&mut self, host: usize, name: &str) -> Wall {
-        let time = WALL + self.world.now;
+        let time = self.world.hosts[host].clock(self.world.now).wall;
         let renewed = self.edit(host, name, |lease| {
             lease["spec"]["renewTime"] = json!(time.micro_time());
             lease["spec"]["leaseDurationSeconds"] = DURATION.into();
@@ -131,6 +131,22 @@ fn hold_survives_a_crash_of_all_nodes_whatever_their_clocks_say() {
             cluster.restart(hosts);
             0
         });
+    }
+}
+
+#[test]
+fn ceiling_follows_the_clock_back_once_no_renewal_needs_it() {
+    for pause in [0, 70] {
+        let mut cluster = QuietCluster::of(LEVEL, 1);
+        cluster.world.hosts[0].ahead = 3_600_000_000;
+        let renewed = cluster.acquire("a", &json!({}));
+        cluster.world.hosts[0].ahead = 0;
+        cluster.pass(pause);
+        let other = cluster.acquire("b", &json!({}));
+        cluster.restart(&[0]);
+        cluster.watch(3, renewed);
+        let ahead = renew_time(&cluster.get(0, "b").expect("object exists")).since(other);
+        assert_eq!(ahead <= Duration::from_secs(30), pause > 0, "{ahead:?}");
     }
 }
 

@@ -1,6 +1,7 @@
 """Counts what running processes do. Unlike times, counts hardly depend on the machine or its load."""
 
 import contextlib
+import ctypes
 import functools
 import os
 import signal
@@ -13,6 +14,8 @@ from dataclasses import dataclass, field
 from pathlib import Path
 
 from commands import sh
+
+IN_CLOSE_NOWRITE, IN_OPEN = 0x10, 0x20
 
 
 @dataclass
@@ -57,3 +60,22 @@ def counted(pids):
                 strace.communicate()
         rows = map(str.split, summary)
         costs.system_calls.update({name: int(calls) for name, calls in rows if calls.isdigit() and name != "total"})
+
+
+@contextlib.contextmanager
+def directory_reads(directory):
+    """Yields a function that returns how often any process has opened the directory since the last call, as each scan must."""
+    libc = ctypes.CDLL(None)
+    with open(libc.inotify_init1(os.O_NONBLOCK | os.O_CLOEXEC), "rb", buffering=0) as queue:
+        # The kernel would merge opens that had no other event between them.
+        assert libc.inotify_add_watch(queue.fileno(), bytes(directory), IN_OPEN | IN_CLOSE_NOWRITE) >= 0, directory
+
+        def count():
+            events, opens = queue.read() or b"", 0
+            while events:
+                _, mask, _, name_length = struct.unpack_from("iIII", events)
+                opens += bool(mask & IN_OPEN and not name_length)
+                events = events[struct.calcsize("iIII") + name_length:]
+            return opens
+
+        yield count

@@ -96,7 +96,7 @@ impl StartupContext<'_> {
     }
 
     fn api(&self, handle: &Handle, containers: Arc<dyn Containers>) -> anyhow::Result<Arc<api::Api>> {
-        let tokens = api::Tokens { issuer: Issuer::new(self.boot.key.clone()), trust_state: handle.trust_states() };
+        let tokens = api::Tokens::new(Issuer::new(self.boot.key.clone()), handle.trust_states());
         let mut api = api::Api::new(handle.clone(), containers, self.shutdown.clone());
         api = api.with_tokens(tokens).with_data_dir(self.dir.path()).with_node(&self.config.node_name);
         if let Some(provider) = self.config.oidc.clone() {

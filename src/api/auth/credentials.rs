@@ -16,6 +16,7 @@ use skein_object::Key;
 use skein_object::kinds::{NODE, POD, SECRET, SERVICE_ACCOUNT};
 use skein_state::store::Snapshot;
 
+use crate::auth::token_cache::TokenCache;
 use crate::serving::status::Status;
 
 /// The error for a token that no authenticator recognizes.
@@ -41,9 +42,15 @@ pub struct Tokens {
     pub issuer: Issuer,
     /// The trust state, which lists the other members.
     pub trust_state: watch::Receiver<Arc<TrustState>>,
+    cache: Arc<TokenCache>,
 }
 
 impl Tokens {
+    /// Creates the signer and verifier of a member.
+    pub fn new(issuer: Issuer, trust_state: watch::Receiver<Arc<TrustState>>) -> Self {
+        Self { issuer, trust_state, cache: Arc::default() }
+    }
+
     /// Verifies a token and checks that the objects it is bound to still exist.
     ///
     /// # Errors
@@ -51,14 +58,12 @@ impl Tokens {
     pub fn check(&self, token: &str, view: &Snapshot, now: Wall) -> Result<Claims, String> {
         let trust_state = Arc::clone(&self.trust_state.borrow());
         let is_member = |id: &NodeId| *id == self.issuer.id() || trust_state.members.get(id).is_some();
-        let claims = service_account::read(token, is_member, now).map_err(|bad| match bad {
+        let (signer, claims) = self.cache.read(token, &is_member, now).map_err(|bad| match bad {
             BadJwt::Foreign => INVALID_TOKEN.to_owned(),
             other => other.to_string(),
         })?;
         check_bound_objects(view, &claims)?;
-        let has_workers = trust_state.members.workers().next().is_some();
-        let signer = has_workers.then(|| service_account::signer_of(token)).flatten();
-        let signer = signer.and_then(|id| trust_state.members.get(&id));
+        let signer = trust_state.members.get(&signer);
         if signer.is_some_and(|signer| signer.role == Role::Worker && !is_of_pod_on(view, &claims, &signer.name, now)) {
             return Err("the token is signed by a worker, but no pod on that worker mounts such a token".into());
         }

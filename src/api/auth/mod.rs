@@ -7,5 +7,6 @@ pub mod impersonate;
 pub mod oidc;
 pub mod request;
 pub mod revocation;
+mod token_cache;
 pub mod ui_login;
 pub mod user_info;

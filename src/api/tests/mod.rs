@@ -99,9 +99,7 @@ impl Cluster {
         tokio::spawn(fake::run(inbox));
         let shutdown = CancellationToken::new();
         let api = Api::with_stall_timeout(handle.clone(), Arc::new(FakeContainers), shutdown.clone(), stall_timeout);
-        let api = Arc::new(
-            api.with_tokens(Tokens { issuer: issuer(), trust_state: tokio::sync::watch::channel(Arc::default()).1 }),
-        );
+        let api = Arc::new(api.with_tokens(Tokens::new(issuer(), tokio::sync::watch::channel(Arc::default()).1)));
         let cluster = Self { api, handle, shutdown };
         let namespace = json!({"kind": "Namespace", "apiVersion": "v1", "metadata": {"name": "default"}});
         assert_eq!(cluster.post("/api/v1/namespaces", &namespace).await.0, 201);

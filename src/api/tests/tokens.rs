@@ -20,7 +20,7 @@ async fn cluster() -> Cluster {
     let trust_state =
         tokio::sync::watch::channel(Arc::new(TrustState { members, level: 9, ..TrustState::default() })).1;
     let mut cluster = Cluster::new().await;
-    Arc::get_mut(&mut cluster.api).unwrap().tokens = Some(Tokens { issuer: Issuer::new(key(1)), trust_state });
+    Arc::get_mut(&mut cluster.api).unwrap().tokens = Some(Tokens::new(Issuer::new(key(1)), trust_state));
     create_account(&cluster).await;
     cluster
 }

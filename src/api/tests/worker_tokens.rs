@@ -39,7 +39,7 @@ fn is_accepted(sources: &Value, audiences: &[&str], issued: Wall, life: Option<D
     let kubernetes =
         KubernetesClaims { namespace: "shop".into(), node: None, pod: Some(pod), secret: None, serviceaccount };
     let claims = Claims::new(id(2), kubernetes, audiences.iter().map(|&it| it.into()).collect(), issued, life);
-    Tokens { issuer: Issuer::new(key(1)), trust_state }.check(&Issuer::new(key(2)).sign(&claims), &view, NOW).is_ok()
+    Tokens::new(Issuer::new(key(1)), trust_state).check(&Issuer::new(key(2)).sign(&claims), &view, NOW).is_ok()
 }
 
 #[test]

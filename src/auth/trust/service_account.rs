@@ -265,6 +265,15 @@ impl std::fmt::Debug for Issuer {
 /// # Errors
 /// Returns a [`BadJwt`], which never includes the token's text.
 pub fn read(token: &str, is_member: impl Fn(&NodeId) -> bool, now: Wall) -> Result<Claims, BadJwt> {
+    let (_, claims) = verify(token, &is_member)?;
+    check_lifetime(&claims, now).map(|()| claims)
+}
+
+/// Verifies a token's signature, and returns its signer and claims. The caller must also [`check_lifetime`].
+///
+/// # Errors
+/// Same as [`read`].
+pub fn verify(token: &str, is_member: &dyn Fn(&NodeId) -> bool) -> Result<(NodeId, Claims), BadJwt> {
     let jws = Jws::parse(token, MAX_TOKEN_BYTES).ok_or(BadJwt::Foreign)?;
     let key = NamedKey::of(&jws.header).ok_or(BadJwt::Foreign)?;
     if !is_member(&key.member()) {
@@ -281,6 +290,14 @@ pub fn read(token: &str, is_member: impl Fn(&NodeId) -> bool, now: Wall) -> Resu
     {
         return Err(BadJwt::Foreign);
     }
+    Ok((key.member(), claims))
+}
+
+/// Checks that a token is valid at `now`.
+///
+/// # Errors
+/// [`BadJwt::Expired`] or [`BadJwt::Early`].
+pub fn check_lifetime(claims: &Claims, now: Wall) -> Result<(), BadJwt> {
     let (now, leeway) = (now.0.div_euclid(1_000_000), i64::try_from(LEEWAY.as_secs()).unwrap_or_default());
     if claims.expires.is_some_and(|expires| now > expires.saturating_add(leeway)) {
         return Err(BadJwt::Expired);
@@ -291,7 +308,7 @@ pub fn read(token: &str, is_member: impl Fn(&NodeId) -> bool, now: Wall) -> Resu
     if claims.not_before > now.saturating_add(leeway) {
         return Err(BadJwt::Early);
     }
-    Ok(claims)
+    Ok(())
 }
 
 /// Returns the signer that a token claims, without verifying it.

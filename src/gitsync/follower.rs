@@ -83,9 +83,12 @@ impl Follower {
         let is_held = stored::status(&view, &self.lease.source).node == self.lease.context.node;
         self.follow_settings(stored::source(&view, &self.lease.source).filter(|_| is_held)?);
         self.start_poll();
-        let next_judgement = self.judge(&view).await;
+        let (mut apps, read_at) = (stored::apps(&view, &self.source.name), view.revision());
+        let next_judgement = self.judge(&view, &apps).await;
         let view = self.lease.view();
-        let apps = stored::apps(&view, &self.source.name);
+        if view.revision() != read_at {
+            apps = stored::apps(&view, &self.source.name);
+        }
         self.start_steps(&view, &apps);
         if self.reports.is_empty() && apps.iter().any(|app| !app.unreported.is_empty()) {
             self.reports.spawn(send_verdicts(Arc::clone(&self.lease), self.source.cluster.clone()));
@@ -156,9 +159,9 @@ impl Follower {
     }
 
     /// Judges the apps that have no verdict, and returns the time after which to do so again.
-    async fn judge(&self, view: &Snapshot) -> Option<Duration> {
+    async fn judge(&self, view: &Snapshot, apps: &[App]) -> Option<Duration> {
         let mut intervals = Vec::new();
-        for app in stored::apps(view, &self.source.name).iter().filter(|app| !self.schedule.is_busy(&app.name)) {
+        for app in apps.iter().filter(|app| !self.schedule.is_busy(&app.name)) {
             intervals.extend(self.lease.annotate(app).await.err().map(|_| RETRY_INTERVAL));
             intervals.push(match app.progress() {
                 Some(State::Watching) => WATCH_INTERVAL,

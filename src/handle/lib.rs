@@ -3,6 +3,8 @@
 
 #![allow(clippy::disallowed_methods)]
 
+mod publisher;
+
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -11,12 +13,14 @@ use tokio::sync::{mpsc, oneshot, watch};
 use tokio::time::Instant;
 
 use skein_auth::trust::{Declined, TrustState};
-use skein_base::ids::NodeId;
+use skein_base::ids::{NodeId, Revision};
 use skein_node::partition::Partition;
 use skein_node::{Input, Order, OrderResult, Request};
 use skein_object::{Key, Note};
 use skein_routing::Routes;
 use skein_state::store::{Change, Committed, Rejected, Snapshot};
+
+pub use publisher::Publisher;
 
 /// Number of requests that can be queued for the event loop before callers block.
 pub const REQUEST_QUEUE_LEN: usize = 256;
@@ -44,6 +48,7 @@ pub struct Handle {
     orders: mpsc::Sender<(Order, oneshot::Sender<OrderResult>)>,
     trust_state: watch::Receiver<Arc<TrustState>>,
     snapshot: watch::Receiver<Snapshot>,
+    changes: watch::Receiver<Revision>,
     routes: watch::Receiver<Arc<Routes>>,
     partitions: watch::Receiver<Arc<Vec<Partition>>>,
 }
@@ -62,7 +67,7 @@ pub struct Inbox {
     /// Publishes the trust state.
     pub trust_state: watch::Sender<Arc<TrustState>>,
     /// Publishes snapshots.
-    pub snapshot: watch::Sender<Snapshot>,
+    pub snapshot: Publisher,
     /// Publishes routes.
     pub routes: watch::Sender<Arc<Routes>>,
     /// Publishes the partition history.
@@ -74,6 +79,7 @@ pub fn channel(snapshot: Snapshot) -> (Handle, Inbox) {
     let (requests_tx, requests) = mpsc::channel(REQUEST_QUEUE_LEN);
     let (recoveries_tx, recoveries) = mpsc::channel(1);
     let (notes_tx, notes) = mpsc::channel(REQUEST_QUEUE_LEN);
+    let (changes_tx, changes) = watch::channel(snapshot.revision());
     let (snapshot_tx, snapshot) = watch::channel(snapshot);
     let (routes_tx, routes) = watch::channel(Arc::default());
     let (partitions_tx, partitions) = watch::channel(Arc::default());
@@ -86,6 +92,7 @@ pub fn channel(snapshot: Snapshot) -> (Handle, Inbox) {
         orders: orders_tx,
         trust_state,
         snapshot,
+        changes,
         routes,
         partitions,
     };
@@ -97,7 +104,7 @@ pub fn channel(snapshot: Snapshot) -> (Handle, Inbox) {
             notes,
             orders,
             trust_state: trust_state_tx,
-            snapshot: snapshot_tx,
+            snapshot: Publisher { snapshots: snapshot_tx, changes: changes_tx },
             routes: routes_tx,
             partitions: partitions_tx,
         },
@@ -115,14 +122,20 @@ impl Handle {
         self.snapshot.clone()
     }
 
+    /// Returns a receiver of the revision of the latest snapshot that did more than update clients' Leases.
+    pub fn changes(&self) -> watch::Receiver<Revision> {
+        self.changes.clone()
+    }
+
     /// Waits for a snapshot that satisfies `predicate`. Returns `None` if the event loop has stopped.
     ///
     /// Meant for rare conditions, and may skip snapshots: a busy node publishes thousands per second, and waking every
-    /// task for each costs more than building them.
+    /// task for each costs more than building them. Only [`Handle::changes`] wake it.
     pub async fn wait_until(&self, mut predicate: impl FnMut(&Snapshot) -> bool) -> Option<Snapshot> {
-        let (mut receiver, mut was_woken) = (self.snapshots(), false);
+        let (mut receiver, mut was_woken) = (self.changes(), false);
         loop {
-            if let Some(current) = Some(receiver.borrow_and_update().clone()).filter(&mut predicate) {
+            receiver.mark_unchanged();
+            if let Some(current) = Some(self.snapshot()).filter(&mut predicate) {
                 return Some(current);
             }
             let next_check = Instant::now() + RECHECK_DELAY;
@@ -234,8 +247,6 @@ impl Handle {
 
 #[cfg(test)]
 mod tests {
-    use skein_base::ids::Revision;
-
     use super::*;
 
     #[tokio::test]

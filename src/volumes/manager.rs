@@ -114,9 +114,9 @@ impl VolumeManager {
     }
 
     async fn watch(&self) {
-        let (mut views, mut seen) = (self.handle.snapshots(), Revision::default());
-        while views.changed().await.is_ok() {
-            let view = views.borrow_and_update().clone();
+        let (mut changes, mut seen) = (self.handle.changes(), Revision::default());
+        while changes.changed().await.is_ok() {
+            let view = self.handle.snapshot();
             if has_storage_changes(&view, std::mem::replace(&mut seen, view.revision())) || view.has_unsaved() {
                 self.changes.send_replace(());
             }

@@ -251,7 +251,7 @@ fn latest<T: Clone>(watched: &mut watch::Receiver<T>) -> T {
 
 impl Traffic for RouteFeed {
     fn settled(&self) -> BoxFuture<'_, ()> {
-        let now = Some(self.handle.snapshot().revision());
+        let now = Some(*self.handle.changes().borrow());
         let settled = async move {
             self.policy.seen.clone().wait_for(|seen| *seen >= now).await.ok();
             self.networks.seen.clone().wait_for(|seen| *seen >= now).await.ok();

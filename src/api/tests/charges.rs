@@ -6,7 +6,6 @@ use std::time::Duration;
 
 use futures_util::future::join_all;
 use serde_json::{Value, json};
-use tokio::sync::watch;
 
 use skein_base::ids::{Revision, Uid};
 use skein_handle::{Handle, Inbox, channel};
@@ -20,7 +19,7 @@ use crate::admission::charges::{Charges, QuotaRequest};
 /// One node's view and quota state.
 struct Node {
     view: Mutex<Snapshot>,
-    snapshots: watch::Sender<Snapshot>,
+    snapshots: skein_handle::Publisher,
     handle: Handle,
     charges: Charges,
 }

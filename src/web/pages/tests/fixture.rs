@@ -45,7 +45,8 @@ impl Cluster {
     /// Adds an object called `NAMESPACE/NAME` or `NAME`, and returns an owner reference to it.
     pub fn add(&self, kind: &'static Kind, name: &str, mut object: Value) -> Value {
         let (namespace, name) = name.split_once('/').unwrap_or(("", name));
-        let (key, revision) = (Key::new(kind, namespace, name), self.inbox.snapshot.borrow().revision().0 + (1 << 16));
+        let mut snapshot = self.inbox.snapshot.latest();
+        let (key, revision) = (Key::new(kind, namespace, name), snapshot.revision().0 + (1 << 16));
         let uid = format!("00000000-0000-4000-8000-{revision:012x}");
         (object["apiVersion"], object["kind"]) = (kind.api_version().into(), kind.kind.into());
         let created = "2026-01-01T00:00:00Z";
@@ -54,7 +55,8 @@ impl Cluster {
             object["metadata"][field] = value.into();
         }
         let entry = Arc::new(Entry::of(key.clone(), Revision(revision), &object));
-        self.inbox.snapshot.send_modify(|snapshot| drop(snapshot.publish(&key, Some(entry), Revision(revision))));
+        snapshot.publish(&key, Some(entry), Revision(revision));
+        self.inbox.snapshot.send_replace(snapshot);
         json!({"apiVersion": kind.api_version(), "kind": kind.kind, "name": name, "uid": uid, "controller": true})
     }
 

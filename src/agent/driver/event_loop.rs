@@ -1,7 +1,7 @@
 //! The iterations of the event loop, and the choice of the thread that runs them.
 //!
-//! An idle loop handles only ticks, probes and heartbeats, so it runs on the [`MeshThread`], next to the sockets. Other
-//! work takes it to the worker pool, where its clients run and where a long iteration holds up no connection.
+//! An idle loop handles only ticks, probes, heartbeats and Leases, so it runs on the [`MeshThread`], next to the sockets.
+//! Other work takes it to the worker pool, where its clients run and where a long iteration holds up no connection.
 
 use std::future::poll_fn;
 use std::time::Duration;
@@ -156,6 +156,9 @@ fn is_routine(message: &Message) -> bool {
         | Message::Clock(_)
         | Message::Held { .. }
         | Message::Leased { .. }
+        | Message::LeaseRequest { .. }
+        | Message::LeaseResponse { .. }
+        | Message::Renewal(_)
         | Message::Vouch { .. }
         | Message::Vouched { .. } => true,
         _ => false,

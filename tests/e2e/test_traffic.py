@@ -294,6 +294,14 @@ class Story(unittest.TestCase):
                 client.request("GET", "/", headers={"Host": "crowd.example"})
             answered |= {json.load(client.getresponse())["pod"] for client in clients}
         self.assertEqual(answered, set(PLACES))
+        # A busy event loop defers its writes, which must lose no response.
+        request = "GET / HTTP/1.1\nHost: crowd.example\n"
+        self.assertEqual(raw(f"{request}\n{request}\n{request}Connection: close\n\n").count("HTTP/1.1 200"), 3)
+        with connect(lan(1)) as leaving:
+            leaving.setsockopt(socket.IPPROTO_TCP, socket.TCP_CORK, True)
+            leaving.sendall(b"GET / HTTP/1.1\r\nHost: other.example\r\n\r\n")
+            leaving.shutdown(socket.SHUT_WR)
+            self.assertEqual(leaving.recv(12), b"HTTP/1.1 404")
         threads = sh("ps", "-L", "-o", "comm=", *data_paths("n1")).split()
         self.assertEqual("gateway" in threads, len(os.sched_getaffinity(0)) > 1)
 

@@ -82,7 +82,7 @@ impl ClientStream {
             && !self.is_deferred
             && self.is_http1 == Some(true)
             && self.connection.is_between_requests()
-            && batch::defer(cx).is_pending();
+            && batch::defer(&self.connection, cx).is_pending();
         if self.is_deferred { Poll::Pending } else { Poll::Ready(()) }
     }
 

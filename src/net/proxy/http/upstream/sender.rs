@@ -5,6 +5,7 @@ use std::io::{self, ErrorKind};
 use std::net::SocketAddrV4;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
+use std::task::Poll;
 use std::time::Duration;
 
 use http_body_util::BodyExt;
@@ -29,6 +30,7 @@ use super::pool::{BackendConn, Key, PooledConn};
 use super::resolve;
 use super::retries::Retries;
 use super::timeouts::Timeouts;
+use crate::proxy::http::batch;
 use crate::proxy::http::bodies::ResponseBody;
 use crate::proxy::http::connection::state::{BUFFER_BYTES, Connection};
 use crate::proxy::http::headers::HOPS;
@@ -99,6 +101,11 @@ pub async fn send_preferred(
         };
         let progress = body.progress();
         conn.send(addressed(&head, conn.address, connection, rule).as_deref().unwrap_or(&head), body);
+        if !to.h2 {
+            let mut is_first = true;
+            poll_fn(|cx| if std::mem::take(&mut is_first) { batch::defer(connection, cx) } else { Poll::Ready(()) })
+                .await;
+        }
         body = {
             let outcome = receive(&mut conn, progress, until, rule).await;
             let Some(bytes) = replay.filter(|_| retries.take(&outcome)) else {

@@ -29,7 +29,6 @@ use tokio_util::io::poll_read_buf;
 
 use skein_io::Stream;
 
-use crate::proxy::http::batch;
 use crate::proxy::http::connection::state::BUFFER_BYTES;
 use crate::proxy::http::request_body::{Next, RequestBody};
 
@@ -52,8 +51,6 @@ pub struct Http1Conn {
     /// An empty map for the next response, which saves its allocations.
     spare_headers: HeaderMap,
     is_head_request: bool,
-    /// Whether the request has yet to be polled.
-    is_queued: bool,
     /// Whether the last request has a response that allows another.
     is_persistent: bool,
     /// The error that the next poll of the body returns.
@@ -72,7 +69,6 @@ impl Http1Conn {
             scanned: 0,
             spare_headers: HeaderMap::new(),
             is_head_request: false,
-            is_queued: false,
             is_persistent: false,
             failure: None,
         })
@@ -81,7 +77,6 @@ impl Http1Conn {
     /// Queues a request, which is sent while its response is polled.
     pub fn start(&mut self, head: &Parts, body: RequestBody) {
         (self.is_head_request, self.is_persistent) = (head.method == Method::HEAD, false);
-        self.is_queued = true;
         self.encoder.start(head, body);
     }
 
@@ -93,9 +88,6 @@ impl Http1Conn {
 
     /// Polls for the head of the final response.
     pub fn poll_head(&mut self, cx: &mut Context<'_>) -> Poll<io::Result<Response<()>>> {
-        if std::mem::take(&mut self.is_queued) {
-            ready!(batch::defer(cx));
-        }
         let _ = self.encoder.poll_send(&mut self.stream, cx)?;
         loop {
             let Some(bytes) = head::split(&mut self.received, &mut self.scanned, self.max_head_bytes)? else {

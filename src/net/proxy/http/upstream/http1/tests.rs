@@ -147,7 +147,7 @@ async fn an_abandoned_request_ends_its_connection() {
     let (mut conn, _far) = answered(&[], 0, OK).await;
     assert!(read(&mut conn).await.is_some() && conn.finish());
     conn.start(&request("GET", &[]), RequestBody::Buffered(Bytes::new()));
-    assert!((0..2).all(|_| read(&mut conn).now_or_never().is_none()) && !conn.finish());
+    assert!(read(&mut conn).now_or_never().is_none() && !conn.finish());
 }
 
 #[tokio::test]

@@ -5,5 +5,6 @@ pub mod duration;
 pub mod features;
 pub mod ids;
 pub mod image;
+pub mod order;
 pub mod time;
 pub mod transport;

@@ -13,6 +13,7 @@ pub mod readiness;
 pub mod safe_fs;
 pub mod shares;
 pub mod stats;
+pub mod task;
 pub mod tls;
 
 mod call;

@@ -70,7 +70,8 @@ class Commits(GitLab):
         })
         self.wait_for("blog", commit=bad)
         for app, port in (("shop", 8101), ("notes", 8103), ("typo", 8104)):
-            self.assertEqual(self.wait_for(app, "RolledBack", bad)["running"]["id"], first)
+            # One app's failure may excuse the other's, whose next crash then comes after its back-off.
+            self.assertEqual(self.wait_for(app, "RolledBack", bad, seconds=400)["running"]["id"], first)
             self.wait_for_page(port, "1")
         self.assertEqual((inside("shop", "cat /data/rows"), inside("notes", "cat /data/rows")), ("old", "migrated"))
         self.assertIn("is not restored", self.app("notes")["message"])
@@ -118,6 +119,18 @@ class Commits(GitLab):
         bad = repository.commit({f"{app}/compose.yaml": web(app, command=["sh", "-c", script]) for app in ("left", "right")})
         for app in ("left", "right"):
             self.wait_for(app, "RolledBack", bad)
+
+    def test_two_apps_with_data_that_never_stay_up_are_rolled_back_unasked(self):
+        def apps(**keys):
+            return {f"{app}/compose.yaml": web(app, volume=True, **{"x-skein": {"rollback": True}}, **keys) for app in ("east", "west")}
+
+        repository, _ = self.deploy("brief", apps())
+        script = "touch /data/migrated; sleep 2; until [ $$(($$(date +%s) % 4)) = 0 ]; do sleep 0.1; done; exit 1"
+        once = f"[ -e /data/migrated ] && exit 1; {script}"
+        bad = repository.commit(apps(image="web:2", command=["sh", "-c", once]))
+        for app in ("east", "west"):
+            self.wait_for(app, "RolledBack", bad, seconds=400)
+            self.assertEqual(inside(app, "ls /data"), "")
 
     def test_a_repair_waits_for_no_verdict_and_a_failed_version_can_be_retried(self):
         repository, _ = self.deploy("repair", {"slow/compose.yaml": web("1", 8111, volume=True, **QUICK)})

@@ -165,7 +165,8 @@ impl Update<'_> {
     fn judge(&mut self, policy: &Policy, seen: Observation) {
         let (before, watch) = (&self.record.watch, count(&self.record.watch, &seen, self.now));
         let is_due = matches!(watch.health, Health::Up | Health::Down) && watch.at - before.at >= COUNT_INTERVAL;
-        let has_changed = (watch.health, watch.peak, watch.excused) != (before.health, before.peak, before.excused);
+        let state = |it: &Watch| (it.health, it.peak, it.excused, it.ready_since);
+        let has_changed = state(&watch) != state(before);
         if is_due || has_changed || (before.up + 1..=watch.up).contains(&EARLY_PERIOD) {
             self.record.watch = watch.clone();
         }
@@ -224,13 +225,15 @@ impl Update<'_> {
 
     /// Counts a failure against the candidate, unless something else explains it.
     fn blame(&mut self, cause: String, symptom: Option<Symptom>, watch: &Watch) {
+        // An excuse outlasts the early period, which must not raise a doubt about a version that never stayed up.
+        let never_worked = watch.is_short_lived && symptom.as_ref().is_some_and(|it| it.is_loop);
         match self.other_fault(symptom.as_ref().map_or(self.now, |it| it.at)) {
             Some(fault) if fault.came_first => {
                 self.record.watch = Watch { excused: self.now + RECOVERY_PERIOD, down: 0, ..watch.clone() };
                 let message = format!("The new version is not judged for now, because {}", fault.text);
                 self.record_event(NoteType::Normal, UPDATE_EXCUSED, message);
             }
-            Some(fault) if self.is_established() => {
+            Some(fault) if self.is_established() && !never_worked => {
                 self.fail(cause, symptom, Some(&format!("it may not be to blame, since {}", fault.text)));
             }
             _ => self.fail(cause, symptom, None),
@@ -285,5 +288,8 @@ fn count(before: &Watch, seen: &Observation, now: i64) -> Watch {
     if watch.peak > before.peak || watch.health != Health::Down {
         watch.down = 0;
     }
+    let has_stayed_up = before.ready_since.is_some_and(|since| now - since >= EARLY_PERIOD);
+    watch.is_short_lived &= !(has_stayed_up || has_gap || had_outage);
+    watch.ready_since = (watch.is_short_lived && seen.ready > 0).then(|| before.ready_since.unwrap_or(now));
     watch
 }

@@ -164,6 +164,29 @@ fn outage_of_a_database_does_not_count() {
 }
 
 #[test]
+fn crash_loop_after_another_outage_is_left_to_the_user_only_if_the_version_has_stayed_up() {
+    for has_stayed_up in [false, true] {
+        let mut app = App::guarded(&DEPLOYMENT, 1);
+        app.set_life("app:3", &exit_after(4));
+        app.update("app:3");
+        app.serve(0);
+        app.set_healthy("db", false);
+        // The long run falls into the excused time, which the watch period does not count.
+        app.set_life("app:3", &exit_after(if has_stayed_up { 20 } else { 3 }));
+        app.until(10, |app| app.record().watch.excused > 0);
+        app.pass(8);
+        app.set_life("app:3", &exit_after(3));
+        app.set_healthy("db", true);
+        if has_stayed_up {
+            app.until(70, |app| app.condition(UPDATE_BLOCKED).contains("Service db has only just come up"));
+        } else {
+            app.settle_on(NEW, 70);
+        }
+        assert_eq!(app.lost().is_empty(), has_stayed_up);
+    }
+}
+
+#[test]
 fn failure_that_another_service_follows_is_left_to_the_user() {
     let mut app = App::guarded(&DEPLOYMENT, 1);
     app.update("app:3");

@@ -1,7 +1,6 @@
 //! Finds the nodes that can take a copy.
 
 use k8s_openapi::api::core::v1::PodSpec;
-use serde::Deserialize as _;
 use serde_json::Value;
 
 use skein_object::Quantity;
@@ -62,6 +61,6 @@ pub fn memory_shortage(sealed: &SealedApp, node: &Value, pods: &[Value]) -> Opti
 }
 
 fn memory(pod: &Value) -> i64 {
-    let spec = PodSpec::deserialize(Pod::of(pod).spec().json()).unwrap_or_default();
+    let spec = skein_object::json::typed::<PodSpec>(Pod::of(pod).spec().json()).unwrap_or_default();
     fit::requests(&spec).get("memory").map_or(0, |amount| amount.value())
 }

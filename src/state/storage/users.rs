@@ -5,7 +5,6 @@
 use std::sync::Arc;
 
 use k8s_openapi::api::core::v1::{PodSpec, Taint};
-use serde::Deserialize as _;
 
 use skein_object::claims::IMAGE_VOLUME;
 use skein_object::container_options::{self, image_volumes};
@@ -111,5 +110,5 @@ fn pods(view: &Snapshot, namespace: &str, claim: &str) -> Vec<User> {
 }
 
 fn parse(spec: typed::PodSpec<'_>) -> PodSpec {
-    PodSpec::deserialize(spec.json()).unwrap_or_default()
+    skein_object::json::typed::<PodSpec>(spec.json()).unwrap_or_default()
 }

@@ -5,7 +5,6 @@
 use std::collections::BTreeMap;
 
 use k8s_openapi::api::core::v1::PodSpec;
-use serde::Deserialize as _;
 use serde_json::{Value, json};
 
 use skein_base::features::Feature;
@@ -207,5 +206,5 @@ fn can_move(service: &Service<'_>, host: &StorageNode) -> bool {
     *service.entry.key.kind != kinds::DAEMON_SET
         && (spec.node_name().is_none() || service.entry.controller.is_some())
         && service.places().all(|(place, _)| place.host_path().is_none())
-        && PodSpec::deserialize(spec.json()).is_ok_and(|it| users::selects(&it, host))
+        && skein_object::json::typed::<PodSpec>(spec.json()).is_some_and(|it| users::selects(&it, host))
 }

@@ -1,7 +1,6 @@
 //! Plans a move. It is refused as a whole if a part of the app could not follow.
 
 use k8s_openapi::api::core::v1::{Pod, PodSpec};
-use serde::Deserialize as _;
 use serde_json::json;
 
 use skein_control::scheduler::{self, Reason, View};
@@ -140,7 +139,7 @@ impl Planner<'_> {
         }
         let to = self.target.name();
         let mut causes = Vec::from_iter(self.parts.services.iter().filter(|it| is_movable(it)).filter_map(|service| {
-            let spec = PodSpec::deserialize(service.template().spec().json()).unwrap_or_default();
+            let spec = skein_object::json::typed::<PodSpec>(service.template().spec().json()).unwrap_or_default();
             if !fit::matches_node(&spec, &self.target.node) || spec.node_name.is_some_and(|node| node != to) {
                 return Some(pins::placement(self.parts, service, to));
             }

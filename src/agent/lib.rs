@@ -26,7 +26,6 @@ use anyhow::{anyhow, bail};
 use sd_notify::NotifyState;
 use tokio::net::TcpListener;
 use tokio_util::sync::CancellationToken;
-use tokio_util::task::TaskTracker;
 
 use skein_base::features;
 use skein_config::Config;
@@ -34,6 +33,7 @@ use skein_disk::DataDir;
 use skein_disk::identity::IDENTITY;
 use skein_handle::Handle;
 use skein_host::{clock, host_info, routes, startup_wait, trial};
+use skein_io::task::Tasks;
 
 use admin::{backup, removal, upgrade};
 pub use bootstrap::join::JoinOptions;
@@ -65,7 +65,7 @@ pub async fn run(mut config: Config, join_options: Option<JoinOptions>) -> anyho
     check_feature_level(&boot)?;
     preflight::role(&config, node_identity::role_of(&boot.identity))?;
     routes::set_main_table_rules(&config, boot.node_id(), true).await;
-    let (shutdown, tasks) = (CancellationToken::new(), TaskTracker::new());
+    let (shutdown, tasks) = (CancellationToken::new(), Tasks::default());
     let stop_signals = ShutdownSignals { grace: config.shutdown_grace, ..ShutdownSignals::default() };
     let context = StartupContext {
         config: &config,
@@ -228,7 +228,7 @@ fn check_feature_level(boot: &BootState) -> anyhow::Result<()> {
 ///
 /// Everything but pods works without Docker, and systemd would kill an agent that never notified it. Has no effect
 /// unless the unit has `Type=notify`.
-fn notify_systemd(handle: &Handle, name: String, tasks: &TaskTracker, shutdown: &CancellationToken) {
+fn notify_systemd(handle: &Handle, name: String, tasks: &Tasks, shutdown: &CancellationToken) {
     let (handle, shutdown) = (handle.clone(), shutdown.clone());
     let work = async move {
         let mut ready =

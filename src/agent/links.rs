@@ -5,6 +5,7 @@ use std::time::Duration;
 
 use futures_util::FutureExt;
 
+use skein_base::order::IntoMap as _;
 use skein_insight::doctor::facts::{Link, LinkKind};
 use skein_mesh::{LinkPath, LinkStatus, Mesh};
 use skein_net::tunnel::Line;
@@ -42,7 +43,7 @@ pub(super) async fn share(mesh: Mesh, feed: Arc<RouteFeed>, ui: Option<Arc<Ui>>,
                 if is_behind_nat || link.path == LinkPath::Reversed { MIN_NAT_ROUND_TRIP } else { Duration::ZERO };
             Some((*id, Line { path: link.path, round_trip: round_trip.clamp(floor, MAX_ROUND_TRIP), is_behind_nat }))
         });
-        feed.set_lines(lines.collect(), now.neighbours);
+        feed.set_lines(lines.into_map(), now.neighbours);
         tokio::time::sleep(MIN_INTERVAL).await;
         if surroundings.changed().await.is_err() {
             return;

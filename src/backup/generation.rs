@@ -14,6 +14,8 @@ use rustic_core::repofile::SnapshotFile;
 use rustic_core::{Id, TreeId};
 use serde::Serialize;
 
+use skein_base::order::Order as _;
+
 use crate::repository::Session;
 use crate::unfinished::Part;
 use crate::{Error, Repository, Result};
@@ -170,7 +172,7 @@ impl Catalog {
         for ((owner, _), volumes) in volumes {
             catalog.orphans.extend(volumes.iter().map(|volume| (owner.clone(), volume.stored)));
         }
-        unfinished.sort_by_key(|(.., part)| part.written());
+        unfinished.order_by_key(|(.., part)| part.written());
         for (owner, claim, part) in unfinished {
             let mut later = catalog.generations.iter().filter(|it| it.owner == owner && it.time >= part.time());
             if later.any(|it| it.volume(&claim).is_some() || !it.provisional && !it.failed.contains(&claim)) {

@@ -4,6 +4,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use serde_json::Value;
 
+use skein_base::order::IntoMap as _;
 use skein_object::{Key, gateway};
 use skein_state::reader::{Object, Reader, items, text};
 
@@ -21,7 +22,7 @@ type GatewayIndex = BTreeMap<Key, usize>;
 pub(super) fn attach(builder: &mut Builder, gateways: &mut [Gateway]) {
     let kinds = ["HTTPRoute", "GRPCRoute", "TLSRoute", "TCPRoute", "UDPRoute"];
     let names: GatewayIndex =
-        gateways.iter().enumerate().map(|(n, gateway)| (gateway.object.entry.key.clone(), n)).collect();
+        gateways.iter().enumerate().map(|(n, gateway)| (gateway.object.entry.key.clone(), n)).into_map();
     for route in kinds.map(|kind| builder.reader.by_age(gateway::kind(kind))).into_iter().flatten() {
         let parents = attach_one(builder, gateways, &names, &route);
         builder.report.routes.push((route, parents));

@@ -5,6 +5,7 @@ use std::net::Ipv4Addr;
 
 use serde_json::Value;
 
+use skein_base::order::IntoMap as _;
 use skein_object::cause::{Cause, Failure};
 use skein_object::{Key, Note, kinds};
 use skein_state::reader::{Object, Reader, text};
@@ -103,7 +104,7 @@ impl Builder<'_> {
     fn settle_access(&mut self) {
         let warnings = hosts::settle(&mut self.ports, &mut self.web.rules);
         let ingresses = self.report.ingresses.iter().filter(|_| !warnings.is_empty());
-        let ingresses: BTreeMap<_, _> = ingresses.map(|ingress| (ingress.title(), &ingress.entry)).collect();
+        let ingresses: BTreeMap<_, _> = ingresses.map(|ingress| (ingress.title(), &ingress.entry)).into_map();
         for (source, reason, message) in warnings {
             self.report.notes.extend(ingresses.get(&source).map(|entry| warning(entry, reason, message)));
         }

@@ -3,6 +3,7 @@
 use std::sync::Arc;
 
 use skein_api::Caller;
+use skein_base::order::Order as _;
 use skein_runner::Access;
 use skein_sources::job::{Job, Tree};
 use skein_sources::{App, Preview, Source, consent, layout, stored};
@@ -37,7 +38,7 @@ impl Context {
         let access = Access { api: Arc::clone(&self.api), caller, may_write: Arc::new(|| false) };
         let mut previews = Vec::<Preview>::new();
         // A removal depends on the plans of the others.
-        apps.sort_by_key(|app| !layout.contains_key(&app.name));
+        apps.order_by_key(|app| !layout.contains_key(&app.name));
         for app in apps {
             let dir = layout.get(&app.name);
             let has_project = |it: &Preview| it.outcome.as_ref().is_ok_and(|plan| plan.project == app.project);

@@ -7,6 +7,7 @@ use tokio::task::JoinSet;
 
 use skein_base::features::Feature;
 use skein_base::ids::Uid;
+use skein_base::order::IntoMap as _;
 use skein_sources::stored;
 use skein_state::store::Snapshot;
 
@@ -48,5 +49,5 @@ impl Context {
 
 fn names(view: &Snapshot) -> BTreeMap<Uid, &str> {
     let secrets = stored::source_secrets(view).into_iter();
-    secrets.filter_map(|it| Some((it.uid, it.key.name.rsplit('.').next()?))).collect()
+    secrets.filter_map(|it| Some((it.uid, it.key.name.rsplit('.').next()?))).into_map()
 }

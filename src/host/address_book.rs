@@ -11,6 +11,7 @@ use tokio::sync::watch;
 use tokio_util::sync::CancellationToken;
 
 use skein_base::ids::NodeId;
+use skein_base::order::IntoMap as _;
 use skein_mesh::{Directory, Peer};
 use skein_node::{DiscoveredAddresses, PeerAddresses};
 
@@ -73,12 +74,12 @@ impl AddressBook {
         others.dedup();
         others.retain(|address| *address != own);
         let owners = directory.iter().flat_map(|(id, peer)| peer.addresses.iter().map(move |address| (*address, *id)));
-        let peers = directory.clone().into_iter().collect();
+        let peers = directory.clone().into_iter().into_map();
         let (own_advertised, discovered, port_mapping) = Default::default();
         Self {
             own,
             others,
-            owners: owners.collect(),
+            owners: owners.into_map(),
             own_advertised,
             discovered,
             port_mapping,

@@ -7,8 +7,10 @@ use std::time::Duration;
 
 use tokio_util::sync::CancellationToken;
 
+use skein_base::order::IntoMap as _;
 use skein_handle::Handle;
 use skein_io::poll;
+use skein_io::task;
 use skein_kubelet::static_pods::{self, Manifests};
 use skein_node::classify;
 use skein_object::{Key, kinds};
@@ -25,7 +27,7 @@ pub async fn reconcile(handle: Handle, node: String, dir: Option<PathBuf>, shutd
             None => apply_manifests(&handle, &node, Manifests::new()).await,
             Some(dir) => {
                 let (name, dir_name) = (node.clone(), dir.display().to_string());
-                match tokio::task::spawn_blocking(move || read_all(&name, &dir)).await {
+                match task::blocking(move || read_all(&name, &dir)).await {
                     Ok(Ok(manifests)) => apply_manifests(&handle, &node, manifests).await,
                     // The disk may not be mounted yet, so leave running pods alone.
                     Ok(Err(error)) => [(dir_name, error.to_string())].into(),
@@ -46,7 +48,7 @@ async fn apply_manifests(handle: &Handle, node: &str, manifests: Manifests) -> B
     let node = view.get(&Key::cluster(&kinds::NODE, node));
     let changes = node.map(|node| static_pods::plan(&view, node, &manifests)).unwrap_or_default();
     let mut errors: BTreeMap<_, _> =
-        manifests.into_iter().filter_map(|(file, read)| Some((file, read.err()?))).collect();
+        manifests.into_iter().filter_map(|(file, read)| Some((file, read.err()?))).into_map();
     for (file, mut change) in changes {
         let done = async {
             if let Change::Create { object, .. } = &mut change {

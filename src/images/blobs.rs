@@ -13,6 +13,8 @@ use futures_util::stream::{self, BoxStream};
 use ring::digest::{Context, SHA256};
 use tokio::sync::OwnedMutexGuard;
 
+use skein_io::task;
+
 use crate::error::Error;
 use crate::image::{Blob, Digest};
 use crate::space::Reserve;
@@ -266,5 +268,5 @@ pub(crate) fn read_file(path: &Path, offset: u64) -> ByteStream {
 pub(crate) async fn blocking<T: Send + 'static>(
     work: impl FnOnce() -> io::Result<T> + Send + 'static,
 ) -> io::Result<T> {
-    tokio::task::spawn_blocking(work).await.map_err(io::Error::other)?
+    task::blocking(work).await.map_err(io::Error::other)?
 }

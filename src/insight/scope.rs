@@ -3,6 +3,7 @@
 use std::sync::Arc;
 
 use skein_auth::trust::TrustState;
+use skein_base::order::Order as _;
 use skein_base::time::Wall;
 use skein_node::partition::Partition;
 use skein_object::{Key, Kind, kinds};
@@ -161,7 +162,7 @@ impl<'a> Scope<'a> {
         let home = if entry.key.namespace.is_empty() { "default" } else { &entry.key.namespace };
         let mut events = self.visible(self.snapshot.events_about(entry.uid));
         events.retain(|event| event.key.namespace == home);
-        events.sort_by_key(|event| std::cmp::Reverse(event.revision));
+        events.order_by_key(|event| std::cmp::Reverse(event.revision));
         events
     }
 }

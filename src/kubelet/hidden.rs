@@ -4,6 +4,7 @@ use std::cmp::Reverse;
 
 use k8s_openapi::api::core::v1::{Container, EnvVar};
 
+use skein_base::order::Order as _;
 use skein_object::container_options::HIDDEN_VARIABLE_PREFIX;
 use skein_state::store::Snapshot;
 
@@ -45,7 +46,7 @@ impl Hidden<'_> {
             Ok(values) => values,
             Err(missing) => return missing,
         };
-        values.sort_by_key(|value| Reverse(value.len()));
+        values.order_by_key(|value| Reverse(value.len()));
         values.iter().filter(|value| !value.is_empty()).fold(message.to_owned(), |message, value| {
             let quoted = format!("{value:?}");
             message.replace(&quoted[1..quoted.len() - 1], "***").replace(value, "***")

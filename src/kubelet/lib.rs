@@ -20,6 +20,7 @@ use serde_json::Value;
 
 use skein_auth::trust::Issuer;
 use skein_base::ids::Uid;
+use skein_base::order::IntoMap as _;
 use skein_base::time::{Mono, Now};
 use skein_object::typed::has_rollouts;
 use skein_object::{Key, Note, kinds};
@@ -436,7 +437,7 @@ impl Kubelet {
 
     /// Syncs all workers with the runtime's listing. Each orphaned pod gets a worker that tears it down.
     fn list(&mut self, now: Now, view: &Snapshot, pods: Vec<ListedPod>, out: &mut Vec<Output>) {
-        let mut listed: BTreeMap<Uid, ListedPod> = pods.into_iter().map(|l| (l.pod.uid, l)).collect();
+        let mut listed: BTreeMap<Uid, ListedPod> = pods.into_iter().map(|l| (l.pod.uid, l)).into_map();
         for pod in listed.values().map(|l| &l.pod) {
             self.workers.entry(pod.uid).or_insert_with(|| {
                 let mut orphan = Worker::new(pod.clone());

@@ -9,6 +9,7 @@ use k8s_openapi::apimachinery::pkg::api::resource::Quantity;
 use serde_json::Value;
 
 use skein_base::ids::Revision;
+use skein_base::order::Order as _;
 use skein_base::time::Now;
 use skein_object::time::KubeTime;
 use skein_object::{Key, kinds};
@@ -95,7 +96,7 @@ impl NodeReport {
 
     /// Records the host's gauges and whether there is memory and disk pressure.
     pub fn set_gauges(&mut self, mut gauges: Gauges, pressure: (bool, bool)) {
-        gauges.images.sort_by(|a, b| (b.size, &b.id).cmp(&(a.size, &a.id)));
+        gauges.images.order_by(|a, b| (b.size, &b.id).cmp(&(a.size, &a.id)));
         let images = gauges.images.into_iter().filter(|image| !image.names.is_empty()).take(IMAGE_LIST_LIMITS.0).map(
             |mut image| {
                 image.names.truncate(IMAGE_LIST_LIMITS.1);

@@ -3,6 +3,7 @@
 use k8s_openapi::api::core::v1::{Pod, Volume as PodVolume};
 use serde_json::{Value, json};
 
+use skein_base::order::IntoMap as _;
 use skein_object::cause::Failure;
 use skein_object::cause::kubelet::{DataKind, Missing, mount_failure};
 use skein_object::typed;
@@ -190,9 +191,14 @@ pub fn driver_secret(view: &Snapshot, reference: &Value, namespace: &str) -> Res
     let Some(name) = reference["name"].as_str() else { return Ok(StringMap::new()) };
     let namespace = reference["namespace"].as_str().unwrap_or(namespace);
     let found = secret(view, namespace, name)?.ok_or_else(|| Missing::Object(DataKind::Secret, name.into()))?;
-    Ok(found.data.into_iter().flatten().map(|(name, value)| (name, String::from_utf8_lossy(&value.0).into())).collect())
+    Ok(found
+        .data
+        .into_iter()
+        .flatten()
+        .map(|(name, value)| (name, String::from_utf8_lossy(&value.0).into()))
+        .into_map())
 }
 
 fn string_map(map: &Value) -> StringMap {
-    map.as_object().into_iter().flatten().map(|(name, value)| (name.clone(), text(value).into())).collect()
+    map.as_object().into_iter().flatten().map(|(name, value)| (name.clone(), text(value).into())).into_map()
 }

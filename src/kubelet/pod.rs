@@ -16,6 +16,7 @@ use std::time::Duration;
 use k8s_openapi::api::core::v1::{Pod, PodSpec, PodStatus};
 
 use skein_base::ids::Revision;
+use skein_base::order::IntoMap as _;
 use skein_base::time::{Mono, Now, Wall};
 use skein_object::cause::Failure;
 use skein_object::{Key, Note, NoteType, hold, kinds};
@@ -265,7 +266,7 @@ impl Worker {
             self.volumes.stale = true;
             self.sync_slots(&pod);
             self.references =
-                references(&pod).into_iter().map(|k| (k.clone(), view.get(&k).map(|e| e.revision))).collect();
+                references(&pod).into_iter().map(|k| (k.clone(), view.get(&k).map(|e| e.revision))).into_map();
         }
         let conditions = |p: &Pod| p.status.as_ref().and_then(|s| s.conditions.clone());
         self.dirty |= before.is_some_and(|old| conditions(&old) != conditions(&pod));

@@ -9,6 +9,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
 use skein_base::ids::Uid;
+use skein_base::order::{IntoMap as _, Order as _};
 use skein_base::time::{Mono, Now};
 use skein_object::cause::Failure;
 
@@ -115,7 +116,7 @@ impl Pressure {
         self.tried.retain(|id| gauges.images.iter().any(|image| image.id == *id));
         let mut unused: Vec<_> =
             gauges.images.iter().filter(|i| i.unused_since.is_some_and(|at| at + MIN_IMAGE_AGE <= now.wall)).collect();
-        unused.sort_by_key(|image| image.unused_since);
+        unused.order_by_key(|image| image.unused_since);
         let (mut free, mut picked) = (space.available, Vec::new());
         for image in unused {
             if free < times(4, space) && self.tried.insert(image.id.clone()) {
@@ -153,7 +154,7 @@ impl Pressure {
                 .filter(|(_, under_pressure)| *under_pressure);
             (*uid, parts.flat_map(|(sizes, _)| sizes.values()).sum())
         });
-        let used = used.collect();
+        let used = used.into_map();
         Vec::from_iter(self.disks.iter_mut().find_map(|disk| disk.pick_victim(now, eviction::STORAGE, &used, workers)))
     }
 }

@@ -8,6 +8,7 @@ use k8s_openapi::api::core::v1::{Pod, Secret};
 use serde_json::Value;
 
 use skein_base::image::{canonical_registry, split_registry};
+use skein_base::order::Order as _;
 use skein_object::go_base64::STANDARD_NO_PAD;
 use skein_state::store::{Entry, Snapshot};
 
@@ -46,7 +47,7 @@ pub fn of_pod(view: &Snapshot, pod: &Entry, image: &str) -> Vec<RegistryAuth> {
 /// Returns the credentials whose scope matches an image, longest path first.
 pub fn select(mut entries: Vec<(String, RegistryAuth)>, image: &str) -> Vec<RegistryAuth> {
     entries.retain(|(scope, _)| matches_image(scope, image));
-    entries.sort_by_key(|(scope, _)| Reverse(split_scope(scope).1.len()));
+    entries.order_by_key(|(scope, _)| Reverse(split_scope(scope).1.len()));
     entries.into_iter().map(|(_, login)| login).collect()
 }
 

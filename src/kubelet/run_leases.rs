@@ -6,6 +6,7 @@
 use std::collections::BTreeMap;
 
 use skein_base::ids::Uid;
+use skein_base::order::IntoMap as _;
 use skein_base::time::{Mono, Now};
 use skein_object::NoteType;
 use skein_object::hold::{self, Slot};
@@ -83,7 +84,7 @@ impl Kubelet {
         let is_pending = |worker: &&Worker| !worker.terminal || worker.sandboxed;
         let at_most_once =
             self.workers.values().filter(|worker| worker.slot.is_some() && worker.leased).filter(is_pending);
-        at_most_once.map(|worker| (worker.pod.uid, worker.lease.unwrap_or_default())).collect()
+        at_most_once.map(|worker| (worker.pod.uid, worker.lease.unwrap_or_default())).into_map()
     }
 }
 

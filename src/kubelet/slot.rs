@@ -6,6 +6,7 @@ use std::time::Duration;
 use k8s_openapi::api::core::v1::{Container, ContainerStateTerminated, ResourceRequirements};
 
 use skein_base::ids::Revision;
+use skein_base::order::Order as _;
 use skein_base::time::{Mono, Now, Wall};
 use skein_object::container_options::ContainerOptions;
 use skein_object::time::KubeTime;
@@ -382,7 +383,7 @@ impl ContainerSlot {
         self.blockers = ids(listed.iter().filter(|c| c.state == ContainerState::Created));
         let mut runs: Vec<&ListedContainer> =
             listed.iter().copied().filter(|c| c.state != ContainerState::Created).collect();
-        runs.sort_by_key(|c| c.attempt);
+        runs.order_by_key(|c| c.attempt);
         // If the known run is newer than every listed one, it was removed, and its attempt number stays used.
         let known = self.run.as_ref().map(|run| run.attempt);
         let newest = runs.pop_if(|c| known.is_none_or(|attempt| c.attempt >= attempt));

@@ -6,6 +6,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use k8s_openapi::ByteString;
 use k8s_openapi::api::core::v1::{ConfigMap, DownwardAPIVolumeFile, KeyToPath, Pod, Volume, VolumeProjection};
 
+use skein_base::order::IntoMap as _;
 use skein_object::cause::Failure;
 use skein_object::cause::kubelet::{DataKind, Missing, mount_failure};
 use skein_object::{Key, Quantity, kinds};
@@ -206,7 +207,7 @@ impl FileResolver<'_> {
         let optional = optional.unwrap_or(false);
         let secret = require(secret(self.view, self.namespace(), name)?, optional, DataKind::Secret, name)?;
         let data = secret.and_then(|s| s.data).unwrap_or_default();
-        let data = data.into_iter().map(|(k, ByteString(v))| (k, v)).collect();
+        let data = data.into_iter().map(|(k, ByteString(v))| (k, v)).into_map();
         pick(&data, items, mode, optional, DataKind::Secret)
     }
 
@@ -249,7 +250,7 @@ impl FileResolver<'_> {
 
 fn contents(map: ConfigMap) -> BTreeMap<String, Vec<u8>> {
     let text = map.data.into_iter().flatten().map(|(k, v)| (k, v.into_bytes()));
-    text.chain(map.binary_data.into_iter().flatten().map(|(k, ByteString(v))| (k, v))).collect()
+    text.chain(map.binary_data.into_iter().flatten().map(|(k, ByteString(v))| (k, v))).into_map()
 }
 
 /// Returns the files that `items` select, or all of them if there are no items.

@@ -18,10 +18,10 @@ use libp2p::swarm::{
 use libp2p::{Multiaddr, PeerId};
 use tokio::sync::{mpsc, oneshot};
 use tokio_util::sync::CancellationToken;
-use tokio_util::task::TaskTracker;
 use tracing::{debug, info};
 
 use skein_base::ids::NodeId;
+use skein_io::task::Tasks;
 
 use super::handler::Handler;
 use super::health::Verdict;
@@ -44,7 +44,7 @@ pub(super) struct Gate {
     /// The members that may have more than one connection.
     with_spare_links: Members,
     events: mpsc::Sender<Event>,
-    tasks: TaskTracker,
+    tasks: Tasks,
     shutdown: CancellationToken,
     /// Inbound circuits that are still in their handshake, each with its relay.
     pending: BTreeMap<ConnectionId, NodeId>,
@@ -60,12 +60,7 @@ pub(super) struct Gate {
 }
 
 impl Gate {
-    pub(super) fn new(
-        me: NodeId,
-        events: mpsc::Sender<Event>,
-        tasks: TaskTracker,
-        shutdown: CancellationToken,
-    ) -> Self {
+    pub(super) fn new(me: NodeId, events: mpsc::Sender<Event>, tasks: Tasks, shutdown: CancellationToken) -> Self {
         Self {
             me,
             members: Members::new(),

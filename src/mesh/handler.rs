@@ -13,10 +13,10 @@ use libp2p::swarm::{ConnectionHandler, ConnectionHandlerEvent, StreamUpgradeErro
 use libp2p::{Stream, StreamProtocol};
 use tokio::sync::{mpsc, oneshot};
 use tokio::task::AbortHandle;
-use tokio_util::task::TaskTracker;
 use tracing::debug;
 
 use skein_base::transport::Lane;
+use skein_io::task::Tasks;
 
 use super::link::{Link, OpenRequest, Purpose};
 use super::{Event, calls, lanes, limits, probe};
@@ -26,7 +26,7 @@ pub(super) struct Handler {
     link: Arc<Link>,
     opens: mpsc::Receiver<OpenRequest>,
     events: mpsc::Sender<Event>,
-    tasks: TaskTracker,
+    tasks: Tasks,
     control: Option<AbortHandle>,
     bulk: Option<AbortHandle>,
     probe: Option<AbortHandle>,
@@ -37,7 +37,7 @@ impl Handler {
         link: Arc<Link>,
         opens: mpsc::Receiver<OpenRequest>,
         events: mpsc::Sender<Event>,
-        tasks: TaskTracker,
+        tasks: Tasks,
     ) -> Self {
         Self { link, opens, events, tasks, control: None, bulk: None, probe: None }
     }

@@ -91,6 +91,7 @@ use tracing::debug;
 
 use skein_base::ids::NodeId;
 use skein_base::transport::Lane;
+use skein_io::task;
 use skein_io::{Call, Calls, Stream};
 
 use self::gate::Members;
@@ -247,7 +248,7 @@ impl Mesh {
         let shared = Arc::new(Shared { me, roster, directory: changes, dial_requests, slow, surroundings });
         let mut task = SwarmTask::new(&config, shared.clone(), events, shutdown)?;
         task.set_directory(&directory);
-        tokio::spawn(task.run(directories, requests));
+        task::spawn(task.run(directories, requests));
         Ok(Self { shared })
     }
 

@@ -19,13 +19,13 @@ use libp2p::swarm::{ConnectionId, DialError, NetworkBehaviour, SwarmEvent};
 use libp2p::{PeerId, Swarm, mdns};
 use tokio::sync::{mpsc, watch};
 use tokio_util::sync::CancellationToken;
-use tokio_util::task::TaskTracker;
 use tracing::{debug, warn};
 
 use skein_base::ids::NodeId;
 use skein_base::time::Mono;
 use skein_io::WakeFlag;
 use skein_io::alarm::Alarm;
+use skein_io::task::Tasks;
 
 use super::claims::Claims;
 use super::dial::{Attempt, Dialer, Path};
@@ -98,7 +98,7 @@ pub(super) struct SwarmTask {
     alarm: Alarm,
     lag: Lag,
     events: mpsc::Sender<Event>,
-    tasks: TaskTracker,
+    tasks: Tasks,
     shutdown: CancellationToken,
 }
 
@@ -121,7 +121,7 @@ impl SwarmTask {
         let dials = DialSettings::new(config.listen.port());
         let (transport, circuits) = transport::build(&key, dials.clone(), handshakes.clone(), events.clone())
             .map_err(|e| failed(e.to_string()))?;
-        let (tasks, me) = (TaskTracker::new(), PeerId::from(key.public()));
+        let (tasks, me) = (Tasks::default(), PeerId::from(key.public()));
         let gate = Gate::new(shared.me, events.clone(), tasks.clone(), shutdown.clone());
         let behaviour = Behaviour {
             gate,

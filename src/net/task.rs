@@ -3,8 +3,10 @@
 use futures_util::FutureExt;
 use tokio::task::JoinHandle;
 
+use skein_io::task;
+
 /// Spawns `work` and discards its output.
 #[allow(clippy::disallowed_methods)]
 pub fn spawn(work: impl Future + Send + 'static) -> JoinHandle<()> {
-    tokio::spawn(work.map(drop).boxed())
+    task::spawn(work.map(drop).boxed())
 }

@@ -57,6 +57,7 @@ use sha2::{Digest, Sha256};
 
 use skein_auth::trust::{ClusterSettings, Role};
 use skein_base::ids::{ClusterId, Revision};
+use skein_base::order::Order as _;
 use skein_base::time::{Mono, Now};
 use skein_consensus::election::{self, Ballot, Registers};
 use skein_consensus::membership;
@@ -421,7 +422,7 @@ impl Node {
                 Err(_) => self.leader_tasks.work.request_resync(),
             }
         }
-        events.sort_by_key(|e| e.revision);
+        events.order_by_key(|e| e.revision);
         self.dispatched = view.revision();
         events
     }

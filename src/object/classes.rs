@@ -7,6 +7,8 @@ use std::collections::BTreeMap;
 
 use serde_json::{Map, Value, json};
 
+use skein_base::order::IntoMap as _;
+
 use super::kinds::{PRIORITY_CLASS, RUNTIME_CLASS};
 use super::validation::names;
 use super::{Kind, Quantity};
@@ -174,7 +176,7 @@ fn overhead(spec: &mut Map<String, Value>, fixed: &Value) -> Result<(), String> 
 }
 
 fn amounts(resources: &Value) -> BTreeMap<&str, Option<Quantity>> {
-    resources.as_object().into_iter().flatten().map(|(name, amount)| (&**name, Quantity::of(amount).ok())).collect()
+    resources.as_object().into_iter().flatten().map(|(name, amount)| (&**name, Quantity::of(amount).ok())).into_map()
 }
 
 fn select_nodes(spec: &mut Map<String, Value>, selector: &Value) -> Result<(), String> {

@@ -10,6 +10,7 @@ use std::collections::BTreeMap;
 
 use serde_json::{Map, Value, json};
 
+use skein_base::order::IntoMap as _;
 use skein_base::time::Wall;
 
 use super::{Key, kinds};
@@ -45,7 +46,7 @@ pub fn is_ledger(key: &Key) -> bool {
 pub fn entries(lease: &Value, now: Wall) -> Ledger {
     let text = lease["metadata"]["annotations"][ENTRIES].as_str().unwrap_or_default();
     let all: Ledger = serde_json::from_str(text).unwrap_or_default();
-    all.into_iter().filter(|(_, at)| remaining_micros(at, now).is_some()).collect()
+    all.into_iter().filter(|(_, at)| remaining_micros(at, now).is_some()).into_map()
 }
 
 /// Returns the microseconds until an entry with time `at` expires, or `None` if it has expired.

@@ -7,6 +7,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::Ipv4Addr;
 
+use skein_base::order::Order as _;
 use skein_object::cause::{Cause, Failure};
 use skein_topology::listen::Listen;
 use skein_topology::members::Member;
@@ -91,7 +92,7 @@ pub(super) fn allocate(requests: &[AddressRequest], members: &[Member]) -> Vec<R
         }
     }
     // Serve requests for a specific address first.
-    rest.sort_by_key(|(request, _)| request.requested.is_none());
+    rest.order_by_key(|(request, _)| request.requested.is_none());
     for (request, result) in rest {
         *result = allocator.find(request).map(|found| allocator.assign(request, found));
     }

@@ -23,6 +23,7 @@ use std::time::Duration;
 use serde::{Deserialize, Serialize};
 
 use skein_base::ids::Uid;
+use skein_base::order::IntoMap as _;
 use skein_base::time::Mono;
 use skein_topology::listen::Listen;
 
@@ -103,7 +104,7 @@ pub fn answer(routes: &Routes, has_agent: bool, query: &Query) -> Answer {
     };
     let generation = |volume: &String| Some((volume.clone(), *routes.generations.get(volume)?));
     Answer {
-        generations: query.volumes.iter().filter_map(generation).collect(),
+        generations: query.volumes.iter().filter_map(generation).into_map(),
         outdated: has_agent && query.services.iter().any(has_moved),
     }
 }
@@ -165,7 +166,7 @@ impl Fence {
                 Some((listen, known.map(|endpoint| endpoint.address).collect()))
             };
             let services: BTreeSet<Listen> = routes.lan_services().into_values().flatten().collect();
-            query.services = services.into_iter().filter_map(endpoints).take(MAX_QUERIED_SERVICES).collect();
+            query.services = services.into_iter().filter_map(endpoints).take(MAX_QUERIED_SERVICES).into_map();
         }
         query
     }

@@ -8,6 +8,7 @@ use std::time::Duration;
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::ObjectMeta;
 use serde::Deserialize;
 
+use skein_base::order::IntoMap as _;
 use skein_base::transport::Protocol;
 use skein_state::store::Entry;
 
@@ -62,7 +63,7 @@ pub struct Tracker {
 impl Tracker {
     /// Continues an earlier report, since after a reboot the host's programs may not have started yet.
     pub fn resume(listed: &Ports) -> Self {
-        Self { listed: listed.iter().map(|port| (*port, Duration::ZERO)).collect(), ..Self::default() }
+        Self { listed: listed.iter().map(|port| (*port, Duration::ZERO)).into_map(), ..Self::default() }
     }
 
     /// Takes the listening sockets of one scan, and returns the ports to report.

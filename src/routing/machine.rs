@@ -7,6 +7,7 @@ use std::sync::Arc;
 use k8s_openapi::api::core::v1::{ContainerPort, Pod};
 use serde::{Deserialize, Serialize};
 
+use skein_base::order::IntoMap as _;
 use skein_base::transport::Protocol;
 use skein_gateway::publish;
 use skein_object::kinds;
@@ -88,7 +89,7 @@ impl Machine {
                 .collect(),
             peers: peers
                 .filter_map(|member| Some((member.name.clone(), member.annotation(DATA_PATH)?.contains("packets"))))
-                .collect(),
+                .into_map(),
         }
     }
 
@@ -190,6 +191,6 @@ impl Routes {
             let missing: usize = affected().map(|backends| if backends.endpoints.is_empty() { 2 } else { 1 }).sum();
             Some((address, Fitness::new(visible_nodes, missing, freshness)))
         };
-        self.lan_services().into_iter().filter_map(fitness).collect()
+        self.lan_services().into_iter().filter_map(fitness).into_map()
     }
 }

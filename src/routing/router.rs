@@ -8,6 +8,7 @@ use k8s_openapi::api::core::v1::Service;
 use k8s_openapi::api::discovery::v1::EndpointSlice;
 
 use skein_base::ids::Revision;
+use skein_base::order::IntoMap as _;
 use skein_object::{Key, Selector, kinds};
 use skein_state::store::{Entry, Snapshot};
 use skein_topology::listen::Listen;
@@ -92,7 +93,7 @@ impl Router {
         }
         if stale.iter().any(|key| *key.kind == kinds::NODE) {
             let nodes = view.list(&kinds::NODE, None);
-            routes.pod_ranges = nodes.filter_map(|n| Some((range_of(n)?, n.key.name.clone()))).collect();
+            routes.pod_ranges = nodes.filter_map(|n| Some((range_of(n)?, n.key.name.clone()))).into_map();
             is_new |= routes.pod_ranges != self.routes.pod_ranges;
         }
         is_new.then(|| {

@@ -12,6 +12,7 @@ use serde::{Deserialize, Serialize};
 use serde_json::Value;
 
 use skein_base::ids::Uid;
+use skein_base::order::IntoMap as _;
 use skein_object::{Key, kinds};
 use skein_state::reader::{Reader, items, mentions, text};
 use skein_state::storage::{Volume, VolumeBinding, VolumeKind, replicas};
@@ -85,7 +86,7 @@ impl Writer {
             address: Some(address).filter(|_| object["spec"]["hostNetwork"] != true),
             containers: statuses.into_iter().flat_map(items).filter_map(id).collect(),
             terminating: pod.terminating,
-            volumes: pod.ties.iter().filter_map(|claim| mounted(reader, pod, claim)).collect(),
+            volumes: pod.ties.iter().filter_map(|claim| mounted(reader, pod, claim)).into_map(),
         }
     }
 }
@@ -118,7 +119,7 @@ pub fn generations(reader: &Reader) -> Generations {
     moved
         .filter_map(|volume| Volume::read(volume).recorded_binding())
         .map(|recorded| (recorded.volume, recorded.generation))
-        .collect()
+        .into_map()
 }
 
 #[cfg(test)]

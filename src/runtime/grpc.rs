@@ -12,6 +12,7 @@ use tokio::net::UnixStream;
 use tokio_util::task::AbortOnDropHandle;
 
 use skein_io::safe_fs;
+use skein_io::task;
 
 /// Timeout for a driver call, the same as the kubelet's.
 const CALL_TIMEOUT: Duration = Duration::from_secs(120);
@@ -71,7 +72,7 @@ async fn connect(socket: &Path) -> io::Result<Connection> {
     let found = rustix::fs::open(socket, OFlags::PATH | OFlags::CLOEXEC, Mode::empty())?;
     let stream = TokioIo::new(UnixStream::connect(safe_fs::fd_path(&found)).await?);
     let (sender, connection) = http2::handshake(TokioExecutor::new(), stream).await.map_err(Error::other)?;
-    Ok(Connection { sender, _task: AbortOnDropHandle::new(tokio::spawn(connection)) })
+    Ok(Connection { sender, _task: AbortOnDropHandle::new(task::spawn(connection)) })
 }
 
 fn rpc_error(status: &tonic::Status) -> Error {

@@ -4,6 +4,7 @@ use futures_util::future::BoxFuture;
 use tokio::sync::mpsc;
 
 use skein_io::stats::{Detail, NodeStats};
+use skein_io::task;
 use skein_io::{LogOptions, LogStream, Logs, Meters, Session, SessionChannel, Sessions};
 use skein_kubelet::action::{Action, Observation, RuntimeInfo, architecture};
 
@@ -50,7 +51,7 @@ impl Logs for NoopRuntime {
 impl Meters for NoopRuntime {
     fn stats(&self, detail: Detail) -> BoxFuture<'static, Result<NodeStats, String>> {
         let read = move || super::host::stats(detail).map(|(node, _)| node);
-        Box::pin(async move { tokio::task::spawn_blocking(read).await.map_err(|e| e.to_string())? })
+        Box::pin(async move { task::blocking(read).await.map_err(|e| e.to_string())? })
     }
 }
 

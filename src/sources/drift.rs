@@ -9,6 +9,7 @@ use base64::Engine as _;
 use base64::prelude::BASE64_STANDARD;
 use serde_json::Value;
 
+use skein_base::order::IntoMap as _;
 use skein_insight::text::printable;
 use skein_object::kinds;
 use skein_object::typed::{Entries, FromJson as _, Metadata, Object, Reference, Workload};
@@ -45,7 +46,7 @@ pub fn fingerprints(view: &Snapshot, items: &[Item]) -> BTreeMap<String, String>
         let expires = Workload::of(&object).spec().ttl_seconds_after_finished().is_some();
         (!expires).then(|| (item.id().join("/"), fingerprint(&object)))
     };
-    items.iter().filter_map(take).collect()
+    items.iter().filter_map(take).into_map()
 }
 
 /// Returns a sentence for each object of an app that is missing or has changed.

@@ -9,6 +9,7 @@ use std::time::Duration;
 
 use serde_json::Value;
 
+use skein_base::order::IntoMap as _;
 use skein_base::time::Wall;
 use skein_insight::apps::STOPPED;
 use skein_insight::text;
@@ -82,7 +83,7 @@ pub(crate) fn baselines(view: &Snapshot, app: &App) -> BTreeMap<String, Baseline
         images: if runs_good { images::declared(template_of(&it.object)) } else { it.before.images.clone() },
         ..Baseline::default()
     };
-    subjects(view, app).iter().map(|it| (it.entry.uid.to_string(), baseline(it))).collect()
+    subjects(view, app).iter().map(|it| (it.entry.uid.to_string(), baseline(it))).into_map()
 }
 
 /// Returns the baselines with the versions that the attempt has written.
@@ -90,7 +91,7 @@ pub(crate) fn with_applied(view: &Snapshot, app: &App) -> BTreeMap<String, Basel
     let noted = |it: Subject<'_>| {
         (it.entry.uid.to_string(), Baseline { applied: it.wanted(), is_idle: it.is_idle(), ..it.before })
     };
-    subjects(view, app).into_iter().map(noted).collect()
+    subjects(view, app).into_iter().map(noted).into_map()
 }
 
 /// Returns the changes that let templates start which failed in an earlier commit: the repair may be in another service.

@@ -3,6 +3,7 @@
 use std::collections::BTreeMap;
 use std::time::Duration;
 
+use skein_base::order::Order as _;
 use skein_base::time::Mono;
 use skein_compose::convert::names;
 use skein_object::kinds::{INGRESS, NAMESPACE};
@@ -130,7 +131,7 @@ impl Schedule {
         {
             due.retain(|it| it.2 != Step::Deploy || has_proxy(it.1));
         }
-        due.sort_by_key(|it| it.0);
+        due.order_by_key(|it| it.0);
         let (mut started, mut busy) = (Vec::new(), self.apps.values().filter(|it| it.running.is_some()).count());
         for (is_same, name, step) in due {
             // An app whose directory is the same has rarely changed, and leaves room for those that have.

@@ -10,6 +10,7 @@ use tokio::time::{Instant, sleep, timeout};
 
 use skein_base::ids::Revision;
 use skein_blockdev::VolumeFile;
+use skein_io::task;
 use skein_kubelet::persistent::NfsShare;
 use skein_object::NoteType::{self, Normal, Warning};
 use skein_object::Quantity;
@@ -192,7 +193,7 @@ impl VolumeWorker {
             && matches!(action, VolumeAction::Maintain(..) | VolumeAction::HandOver(..) | VolumeAction::Promote(_))
         {
             let volume_dir = self.volume_dir.clone();
-            tokio::task::spawn_blocking(move || volume_dir.assign_to(cluster)).await.ok();
+            task::blocking(move || volume_dir.assign_to(cluster)).await.ok();
         }
         let reason = match action {
             VolumeAction::Provision(..) => "ProvisioningFailed",

@@ -17,6 +17,7 @@ use skein_base::time::Wall;
 use skein_handle::Handle;
 use skein_insight::doctor::facts::Link;
 pub use skein_insight::reference::path as object_path;
+use skein_io::task;
 use skein_io::{Containers, PodFilter, Usage};
 use skein_object::Key;
 use skein_state::store::Entry;
@@ -197,7 +198,7 @@ impl Backend {
         if all.get(&meter).is_none_or(|last| last.asked.elapsed() >= USAGE_MAX_AGE) {
             all.retain(|_, other| other.asked.elapsed() < USAGE_EXPIRY);
             all.insert(meter.clone(), Measured { asked: Instant::now(), usage: last.clone() });
-            tokio::spawn(Arc::clone(self).measure(meter));
+            task::spawn(Arc::clone(self).measure(meter));
         }
         last.map(|(_, usage)| usage)
     }
@@ -220,7 +221,7 @@ impl Backend {
         let mut links = lock(&self.links);
         let links = links.as_mut()?;
         if !std::mem::replace(&mut links.is_fresh, true) {
-            tokio::spawn(Arc::clone(self).measure_links((links.measure)()));
+            task::spawn(Arc::clone(self).measure_links((links.measure)()));
         }
         Some((links.node.clone(), links.last.clone()))
     }
@@ -284,7 +285,7 @@ impl Backend {
             let _permit = permit;
             work(&*histories)
         };
-        tokio::task::spawn_blocking(work).await.map_err(Failure::internal)
+        task::blocking(work).await.map_err(Failure::internal)
     }
 }
 

@@ -10,6 +10,7 @@ use tokio::time::Instant;
 
 use skein_api::Caller;
 use skein_base::ids::Revision;
+use skein_io::task;
 use skein_object::kinds::PERSISTENT_VOLUME;
 
 use super::backend::{Backend, Failure, lock};
@@ -73,7 +74,7 @@ impl Backend {
         let cached = all.entry(node.to_owned()).or_default();
         if !cached.is_asked && cached.fresh.is_none_or(|(until, seen)| until <= Instant::now() || seen != changed) {
             cached.is_asked = true;
-            tokio::spawn(Arc::clone(self).ask_inventory(caller.clone(), node.to_owned(), changed));
+            task::spawn(Arc::clone(self).ask_inventory(caller.clone(), node.to_owned(), changed));
         }
         cached.last.clone()
     }

@@ -10,6 +10,7 @@ use serde_json::{Value, json};
 use tokio::sync::Semaphore;
 use tokio::time::{Instant, sleep};
 
+use skein_io::task;
 use skein_node::{CARETAKER, LEADER};
 use skein_object::{Key, kinds};
 
@@ -80,7 +81,7 @@ impl LivePage {
             self.took = started.elapsed();
             (self, page)
         };
-        tokio::task::spawn_blocking(work).await.map_err(|_| Failure::internal("failed to render the page"))
+        task::blocking(work).await.map_err(|_| Failure::internal("failed to render the page"))
     }
 }
 

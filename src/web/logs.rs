@@ -14,6 +14,7 @@ use tokio::time::{sleep, timeout};
 
 use skein_api::{Access, Body, Caller, now};
 use skein_base::ids::Uid;
+use skein_base::order::Order as _;
 use skein_insight::apps::App;
 use skein_object::selector::Selector;
 use skein_object::{Key, kinds};
@@ -139,7 +140,7 @@ impl LogView {
                 self.viewer.authorize(&Access { name: &first, ..access("") })?;
             }
         }
-        pods.sort_by_key(|pod| pod.phase.as_deref() != Some("Running"));
+        pods.order_by_key(|pod| pod.phase.as_deref() != Some("Running"));
         Ok(pods)
     }
 

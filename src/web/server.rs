@@ -11,6 +11,7 @@ use tokio_util::sync::CancellationToken;
 
 use skein_api::{Body, Caller, ConnPermit, Proof, Site};
 use skein_auth::trust::User;
+use skein_io::task;
 
 use super::auth::Auth;
 use super::backend::{Backend, Failure, MeasureLinks, field};
@@ -135,7 +136,7 @@ impl Web {
                 () = auth.ended(&session) => None,
             }
         };
-        let outcome = tokio::spawn(self.shutdown.clone().run_until_cancelled_owned(action)).await;
+        let outcome = task::spawn(self.shutdown.clone().run_until_cancelled_owned(action)).await;
         let unfinished = || Failure::new(StatusCode::GATEWAY_TIMEOUT, "The action did not finish.");
         outcome.ok().flatten().flatten().ok_or_else(unfinished)?
     }

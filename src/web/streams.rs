@@ -15,6 +15,7 @@ use tokio_util::sync::CancellationToken;
 
 use skein_api::Body;
 use skein_io::shares::{SharePermit, Shares};
+use skein_io::task;
 
 use super::auth::Auth;
 use super::backend::{Failure, lock};
@@ -83,7 +84,7 @@ impl Slot {
     pub fn start(self, auth: Arc<Auth>, shutdown: CancellationToken, producer: Producer) -> Body {
         let (sender, lines) = mpsc::channel(1);
         let work = producer(Events(sender.clone()));
-        tokio::spawn(shutdown.run_until_cancelled_owned(async move {
+        task::spawn(shutdown.run_until_cancelled_owned(async move {
             tokio::select! {
                 biased;
                 () = auth.ended(&self.session) => drop(sender.try_send(line(&json!({"loggedOut": true})))),

@@ -19,6 +19,7 @@ use skein_base::time::Wall;
 use skein_handle::Handle;
 use skein_host::address_book::AddressBook;
 use skein_host::{clock, pod_fencer};
+use skein_io::task;
 use skein_io::{Call, Calls, json_codec};
 use skein_mesh::Mesh;
 use skein_net::datapath;
@@ -161,7 +162,7 @@ impl AdminServer {
             AdminCommand::Survey => {
                 let (handle, calls, node) = (self.handle.clone(), self.mesh.clone(), self.node.clone());
                 // A separate task, because a survey would hold one of the few command slots for seconds.
-                tokio::spawn(async move {
+                task::spawn(async move {
                     let answers = serde_json::to_string(&survey::ask_all(&handle, &calls, &node).await);
                     json_codec::write(&mut stream, &answers.map_err(|error| error.to_string())).await
                 });
@@ -201,7 +202,7 @@ impl AdminServer {
         match remote? {
             Some(remote) => {
                 // Use a separate task, so that a stalled worker cannot hold one of the few command slots.
-                tokio::spawn(upgrade::forward(stream, remote));
+                task::spawn(upgrade::forward(stream, remote));
                 Ok(())
             }
             None => self.upgrader.serve(stream).await,

@@ -8,6 +8,7 @@ use std::time::Duration;
 use anyhow::Context as _;
 
 use skein_blockdev::{VolumeFile, ext4};
+use skein_io::task;
 
 /// The start of a volume file, in any version.
 const MAGIC: &[u8] = b"skein-volume-";
@@ -43,7 +44,7 @@ pub(crate) async fn take_down(volumes: &Path) -> anyhow::Result<()> {
         let in_time = tokio::time::timeout(FLUSH_TIMEOUT, &mut unmounting).await;
         // A replica's helper has no mount, and a container may still hold a primary's.
         let files = files(&volume);
-        tokio::task::spawn_blocking(move || files.iter().try_for_each(|file| VolumeFile::stop_helper(file))).await??;
+        task::blocking(move || files.iter().try_for_each(|file| VolumeFile::stop_helper(file))).await??;
         match in_time {
             Ok(unmounted) => unmounted??,
             Err(_) => unmounting.await??,

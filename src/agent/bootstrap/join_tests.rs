@@ -6,7 +6,6 @@ use std::sync::Arc;
 
 use futures_util::future::BoxFuture;
 use tokio::sync::{oneshot, watch};
-use tokio_util::task::TaskTracker;
 
 use skein_auth::trust::{Admission, JoinRequest, Member, Members, Removal};
 use skein_base::features;
@@ -16,6 +15,7 @@ use skein_disk::identity::REGISTERS;
 use skein_disk::{DirFiles, checksummed, registry};
 use skein_host::address_book::AddressBook;
 use skein_host::clock;
+use skein_io::task::Tasks;
 use skein_io::{LogOptions, LogStream, Logs, Meters, Session, SessionChannel, Sessions};
 use skein_net::datapath::DataPathClient;
 use skein_pki::cluster_ca::CaProvider;
@@ -114,7 +114,7 @@ impl Cluster {
         let quiet = Config { access_log: Some("off".into()), ..config(dir.path(), "n1") };
         let (data_path, tasks) = (
             DataPathClient::new(crate::bootstrap::component_config::data_path(&quiet, &boot).unwrap()),
-            TaskTracker::new(),
+            Tasks::default(),
         );
         let address_book = watch::Sender::new(address_book).subscribe();
         let call_server = CallServer::new(

@@ -15,6 +15,7 @@ use skein_auth::trust::ring::KeyEnvelope;
 use skein_auth::trust::{Admission, Ca, ClusterSettings, Member, Members, Role, SignedMember};
 use skein_base::features;
 use skein_base::ids::{ClusterId, NodeId, Term};
+use skein_base::order::IntoMap as _;
 use skein_base::time::Wall;
 use skein_config::{Config, KeyStorage};
 use skein_consensus::election::{Ballot, Register, Registers, Stamp, Voters};
@@ -436,7 +437,7 @@ fn registers_of(records: impl IntoIterator<Item = SignedMember>) -> Registers {
         let id = Member::read(Member::record_in(&value)).ok()?.id;
         Some((Member::register(&id), Register { stamp: Stamp::default(), value }))
     };
-    records.into_iter().filter_map(entry).collect()
+    records.into_iter().filter_map(entry).into_map()
 }
 
 /// Reads the registers, falling back to their backup copy. Returns `None` if both are lost.

@@ -15,6 +15,7 @@ use tokio::time::{Instant, timeout_at};
 
 use skein_auth::trust::{Members, Role};
 use skein_base::ids::NodeId;
+use skein_base::order::Order as _;
 use skein_config::API_PORT;
 use skein_handle::Handle;
 use skein_host::address_book::AddressBook;
@@ -63,7 +64,7 @@ pub fn targets(members: &Members, book: Option<&AddressBook>, own: &str) -> Vec<
         ..Target::default()
     });
     let mut others: Vec<_> = others.collect();
-    others.sort_by(|one, other| one.name.cmp(&other.name));
+    others.order_by(|one, other| one.name.cmp(&other.name));
     others
 }
 
@@ -148,7 +149,7 @@ pub(crate) async fn serve(handle: &Handle, book: AddressBook, from: NodeId, mut 
     let mut targets = live_targets(handle, Some(&book), "");
     let is_small = targets.len() <= MAX_FAN_OUT;
     targets.retain(|it| it.name == caller.name || caller.role != Role::Worker && (is_small || it.is_unreachable));
-    targets.sort_by_key(|target| target.name != caller.name);
+    targets.order_by_key(|target| target.name != caller.name);
     targets.truncate(MAX_FAN_OUT);
     let hops = probe::all(&targets, API_PORT).await;
     json_codec::write(&mut stream, &Response { hops, time: clock::now().wall.0 / 1_000_000 }).await

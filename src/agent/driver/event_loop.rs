@@ -10,6 +10,7 @@ use tokio::runtime::Handle;
 use tokio_util::sync::CancellationToken;
 
 use skein_host::clock;
+use skein_io::task;
 use skein_node::Input;
 use skein_node::message::Message;
 
@@ -44,7 +45,7 @@ impl Driver {
         drop(mesh_thread);
         // Dropping the writers blocks until everything is on disk.
         let writers = (event_loop.driver.vote_writer, event_loop.driver.wal_writer);
-        tokio::task::spawn_blocking(move || drop(writers)).await.ok();
+        task::blocking(move || drop(writers)).await.ok();
     }
 }
 

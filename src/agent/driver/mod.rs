@@ -31,6 +31,7 @@ use tokio_util::sync::CancellationToken;
 
 use skein_api::Api;
 use skein_auth::trust::JoinRequest;
+use skein_base::order::IntoMap as _;
 use skein_base::time::Now;
 use skein_control::controllers::Unsigned;
 use skein_disk::{DiskReport, VoteWriter, WalJob, WalWriter, WriterKind};
@@ -182,7 +183,7 @@ impl Driver {
                 Effect::HostAction(action) => self.runtime.act_on_host(action),
                 Effect::Peers(peers) => {
                     let directory =
-                        Arc::new(peers.into_iter().map(|(id, p)| (id, mesh_peer(p))).collect::<Directory>());
+                        Arc::new(peers.into_iter().map(|(id, p)| (id, mesh_peer(p))).into_map::<Directory>());
                     self.mesh.set_directory(Arc::clone(&directory));
                     self.directory.send_replace(directory);
                 }

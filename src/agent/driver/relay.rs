@@ -11,6 +11,8 @@ use tokio::io::AsyncReadExt as _;
 use tokio::net::unix::pipe;
 use tokio::sync::mpsc;
 
+use skein_io::task;
+
 /// Returns a blocking function that sends to `target`, in order. It discards the message if `target` is closed. The
 /// forwarding task ends when the function is dropped.
 ///
@@ -19,7 +21,7 @@ use tokio::sync::mpsc;
 pub fn relay<T: Send + 'static>(target: mpsc::Sender<T>) -> io::Result<impl FnMut(T) + Send> {
     let ((reader, mut writer), (sender, queue)) = (io::pipe()?, sync_channel(target.max_capacity()));
     let mut reader = pipe::Receiver::from_owned_fd(reader.into())?;
-    tokio::spawn(async move {
+    task::spawn(async move {
         // One byte stands for one message, so the pipe never fills.
         while let Ok(count @ 1..) = reader.read(&mut [0; 64]).await {
             for _ in 0..count {

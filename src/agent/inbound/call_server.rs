@@ -10,7 +10,6 @@ use k8s_openapi::api::core::v1::Pod;
 use tokio::sync::{Semaphore, watch};
 use tokio::time::timeout;
 use tokio_util::sync::CancellationToken;
-use tokio_util::task::TaskTracker;
 
 use skein_api::{Api, Relay};
 use skein_base::ids::NodeId;
@@ -19,6 +18,7 @@ use skein_handle::Handle;
 use skein_host::address_book::AddressBook;
 use skein_images::Images;
 use skein_io::shares::Shares;
+use skein_io::task::Tasks;
 use skein_io::{Call, Containers, Session, Stream, VolumeOp};
 use skein_net::datapath::DataPathClient;
 use skein_pki::cluster_ca::CaProvider;
@@ -97,7 +97,7 @@ struct Inner {
     log_permits: Shares,
     session_permits: Shares,
     other_permits: Arc<Semaphore>,
-    tasks: TaskTracker,
+    tasks: Tasks,
     shutdown: CancellationToken,
 }
 
@@ -109,7 +109,7 @@ impl CallServer {
         ca_provider: CaProvider,
         join_server: JoinServer,
         address_book: watch::Receiver<AddressBook>,
-        tasks: TaskTracker,
+        tasks: Tasks,
         shutdown: CancellationToken,
     ) -> Self {
         let permits = |count| Arc::new(Semaphore::new(count));

@@ -11,10 +11,10 @@ use bytes::Bytes;
 use tokio::runtime::Handle;
 use tokio::sync::mpsc;
 use tokio_util::sync::CancellationToken;
-use tokio_util::task::TaskTracker;
 
 use skein_base::ids::NodeId;
 use skein_base::transport::Lane;
+use skein_io::task::Tasks;
 use skein_mesh::Event;
 use skein_node::Input;
 use skein_node::message::{BadFrame, Message, decode_on};
@@ -42,7 +42,7 @@ pub async fn run(
     mut events: mpsc::Receiver<Event>,
     inputs: PeerInputs,
     call_server: CallServer,
-    tasks: TaskTracker,
+    tasks: Tasks,
     pool: Handle,
     shutdown: CancellationToken,
 ) {

@@ -14,6 +14,7 @@ use tokio::io::{AsyncRead, AsyncWrite};
 use tokio::time::timeout;
 use tokio_util::codec::{FramedRead, FramedWrite, LengthDelimitedCodec};
 
+use skein_io::task;
 use skein_io::{
     Call, Frame, Framing, MAX_CHUNK_BYTES, Session, SessionChannel, SessionEnd, Sessions, Stream, session_pair,
 };
@@ -54,7 +55,7 @@ async fn start_remote(stream: Stream) -> io::Result<Result<SessionChannel, Strin
         return Ok(Err(reason));
     }
     let (near, far) = session_pair();
-    tokio::spawn(forward_frames(reader, writer, far));
+    task::spawn(forward_frames(reader, writer, far));
     Ok(Ok(near))
 }
 

@@ -13,6 +13,7 @@ use tokio::sync::watch;
 
 use skein_base::ids::Revision;
 use skein_handle::Handle;
+use skein_io::task;
 use skein_net::datapath::{self, Reporter, Setup};
 use skein_state::reader::Reader;
 
@@ -64,11 +65,11 @@ fn derive_value<T: Eq + Send + Sync + 'static>(
     compute: impl Fn(&Reader) -> T + Clone + Send + 'static,
 ) -> Derived<T> {
     let ((value_tx, value), (seen_tx, seen), handle) = (watch::channel(None), watch::channel(None), handle.clone());
-    tokio::spawn(async move {
+    task::spawn(async move {
         loop {
             let (view, compute, started) = (handle.snapshot(), compute.clone(), Instant::now());
             let at = view.revision();
-            let Ok((new, mut read)) = tokio::task::spawn_blocking(move || Reader::track(&view, compute)).await else {
+            let Ok((new, mut read)) = task::blocking(move || Reader::track(&view, compute)).await else {
                 return;
             };
             if value_tx.borrow().as_deref() != Some(&new) {

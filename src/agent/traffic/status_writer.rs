@@ -15,6 +15,7 @@ use skein_config::Config;
 use skein_gateway::traefik::ingress_route;
 use skein_handle::Handle;
 use skein_host::clock;
+use skein_io::task;
 use skein_net::proxy::ApplyErrors;
 use skein_node::leads;
 use skein_object::cause::legacy::traffic::is_slow_expression;
@@ -141,7 +142,7 @@ impl StatusWriter {
             let view = self.handle.wait_until(|view| leads(view, &self.node)).await?;
             let (started, now) = (Instant::now(), clock::now().wall);
             let plan = move || Reader::track(&view, |reader| status::redacted_plan(reader, now));
-            let (status_plan, mut read) = tokio::task::spawn_blocking(plan).await.ok()?;
+            let (status_plan, mut read) = task::blocking(plan).await.ok()?;
             let pause = started.elapsed() * 4;
             events.sync(&self.handle, status_plan.notes);
             let due =

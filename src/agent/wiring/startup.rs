@@ -5,7 +5,6 @@ use std::sync::Arc;
 
 use tokio::sync::watch;
 use tokio_util::sync::CancellationToken;
-use tokio_util::task::TaskTracker;
 
 use skein_auth::trust::Role;
 use skein_config::Config;
@@ -13,6 +12,7 @@ use skein_disk::{DataDir, DirFiles};
 use skein_handle::Handle;
 use skein_host::address_book::AddressBook;
 use skein_io::Calls;
+use skein_io::task::Tasks;
 use skein_mesh::{Directory, Mesh};
 use skein_node::DiscoveredAddresses;
 use skein_pki::cluster_ca::CaProvider;
@@ -30,7 +30,7 @@ pub struct StartupContext<'a> {
     /// The data directory.
     pub dir: &'a DataDir,
     /// Tracks all spawned tasks.
-    pub tasks: &'a TaskTracker,
+    pub tasks: &'a Tasks,
     /// The signals that coordinate the steps before shutdown.
     pub stop_signals: &'a ShutdownSignals,
     /// Stops the tasks when cancelled.

@@ -14,6 +14,7 @@ use tokio::sync::oneshot;
 use tokio::time::Instant;
 
 use skein_base::ids::Uid;
+use skein_base::order::IntoMap as _;
 use skein_handle::Handle;
 use skein_node::CARETAKER;
 use skein_object::Key;
@@ -285,7 +286,7 @@ impl NamespaceQueue {
         let all = || ledger.0.iter().chain(&state.own).map(|charge| charge.uid);
         let mut cancelled_uids = lock(&self.cancelled);
         cancelled_uids.retain(|uid| all().any(|known| known == *uid));
-        state.seen = all().map(|uid| (uid, state.seen.get(&uid).copied().unwrap_or(at))).collect();
+        state.seen = all().map(|uid| (uid, state.seen.get(&uid).copied().unwrap_or(at))).into_map();
         let counts = |charge: &Charge| {
             let age = at.duration_since(state.seen[&charge.uid]);
             let is_open = || outstanding(view, charge).is_some_and(|open| !open.is_empty());

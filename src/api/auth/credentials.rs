@@ -11,6 +11,7 @@ use skein_auth::trust::service_account::{self, BadJwt, BoundObject, Claims};
 use skein_auth::trust::token_key::{self, TokenKey};
 use skein_auth::trust::{Issuer, Role, TrustState, User};
 use skein_base::ids::NodeId;
+use skein_base::order::Order as _;
 use skein_base::time::Wall;
 use skein_object::Key;
 use skein_object::kinds::{NODE, POD, SECRET, SERVICE_ACCOUNT};
@@ -86,7 +87,7 @@ impl Tokens {
             (key.member == member.id).then_some(key)
         });
         let mut token_keys: Vec<TokenKey> = published.chain([self.issuer.token_key().clone()]).collect();
-        token_keys.sort_by_key(|key| key.member);
+        token_keys.order_by_key(|key| key.member);
         let members: BTreeSet<NodeId> = trust_state.members.trusted().map(|member| member.id).chain([own]).collect();
         service_account::key_set(&token_keys, members.iter())
     }

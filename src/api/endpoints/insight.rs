@@ -13,6 +13,7 @@ use skein_auth::trust::{TrustState, User};
 use skein_insight::naming::Name;
 use skein_insight::rollback::{Progress, history_kind, propose};
 use skein_insight::{Lookup, Scope, reference, why};
+use skein_io::task;
 use skein_node::partition::Partition;
 use skein_object::{Key, Kind};
 use skein_state::store::Snapshot;
@@ -160,5 +161,5 @@ pub(super) async fn answer(api: &Api, user: &User, question: Question) -> Result
         let _permit = permit;
         capture.with_scope(|scope| question(scope, &capture.user))
     };
-    Ok(respond::value(&tokio::task::spawn_blocking(answer).await.map_err(Status::internal)??))
+    Ok(respond::value(&task::blocking(answer).await.map_err(Status::internal)??))
 }

@@ -17,6 +17,7 @@ use serde_json::json;
 
 use skein_base::features::Feature;
 use skein_io::VolumeOp;
+use skein_io::task;
 use skein_object::Key;
 use skein_state::storage::class::{self, Class};
 use skein_state::storage::disk::{self, StorageNode};
@@ -100,7 +101,7 @@ async fn connect(api: &Api, key: &Key, mut call: Call, op: VolumeOp) -> Result<R
     let opened = skein_io::Call::Volume { volume, primary: primary.clone(), generation, op };
     let node = calls.call(&primary, opened).await;
     let mut node = node.map_err(|why| Status::unavailable(format!("node {primary} does not answer: {why}")))?;
-    tokio::spawn(api.shutdown.clone().run_until_cancelled_owned(async move {
+    task::spawn(api.shutdown.clone().run_until_cancelled_owned(async move {
         if let Ok(client) = upgrade.await {
             let client = &mut TokioIo::new(client);
             tokio::io::copy_bidirectional_with_sizes(client, &mut node, ARCHIVE_BUFFER_BYTES, ANSWER_BUFFER_BYTES)

@@ -18,6 +18,7 @@ use skein_auth::trust::User;
 use skein_handle::Inbox;
 use skein_insight::Scope;
 use skein_insight::what_if::{self, ApiServer, Prediction, Refusal, Sandbox, Scenario, ScenarioError, Write};
+use skein_io::task;
 use skein_node::Review;
 use skein_object::Key;
 use skein_object::cause::Failure;
@@ -75,7 +76,7 @@ pub(super) async fn simulate<T: Send + 'static>(
         let _permit = permit;
         real.with_scope(|scope| work(scope, &mut server))
     };
-    tokio::task::spawn_blocking(run).await.map_err(Status::internal)?
+    task::blocking(run).await.map_err(Status::internal)?
 }
 
 impl Api {

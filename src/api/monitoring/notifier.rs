@@ -14,6 +14,7 @@ use skein_base::time::Mono;
 use skein_http::{Client, Error};
 use skein_insight::notify::{self, Message, Tracker, Webhook};
 use skein_insight::{Finding, ObjectRef, why};
+use skein_io::task;
 use skein_object::{Note, NoteType};
 use skein_state::store::{Change, Entry, Precondition};
 
@@ -91,7 +92,7 @@ impl Notifier {
         }
         let api = Arc::clone(&self.api);
         let problems = move || api.with_scope(&admin(), why::to_announce);
-        let Ok(problems) = tokio::task::spawn_blocking(problems).await else { return MAX_CHECK_INTERVAL };
+        let Ok(problems) = task::blocking(problems).await else { return MAX_CHECK_INTERVAL };
         if let Some(message) = self.tracker.observe(Mono(self.started.elapsed()), webhook.delay, problems) {
             match deliver(&webhook, &message, &self.node).await {
                 Ok(()) => {

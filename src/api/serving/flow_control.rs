@@ -13,6 +13,7 @@ use tokio::time::timeout;
 
 use skein_auth::trust::User;
 use skein_base::ids::Revision;
+use skein_base::order::Order as _;
 use skein_object::flow_control::{self, Arrival, FlowSchema, QueueSet, RequestDigest, Ticket};
 use skein_object::kinds::{FLOW_SCHEMA, PRIORITY_LEVEL_CONFIGURATION};
 use skein_state::store::{Entry, Snapshot};
@@ -126,7 +127,7 @@ impl Config {
             view.list(&FLOW_SCHEMA, None).map(read).map(|(name, uid, spec)| (FlowSchema::new(name, spec), uid));
         let mut schemas: Vec<_> = schemas.filter(|(schema, _)| levels.contains_key(schema.level())).collect();
         // The sort is stable, and the snapshot lists by name.
-        schemas.sort_by_key(|(schema, _)| schema.precedence());
+        schemas.order_by_key(|(schema, _)| schema.precedence());
         Self { at, schemas, levels }
     }
 }

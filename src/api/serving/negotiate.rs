@@ -3,6 +3,7 @@
 use axum::http::HeaderMap;
 use axum::http::header::ACCEPT;
 
+use skein_base::order::Order as _;
 use skein_object::Kind;
 use skein_object::decode::internal_package;
 
@@ -91,7 +92,7 @@ pub fn negotiate(headers: &HeaderMap, offered: &[View]) -> Result<Negotiated, St
         return Ok(Negotiated::PLAIN);
     }
     let mut ranges: Vec<Range<'_>> = accept.split(',').map(Range::parse).filter(|r| r.quality > 0).collect();
-    ranges.sort_by_key(|r| std::cmp::Reverse(r.quality));
+    ranges.order_by_key(|r| std::cmp::Reverse(r.quality));
     let mut wanted = ranges.iter().filter_map(Range::wanted);
     wanted.find(|w| offered.contains(&w.view)).ok_or_else(Status::not_acceptable)
 }

@@ -19,9 +19,9 @@ use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
 use tokio::net::{TcpListener, TcpStream};
 use tokio_rustls::TlsAcceptor;
 use tokio_util::sync::CancellationToken;
-use tokio_util::task::TaskTracker;
 
 use skein_io::conn_limits::{ConnLimiter, ConnPermit, MAX_CONNECTIONS};
+use skein_io::task::Tasks;
 
 use crate::auth::client_certificate::Verifier;
 use crate::auth::credentials::ClientCert;
@@ -170,7 +170,7 @@ impl Server {
     /// Serves connections from `listener` until `shutdown`, then gives in-flight requests [`DRAIN_TIMEOUT`] to finish.
     pub async fn run(self, listener: TcpListener, shutdown: CancellationToken) {
         let server = Arc::new(self);
-        let tasks = TaskTracker::new();
+        let tasks = Tasks::default();
         let watcher = Arc::clone(&server);
         tasks.spawn(shutdown.clone().run_until_cancelled_owned(async move {
             if let Handler::Api(_, clients) = &watcher.handler {

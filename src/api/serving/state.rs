@@ -17,6 +17,7 @@ use skein_auth::trust::User;
 use skein_handle::Handle;
 use skein_io::Containers;
 use skein_io::shares::Shares;
+use skein_io::task;
 use skein_object::Kind;
 
 use crate::admission::charges::Charges;
@@ -133,7 +134,7 @@ impl Api {
         stall_timeout: Duration,
     ) -> Self {
         let hub = Arc::new(Hub::new(handle.snapshots(), stall_timeout));
-        tokio::spawn(Arc::clone(&hub).run(shutdown.clone()));
+        task::spawn(Arc::clone(&hub).run(shutdown.clone()));
         let sessions = Shares::new(MAX_SESSIONS);
         Self {
             handle,

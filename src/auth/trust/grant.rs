@@ -13,6 +13,7 @@ use serde::{Deserialize, Serialize};
 
 use skein_base::crypto::{EncryptionKey, KeyId};
 use skein_base::ids::NodeId;
+use skein_base::order::IntoMap as _;
 
 use super::KeyRing;
 use super::ring::{Grant, KeyEnvelope, digest};
@@ -60,7 +61,7 @@ pub fn encrypt(
     let keys =
         |name: &str| STANDARD.encode(ring.secret_keys.iter().flat_map(|key| key.derive(name).0).collect::<Vec<u8>>());
     let digest = digest_of(&ids, secrets);
-    let content = Content { ring: ids, secrets: secrets.iter().map(|name| (name.clone(), keys(name))).collect() };
+    let content = Content { ring: ids, secrets: secrets.iter().map(|name| (name.clone(), keys(name))).into_map() };
     KeyEnvelope::encrypt(&content, digest, leader, worker)
 }
 

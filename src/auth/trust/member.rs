@@ -17,6 +17,7 @@ use minicbor::{Decode, Encode};
 use serde::{Deserialize, Serialize};
 
 use skein_base::ids::{ClusterId, NodeId};
+use skein_base::order::Order as _;
 use skein_base::time::Wall;
 
 use super::removal::Removal;
@@ -124,7 +125,7 @@ impl Members {
             removals.extend(removal.map(|removal| (member.id, removal)));
             waiting.push((member.clone(), record));
         }
-        waiting.sort_by(|(a, a_raw), (b, b_raw)| (a.joined, a_raw).cmp(&(b.joined, b_raw)));
+        waiting.order_by(|(a, a_raw), (b, b_raw)| (a.joined, a_raw).cmp(&(b.joined, b_raw)));
         let mut table = Self::default();
         // Each pass accepts the records whose signers were accepted in earlier passes.
         loop {

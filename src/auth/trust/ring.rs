@@ -15,6 +15,7 @@ use serde::{Deserialize, Serialize};
 
 use skein_base::crypto::{EncryptionKey, KeyId};
 use skein_base::ids::NodeId;
+use skein_base::order::IntoMap as _;
 use skein_base::time::Wall;
 
 use super::{Ca, CaBundle};
@@ -85,7 +86,7 @@ impl KeyRing {
 
     /// Derives the keys of the given Secrets.
     pub fn grant(&self, secrets: &BTreeSet<String>) -> Grant {
-        let keys = |key: &EncryptionKey| secrets.iter().map(|name| (name.clone(), key.derive(name))).collect();
+        let keys = |key: &EncryptionKey| secrets.iter().map(|name| (name.clone(), key.derive(name))).into_map();
         self.secret_keys.iter().map(|key| (key.id(), keys(key))).collect()
     }
 

@@ -7,6 +7,7 @@ use anyhow::{Context as _, bail, ensure};
 use clap::{Args as _, FromArgMatches as _};
 use serde_json::{Map, Value};
 
+use skein_base::order::IntoMap as _;
 use skein_compose::convert::Secrecy;
 use skein_compose::load::split_command;
 use skein_deploy::compose::namespace::Namespace;
@@ -128,7 +129,7 @@ fn overrides(args: &Run) -> anyhow::Result<Map<String, Value>> {
         Some((name, value)) => Some((name.to_owned(), Value::from(value))),
         None => Some((entry.clone(), std::env::var(entry).ok()?.into())),
     };
-    keys.insert("environment".into(), Value::Object(args.env.iter().filter_map(variable).collect()));
+    keys.insert("environment".into(), Value::Object(args.env.iter().filter_map(variable).into_map()));
     for (key, value) in [("user", &args.user), ("working_dir", &args.workdir)] {
         keys.extend(value.as_deref().map(|value| (key.to_owned(), Value::from(value))));
     }

@@ -8,6 +8,7 @@ use tokio::process::Command;
 use tokio::time::timeout;
 
 use skein_insight::doctor::facts::Observed;
+use skein_io::task;
 
 /// Timeout for one observation of the host.
 pub const HOST_TIMEOUT: Duration = Duration::from_secs(6);
@@ -30,7 +31,7 @@ pub async fn blocking<T: Send + 'static>(
     limit: Duration,
     work: impl FnOnce() -> io::Result<T> + Send + 'static,
 ) -> Observed<T> {
-    observe(limit, async { tokio::task::spawn_blocking(work).await? }).await
+    observe(limit, async { task::blocking(work).await? }).await
 }
 
 /// Runs a command line of plain words, and returns its standard output.

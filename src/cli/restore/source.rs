@@ -9,6 +9,7 @@ use skein_agent::admin::backup::generation::{SavedGeneration, snapshot_name};
 use skein_agent::admin::backup::{BackupDir, objects};
 use skein_agent::admin::join_token;
 use skein_backup::{Claim, Generation, Repository};
+use skein_base::order::Order as _;
 use skein_deploy::compose::import::{self, Archive};
 use skein_insight::text::printable;
 use skein_object::{Key, kinds};
@@ -266,6 +267,6 @@ pub fn candidates(
         );
     }
     // Those that may lack any data come last.
-    all.sort_by_key(|generation| generation.provisional || generation.is_state_only());
+    all.order_by_key(|generation| generation.provisional || generation.is_state_only());
     Ok(all)
 }

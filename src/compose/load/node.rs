@@ -4,6 +4,8 @@ use std::collections::BTreeMap;
 
 use serde_json::Value;
 
+use skein_base::order::IntoMap as _;
+
 use crate::diagnostic::{Error, Position};
 use crate::project::Substituted;
 
@@ -190,7 +192,7 @@ impl Node {
             Data::Float(value) => Value::from(*value),
             Data::Text(text) | Data::Time(text) => Value::from(text.as_str()),
             Data::List(items) => items.iter().map(Self::to_json).collect(),
-            Data::Map(entries) => Value::Object(entries.iter().map(|(k, v)| (k.clone(), v.to_json())).collect()),
+            Data::Map(entries) => Value::Object(entries.iter().map(|(k, v)| (k.clone(), v.to_json())).into_map()),
         }
     }
 }

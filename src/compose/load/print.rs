@@ -2,6 +2,8 @@
 
 use serde_json::{Map, Value, json};
 
+use skein_base::order::Order as _;
+
 use super::json::{each, remove, set_default, text};
 use super::model::schema::PROJECT;
 use super::model::shape::{Kind, Shape};
@@ -16,7 +18,7 @@ pub fn print(project: &Project, options: &Options, format: Format) -> String {
     let mut model = project.model.clone();
     for path in ["services.*.extra_hosts", "services.*.build.extra_hosts"] {
         each(&mut model, path, &mut |hosts| {
-            hosts.as_array_mut().into_iter().for_each(|hosts| hosts.sort_by(|a, b| text(a).cmp(text(b))));
+            hosts.as_array_mut().into_iter().for_each(|hosts| hosts.order_by(|a, b| text(a).cmp(text(b))));
         });
     }
     let printed = match format {

@@ -14,6 +14,7 @@ use serde::Deserialize;
 use serde_json::{Value, json};
 
 use skein_base::ids::Uid;
+use skein_base::order::IntoMap as _;
 use skein_base::time::Now;
 use skein_object::disruption::{self, Ledger};
 use skein_object::{Key, Selector, kinds};
@@ -67,7 +68,7 @@ fn listed_disruptions(status: &Value, pods: &[&Arc<Entry>], now: Now) -> Ledger 
         let at = status["disruptedPods"][&pod.key.name].as_str().filter(|_| !pod.terminating)?;
         disruption::remaining_micros(at, now.wall).map(|_| (pod.key.name.clone(), at.to_owned()))
     };
-    pods.iter().filter_map(listed).collect()
+    pods.iter().filter_map(listed).into_map()
 }
 
 fn healthy(pods: &[&Arc<Entry>], disrupted: &Ledger) -> i32 {

@@ -6,6 +6,7 @@ use std::time::Duration;
 use k8s_openapi::api::core::v1::ResourceQuota;
 use serde_json::{Map, Value, json};
 
+use skein_base::order::IntoMap as _;
 use skein_base::time::Now;
 use skein_object::quota::{Quota, is_counted, may_grow};
 use skein_object::{Key, kinds};
@@ -24,7 +25,7 @@ pub fn reconcile(view: &Snapshot, key: &Key, now: Now) -> Plan {
         return Plan::default();
     };
     let used = Quota::of(quota).used(tally, now.wall);
-    let used: Map<String, Value> = used.into_iter().map(|(name, amount)| (name, amount.to_string().into())).collect();
+    let used: Map<String, Value> = used.into_iter().map(|(name, amount)| (name, amount.to_string().into())).into_map();
     let old = entry.value();
     let status = match old["spec"].get("hard").filter(|_| !used.is_empty()) {
         Some(hard) => json!({"hard": hard, "used": used}),

@@ -11,6 +11,7 @@ use std::sync::Arc;
 use k8s_openapi::api::apps::v1::ControllerRevision;
 use serde_json::{Value, json};
 
+use skein_base::order::Order as _;
 use skein_base::time::Wall;
 use skein_object::decode::zeros::normalized_template;
 use skein_object::time::KubeTime;
@@ -61,7 +62,7 @@ impl Revisions {
         let claimed = owner::claim(view, owner, selector, &kinds::CONTROLLER_REVISION, |_| true);
         let all = claimed.objects.iter().map(|entry| Revision::of(entry, label)).collect();
         let mut revisions = Self { changes: claimed.changes, collisions, all };
-        revisions.all.sort_by(|a, b| a.order().cmp(&b.order()));
+        revisions.all.order_by(|a, b| a.order().cmp(&b.order()));
         revisions.put_current_last(view, owner, label);
         revisions
     }

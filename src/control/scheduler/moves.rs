@@ -3,6 +3,7 @@
 
 use k8s_openapi::api::core::v1::Pod;
 
+use skein_base::order::IntoMap as _;
 use skein_state::storage::disk;
 use skein_state::storage::requests::Move;
 
@@ -26,7 +27,7 @@ pub(super) fn schedule(view: &View, pod: &Pod) -> Option<Result<String, Unschedu
     // Its affinity to the pods that are still stopping would take it back to their node.
     let mut stopping = switchover.pods.iter().filter_map(|uid| cluster.by_uid(*uid)).filter(|it| !it.is_finished());
     let must_wait = stopping.any(|it| it.node.as_ref().is_some_and(|node| disk::is_reachable(cluster, node)));
-    let reasons = misfits.into_iter().map(|reason| (reason, 1)).collect();
+    let reasons = misfits.into_iter().map(|reason| (reason, 1)).into_map();
     must_wait.then_some(Err(Unschedulable { nodes: 1, reasons, preemption: None }))
 }
 

@@ -20,6 +20,7 @@ use std::sync::Arc;
 use k8s_openapi::api::core::v1::Pod;
 use k8s_openapi::api::policy::v1::PodDisruptionBudget;
 
+use skein_base::order::{IntoMap as _, Order as _};
 use skein_base::time::Wall;
 use skein_object::fit::PodRequirements;
 use skein_object::{Key, Selector, disruption};
@@ -130,7 +131,7 @@ fn candidates(view: &View, pod: &Pod) -> (Vec<String>, BTreeMap<Reason, usize>) 
     let reasons = [(Reason::PreemptionUseless, unresolvable), (Reason::NoVictims, spared)]
         .into_iter()
         .filter(|(_, count)| *count > 0);
-    (nodes, reasons.collect())
+    (nodes, reasons.into_map())
 }
 
 /// Returns whether pods preempted for `pod` are still terminating.
@@ -197,7 +198,7 @@ fn select_victims(view: &mut View, pod: &Pod, node: &str) -> Result<Candidate, V
         return Err(why.into_iter().map(normalize_reason).collect());
     }
     charge_budgets(view, &mut removed);
-    removed.sort_by_key(|removed| (removed.is_terminating(), !removed.breaks_budget));
+    removed.order_by_key(|removed| (removed.is_terminating(), !removed.breaks_budget));
     let mut gone = Vec::new();
     for removed in removed {
         let RemovedPod { entry, placement, .. } = &removed;

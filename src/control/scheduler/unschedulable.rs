@@ -3,6 +3,7 @@
 use std::collections::BTreeMap;
 use std::fmt;
 
+use skein_base::order::IntoMap as _;
 use skein_object::cause::Cause;
 
 use super::Reason;
@@ -31,7 +32,7 @@ impl Unschedulable {
     /// Returns the reasons by their part of the message.
     fn counted(&self) -> BTreeMap<String, &Reason> {
         let text = |reason: &Reason, count| if count == 0 { reason.to_string() } else { format!("{count} {reason}") };
-        self.reasons.iter().map(|(reason, count)| (text(reason, *count), reason)).collect()
+        self.reasons.iter().map(|(reason, count)| (text(reason, *count), reason)).into_map()
     }
 }
 

@@ -6,6 +6,7 @@ use std::time::{Duration, Instant};
 use anyhow::{bail, ensure};
 use serde_json::Value;
 
+use skein_base::order::Order as _;
 use skein_base::time::Wall;
 use skein_insight::rollback::Progress;
 use skein_insight::text::{self, printable};
@@ -180,7 +181,7 @@ async fn await_old_versions(updates: &mut [Update<'_>], timeout: Duration) -> St
         }
         // The members of a group share the cause, and the one at fault has the log.
         let mut by_log: Vec<_> = outcomes.iter().collect();
-        by_log.sort_by_key(|(_, it)| it.failure.log.is_empty());
+        by_log.order_by_key(|(_, it)| it.failure.log.is_empty());
         for (_, Outcome { failure, .. }) in by_log {
             if printed.insert(failure.cause.clone()) {
                 let members = outcomes.iter().filter(|(_, it)| it.failure.cause == failure.cause);

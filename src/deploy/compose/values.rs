@@ -6,6 +6,7 @@ use serde::Deserialize;
 use serde_json::Value;
 
 use skein_base::features::Feature;
+use skein_base::order::Order as _;
 use skein_client::Client;
 use skein_compose::convert::{Secrecy, Target, names};
 use skein_object::container_options::docker::BEHAVIOUR;
@@ -106,7 +107,7 @@ fn known_templates(snapshot: &Snapshot, workload: &Value) -> Vec<Value> {
     let mut known = vec![objects::template(workload).clone()];
     if matches!(Policy::of(workload), Ok(Some(_))) {
         let mut revisions: Vec<_> = revisions_of(snapshot, workload).collect();
-        revisions.sort_by_key(|revision| Reverse(snapshot::revision_number(revision)));
+        revisions.order_by_key(|revision| Reverse(snapshot::revision_number(revision)));
         for revision in revisions {
             let mut template =
                 objects::template(revision.get("data").unwrap_or(revision)).as_object().cloned().unwrap_or_default();

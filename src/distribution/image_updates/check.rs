@@ -12,6 +12,7 @@ use tokio::time::{sleep, timeout};
 use skein_base::features::Feature;
 use skein_host::clock;
 use skein_images::{UpdateStep, canonical};
+use skein_io::task;
 use skein_kubelet::pull_secrets;
 use skein_object::{Key, NoteType, kinds, typed};
 use skein_runtime::docker::{RegistrySettings, Source, normalize_image};
@@ -156,7 +157,7 @@ async fn record(updater: &Updater, entry: &Entry, before: &Workload, outcomes: &
 impl Check<'_, '_> {
     async fn run(mut self) -> Vec<Outcome> {
         let (files, workload) = (self.updater.files.clone(), self.workload);
-        let settings = tokio::task::spawn_blocking(move || RegistrySettings::load(&files)).await.unwrap_or_default();
+        let settings = task::blocking(move || RegistrySettings::load(&files)).await.unwrap_or_default();
         let mut outcomes = Vec::new();
         for container in &workload.policy.containers {
             // Pods that are still starting cannot tell which release they run.

@@ -10,6 +10,7 @@ use skein_base::ids::Uid;
 use skein_base::time::Wall;
 use skein_host::clock;
 use skein_images::UpdateStep;
+use skein_io::task;
 use skein_object::{NoteType, kinds};
 use skein_state::store::Entry;
 use skein_updates::images::{APPLY, MAX_TURN, Switch, Workload};
@@ -173,7 +174,7 @@ impl Pull {
     fn start(updater: &Arc<Updater>, update: &Update) -> Self {
         let (result, pods, images) = (Arc::new(OnceLock::new()), updater.pods(&update.entry), update.images());
         let (updater, shared) = (Arc::clone(updater), Arc::clone(&result));
-        let task = tokio::spawn(async move {
+        let task = task::spawn(async move {
             shared.set(pull_on_nodes(&updater, &pods, &images).await).ok();
             updater.pulled.notify_one();
         });

@@ -1,5 +1,7 @@
 //! Evaluation of OpenSSL's cipher lists for the TLS 1.2 suites of rustls. As in nginx, they do not affect TLS 1.3.
 
+use skein_base::order::Order as _;
+
 /// Each suite's IANA number and the names that select it, in OpenSSL's order.
 const SUITES: [(u16, &str); 6] = [
     (0xc02c, "ECDHE-ECDSA-AES256-GCM-SHA384 ECDSA aECDSA AES AES256 AESGCM"),
@@ -22,7 +24,7 @@ pub fn select(list: &str) -> Vec<u16> {
         };
         let named: Vec<_> = SUITES.iter().filter(|(_, own)| is_named(own)).map(|(suite, _)| *suite).collect();
         match word.as_bytes()[0] {
-            b'+' => chosen.sort_by_key(|suite| named.contains(suite)),
+            b'+' => chosen.order_by_key(|suite| named.contains(suite)),
             sign @ (b'!' | b'-') => {
                 chosen.retain(|suite| !named.contains(suite));
                 banned.extend(named.into_iter().filter(|_| sign == b'!'));

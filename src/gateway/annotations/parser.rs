@@ -4,6 +4,7 @@ use std::collections::BTreeMap;
 use std::rc::Rc;
 use std::time::Duration;
 
+use skein_base::order::IntoMap as _;
 use skein_state::reader::{Object, items, text};
 
 use crate::builder::Builder;
@@ -90,7 +91,7 @@ impl<'a> Parser<'a> {
     pub fn new(ingress: &'a Object) -> Self {
         let all = ingress.value["metadata"]["annotations"].as_object().into_iter().flatten();
         let remaining: BTreeMap<_, _> =
-            all.filter_map(|(name, value)| Some((name.strip_prefix(NGINX)?, text(value).trim()))).collect();
+            all.filter_map(|(name, value)| Some((name.strip_prefix(NGINX)?, text(value).trim()))).into_map();
         let effects = Effects { size: remaining.values().map(|value| value.len()).sum(), ..Effects::default() };
         Self { ingress, effects, remaining, invalid: Vec::new(), applied: Vec::new() }
     }

@@ -2,6 +2,7 @@
 
 use std::sync::Arc;
 
+use skein_base::order::IntoMap as _;
 use skein_object::{Key, kinds};
 use skein_state::reader::Reader;
 use skein_topology::settings::Setting;
@@ -30,7 +31,8 @@ pub(super) fn request(reader: &Reader, secret: &Key, providers: &[Arc<DnsProvide
     reader.get(&kinds::NAMESPACE, "", &secret.namespace)?;
     let by = reader.get(&kinds::NAMESPACE, "", SYSTEM)?;
     let zones = providers.iter().flat_map(|provider| &provider.zones);
-    let hosts = zones.flat_map(|zone| [zone.clone(), format!("*.{zone}")]).map(|host| (host, Arc::clone(by))).collect();
+    let hosts =
+        zones.flat_map(|zone| [zone.clone(), format!("*.{zone}")]).map(|host| (host, Arc::clone(by))).into_map();
     let request = CertRequest {
         by: Arc::clone(by),
         secret: secret.clone(),

@@ -5,6 +5,7 @@ use std::sync::Arc;
 
 use serde_json::Value;
 
+use skein_base::order::IntoMap as _;
 use skein_object::{Key, kinds};
 use skein_state::reader::Reader;
 use skein_topology::members::{ACME, Member};
@@ -77,7 +78,7 @@ impl Issuers {
     fn skip_reserved(&self, order: &mut Order) -> Skipped {
         let why = "the cluster does not sign for a name that clients would mistake for the cluster itself";
         let reserved = order.hosts.extract_if(.., |host| is_reserved(host, &self.members));
-        reserved.map(|host| (host, why.to_owned())).collect()
+        reserved.map(|host| (host, why.to_owned())).into_map()
     }
 
     /// Returns whether a request without an annotation goes to the ACME server. One with both public and private

@@ -2,6 +2,7 @@
 
 use serde_json::Value;
 
+use skein_base::order::IntoMap as _;
 use skein_base::time::Wall;
 use skein_object::typed::Metadata;
 use skein_object::{Key, Note, kinds};
@@ -121,7 +122,7 @@ impl Planner<'_> {
         if order.acme.is_some() {
             order.current = secret.and_then(|secret| current(request, order, secret));
             let deferred = |host: &String| Some((host.clone(), Wall(self.state.unproved(order, host)?.until)));
-            order.deferred = order.hosts.iter().filter_map(deferred).collect();
+            order.deferred = order.hosts.iter().filter_map(deferred).into_map();
             order.due = order.next_attempt();
         } else if let Some(secret) = secret
             && Metadata::of_object(secret).annotation(ISSUED_ANNOTATION) == Some(order.terms().as_str())

@@ -3,6 +3,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
+use skein_base::order::IntoMap as _;
 use skein_object::{Key, Note, kinds};
 use skein_state::reader::Object;
 use skein_state::store::Entry;
@@ -35,7 +36,7 @@ impl CertRequest {
         (!secret.is_empty()).then(|| Self {
             by: Arc::clone(&object.entry),
             secret: Key::new(&kinds::SECRET, object.namespace(), secret),
-            hosts: hosts.filter(|host| !host.is_empty()).map(|host| (host, Arc::clone(&object.entry))).collect(),
+            hosts: hosts.filter(|host| !host.is_empty()).map(|host| (host, Arc::clone(&object.entry))).into_map(),
             issuer,
             cert_manager,
             is_optional: *object.entry.key.kind == kinds::INGRESS || ingress_route::is_kind(object.entry.key.kind),

@@ -13,6 +13,7 @@ mod tls;
 
 use serde_json::Value;
 
+use skein_base::order::Order as _;
 use skein_base::transport::Protocol;
 use skein_state::reader::Object;
 use skein_topology::listen::Listen;
@@ -41,7 +42,7 @@ pub(super) fn add(builder: &mut Builder) {
     routes.iter().for_each(|route| compiler.prepare_hosts(route));
     all.iter().for_each(|(ingress, _)| compiler.alias_certificates(ingress));
     all.iter().for_each(|(ingress, _)| compiler.report_default_certificates(ingress));
-    all.sort_by_key(|(_, annotations)| annotations.canary.is_some());
+    all.order_by_key(|(_, annotations)| annotations.canary.is_some());
     all.iter().for_each(|(ingress, annotations)| add_paths(&mut compiler, ingress, annotations));
     all.retain(|(_, annotations)| annotations.canary.is_none());
     all.iter().for_each(|(ingress, annotations)| add_default_backend(&mut compiler, ingress, annotations));

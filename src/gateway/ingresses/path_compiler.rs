@@ -2,6 +2,7 @@
 
 use serde_json::Value;
 
+use skein_base::order::Order as _;
 use skein_object::cause::Failure;
 use skein_state::reader::Object;
 
@@ -119,7 +120,7 @@ impl IngressCompiler<'_, '_> {
         let of_host = self.host_filters.get(&place(ingress, entry.host)).into_iter().flatten();
         let mut all: Vec<_> = of_host.chain(&annotations.effects.filters).cloned().collect();
         all.extend(annotations.paths.filters(ingress, entry.host, &job.location(), annotations.is_guarded()));
-        all.sort_by_key(|(phase, _)| *phase);
+        all.order_by_key(|(phase, _)| *phase);
         let first = all.iter().take_while(|(phase, filter)| *phase < Phase::Limit && !filter.is_guard()).count();
         let mut filters: Vec<_> = all.into_iter().map(|(_, filter)| filter).collect();
         if annotations.paths.secure.unwrap_or_else(|| self.is_secured(entry.host)) {

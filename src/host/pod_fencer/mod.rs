@@ -22,6 +22,7 @@ use std::time::Duration;
 use sha2::{Digest, Sha256};
 
 use skein_base::ids::Uid;
+use skein_base::order::IntoMap as _;
 use skein_base::time::Mono;
 
 use crate::clock;
@@ -188,7 +189,7 @@ fn read(dir: &Path, boot: &str) -> std::io::Result<BTreeMap<Uid, Mono>> {
         let (pod, until) = line.split_once(' ')?;
         Some((pod.parse().ok()?, Mono(Duration::from_micros(until.parse().ok()?))))
     };
-    Ok(lines.filter_map(entry).collect())
+    Ok(lines.filter_map(entry).into_map())
 }
 
 fn boot_id() -> String {

@@ -4,6 +4,7 @@ use std::collections::BTreeSet;
 
 use serde::{Deserialize, Serialize};
 
+use skein_base::order::Order as _;
 use skein_object::typed::{ContainerStatus, Pod};
 use skein_object::{Kind, kinds};
 use skein_state::storage::{disk, replicas};
@@ -176,7 +177,7 @@ fn urls(scope: &Scope<'_>, parts: &Parts<'_>) -> Vec<Address> {
     let mut seen = BTreeSet::new();
     let all = routes.chain(pods).flat_map(|it| addresses::of(scope, it)).filter(|it| seen.insert(it.url.clone()));
     let mut all = Vec::from_iter(all.take(MAX_URLS));
-    all.sort_by_key(|it| it.is_of_node);
+    all.order_by_key(|it| it.is_of_node);
     all
 }
 

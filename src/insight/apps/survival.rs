@@ -5,6 +5,7 @@ use std::path::Path;
 use std::sync::Arc;
 use std::time::Duration;
 
+use skein_base::order::IntoMap as _;
 use skein_object::kinds;
 use skein_object::typed::Pod;
 use skein_recovery::backups::directories::Place;
@@ -50,7 +51,7 @@ impl Survival {
             }
             _ => tally.finish(),
         };
-        Self(apps.iter().cloned().zip(tallies.into_iter().map(finish)).collect())
+        Self(apps.iter().cloned().zip(tallies.into_iter().map(finish)).into_map())
     }
 
     /// Returns a [pending](Answer::is_pending) answer for an app that was not simulated.

@@ -7,6 +7,7 @@ use std::collections::BTreeSet;
 
 use serde_json::{Map, Value};
 
+use skein_base::order::IntoMap as _;
 use skein_object::typed::{Event, ObjectList};
 
 use crate::text::{items, string};
@@ -157,7 +158,7 @@ impl Scrubber {
                     let field = self.scrub_messages(field, matches!(name.as_str(), "message" | "summary" | "evidence"));
                     (name, field)
                 };
-                Value::Object(fields.into_iter().map(scrub).collect())
+                Value::Object(fields.into_iter().map(scrub).into_map())
             }
             other => other,
         }
@@ -181,7 +182,7 @@ fn select(value: &Value, allowed: &[&str]) -> Value {
                 let below: Vec<_> = below.collect();
                 (!below.is_empty()).then(|| (name.clone(), select(field, &below)))
             });
-            Value::Object(kept.collect::<Map<_, _>>())
+            Value::Object(kept.into_map::<Map<_, _>>())
         }
         _ => Value::Null,
     }

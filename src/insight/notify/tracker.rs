@@ -6,6 +6,7 @@ use std::time::Duration;
 use serde_json::Value;
 use sha2::{Digest as _, Sha256};
 
+use skein_base::order::{IntoMap as _, Order as _};
 use skein_base::time::Mono;
 use skein_object::typed::Metadata;
 use skein_updates::rollback::{ROLLBACK_FAILED, ROLLED_BACK, UNDECIDED};
@@ -59,7 +60,7 @@ impl Tracker {
         let annotations = Metadata::of_object(secret).annotations().iter();
         let records = annotations.filter(|(name, _)| name.starts_with(ANNOTATION_PREFIX));
         let parse = |(name, text): (&str, &str)| Some((name.to_owned(), serde_json::from_str(text).ok()?));
-        self.announced = records.filter_map(parse).collect();
+        self.announced = records.filter_map(parse).into_map();
     }
 
     /// Records the announced problems in the Secret.
@@ -82,7 +83,7 @@ impl Tracker {
     /// Takes the current problems, and returns the message that is due. Until it is [delivered](Self::delivered), its
     /// content is due again.
     pub fn observe(&mut self, now: Mono, delay: Duration, problems: Vec<Finding>) -> Option<Message> {
-        let current: BTreeMap<String, Finding> = problems.into_iter().map(|it| (annotation(&it), it)).collect();
+        let current: BTreeMap<String, Finding> = problems.into_iter().map(|it| (annotation(&it), it)).into_map();
         // A worse problem of an object, such as a node that does not respond, hides its others without ending them.
         let hides = |it: &&Finding| it.severity == Severity::Problem && !it.object.name.is_empty();
         let broken: BTreeSet<&ObjectRef> = current.values().filter(hides).map(|it| &it.object).collect();
@@ -105,7 +106,7 @@ impl Tracker {
             !self.announced.contains_key(name) && (is_incident(&it.cause) || now.since(self.seen[name].first) >= delay)
         };
         let mut firing: Vec<Finding> = current.into_iter().filter(is_due).map(|(_, it)| it).collect();
-        firing.sort_by(|a, b| order(a).cmp(&order(b)));
+        firing.order_by(|a, b| order(a).cmp(&order(b)));
         let firing = self.admit(firing);
         let is_empty = firing.is_empty() && resolved.is_empty();
         (!is_empty && self.may_send(now)).then_some(Message { firing, resolved, verdicts: Vec::new() })

@@ -7,6 +7,8 @@ use base64::engine::general_purpose::STANDARD;
 use serde_json::Value;
 use url::Url;
 
+use skein_base::order::Order as _;
+
 use crate::text::printable;
 
 /// The time that a problem lasts before it is announced, unless the Secret says otherwise.
@@ -106,7 +108,7 @@ impl Webhook {
         let decoded = |secret| percent_encoding::percent_decode_str(secret).decode_utf8_lossy().into_owned();
         let mut secrets: Vec<String> = secrets.flat_map(|secret| [secret.to_owned(), decoded(secret)]).collect();
         // A short word inside a long one would break it up, and leave the rest readable.
-        secrets.sort_by_key(|secret| std::cmp::Reverse(secret.len()));
+        secrets.order_by_key(|secret| std::cmp::Reverse(secret.len()));
         for secret in secrets {
             reason = reason.replace(&secret, "***");
         }

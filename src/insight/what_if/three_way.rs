@@ -5,6 +5,7 @@ use std::collections::BTreeSet;
 
 use serde_json::{Map, Value, json};
 
+use skein_base::order::IntoMap as _;
 use skein_object::schema::{Field, Struct};
 
 use crate::text::items;
@@ -16,7 +17,7 @@ const UNIONS: [&str; 3] = ["DeploymentStrategy", "Volume", "PodResourceClaim"];
 pub fn patch(last_applied: &Value, manifest: &Value, shape: Option<&'static Struct>) -> Value {
     let Some(wanted) = manifest.as_object() else { return manifest.clone() };
     let dropped = last_applied.as_object().into_iter().flatten().filter(|(name, _)| !wanted.contains_key(*name));
-    let mut members: Map<String, Value> = dropped.map(|(name, _)| (name.clone(), Value::Null)).collect();
+    let mut members: Map<String, Value> = dropped.map(|(name, _)| (name.clone(), Value::Null)).into_map();
     for (name, value) in wanted {
         let field = shape.and_then(|shape| shape.field(name));
         match (field, value) {
@@ -57,7 +58,7 @@ fn merge_list(members: &mut Map<String, Value>, name: &str, field: &Field, last_
         return;
     }
     let earlier: std::collections::BTreeMap<String, &Value> =
-        last_applied.iter().map(|it| (identity(it), it)).collect();
+        last_applied.iter().map(|it| (identity(it), it)).into_map();
     let patched = wanted.iter().map(|item| {
         patch(earlier.get(&identity(item)).copied().unwrap_or(&Value::Null), item, field.shape.inner_struct())
     });

@@ -5,6 +5,7 @@ use std::collections::BTreeMap;
 use k8s_openapi::api::core::v1::Event;
 
 use skein_base::features::Feature;
+use skein_base::order::IntoMap as _;
 use skein_object::kinds::{EVENT, NAMESPACE};
 use skein_state::locks::{ANNOTATION, POSSIBLE_LOCK, Verdict, annotate_command, classify};
 use skein_state::store::Entry;
@@ -32,7 +33,7 @@ pub fn problems(scope: &Scope<'_>, namespace: Option<&str>) -> Vec<Finding> {
         .filter_map(|event| scope.snapshot.by_uid(event.typed::<Event>()?.involved_object.uid?.parse().ok()?))
         .filter(|entry| namespace.is_none_or(|name| entry.key.namespace == name) && scope.may_get(&entry.key))
         .map(|entry| (&entry.key, entry))
-        .collect();
+        .into_map();
     objects.into_values().filter_map(|entry| unmarked(scope, entry)).collect()
 }
 

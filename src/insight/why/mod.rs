@@ -16,6 +16,7 @@ pub(crate) mod support;
 pub(crate) mod traffic;
 mod workloads;
 
+use skein_base::order::Order as _;
 use skein_gateway::traefik::{GROUP, LEGACY_GROUP};
 use skein_object::{Key, kinds};
 use skein_recovery::drill;
@@ -134,7 +135,7 @@ pub fn to_announce(scope: &Scope<'_>) -> Vec<Finding> {
 }
 
 fn report(mut findings: Vec<Finding>) -> Report {
-    findings.sort_by_key(|finding| finding.severity);
+    findings.order_by_key(|finding| finding.severity);
     let omitted = findings.len().saturating_sub(MAX_FINDINGS);
     findings.truncate(MAX_FINDINGS);
     findings.iter_mut().for_each(|finding| finding.shorten(MAX_EVIDENCE_LINES));

@@ -4,6 +4,7 @@ use std::time::Duration;
 
 use memchr::memmem::Finder;
 
+use skein_base::order::Order as _;
 use skein_object::kinds::{
     CONFIG_MAP, CRON_JOB, DAEMON_SET, DEPLOYMENT, INGRESS, JOB, NAMESPACE, POD, SECRET, SERVICE, STATEFUL_SET,
 };
@@ -105,7 +106,7 @@ fn similar<'a>(scope: &Scope<'a>, key: &Key) -> Vec<&'a Key> {
     };
     let neighbours = scope.list(key.kind, Some(&key.namespace)).into_iter().map(|entry| &entry.key);
     let mut ranked: Vec<_> = neighbours.filter_map(|other| Some((rank(&other.name)?, other))).collect();
-    ranked.sort_by_key(|(rank, _)| *rank);
+    ranked.order_by_key(|(rank, _)| *rank);
     ranked.into_iter().map(|(_, other)| other).collect()
 }
 

@@ -4,6 +4,7 @@ use std::collections::BTreeMap;
 
 use k8s_openapi::api::core::v1::Container;
 
+use skein_base::order::IntoMap as _;
 use skein_object::validation::names;
 
 use crate::action::{ContainerState, ListedContainer};
@@ -39,7 +40,7 @@ impl DeviceClaim {
                 let amount = request(container, name)?.value();
                 (amount > 0).then(|| (name.clone(), usize::try_from(amount).unwrap_or(usize::MAX)))
             })
-            .collect();
+            .into_map();
         Self { obstacle: (!requests.is_empty()).then_some(Obstacle::Undecided), requests, assigned: Assignment::new() }
     }
 
@@ -72,7 +73,7 @@ impl DeviceClaim {
         let requested = self.requests.iter().filter_map(|(name, count)| {
             Some((name.clone(), newest.plugin_devices.get(name)?.iter().take(*count).cloned().collect()))
         });
-        self.assigned = requested.collect();
+        self.assigned = requested.into_map();
     }
 
     pub(super) fn ids<'a>(&'a self, resource: &str) -> impl Iterator<Item = &'a String> + use<'a> {

@@ -14,6 +14,7 @@ use std::collections::BTreeMap;
 use std::time::Duration;
 
 use skein_base::ids::Uid;
+use skein_base::order::IntoMap as _;
 use skein_base::time::Mono;
 use skein_object::NoteType::{self, Normal, Warning};
 use skein_object::{Key, Note, kinds};
@@ -109,7 +110,7 @@ impl DevicePlugins {
             capacity: if resource.expires.is_some_and(|at| at <= now) { 0 } else { resource.health.len() },
             allocatable: resource.healthy().count(),
         };
-        self.resources.iter().map(|(name, resource)| (name.clone(), count(resource))).collect()
+        self.resources.iter().map(|(name, resource)| (name.clone(), count(resource))).into_map()
     }
 
     /// Returns whether the resource `name` has a plugin that is not connected.

@@ -16,6 +16,7 @@ use tokio_util::task::TaskTracker;
 
 use skein_base::ids::NodeId;
 use skein_base::transport::Protocol;
+use skein_io::task;
 use skein_io::{Call, Stream};
 use skein_routing::policy::SEALED_METRIC;
 use skein_topology::listen::Listen;
@@ -267,7 +268,7 @@ impl Process {
         let web = Arc::clone(&self.session.routes.borrow().web);
         let (applied, errors) = self.session.applied.borrow().clone();
         // Parsing many certificates must not hold up traffic.
-        let mut metrics = tokio::task::spawn_blocking(move || self.gateway_stats.collect(&web)).await?;
+        let mut metrics = task::blocking(move || self.gateway_stats.collect(&web)).await?;
         for scratch in applied.policy.sealed.keys() {
             let sealed = metrics.gauge(SEALED_METRIC, "Whether the firewall seals the namespace of a restore drill.");
             sealed.add(&[("scratch", scratch)], errors.firewall.is_none());

@@ -20,6 +20,7 @@ use tokio::io::{AsyncRead, AsyncWrite, AsyncWriteExt, Interest};
 use tokio::net::UnixStream;
 
 use skein_base::ids::NodeId;
+use skein_io::task;
 use skein_io::{Call, Framing};
 use skein_routing::delta::Delta;
 use skein_routing::writers::Generations;
@@ -140,7 +141,7 @@ pub async fn receive<T: DeserializeOwned + Send + 'static>(stream: &mut (impl As
     let bytes = FRAMING.read(stream).await?;
     let is_small = bytes.len() < MAX_INLINE_PARSE_BYTES;
     let parse = move || Ok(serde_json::from_slice(&bytes)?);
-    if is_small { parse() } else { tokio::task::spawn_blocking(parse).await? }
+    if is_small { parse() } else { task::blocking(parse).await? }
 }
 
 pub(super) async fn send_file(stream: &UnixStream, file: &(impl AsFd + Sync)) -> io::Result<()> {

@@ -14,6 +14,7 @@ use serde::{Deserialize, Serialize};
 use tokio::sync::watch;
 
 use skein_base::transport::Protocol;
+use skein_io::task;
 use skein_routing::Routes;
 use skein_routing::host_listeners::{Ports, Tracker};
 use skein_routing::port_claims::{PortClaim, PortHistory};
@@ -82,7 +83,7 @@ impl HostPorts {
     /// Looks for other programs on the host whose address is `address`. Returns whether anything has changed. A Service
     /// without endpoints is checked too, or it could wait with them until the port is free.
     pub async fn scan(&mut self, address: Option<Ipv4Addr>) -> bool {
-        let Ok(all) = tokio::task::spawn_blocking(socket_table::read).await else { return false };
+        let Ok(all) = task::blocking(socket_table::read).await else { return false };
         let (own, foreign): (Vec<_>, Vec<_>) = all.iter().partition(|socket| self.own.contains(&socket.inode));
         self.own = own.iter().map(|socket| socket.inode).collect();
         let foreign: Vec<_> = foreign.iter().map(|socket| (socket.protocol, socket.address)).collect();
@@ -116,7 +117,7 @@ fn is_taken(listen: Listen, own: Option<Ipv4Addr>, foreign: &[(Protocol, SocketA
 async fn write_changes(file: PathBuf, mut states: watch::Receiver<State>) {
     while states.changed().await.is_ok() {
         let (path, state) = (file.clone(), states.borrow_and_update().clone());
-        if let Ok(Err(error)) = tokio::task::spawn_blocking(move || write(&path, &state)).await {
+        if let Ok(Err(error)) = task::blocking(move || write(&path, &state)).await {
             tracing::warn!(%error, "failed to write {}; a reboot would forget refused ports", file.display());
             tokio::time::sleep(WRITE_RETRY_INTERVAL).await;
             // Once the proxy has stopped, the file is its successor's.

@@ -10,6 +10,8 @@ use nix::net::if_::InterfaceFlags;
 use nix::sys::socket::{LinkAddr, setsockopt};
 use nix::{libc, setsockopt_impl, sockopt_impl};
 
+use skein_base::order::Order as _;
+
 /// A running broadcast interface, with one of its networks.
 pub(super) struct Link {
     pub network: Ipv4Net,
@@ -34,7 +36,7 @@ pub(super) fn all() -> Vec<Link> {
         })
     };
     let mut links: Vec<_> = all.iter().filter_map(link).collect();
-    links.sort_by_key(|link| link.is_wireless);
+    links.order_by_key(|link| link.is_wireless);
     links
 }
 

@@ -20,6 +20,7 @@ use tokio_util::sync::CancellationToken;
 use skein_base::transport::Protocol;
 use skein_io::Calls;
 use skein_io::iptables::FirewallError;
+use skein_io::task;
 use skein_routing::Routes;
 use skein_routing::host_listeners::Ports;
 use skein_routing::machine::Machine;
@@ -355,7 +356,7 @@ impl Proxy {
             return BlockedServices::new();
         }
         let (blocked_services, blocker) =
-            tokio::task::spawn_blocking(move || (blocker.update(&routes), blocker)).await.unwrap_or_default();
+            task::blocking(move || (blocker.update(&routes), blocker)).await.unwrap_or_default();
         self.blocker = blocker;
         blocked_services
     }

@@ -8,6 +8,7 @@ use std::net::SocketAddrV4;
 use skein_auth::trust::member::MAX_MEMBER_BYTES;
 use skein_auth::trust::{Member, Members, SignedMember, VerifiedMember, advertised};
 use skein_base::ids::{ClusterId, NodeId, PersistId};
+use skein_base::order::IntoMap as _;
 use skein_base::time::{Mono, Now, ScaledClock};
 use skein_consensus::membership::{self, Membership, Output, State};
 use skein_object::{Key, kinds};
@@ -235,7 +236,7 @@ impl Peers {
             (member.id, PeerAddresses { name: member.name.clone(), addresses, advertised, discovered })
         };
         let directory: BTreeMap<_, _> =
-            self.members.iter().filter(|m| m.id != me && !self.limiter.is_banned(&m.id)).map(peer).collect();
+            self.members.iter().filter(|m| m.id != me && !self.limiter.is_banned(&m.id)).map(peer).into_map();
         let is_new = directory != self.directory;
         if is_new {
             self.directory = directory.clone();

@@ -16,6 +16,7 @@ use std::time::Duration;
 use skein_auth::trust::{Members, Removal, Role};
 use skein_base::features::Feature;
 use skein_base::ids::NodeId;
+use skein_base::order::IntoMap as _;
 use skein_base::time::{Mono, Now};
 use skein_state::store::record::{Body, Record};
 use skein_state::store::{RecordId, Store};
@@ -72,7 +73,7 @@ pub(super) fn void_reason<'a>(
 /// use.
 pub(super) fn validity_filter<'a>(members: &'a Members, store: &Store) -> impl Fn(&Record) -> bool + use<'a> {
     let named = members.removed().filter_map(|(_, removal)| removal.manifest.map(RecordId));
-    let manifests: BTreeMap<_, _> = named.filter_map(|id| Some((id, store.manifest(id)?.clone()))).collect();
+    let manifests: BTreeMap<_, _> = named.filter_map(|id| Some((id, store.manifest(id)?.clone()))).into_map();
     move |record| void_reason(members, |id| manifests.get(&id), record).is_none()
 }
 

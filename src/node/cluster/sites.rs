@@ -3,6 +3,7 @@
 use std::time::Duration;
 
 use skein_base::features::Feature;
+use skein_base::order::IntoMap as _;
 use skein_base::time::Now;
 use skein_consensus::election::{IdleIntervals, SlowLink};
 use skein_object::{Key, kinds};
@@ -49,7 +50,7 @@ impl Cluster {
             remote_voter: scaled(REMOTE_VOTER_INTERVAL),
             remote_learner: scaled(REMOTE_LEARNER_INTERVAL),
         });
-        self.leadership.election.set_links(membership.slow_links().map(link).collect(), intervals);
+        self.leadership.election.set_links(membership.slow_links().map(link).into_map(), intervals);
         self.caretaker.heartbeat_delay =
             if membership.has_several_sites() { REMOTE_LEARNER_INTERVAL * pace.membership } else { Duration::ZERO };
     }

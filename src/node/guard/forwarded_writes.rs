@@ -11,6 +11,7 @@ use serde_json::{Map, Value};
 
 use skein_auth::trust::ring::digest;
 use skein_auth::trust::{Declined, Member};
+use skein_base::order::IntoMap as _;
 use skein_base::time::{Mono, Now};
 use skein_object::{Key, kinds};
 use skein_state::store::{Author, Change, Committed, Entry, Rejected, Snapshot};
@@ -93,7 +94,7 @@ fn merge_patch(from: &Value, to: Value) -> Value {
     match (from.as_object(), to) {
         (Some(from), Value::Object(to)) => {
             let mut patch: Map<_, _> =
-                from.keys().filter(|name| !to.contains_key(*name)).map(|name| (name.clone(), Value::Null)).collect();
+                from.keys().filter(|name| !to.contains_key(*name)).map(|name| (name.clone(), Value::Null)).into_map();
             for (name, value) in to.into_iter().filter(|(name, value)| from.get(name) != Some(value)) {
                 let value = merge_patch(from.get(&name).unwrap_or(&Value::Null), value);
                 patch.insert(name, value);

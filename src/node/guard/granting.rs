@@ -17,6 +17,7 @@ use skein_auth::trust::ring::KeyEnvelope;
 use skein_auth::trust::{KeyRing, Member};
 use skein_base::crypto::{EncryptionKey, KeyId};
 use skein_base::ids::{NodeId, Uid};
+use skein_base::order::Order as _;
 use skein_base::time::Mono;
 use skein_consensus::election::Registers;
 use skein_object::{Key, Note, NoteType};
@@ -97,7 +98,7 @@ impl Granting {
                 due.push((worker.polled, *member, is_stale.then_some(inputs)));
             }
         }
-        due.sort_by_key(|(polled, ..)| *polled);
+        due.order_by_key(|(polled, ..)| *polled);
         let mut outputs = Vec::new();
         for (_, member, inputs) in due.into_iter().take(MAX_WORKERS_PER_POLL) {
             let worker = self.workers.entry(member.id).or_default();

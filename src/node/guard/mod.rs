@@ -45,6 +45,7 @@ use skein_auth::trust::{KeyRing, TrustState};
 use skein_base::crypto::EncryptionKey;
 use skein_base::features::Feature;
 use skein_base::ids::{NodeId, Uid};
+use skein_base::order::IntoMap as _;
 use skein_base::time::Now;
 use skein_consensus::election::{RECOVERY, Registers};
 use skein_state::store::SecretKeys;
@@ -163,7 +164,7 @@ impl Node {
             records: self.cluster.leadership.member_records().cloned().collect(),
             summary,
             ring: current_ring.or_else(|| guard.trust_state.ring.clone()),
-            credentials: Credentials(entries.collect()),
+            credentials: Credentials(entries.into_map()),
             slow: registers.get(PACE_REGISTER).is_some_and(|register| !register.value.is_empty()),
             level: self.cluster.leadership.level(),
             recovery: registers.get(RECOVERY).map(|register| Uid::derived(&[&register.value])),

@@ -5,6 +5,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use skein_auth::trust::grant;
 use skein_base::ids::{Revision, Uid};
+use skein_base::order::Order as _;
 use skein_kubelet::secrets_of;
 use skein_object::{Key, Selector, kinds};
 use skein_state::store::{Entry, SecretKeys, Snapshot};
@@ -66,7 +67,7 @@ impl Needs {
             }
         };
         let mut pods: Vec<_> = self.0.iter().collect();
-        pods.sort_by(|(_, a), (_, b)| a.created.cmp(&b.created));
+        pods.order_by(|(_, a), (_, b)| a.created.cmp(&b.created));
         for (uid, pod) in pods {
             let existing = pod.secrets.iter().filter(|key| view.get(key).is_some() || view.is_undecryptable(key));
             add(&pod.key, *uid, existing.map(SecretKeys::name_of).collect());

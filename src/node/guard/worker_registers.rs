@@ -8,6 +8,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use skein_auth::trust::ring::{KeyEnvelope, json};
 use skein_auth::trust::{KeyRing, Member, grant};
 use skein_base::features::Feature;
+use skein_base::order::IntoMap as _;
 use skein_base::time::Now;
 use skein_consensus::election::{MAX_ALL, MAX_VALUE, REGISTER_OVERHEAD_BYTES, Registers};
 use skein_object::{Key, kinds};
@@ -83,7 +84,7 @@ impl Node {
         }
         let trust_state = self.trust_state();
         let workers: BTreeMap<String, &Member> =
-            trust_state.members.workers().map(|worker| (KeyEnvelope::register(&worker.id), worker)).collect();
+            trust_state.members.workers().map(|worker| (KeyEnvelope::register(&worker.id), worker)).into_map();
         let evicted = evictions(self.cluster.leadership.registers(), workers.keys(), &writes);
         for worker in evicted.iter().filter_map(|name| workers.get(name)) {
             self.log_register(now, worker);

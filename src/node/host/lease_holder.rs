@@ -8,6 +8,7 @@ use std::collections::BTreeMap;
 use std::time::Duration;
 
 use skein_base::ids::Uid;
+use skein_base::order::IntoMap as _;
 use skein_base::time::{Mono, Now};
 use skein_kubelet::{SlotClaim, SlotClaims};
 use skein_object::hold::Slot;
@@ -84,13 +85,13 @@ impl LeaseHolder {
             Some((known, number)) if *known == pod => *number,
             _ => self.number,
         };
-        self.wanted = chosen.into_iter().map(|(s, c)| (s.clone(), (c.pod, since(s, c.pod)))).collect();
+        self.wanted = chosen.into_iter().map(|(s, c)| (s.clone(), (c.pod, since(s, c.pod)))).into_map();
         let wanted = &self.wanted;
         self.leases.retain(|pod, _| wanted.values().any(|(wanted, _)| wanted == pod));
         SlotReport {
             number: self.number,
             complete: claims.complete && !has_duplicates,
-            slots: self.wanted.iter().map(|(slot, (pod, _))| (slot.clone(), *pod)).collect(),
+            slots: self.wanted.iter().map(|(slot, (pod, _))| (slot.clone(), *pod)).into_map(),
         }
     }
 

@@ -5,6 +5,8 @@ use std::sync::Arc;
 
 use serde_json::Value;
 
+use skein_base::order::IntoMap as _;
+
 use crate::Kind;
 use crate::kinds::{NAMESPACE, SERVED};
 use crate::selector::{BadSelector, Selector};
@@ -173,7 +175,7 @@ pub fn served_versions(kind: &'static Kind) -> impl Iterator<Item = &'static Kin
 
 fn labels(object: &Value) -> BTreeMap<String, String> {
     let labels = object["metadata"]["labels"].as_object().into_iter().flatten();
-    labels.filter_map(|(k, v)| Some((k.clone(), v.as_str()?.to_owned()))).collect()
+    labels.filter_map(|(k, v)| Some((k.clone(), v.as_str()?.to_owned()))).into_map()
 }
 
 #[cfg(test)]

@@ -2,6 +2,8 @@
 
 use serde_json::{Value, json};
 
+use skein_base::order::Order as _;
+
 use crate::cel::{Purpose, StaticType};
 use crate::kinds::SERVED;
 use crate::{Kind, schema};
@@ -55,7 +57,7 @@ fn named_kinds(rules: &Value) -> Vec<&'static Kind> {
         items(rules).any(|rule| fields.iter().all(|(list, name)| items(&rule[list]).any(|item| item == name)))
     };
     let mut kinds: Vec<&Kind> = SERVED.iter().copied().filter(is_named).collect();
-    kinds.sort_by_key(|kind| (kind.group, kind.version, kind.kind));
+    kinds.order_by_key(|kind| (kind.group, kind.version, kind.kind));
     kinds.truncate(MAX_KINDS);
     kinds
 }

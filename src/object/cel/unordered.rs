@@ -3,6 +3,8 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::rc::Rc;
 
+use skein_base::order::IntoMap as _;
+
 use crate::schema::ListType;
 
 use super::functions::display;
@@ -10,14 +12,15 @@ use super::value::{List, Val, values_equal};
 
 /// Compares lists of the same length regardless of order.
 pub fn equal(list_type: &ListType, a: &List<'_>, b: &List<'_>) -> bool {
-    let known: BTreeMap<_, _> = a.iter().map(|item| (key(list_type, &item), item)).collect();
+    let known: BTreeMap<_, _> = a.iter().map(|item| (key(list_type, &item), item)).into_map();
     b.iter().all(|item| known.get(&key(list_type, &item)).is_some_and(|own| values_equal(own, &item)))
 }
 
 /// Appends the elements of `b` whose keys are new. The others replace those of `a` in place.
 pub fn union<'a>(list_type: &'a ListType, a: &List<'a>, b: &List<'a>) -> List<'a> {
     let mut items: Vec<_> = a.iter().collect();
-    let mut positions: BTreeMap<_, _> = items.iter().enumerate().map(|(at, item)| (key(list_type, item), at)).collect();
+    let mut positions: BTreeMap<_, _> =
+        items.iter().enumerate().map(|(at, item)| (key(list_type, item), at)).into_map();
     for item in b.iter() {
         let at = *positions.entry(key(list_type, &item)).or_insert(items.len());
         match items.get_mut(at) {

@@ -11,6 +11,8 @@ use std::ops::RangeInclusive;
 
 use serde_json::Value;
 
+use skein_base::order::IntoMap as _;
+
 use crate::sysctl;
 use crate::validation::quoted;
 
@@ -90,7 +92,7 @@ pub fn parse(text: &str) -> Result<Vec<(String, ContainerOptions)>, String> {
 
 /// Formats options as the annotation's value.
 pub fn format(all: Vec<(String, ContainerOptions)>) -> String {
-    Value::Object(all.into_iter().map(|(name, options)| (name, options.0)).collect()).to_string()
+    Value::Object(all.into_iter().map(|(name, options)| (name, options.0)).into_map()).to_string()
 }
 
 impl ContainerOptions {

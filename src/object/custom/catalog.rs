@@ -5,6 +5,8 @@ use std::sync::Arc;
 
 use serde_json::{Value, json};
 
+use skein_base::order::Order as _;
+
 use crate::kinds::{KINDS, Kind};
 
 use super::definition::Definition;
@@ -30,7 +32,7 @@ impl Catalog {
     /// Builds the catalog. The order of `definitions` does not affect the result.
     pub fn of(definitions: impl IntoIterator<Item = Arc<Definition>>) -> Self {
         let mut all: Vec<_> = definitions.into_iter().filter(|d| !is_builtin(&d.group)).collect();
-        all.sort_by(|a, b| a.seniority().cmp(&b.seniority()));
+        all.order_by(|a, b| a.seniority().cmp(&b.seniority()));
         let mut catalog = Self::default();
         for definition in all {
             if catalog.name_conflicts(&definition).is_empty() {
@@ -79,7 +81,7 @@ impl Catalog {
             }
         }
         groups.retain(|_, versions| !versions.is_empty());
-        groups.values_mut().for_each(|versions| versions.sort_by(|a, b| super::order::compare(a, b)));
+        groups.values_mut().for_each(|versions| versions.order_by(|a, b| super::order::compare(a, b)));
         groups
     }
 

@@ -5,6 +5,7 @@ use std::sync::Arc;
 use serde::{Deserialize, Serialize};
 use serde_json::Value;
 
+use skein_base::order::Order as _;
 use skein_packed::Packed;
 
 use super::storage::Storage;
@@ -93,7 +94,7 @@ impl Definition {
         let all = crd["spec"]["versions"].as_array().into_iter().flatten().enumerate();
         let version = |(index, json)| Version::of(&definition, namespaced, json, (Arc::clone(&storage), index));
         definition.versions = all.filter(|(_, v)| v["served"] == true).filter_map(version).map(Arc::new).collect();
-        definition.versions.sort_by(|a, b| super::order::compare(a.kind.version, b.kind.version));
+        definition.versions.order_by(|a, b| super::order::compare(a.kind.version, b.kind.version));
         Some(definition)
     }
 

@@ -5,6 +5,8 @@ use std::collections::BTreeMap;
 
 use serde_json::{Map, Number, Value};
 
+use skein_base::order::IntoMap as _;
+
 use crate::schema::ListType;
 use crate::validation::{Cause, CauseReason, display_value};
 
@@ -92,7 +94,7 @@ impl<'a> Correlator<'a> {
     pub(super) fn of(schema: &'a Schema, old: Option<&'a Value>) -> Self {
         let (list, is_keyed) = (&schema.list, matches!(schema.list, ListType::Map(_)));
         let items = old.and_then(Value::as_array).filter(|_| is_keyed).into_iter().flatten();
-        Self { list, old: items.map(|item| (identity(list, item).to_string(), item)).collect() }
+        Self { list, old: items.map(|item| (identity(list, item).to_string(), item)).into_map() }
     }
 
     /// Returns the old element that has the keys of `item`.
@@ -104,7 +106,7 @@ impl<'a> Correlator<'a> {
 /// Returns what distinguishes an element of a `set` or `map` list.
 fn identity(list: &ListType, item: &Value) -> Value {
     let ListType::Map(keys) = list else { return item.clone() };
-    keys.iter().filter_map(|key| Some((key.clone(), item.get(key)?.clone()))).collect::<Map<_, _>>().into()
+    keys.iter().filter_map(|key| Some((key.clone(), item.get(key)?.clone()))).into_map::<Map<_, _>>().into()
 }
 
 fn is_integer(float: f64) -> bool {

@@ -4,6 +4,8 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use serde_json::{Value, json};
 
+use skein_base::order::IntoMap as _;
+
 use crate::{Kind, kinds};
 
 use super::core::spec_of;
@@ -130,7 +132,7 @@ fn node_ports(spec: &mut Members, old: &Value) {
     };
     let before = old["ports"].as_array().into_iter().flatten().filter_map(Value::as_object);
     let before = before.filter_map(|port| Some((identities(port), port.get("nodePort")?.as_i64()?)));
-    let known: BTreeMap<_, _> = before.flat_map(|(ids, node_port)| ids.map(|id| (id, node_port))).collect();
+    let known: BTreeMap<_, _> = before.flat_map(|(ids, node_port)| ids.map(|id| (id, node_port))).into_map();
     let requested = node_ports_of(spec.get("ports"));
     let mut kept = BTreeSet::new();
     for by in 0..2 {

@@ -2,6 +2,7 @@
 
 use serde_json::{Value, json};
 
+use skein_base::order::IntoMap as _;
 use skein_base::time::Wall;
 
 use crate::Kind;
@@ -170,7 +171,7 @@ fn condition_times(status: &mut Members, old: &Value, now: &Value) {
             c.get("lastTransitionTime").filter(|time| time.is_string())?,
         ))
     });
-    let before: std::collections::BTreeMap<_, _> = before.collect();
+    let before: std::collections::BTreeMap<_, _> = before.into_map();
     for condition in each(status, "conditions") {
         let since = before.get(&id(text_of(condition, "type"), text_of(condition, "status"))).copied().unwrap_or(now);
         fill(condition, "lastUpdateTime", now.clone());

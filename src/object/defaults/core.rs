@@ -6,6 +6,7 @@ use serde_json::{Value, json};
 use sha2::{Digest, Sha256};
 
 use skein_base::ids::Uid;
+use skein_base::order::IntoMap as _;
 
 use crate::decode::zeros;
 use crate::{Kind, Quantity, kinds, schema};
@@ -95,7 +96,7 @@ pub fn qos_class(pod: &Value) -> &'static str {
 
 fn compute_resources(list: &Value) -> BTreeMap<&'static str, Quantity> {
     let amount = |name: &'static str| Quantity::of(&list[name]).ok().filter(|q| !q.is_zero()).map(|q| (name, q));
-    ["cpu", "memory"].into_iter().filter_map(amount).collect()
+    ["cpu", "memory"].into_iter().filter_map(amount).into_map()
 }
 
 /// Returns the `spec` of `object` for modification, for `carry_over`.

@@ -6,6 +6,8 @@ use k8s_openapi::api::core::v1::{Container, PodSpec, PodStatus};
 use k8s_openapi::apimachinery::pkg::api::resource;
 use serde_json::Value;
 
+use skein_base::order::IntoMap as _;
+
 use crate::Quantity;
 
 use super::is_sidecar;
@@ -16,7 +18,7 @@ pub type Resources = BTreeMap<String, Quantity>;
 /// Parses a Kubernetes resource list. Invalid quantities, which validation prevents, are skipped.
 pub fn amounts(list: Option<&BTreeMap<String, resource::Quantity>>) -> Resources {
     let list = list.into_iter().flatten();
-    list.filter_map(|(name, q)| Some((name.clone(), Quantity::try_from(q).ok()?))).collect()
+    list.filter_map(|(name, q)| Some((name.clone(), Quantity::try_from(q).ok()?))).into_map()
 }
 
 pub(super) fn add(sum: &mut Resources, more: &Resources) {
@@ -90,7 +92,7 @@ pub fn container_totals(spec: &Value, part: &str) -> Resources {
     let containers = |list: &str| spec[list].as_array().into_iter().flatten();
     let of = |container: &Value| {
         let own = container["resources"][part].as_object().into_iter().flatten();
-        own.filter_map(|(name, amount)| Some((name.clone(), Quantity::of(amount).ok()?))).collect()
+        own.filter_map(|(name, amount)| Some((name.clone(), Quantity::of(amount).ok()?))).into_map()
     };
     let mut init = containers("initContainers").map(|own| (of(own), own["restartPolicy"] == "Always"));
     total(&mut containers("containers").map(of), &mut init)

@@ -2,6 +2,8 @@
 
 use serde_json::Value;
 
+use skein_base::order::Order as _;
+
 use crate::Kind;
 use crate::custom::Schema;
 
@@ -170,7 +172,7 @@ fn to_field_conflicts(conflicts: Conflicts, by: &WriteInfo<'_>) -> Vec<FieldConf
         }
         all.extend(set.paths().iter().map(|path| FieldConflict { manager: name.clone(), field: show(path) }));
     }
-    all.sort_by(|a, b| (&a.manager, &a.field).cmp(&(&b.manager, &b.field)));
+    all.order_by(|a, b| (&a.manager, &a.field).cmp(&(&b.manager, &b.field)));
     all
 }
 

@@ -6,6 +6,8 @@ use std::time::Duration;
 use jiff::Timestamp;
 use serde_json::{Value, json};
 
+use skein_base::order::Order as _;
+
 use super::set::FieldSet;
 use super::versions::Change;
 
@@ -153,7 +155,7 @@ impl Managers {
         self.0.retain(|_, owned| !owned.fields.is_empty());
         self.cap();
         let mut all: Vec<(Manager, ManagedEntry)> = self.0.into_iter().collect();
-        all.sort_by(|(a, x), (b, y)| (a.operation, x.time, a).cmp(&(b.operation, y.time, b)));
+        all.order_by(|(a, x), (b, y)| (a.operation, x.time, a).cmp(&(b.operation, y.time, b)));
         let entries: Vec<Value> = all.into_iter().map(|(manager, owned)| entry(&manager, &owned)).collect();
         (!entries.is_empty()).then(|| entries.into())
     }

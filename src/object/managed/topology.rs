@@ -2,6 +2,8 @@
 
 use serde_json::{Map, Value};
 
+use skein_base::order::IntoMap as _;
+
 use crate::Kind;
 use crate::custom::{Schema, Type};
 use crate::kinds::CUSTOM;
@@ -139,7 +141,7 @@ impl<'a> Topology<'a> {
             _ => None,
         };
         let field = |name: &String| Some((name.clone(), item.get(name).cloned().or_else(|| default(name))?));
-        let key: Map<String, Value> = keys.iter().filter_map(field).collect();
+        let key: Map<String, Value> = keys.iter().filter_map(field).into_map();
         if key.is_empty() {
             return Err(keys);
         }

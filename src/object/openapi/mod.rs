@@ -19,6 +19,8 @@ use std::fmt::Write;
 use serde_json::{Map, Value, json};
 use sha2::{Digest, Sha256};
 
+use skein_base::order::IntoMap as _;
+
 use super::kinds::SERVED;
 use super::{Kind, schema};
 
@@ -54,7 +56,7 @@ pub fn document(group: &str, version: &str) -> Option<String> {
         return None;
     }
     let kinds = self::kinds().filter(|kind| (kind.group, kind.version) == (group, version));
-    let paths: Map<String, Value> = kinds.flat_map(|kind| paths::of(kind, kind.definition)).collect();
+    let paths: Map<String, Value> = kinds.flat_map(|kind| paths::of(kind, kind.definition)).into_map();
     let paths = Value::Object(paths).to_string();
     let info = json!({"title": "Kubernetes", "version": schema::VERSION});
     let mut document = format!(r#"{{"openapi":"3.0.0","info":{info},"paths":{paths},"components":{{"schemas":{{"#);

@@ -2,6 +2,8 @@
 
 use serde_json::{Map, Value, json};
 
+use skein_base::order::IntoMap as _;
+
 use crate::Kind;
 use crate::kinds::Subresource;
 
@@ -145,7 +147,7 @@ fn capitalize(word: &str) -> String {
 }
 
 fn item(path: &str, operations: Vec<(&str, Value)>) -> Value {
-    let mut item: Map<String, Value> = operations.into_iter().map(|(method, o)| (method.to_owned(), o)).collect();
+    let mut item: Map<String, Value> = operations.into_iter().map(|(method, o)| (method.to_owned(), o)).into_map();
     item.insert("parameters".into(), parameters::shared(path));
     item.into()
 }
@@ -269,7 +271,7 @@ fn responses(codes: &[(&str, &str)], definition: &str, media_types: &[&str]) -> 
     let mut responses: Map<String, Value> = codes
         .iter()
         .map(|(code, text)| ((*code).to_owned(), json!({"description": text, "content": content})))
-        .collect();
+        .into_map();
     responses.insert("401".into(), json!({"description": "Unauthorized"}));
     responses.into()
 }

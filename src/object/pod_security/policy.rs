@@ -1,5 +1,7 @@
 //! Parsing of a namespace's Pod Security labels.
 
+use skein_base::order::Order as _;
+
 use super::{Level, Standard, Version};
 
 /// Label that sets the enforced level.
@@ -91,7 +93,7 @@ impl Policy {
             }
         }
         // Report errors in upstream's order.
-        bad.sort_by_key(|bad| {
+        bad.order_by_key(|bad| {
             [ENFORCE, ENFORCE_VERSION, AUDIT, AUDIT_VERSION, WARN].iter().position(|l| *l == bad.label).unwrap_or(5)
         });
         (policy, bad)

@@ -3,6 +3,8 @@
 use std::collections::BTreeMap;
 use std::sync::OnceLock;
 
+use skein_base::order::IntoMap as _;
+
 static PACKED: &[u8] = include_bytes!("numbers.json.gz");
 
 /// A field of a message.
@@ -83,7 +85,7 @@ fn load() -> Table {
     let text = crate::schema::decompress(PACKED);
     let rows: BTreeMap<Box<str>, Vec<Row>> =
         serde_json::from_str(&text).expect("the committed table is valid; a test reads it");
-    rows.into_iter().map(|(name, rows)| (name, rows.into_iter().map(parse).collect())).collect()
+    rows.into_iter().map(|(name, rows)| (name, rows.into_iter().map(parse).collect())).into_map()
 }
 
 fn parse((number, name, kind): Row) -> Field {

@@ -9,6 +9,7 @@ use k8s_openapi::apimachinery::pkg::apis::meta::v1::ObjectMeta;
 use serde::{Deserialize, Serialize};
 use serde_json::{Value, from_slice};
 
+use skein_base::order::IntoMap as _;
 use skein_base::time::Wall;
 
 use crate::fit::{self, Resources, amounts};
@@ -122,7 +123,7 @@ impl Cost {
     /// Returns the cost of storage in a StorageClass that no claim accounts for.
     pub fn of_storage(class: &str, size: Quantity) -> Self {
         let names = ["requests.storage".to_owned(), format!("{class}{BY_CLASS}requests.storage")];
-        Self { class: None, usage: names.into_iter().map(|name| (name, size)).collect() }
+        Self { class: None, usage: names.into_iter().map(|name| (name, size)).into_map() }
     }
 
     /// Returns the increase in usage over `before`. Decreases are ignored.
@@ -132,7 +133,7 @@ impl Cost {
             more -= before.usage.get(name).copied().unwrap_or_default();
             (name.clone(), more)
         });
-        more.filter(|(_, more)| !more.is_zero() && !more.is_negative()).collect()
+        more.filter(|(_, more)| !more.is_zero() && !more.is_negative()).into_map()
     }
 }
 

@@ -14,6 +14,7 @@ use serde::{Deserialize, Serialize};
 use serde_json::{Value, json};
 
 use skein_base::ids::Uid;
+use skein_base::order::IntoMap as _;
 use skein_base::time::Wall;
 
 use crate::fit::{Resources, amounts};
@@ -101,7 +102,7 @@ impl Ledger {
         let mut all: Vec<ChargeGroup> = Vec::new();
         for charge in &self.0 {
             let at = seconds(charge.at);
-            let usage = charge.cost.usage.iter().map(|(name, amount)| (name.clone(), (*amount).into())).collect();
+            let usage = charge.cost.usage.iter().map(|(name, amount)| (name.clone(), (*amount).into())).into_map();
             let name = |key: &Key| [key.kind.api_version(), key.kind.kind.into(), key.name.clone()];
             let named = charge.key.as_ref().map(name);
             let class = charge.cost.class.clone();

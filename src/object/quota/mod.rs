@@ -18,6 +18,7 @@ use std::collections::BTreeSet;
 use k8s_openapi::api::core::v1::{Container, Pod, ResourceQuota, ScopedResourceSelectorRequirement};
 use serde_json::Value;
 
+use skein_base::order::IntoMap as _;
 use skein_base::time::Wall;
 
 use super::fit::{Resources, amounts};
@@ -65,7 +66,7 @@ impl Quota {
 
     /// Returns the usage of each limited resource according to `tally`.
     pub fn used(&self, tally: &Tally, now: Wall) -> Resources {
-        let mut used: Resources = self.hard.keys().map(|name| (name.clone(), super::Quantity::ZERO)).collect();
+        let mut used: Resources = self.hard.keys().map(|name| (name.clone(), super::Quantity::ZERO)).into_map();
         for (class, sum) in tally.classes().filter(|(class, _)| self.matches_class(*class)) {
             let is_expired = class.is_some_and(|class| class.is_expired(now));
             self.add(&mut used, sum.iter().filter(|(name, _)| !is_expired || *name == PODS));

@@ -9,6 +9,8 @@ use std::io::Read;
 use flate2::read::GzDecoder;
 use serde::Deserialize;
 
+use skein_base::order::IntoMap as _;
+
 use crate::kinds::CUSTOM;
 
 use super::{Field, ListType, Schema, Shape, Struct, StructId, Zero};
@@ -37,7 +39,7 @@ impl Text {
     /// Returns each definition's JSON by name. `generate.py` writes one per line: `"name":{...},`.
     pub fn definitions(&self) -> BTreeMap<&str, &str> {
         let lines = self.0.lines().filter_map(|line| line.strip_prefix('"')?.split_once("\":"));
-        lines.map(|(name, json)| (name, json.trim_end_matches(','))).collect()
+        lines.map(|(name, json)| (name, json.trim_end_matches(','))).into_map()
     }
 }
 

@@ -13,6 +13,8 @@ use k8s_openapi::apimachinery::pkg::apis::meta::v1;
 
 pub use field::{BadFieldSelector, FieldSelector};
 
+use skein_base::order::Order as _;
+
 use super::validation::names;
 
 /// A conjunction of requirements on labels. The empty one matches everything.
@@ -107,7 +109,7 @@ impl Selector {
     }
 
     fn all(mut requirements: Vec<Requirement>) -> Self {
-        requirements.sort_by(|a, b| a.key.cmp(&b.key));
+        requirements.order_by(|a, b| a.key.cmp(&b.key));
         Self(Terms::All(requirements))
     }
 

@@ -6,6 +6,8 @@ use std::collections::BTreeMap;
 
 use serde_json::Value;
 
+use skein_base::order::IntoMap as _;
+
 use crate::defaults::{CONTROLLER_UID, JOB_NAME};
 use crate::{Selector, cron, kinds};
 
@@ -50,7 +52,7 @@ fn generated_selector(selector: &Field<'_>, generated: &BTreeMap<String, String>
 
 fn generated_labels(name: &str, uid: &str) -> BTreeMap<String, String> {
     let labels = [("controller-uid", uid), ("job-name", name), (CONTROLLER_UID, uid), (JOB_NAME, name)];
-    labels.into_iter().map(|(key, value)| (key.to_owned(), value.to_owned())).collect()
+    labels.into_iter().map(|(key, value)| (key.to_owned(), value.to_owned())).into_map()
 }
 
 fn selects_template(spec: &Field<'_>, causes: &mut Causes) {

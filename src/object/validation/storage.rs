@@ -2,6 +2,8 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
+use skein_base::order::IntoMap as _;
+
 use super::field::{Causes, Field, quoted, same};
 use super::frozen::selector;
 use super::frozen::storage::provisioner_name;
@@ -148,7 +150,7 @@ pub(super) fn csi_node(root: &Field<'_>, causes: &mut Causes) {
 /// Checks that the drivers that stay in a CSINode keep their ID and topology.
 pub(super) fn csi_node_update(new: &Field<'_>, old: &Field<'_>, causes: &mut Causes) {
     let [new, old] = [new, old].map(|node| node.child("spec").child("drivers"));
-    let known: BTreeMap<_, _> = old.items().map(|driver| (driver.child("name").text(), driver.value)).collect();
+    let known: BTreeMap<_, _> = old.items().map(|driver| (driver.child("name").text(), driver.value)).into_map();
     for driver in new.items() {
         let Some(before) = known.get(driver.child("name").text()) else { continue };
         if ["nodeID", "topologyKeys"].iter().any(|name| !same(&driver.value[*name], &before[*name])) {

@@ -7,6 +7,8 @@
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::time::Duration;
 
+use skein_base::order::Order as _;
+
 /// The divisor of the time and of the room in the first round.
 const FIRST_ROUND_DIVISOR: u32 = 4;
 /// The shortest turn, unless its namespace has less time left. Less would all go into listing.
@@ -69,7 +71,7 @@ impl Shares {
     /// Plans the first round.
     pub fn new(items: Vec<Item>) -> Self {
         let mut round = Vec::from_iter(0..items.len());
-        round.sort_by_key(|at| (&items[*at].namespace, !items[*at].is_claim));
+        round.order_by_key(|at| (&items[*at].namespace, !items[*at].is_claim));
         let (waiting, hooked, turn) = Default::default();
         let is_first_round = items.len() > 1;
         Self {
@@ -137,7 +139,7 @@ impl Shares {
             (self.items[largest].stored_bytes, self.has_shrunk) = (0, true);
             return Some(Step::GiveUp(largest, Limit::Room));
         }
-        round.sort_by_key(|at| &self.items[*at].namespace);
+        round.order_by_key(|at| &self.items[*at].namespace);
         self.waiting.retain(|at, _| !round.contains(at));
         (self.round, self.is_first_round, self.has_shrunk, self.turn) = (round.into(), false, false, None);
         self.next(left, free_bytes)

@@ -8,6 +8,7 @@ use std::fmt;
 use serde::{Deserialize, Serialize};
 use serde_json::Value;
 
+use skein_base::order::IntoMap as _;
 use skein_base::time::Wall;
 use skein_object::typed::Data;
 use skein_object::{Key, kinds};
@@ -83,7 +84,7 @@ pub fn of_schedule(records: &Value, schedule: &str) -> BTreeMap<String, Record> 
     let (prefix, entries) = (entry(schedule, ""), Data::of(records).data().iter());
     entries
         .filter_map(|(name, text)| Some((name.strip_prefix(&prefix)?.to_owned(), serde_json::from_str(text).ok()?)))
-        .collect()
+        .into_map()
 }
 
 /// Lists the records whose schedule and namespace exist, each after the names of those.

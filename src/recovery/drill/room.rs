@@ -3,6 +3,7 @@
 use k8s_openapi::api::core::v1::PodSpec;
 use serde_json::Value;
 
+use skein_base::order::Order as _;
 use skein_object::Quantity;
 use skein_object::fit::{self, MEMBER_ROLE, WORKER_ROLE};
 use skein_object::typed::{Node, Pod, Workload};
@@ -31,7 +32,7 @@ pub fn candidates<'a>(nodes: &'a Objects, original: &Objects, me: &str) -> Vec<&
             && (is_open || is_home(*node))
     };
     let mut all = Vec::from_iter(nodes.values().map(Node::of).filter(is_fit));
-    all.sort_by_key(|node| (!is_home(*node), node.metadata().name() != me));
+    all.order_by_key(|node| (!is_home(*node), node.metadata().name() != me));
     all.into_iter().map(Node::json).collect()
 }
 

@@ -4,6 +4,7 @@ use std::collections::BTreeMap;
 
 use serde_json::{Value, json};
 
+use skein_base::order::Order as _;
 use skein_base::time::Wall;
 use skein_object::typed::Metadata;
 use skein_object::{Key, kinds};
@@ -36,7 +37,7 @@ impl<'a> NewCluster<'a> {
     pub fn restorable(&self) -> Vec<&'a Directory> {
         let saved = self.directories.iter().filter(|it| it.state == State::Saved && it.place.host_path().is_some());
         let (mut all, mut chosen) = (Vec::from_iter(saved), Vec::<&Directory>::new());
-        all.sort_by_key(|it| (it.node != self.node, it.place.to_string().len()));
+        all.order_by_key(|it| (it.node != self.node, it.place.to_string().len()));
         for directory in all {
             if !chosen.iter().any(|it| it.place.overlaps(&directory.place)) {
                 chosen.push(directory);

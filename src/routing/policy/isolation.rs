@@ -2,6 +2,7 @@
 
 use std::sync::Arc;
 
+use skein_base::order::IntoMap as _;
 use skein_base::transport::Protocol;
 use skein_object::{Key, Selector};
 use skein_state::reader::{Object, Reader, items};
@@ -33,7 +34,7 @@ impl Isolation {
             let pods = selector(&policy.spec()["podSelector"]);
             (policy, pods)
         };
-        Self(incoming.map(with_selector).collect())
+        Self(incoming.map(with_selector).into_map())
     }
 
     /// Returns whether there is no such policy.

@@ -16,6 +16,7 @@ use std::net::Ipv4Addr;
 
 use serde_json::{Value, json};
 
+use skein_base::order::Order as _;
 use skein_base::time::Wall;
 use skein_gateway::{Condition, certificates};
 use skein_object::cause::{Cause, Failure};
@@ -143,7 +144,7 @@ impl StatusPlan {
         let mut all: Vec<_> =
             items(before).filter(|old| old["type"].as_str().is_some_and(is_foreign)).cloned().collect();
         all.extend(written);
-        all.sort_by_key(|condition| condition["type"].as_str().map(str::to_owned));
+        all.order_by_key(|condition| condition["type"].as_str().map(str::to_owned));
         all.into()
     }
 }

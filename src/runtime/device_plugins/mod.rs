@@ -25,6 +25,7 @@ use tokio::task::JoinSet;
 use tokio::time::{sleep, timeout};
 use tokio_util::task::AbortOnDropHandle;
 
+use skein_io::task;
 use skein_kubelet::action::{Observation, VolumeSource, VolumeSpec};
 use skein_kubelet::device_plugins::{DeviceIds, PluginEvent, PreferenceQuery};
 use skein_object::validation::names;
@@ -128,7 +129,7 @@ impl Registry {
         if server.is_none() || !self.dir.join(files::KUBELET_SOCKET).exists() {
             let failed = |why| Error::other(format!("failed to serve device plugins in {}: {why}", self.dir.display()));
             let listener = files::listen(&self.dir).await.map_err(failed)?;
-            *server = Some(Task::new(tokio::spawn(Arc::clone(self).accept(listener))));
+            *server = Some(Task::new(task::spawn(Arc::clone(self).accept(listener))));
         }
         Ok(())
     }
@@ -167,7 +168,7 @@ impl Registry {
         let plugin = Plugin::connect(&self.dir, request).await?;
         let mut plugins = self.plugins.lock().await;
         let (file, resource) = (self.resources_file.clone(), plugin.resource.clone());
-        let recorded = tokio::task::spawn_blocking(move || files::record_resource(&file, &resource)).await?;
+        let recorded = task::blocking(move || files::record_resource(&file, &resource)).await?;
         recorded.map_err(|why| Error::other(format!("failed to write {}: {why}", self.resources_file.display())))?;
         if let Some((_, watcher)) = plugins.remove(&plugin.resource) {
             // Its last report must not follow the first of its successor.
@@ -176,7 +177,7 @@ impl Registry {
             self.report(plugin.resource.clone(), PluginEvent::Disconnected).await;
         }
         tracing::info!(resource = %plugin.resource, "registered a device plugin");
-        let watcher = Task::new(tokio::spawn(plugin.clone().watch(self.observations.clone())));
+        let watcher = Task::new(task::spawn(plugin.clone().watch(self.observations.clone())));
         plugins.insert(plugin.resource.clone(), (plugin, watcher));
         Ok(())
     }

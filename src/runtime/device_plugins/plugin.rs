@@ -8,6 +8,7 @@ use prost::Message;
 use tokio::sync::mpsc;
 use tokio::time::{Instant, sleep, timeout};
 
+use skein_base::order::IntoMap as _;
 use skein_kubelet::action::Observation;
 use skein_kubelet::device_plugins::{DeviceIds, PluginEvent, PreferenceQuery};
 use skein_object::validation::names;
@@ -56,7 +57,7 @@ impl Plugin {
             let mut lists =
                 grpc::stream::<_, DeviceList>(&self.socket, "/v1beta1.DevicePlugin/ListAndWatch", ()).await?;
             while let Some(list) = lists.receive().await? {
-                let health = list.devices.into_iter().map(|device| (device.id, device.health == "Healthy")).collect();
+                let health = list.devices.into_iter().map(|device| (device.id, device.health == "Healthy")).into_map();
                 report(PluginEvent::Listed { health, has_preferences: self.options.has_preferences }).await.ok();
             }
             io::Result::Ok(())

@@ -3,6 +3,8 @@
 use std::cmp::Reverse;
 use std::path::Path;
 
+use skein_base::order::Order as _;
+
 use super::client::Client;
 use super::error::Error;
 use super::pulled::PulledImages;
@@ -53,7 +55,7 @@ async fn remove_containers(config: &Config) -> Result<(), Error> {
     let client = Client::connect(&config.socket).await?;
     let mut all = client.list(&[body::node_label(&config.node)]).await?;
     // A container goes before those whose namespaces it has joined.
-    all.sort_by_key(|found| (is_sandbox(found), Reverse(found.created)));
+    all.order_by_key(|found| (is_sandbox(found), Reverse(found.created)));
     for id in all.into_iter().filter_map(|found| found.id) {
         client.remove(&id).await?;
     }

@@ -18,6 +18,7 @@ use tokio::net::unix::OwnedWriteHalf;
 use tokio_util::codec::Decoder;
 
 use skein_io::Frame;
+use skein_io::task;
 
 use super::error::{Error, reason};
 
@@ -46,7 +47,7 @@ pub async fn open(socket: &str, path: &str, body: String) -> Result<Hijacked, Er
     let broken = |why: String| Error::Unreachable { socket: socket.to_owned(), reason: why };
     let stream = UnixStream::connect(socket).await.map_err(|e| broken(reason(&e)))?;
     let (mut sender, connection) = http1::handshake(TokioIo::new(stream)).await.map_err(|e| broken(e.to_string()))?;
-    let connection_task = tokio::spawn(connection.with_upgrades());
+    let connection_task = task::spawn(connection.with_upgrades());
     let request = Request::builder()
         .method(Method::POST)
         .uri(path)

@@ -6,6 +6,7 @@ use std::time::Duration;
 
 use rustix::process::{Pid, Signal, kill_process};
 
+use skein_io::task;
 use skein_kubelet::action::{PodEvent, PodRef};
 
 use super::Engine;
@@ -23,7 +24,7 @@ impl Engine {
         containers.retain(|id| id.len() == ID_LENGTH && id.bytes().all(|byte| byte.is_ascii_hexdigit()));
         for _ in 0..MAX_PASSES {
             let ids = containers.clone();
-            if matches!(tokio::task::spawn_blocking(move || kill_once(&ids)).await, Ok(Ok(0))) {
+            if matches!(task::blocking(move || kill_once(&ids)).await, Ok(Ok(0))) {
                 self.with_pod(pod.uid, |known| known.is_killed = true);
                 return self.report(pod, PodEvent::Killed).await;
             }

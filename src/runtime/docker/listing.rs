@@ -6,6 +6,7 @@ use bollard::models::{ContainerInspectResponse, ContainerSummaryStateEnum};
 use futures_util::{StreamExt, TryStreamExt, stream};
 
 use skein_base::ids::Uid;
+use skein_base::order::{IntoMap as _, Order as _};
 use skein_kubelet::action::{ContainerState, ListedContainer, ListedPod, ListedSandbox, PodRef, labels};
 
 use super::allocation::assignment_of;
@@ -42,7 +43,7 @@ impl Engine {
             _ => Phase::Running,
         };
         let listed = client.list(&[body::node_label(&self.config.node)]).await?;
-        Ok(listed.into_iter().filter_map(|c| Some((c.id?, phase(c.state)))).collect())
+        Ok(listed.into_iter().filter_map(|c| Some((c.id?, phase(c.state)))).into_map())
     }
 
     /// Lists our pods in full: those with a `deferred` sandbox, and those of the containers `ids`.
@@ -61,9 +62,9 @@ impl Engine {
         });
         let found: Vec<_> = inspections.buffered(MAX_CONCURRENT_INSPECTS).try_collect().await?;
         let mut found: Vec<_> = found.into_iter().flatten().collect();
-        found.sort_by_key(|c| wall(c.created.as_deref()));
+        found.order_by_key(|c| wall(c.created.as_deref()));
 
-        let mut pods: BTreeMap<Uid, ListedPod> = deferred.into_iter().map(|pod| (pod.pod.uid, pod)).collect();
+        let mut pods: BTreeMap<Uid, ListedPod> = deferred.into_iter().map(|pod| (pod.pod.uid, pod)).into_map();
         for container in found {
             let Some(pod) = pod_of(&container) else {
                 tracing::warn!(id = container.id, "a container carries our label but names no pod");

@@ -30,6 +30,7 @@ use tokio::time::sleep;
 
 use skein_io::readiness;
 use skein_io::safe_fs::ignore_not_found;
+use skein_io::task;
 
 use super::inventory::Container;
 use super::log_copy::{LogCopy, local_log, rotated};
@@ -68,7 +69,7 @@ pub async fn run(engine: Arc<Engine>, logs: PathBuf, is_read: bool) {
             let synced = known.map_or(Ok(()), |containers| linker.sync(&containers));
             (synced.and(linker.copy()), linker)
         };
-        let Ok((result, returned)) = tokio::task::spawn_blocking(step).await else { return };
+        let Ok((result, returned)) = task::blocking(step).await else { return };
         linker = returned;
         if let (Err(error), false) = (&result, has_failed) {
             let dir = linker.logs.display();

@@ -8,6 +8,7 @@ use std::path::{Path, PathBuf};
 use walkdir::WalkDir;
 use walkdir::os::unix::MetadataExt;
 
+use skein_base::order::IntoMap as _;
 use skein_kubelet::action::{PodRef, labels};
 use skein_kubelet::gauges::{DiskUsage, PodUsage};
 
@@ -20,7 +21,7 @@ use super::{Engine, blocking, log_copy, usage};
 pub async fn memory(engine: &Engine, pods: Vec<PodRef>) -> PodUsage {
     let used = usage::memory_by_pod(engine).await;
     PodUsage::Memory(
-        pods.into_iter().filter_map(|pod| Some((pod.uid, *used.get(&(pod.namespace, pod.name))?))).collect(),
+        pods.into_iter().filter_map(|pod| Some((pod.uid, *used.get(&(pod.namespace, pod.name))?))).into_map(),
     )
 }
 

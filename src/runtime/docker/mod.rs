@@ -86,12 +86,12 @@ use futures_util::future::BoxFuture;
 use ipnet::Ipv4Net;
 use tokio::sync::{Notify, RwLock, Semaphore, mpsc};
 use tokio_util::sync::CancellationToken;
-use tokio_util::task::TaskTracker;
 
 use skein_base::ids::Uid;
 use skein_base::time::Wall;
 use skein_images::Images;
 use skein_io::stats::{Detail, NodeStats, RuntimeMetrics};
+use skein_io::task::{self, Tasks};
 use skein_io::{LogOptions, LogStream, Logs, Meters, PodFilter, Session, SessionChannel, Sessions, Usage};
 use skein_kubelet::action::{Action, Observation, PodEvent, PodRef};
 use skein_kubelet::gauges::HostAction;
@@ -149,7 +149,7 @@ impl Docker {
             network,
             reporter: Reporter { order: tokio::sync::Mutex::new(()), out: observations },
             shutdown,
-            tasks: TaskTracker::new(),
+            tasks: Tasks::default(),
             executor: tokio::runtime::Handle::current(),
             probe_executor: OnceLock::new(),
             client: Mutex::new(Err(waiting)),
@@ -298,7 +298,7 @@ struct Engine {
     network: Network,
     reporter: Reporter,
     shutdown: CancellationToken,
-    tasks: TaskTracker,
+    tasks: Tasks,
     executor: tokio::runtime::Handle,
     probe_executor: OnceLock<probe::Executor>,
     /// The daemon connection, or the reason that there is none.
@@ -414,7 +414,7 @@ fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
 
 /// Runs file I/O on the blocking thread pool.
 async fn blocking<T: Send + 'static>(work: impl FnOnce() -> Result<T, Error> + Send + 'static) -> Result<T, Error> {
-    match tokio::task::spawn_blocking(work).await {
+    match task::blocking(work).await {
         Ok(result) => result,
         Err(error) => Err(Error::Files(format!("a file I/O task failed: {error}"))),
     }

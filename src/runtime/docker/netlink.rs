@@ -9,6 +9,8 @@ use rtnetlink::packet_route::address::AddressAttribute;
 use rtnetlink::packet_route::link::{InfoData, InfoVeth, LinkAttribute, LinkMessage};
 use rtnetlink::{Handle, LinkBridge, LinkBridgePort, LinkMessageBuilder, LinkUnspec, LinkVeth, RouteMessageBuilder};
 
+use skein_io::task;
+
 use super::error::{NetworkError, reason, refused};
 
 /// A netlink connection in the network namespace of the thread that opened it.
@@ -28,7 +30,7 @@ impl Netlink {
     pub fn open() -> Result<Self, NetworkError> {
         let (connection, handle, _) =
             rtnetlink::new_connection().map_err(|e| refused("open a netlink socket", reason(&e)))?;
-        Ok(Self { handle, connection: tokio::spawn(connection) })
+        Ok(Self { handle, connection: task::spawn(connection) })
     }
 
     /// Lists all interfaces.

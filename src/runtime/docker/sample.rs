@@ -6,8 +6,10 @@ use std::time::Duration;
 
 use tokio::time::Instant;
 
+use skein_base::order::IntoMap as _;
 use skein_base::time::Wall;
 use skein_io::stats::{CgroupStats, Detail};
+use skein_io::task;
 use skein_io::{ContainerUsage, ResourceUsage, Usage};
 
 use crate::host;
@@ -36,7 +38,7 @@ pub struct Sample {
 pub async fn take(engine: &Engine) -> Result<Sample, String> {
     let containers = Some(lock(&engine.inventory)).filter(|known| known.is_complete).map(|known| known.containers());
     let containers = containers.ok_or("the container runtime has not listed its containers yet")?;
-    tokio::task::spawn_blocking(move || read(containers)).await.map_err(|e| e.to_string())?
+    task::blocking(move || read(containers)).await.map_err(|e| e.to_string())?
 }
 
 fn read(containers: Vec<Arc<Container>>) -> Result<Sample, String> {
@@ -46,7 +48,7 @@ fn read(containers: Vec<Arc<Container>>) -> Result<Sample, String> {
         let counts = counters(container.cgroup.as_ref()?.cpu_and_memory()?);
         Some((container.id.clone(), (container, counts)))
     });
-    Ok(Sample { taken, at: node.at, machine: counters(node.machine), containers: running.collect() })
+    Ok(Sample { taken, at: node.at, machine: counters(node.machine), containers: running.into_map() })
 }
 
 /// Converts the CPU time used in `window` to billionths of a core.

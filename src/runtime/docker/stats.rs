@@ -2,7 +2,9 @@
 
 use std::sync::Arc;
 
+use skein_base::order::Order as _;
 use skein_io::stats::{CgroupStats, ContainerStats, Detail, NodeStats, PodStats};
+use skein_io::task;
 
 use crate::host::{self, DeviceNames};
 
@@ -12,7 +14,7 @@ use super::{Engine, lock, log_copy};
 
 /// Reads the statistics on the blocking thread pool.
 pub async fn read(engine: Arc<Engine>, detail: Detail) -> Result<NodeStats, String> {
-    tokio::task::spawn_blocking(move || read_node(&engine, detail)).await.map_err(|e| e.to_string())?
+    task::blocking(move || read_node(&engine, detail)).await.map_err(|e| e.to_string())?
 }
 
 fn read_node(engine: &Engine, detail: Detail) -> Result<NodeStats, String> {
@@ -47,7 +49,7 @@ impl PodReader<'_> {
         let pod = &containers.first()?.pod;
         let mut running: Vec<_> = containers.iter().filter_map(|container| self.container(container)).collect();
         // A sandbox has no name, so it comes first. Two attempts of one container would be duplicate series.
-        running.sort_by(|a, b| a.name.cmp(&b.name).then(b.started.cmp(&a.started)));
+        running.order_by(|a, b| a.name.cmp(&b.name).then(b.started.cmp(&a.started)));
         running.dedup_by(|a, b| a.name == b.name);
         let started = running.iter().map(|container| container.started).min()?;
         let readings = running.iter().map(|container| (container.id.as_str(), container.stats.cpu));

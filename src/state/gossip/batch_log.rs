@@ -5,6 +5,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use skein_base::ids::NodeId;
+use skein_base::order::Order as _;
 use skein_base::time::Mono;
 
 use super::Sites;
@@ -205,7 +206,7 @@ impl BatchLog {
             holders.retain(|peer, _| !sites.is_remote(peer));
         }
         let mut order: Vec<_> = holders.into_iter().collect();
-        order.sort_by_key(|(peer, _)| (Some(*peer) != first, *peer));
+        order.order_by_key(|(peer, _)| (Some(*peer) != first, *peer));
         let (peer, number) = order[self.pull_count.checked_rem(order.len())?];
         if sites.is_remote(&peer) {
             self.pulled_remote = now;

@@ -5,6 +5,7 @@ use std::sync::Arc;
 use serde_json::{Value, json};
 
 use skein_base::ids::Uid;
+use skein_base::order::Order as _;
 use skein_object::claims::ENFORCE_SIZE;
 use skein_object::replication::ReplicaPolicy;
 use skein_object::typed::Metadata;
@@ -180,7 +181,7 @@ impl Claim {
         let is_unbound =
             |volume: &Volume| VolumeBinding::of(view, volume.name()).is_none_or(|binding| binding.claim.is_none());
         let mut all: Vec<_> = all.filter(|v| v.is_for(self) && self.mismatch(v).is_none() && is_unbound(v)).collect();
-        all.sort_by_key(|volume| (!volume.is_reserved(), volume.size()));
+        all.order_by_key(|volume| (!volume.is_reserved(), volume.size()));
         all
     }
 

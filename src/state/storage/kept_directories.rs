@@ -7,6 +7,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use serde::{Deserialize, Serialize};
 
+use skein_base::order::Order as _;
 use skein_object::typed::Metadata;
 use skein_object::{Key, kinds};
 
@@ -145,7 +146,7 @@ fn reportable(view: &Snapshot, node: &Entry) -> BTreeSet<String> {
 fn bounded(found: Found) -> Report {
     let (mut namespaces, mut report, mut ranked) = (Vec::from_iter(found), Report::new(), Vec::new());
     let is_rollback = |it: &KeptDirectory| it.origin() == Origin::Rollback;
-    namespaces.sort_by_key(|(_, all)| all.is_empty());
+    namespaces.order_by_key(|(_, all)| all.is_empty());
     for (namespace, mut all) in namespaces.into_iter().take(MAX_NAMESPACES) {
         report.insert(namespace.clone(), Listing { directories: Vec::new(), omitted: all.len() });
         all.retain(KeptDirectory::is_valid);

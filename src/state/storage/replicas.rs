@@ -9,6 +9,7 @@ use std::time::Duration;
 use serde_json::{Value, json};
 
 use skein_base::ids::Uid;
+use skein_base::order::{IntoMap as _, Order as _};
 use skein_base::time::Wall;
 use skein_object::time::KubeTime;
 use skein_object::{Key, kinds};
@@ -74,7 +75,7 @@ pub fn from_json(claim: &Value) -> Vec<ReplicaStatus> {
         Some(ReplicaStatus { node, as_of, is_healthy, is_missing, is_failing, is_synchronous })
     };
     let mut all: Vec<ReplicaStatus> = items(&claim["status"]["conditions"]).filter_map(read).collect();
-    all.sort_by_key(|replica| std::cmp::Reverse(replica.as_of));
+    all.order_by_key(|replica| std::cmp::Reverse(replica.as_of));
     all
 }
 
@@ -92,7 +93,7 @@ pub fn wanted(view: &Snapshot, claim: &Claim, binding: &VolumeBinding, now: Wall
         // The previous primary has a replica too, even if it has not reported it yet.
         let mut holders = Vec::from_iter(known.iter().map(|it| it.node.clone()).chain(binding.handed_over_by.clone()));
         let was_synchronous = |node: &String| known.iter().any(|it| it.node == *node && it.is_synchronous);
-        holders.sort_by_key(|node| (Some(node) == target.as_ref(), first.is_some() && was_synchronous(node)));
+        holders.order_by_key(|node| (Some(node) == target.as_ref(), first.is_some() && was_synchronous(node)));
         let preference = Preference::of(view, claim, &binding.primary);
         let ranked = |host: &StorageNode, is_away| is_eligible(host, is_away).then(|| preference.rank(host));
         let best = choose(view, claim, binding, now, &holders, &ranked, count);
@@ -180,7 +181,7 @@ fn choose(
             all.extend(ranked(host));
         }
     }
-    all.sort_by_key(|(_, host)| !host.is_reachable());
+    all.order_by_key(|(_, host)| !host.is_reachable());
     let is_new = |host: &StorageNode| holders.iter().all(|holder| holder != host.name());
     if all.len() < count || all.iter().any(|(rank, _)| *rank != Rank::default()) {
         all.extend(StorageNode::eligible(view).filter(is_new).filter_map(ranked));
@@ -323,7 +324,7 @@ pub(super) fn is_routine_sync(event: &WatchEvent) -> bool {
         };
         let conditions =
             items(&claim["status"]["conditions"]).map(|one| (text(&one["type"]).to_owned(), condense(one)));
-        claim["status"]["conditions"] = Value::Object(conditions.collect());
+        claim["status"]["conditions"] = Value::Object(conditions.into_map());
         claim
     };
     event.old.as_deref().zip(event.new.as_deref()).is_some_and(|(old, new)| normalize(old) == normalize(new))

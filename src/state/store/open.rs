@@ -9,6 +9,7 @@ use std::sync::Arc;
 use serde_json::{Map, Value};
 
 use skein_base::ids::Uid;
+use skein_base::order::Order as _;
 use skein_base::time::Now;
 use skein_object::Key;
 use skein_packed::{Packed, Packer};
@@ -198,7 +199,7 @@ impl Store {
             }
         }
         report.objects = store.objects.len();
-        report.refused.sort_by_key(|refusal| refusal.index);
+        report.refused.order_by_key(|refusal| refusal.index);
         store.publish_loaded();
         store.rebuild_index();
         // The WAL may still contain records that were collected after its last rewrite.

@@ -11,6 +11,7 @@ use std::time::Duration;
 use serde_json::Value;
 use tokio::time::timeout;
 
+use skein_base::order::IntoMap as _;
 use skein_kubelet::persistent::{CsiVolume, driver_secret};
 use skein_object::typed::{CsiSource, Reference, Volume};
 use skein_object::validation::names;
@@ -57,7 +58,7 @@ impl Drivers {
             }
             self.sockets
                 .send_replace(known.values().map(|(driver, socket)| (driver.name.clone(), socket.clone())).collect());
-            let all: BTreeMap<_, _> = known.values().map(|(driver, _)| (&driver.name, driver)).collect();
+            let all: BTreeMap<_, _> = known.values().map(|(driver, _)| (&driver.name, driver)).into_map();
             let all = Vec::from_iter(all.into_values());
             if let Err(error) = manager.write(|view| drivers::announce(view, node, &all)).await {
                 tracing::debug!(%error, "failed to announce CSI drivers; will retry");

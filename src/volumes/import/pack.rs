@@ -10,6 +10,7 @@ use std::path::{Path, PathBuf};
 
 use tar::{Builder, EntryType, Header, HeaderMode};
 
+use skein_base::order::Order as _;
 use skein_io::safe_fs;
 
 use crate::precopy::Attributes;
@@ -156,7 +157,7 @@ impl<'a> Packer<'a> {
         let (count, above) = (xattrs.len(), self.open_dirs.last().map_or(0, |(_, held)| *held));
         let mut held = above + name.as_os_str().len();
         // An ACL comes first, since without it a file would be open to its whole group.
-        xattrs.sort_by_key(|(name, _)| name.starts_with(b"user."));
+        xattrs.order_by_key(|(name, _)| name.starts_with(b"user."));
         xattrs.retain(|(name, value)| {
             let bytes = name.len() + value.len() + XATTR_OVERHEAD_BYTES;
             let fits = XATTR_PREFIXES.iter().any(|prefix| name.starts_with(prefix)) && held + bytes <= MAX_HELD_BYTES;

@@ -8,6 +8,7 @@ use std::time::Duration;
 use futures_util::future::BoxFuture;
 use tokio::time::timeout;
 
+use skein_io::task;
 use skein_io::{Call, Calls, Stream, VolumeOp};
 use skein_object::NoteType::Normal;
 use skein_recovery::drill;
@@ -49,7 +50,7 @@ impl Calls for LocalFirst {
                 Call::Volume { volume, primary, generation, op: op @ (VolumeOp::Import | VolumeOp::Files) },
             ) => {
                 let (near, far) = tokio::io::duplex(BUFFER_BYTES);
-                tokio::spawn(async move { manager.serve(&volume, (&primary, generation), op, Box::new(far)).await });
+                task::spawn(async move { manager.serve(&volume, (&primary, generation), op, Box::new(far)).await });
                 Box::pin(std::future::ready(Ok(Box::new(near) as Stream)))
             }
             (_, call) => self.calls.call(node, call),

@@ -10,6 +10,7 @@ use tokio::process::Command;
 use tokio::task::JoinHandle;
 
 use skein_blockdev::link::Key;
+use skein_io::task;
 
 use crate::Config;
 
@@ -68,7 +69,7 @@ fn command(role: &str, file: &Path) -> Command {
 fn start(command: &mut Command) -> io::Result<JoinHandle<String>> {
     let child =
         command.spawn().map_err(|error| Error::other(format!("failed to start the volume's helper: {error}")))?;
-    Ok(tokio::spawn(async move {
+    Ok(task::spawn(async move {
         let output = child.wait_with_output().await.map(|output| output.stderr).unwrap_or_default();
         let said = String::from_utf8_lossy(&output).trim().to_owned();
         tracing::debug!(?said, "a volume's helper has exited");

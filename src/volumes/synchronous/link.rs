@@ -20,6 +20,7 @@ use tokio::time::timeout;
 
 use skein_blockdev::link::Key;
 use skein_blockdev::{VolumeFile, ext4};
+use skein_io::task;
 use skein_io::{LINK_FIRST_BYTE, Stream, VolumeOp};
 use skein_object::NoteType::Warning;
 use skein_object::{Key as ObjectKey, kinds, typed};
@@ -85,7 +86,7 @@ impl VolumeManager {
             return;
         }
         let manager = Arc::clone(self);
-        tokio::spawn(timeout(CONNECT_TIMEOUT, async move {
+        task::spawn(timeout(CONNECT_TIMEOUT, async move {
             let mut shown = [0; 1 + size_of::<Token>()];
             socket.read_exact(&mut shown).await.ok()?;
             let waiter = manager.pending_links.lock().remove(&shown[1..])?;
@@ -208,7 +209,7 @@ fn direct_socket(socket: TcpStream) -> io::Result<OwnedFd> {
 fn relayed(stream: Stream) -> io::Result<OwnedFd> {
     let (near, far) = UnixStream::pair()?;
     let ((from_near, to_near), (from_mesh, to_mesh)) = (near.into_split(), tokio::io::split(stream));
-    tokio::spawn(async move {
+    task::spawn(async move {
         let mut from_near = tokio::io::BufReader::with_capacity(RELAY_BUFFER_BYTES, from_near);
         let mut from_mesh = tokio::io::BufReader::with_capacity(RELAY_BUFFER_BYTES, from_mesh);
         let (mut to_near, mut to_mesh) = (to_near, to_mesh);

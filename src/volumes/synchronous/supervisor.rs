@@ -20,6 +20,7 @@ use skein_blockdev::VolumeFile;
 use skein_blockdev::control::{self, Command, Report};
 use skein_blockdev::link::Key;
 use skein_io::readiness;
+use skein_io::task;
 use skein_object::NoteType::{self, Normal, Warning};
 use skein_state::storage::replicas::{self, Synchrony};
 use skein_state::storage::{Claim, VolumeBinding, disk, synchronous};
@@ -164,7 +165,7 @@ impl VolumeManager {
             warned: None,
             repaired_bytes: None,
         };
-        let task = tokio::spawn(supervisor.run(inbox)).abort_handle();
+        let task = task::spawn(supervisor.run(inbox)).abort_handle();
         let supervised = Supervised { seen, requests, task };
         self.supervisors.lock().insert(binding.volume.clone(), supervised.clone());
         Ok(supervised)
@@ -438,7 +439,7 @@ impl Supervisor {
         let why = self.link_problem();
         self.background.spawn(async move {
             if let Ok(dir) = manager.volume_dir(&binding.volume) {
-                tokio::task::spawn_blocking(move || limit_room(&dir, binding.generation)).await.ok();
+                task::blocking(move || limit_room(&dir, binding.generation)).await.ok();
             }
             let plan = |view: &Snapshot| {
                 let claim = Claim::by_uid(view, binding.claim?)?;

@@ -4,6 +4,7 @@ use hyper::Method;
 use maud::{Render as _, html};
 use serde_json::json;
 
+use skein_base::order::Order as _;
 use skein_base::time::Wall;
 use skein_insight::text;
 use skein_object::kinds::NODE;
@@ -38,7 +39,7 @@ pub fn page(context: &Context<'_>) -> Result<Content, Failure> {
             None => notices.push(format!("Asking node {name}…")),
         }
     }
-    items.sort_by_key(|(_, item)| (item.synced.is_some(), std::cmp::Reverse(item.since)));
+    items.order_by_key(|(_, item)| (item.synced.is_some(), std::cmp::Reverse(item.since)));
     let columns = ["Claim", "Status", "Size", "Node", "Since", "Erased in", "Actions"];
     let body = html! {
         (heading("Trash", "Deleted volumes, and data that a failover, restore or rollback has set aside."))

@@ -5,6 +5,7 @@ use std::collections::BTreeMap;
 use anyhow::Context as _;
 
 use skein_base::ids::Term;
+use skein_base::order::IntoMap as _;
 use skein_config::Config;
 use skein_host::clock;
 use skein_object::typed::Metadata;
@@ -124,7 +125,7 @@ fn warning(directory: &Directory, restored: &[&Directory], allows_missing_data: 
 /// Renames volumes to their claims. Drops those that were saved as directories, which have their own lines.
 fn name_by_claims(volumes: &mut Vec<(String, bool)>, objects: &Objects, directories: &[Directory]) {
     let bound = objects.keys().filter_map(|key| Some((Metadata::of_object(volume_of(objects, key)?).name(), key)));
-    let claims: BTreeMap<_, _> = bound.collect();
+    let claims: BTreeMap<_, _> = bound.into_map();
     volumes.retain_mut(|(name, _)| {
         let Some(claim) = claims.get(name.as_str()) else { return true };
         *name = format!("{}/{}", claim.namespace, claim.name);

@@ -15,6 +15,7 @@ use serde::{Deserialize, Serialize};
 use sha2::{Digest, Sha256};
 
 use skein_base::ids::{NodeId, Term};
+use skein_base::order::IntoMap as _;
 use skein_state::store::Verified;
 
 const MAGIC: &[u8] = b"SKEINBK";
@@ -55,7 +56,7 @@ impl Header {
     /// Returns the member names by node id.
     pub fn names(&self) -> BTreeMap<NodeId, String> {
         let id = |text: &String| hex::decode(text).ok()?.try_into().ok().map(NodeId);
-        self.members.iter().filter_map(|(key, name)| Some((id(key)?, name.clone()))).collect()
+        self.members.iter().filter_map(|(key, name)| Some((id(key)?, name.clone()))).into_map()
     }
 }
 

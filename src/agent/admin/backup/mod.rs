@@ -27,6 +27,7 @@ use skein_auth::trust::ring::{KeyEnvelope, digest};
 use skein_auth::trust::{KeyRing, Members};
 use skein_base::features;
 use skein_base::ids::{NodeId, Term, Uid};
+use skein_base::order::IntoMap as _;
 use skein_config::Config;
 use skein_disk::identity::{REGISTERS, VOTE};
 use skein_disk::{DataDir, DirFiles, Files, Vote, Wal, checksummed, read_concurrently, registry};
@@ -115,7 +116,7 @@ fn export(dir: &Path, key: Option<&Path>) -> anyhow::Result<(BackupReport, Vec<V
             .iter()
             .chain(members.removed().map(|(former, _)| former))
             .map(|m| (m.id.to_string(), m.name.clone()))
-            .collect(),
+            .into_map(),
         objects,
         records: records.len(),
     };

@@ -28,6 +28,7 @@ use skein_handle::Handle;
 use skein_host::{host_info, trial};
 use skein_io::json_codec;
 use skein_io::safe_fs::ignore_not_found;
+use skein_io::task;
 
 use super::join_token;
 
@@ -180,7 +181,7 @@ impl Upgrader {
     }
 
     async fn status(&self) -> Result<UpgradeStatus, String> {
-        let read = || async { tokio::task::spawn_blocking(|| Build::of("/proc/self/exe".as_ref())).await? };
+        let read = || async { task::blocking(|| Build::of("/proc/self/exe".as_ref())).await? };
         Ok(UpgradeStatus {
             build: self
                 .running_build
@@ -233,7 +234,7 @@ impl Upgrader {
         let staged = staged.to_owned();
         let check =
             move || signature::refuse_downgrade(&keys.verify(&staged, &signature, &own.build.machine)?, &own.version);
-        tokio::task::spawn_blocking(check).await?.context("the build is refused")
+        task::blocking(check).await?.context("the build is refused")
     }
 }
 

@@ -10,6 +10,7 @@ use serde_json::Value;
 
 use skein_auth::trust::oidc::KeySet;
 use skein_http::{Client, tls};
+use skein_io::task;
 
 use crate::extensions::outbound::{status_and_body, successful};
 use crate::serving::body::MAX_BODY;
@@ -19,7 +20,7 @@ use crate::serving::body::MAX_BODY;
 /// # Errors
 /// A message that names the URL or file at fault.
 pub async fn keys(issuer: &str, ca_file: Option<PathBuf>) -> Result<KeySet, String> {
-    let http = tokio::task::spawn_blocking(move || client(ca_file)).await.map_err(|e| e.to_string())??;
+    let http = task::blocking(move || client(ca_file)).await.map_err(|e| e.to_string())??;
     let url = format!("{}/.well-known/openid-configuration", issuer.trim_end_matches('/'));
     let configuration = get(&http, &url).await.map_err(|why| format!("{url}: {why}"))?;
     if configuration["issuer"] != issuer {

@@ -14,6 +14,7 @@ use tokio_util::sync::CancellationToken;
 
 use skein_auth::trust::User;
 use skein_auth::trust::oidc::{IdToken, KeySet, Provider};
+use skein_io::task;
 
 use crate::serving::clock::now;
 
@@ -85,7 +86,7 @@ impl Oidc {
         let mut cache = self.cache();
         if cache.running.is_none() && cache.attempted.is_none_or(|at| at.elapsed() >= MIN_FETCH_INTERVAL) {
             cache.running = Some(CancellationToken::new());
-            tokio::spawn(self.clone().download());
+            task::spawn(self.clone().download());
         }
         cache.running.clone()
     }

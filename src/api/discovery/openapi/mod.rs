@@ -17,6 +17,8 @@ use bytes::Bytes;
 use serde_json::Value;
 use tokio::sync::OnceCell;
 
+use skein_base::order::IntoMap as _;
+use skein_io::task;
 use skein_object::custom::Catalog;
 use skein_object::{json, openapi};
 
@@ -79,7 +81,7 @@ impl OpenApi {
     }
 
     async fn built(&self) -> Result<&Built, Status> {
-        let init = || async { tokio::task::spawn_blocking(build).await.map_err(Status::internal)? };
+        let init = || async { task::blocking(build).await.map_err(Status::internal)? };
         self.0.get_or_try_init(init).await
     }
 }
@@ -101,7 +103,7 @@ fn build() -> Result<Built, Status> {
     let documents = documents
         .into_iter()
         .map(|((group, version), (_, gzipped))| ((group, version), Document { gzipped, hash: hash(group, version) }));
-    Ok(Built { documents: documents.collect(), index: json::write(&index).into() })
+    Ok(Built { documents: documents.into_map(), index: json::write(&index).into() })
 }
 
 #[cfg(test)]

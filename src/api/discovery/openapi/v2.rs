@@ -18,6 +18,7 @@ use serde_json::{Value, json};
 use sha2::{Digest as _, Sha256};
 use tokio::sync::Mutex;
 
+use skein_io::task;
 use skein_object::custom::Catalog;
 use skein_object::openapi::{self, v2};
 use skein_state::store::Snapshot;
@@ -89,7 +90,7 @@ impl Swagger {
         let build = tokio::task::spawn_blocking(move || {
             let document = Document { gzipped: sources.build()?.into(), hash: hash.clone() };
             cache[slot] = Some(document.clone());
-            tokio::spawn(async move {
+            task::spawn(async move {
                 tokio::time::sleep(CACHE_TIME).await;
                 shared.lock().await[slot].take_if(|document| document.hash == hash);
             });

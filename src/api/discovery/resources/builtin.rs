@@ -4,6 +4,7 @@ use std::collections::BTreeSet;
 
 use serde_json::{Value, json};
 
+use skein_base::order::Order as _;
 use skein_object::Kind;
 use skein_object::kinds::{NAMESPACE, Subresource};
 use skein_object::openapi::{self, unstored::CREATE_ONLY};
@@ -54,7 +55,7 @@ fn kinds() -> impl Iterator<Item = &'static Kind> {
 /// Returns the plain discovery entries of a group version, sorted by name.
 pub fn entries(group: &str, version: &str) -> Vec<Value> {
     let mut all: Vec<_> = kinds().filter(|k| (k.group, k.version) == (group, version)).flat_map(resource).collect();
-    all.sort_by(|a, b| a["name"].as_str().cmp(&b["name"].as_str()));
+    all.order_by(|a, b| a["name"].as_str().cmp(&b["name"].as_str()));
     all
 }
 

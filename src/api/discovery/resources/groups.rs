@@ -6,6 +6,7 @@ use std::sync::Arc;
 
 use serde_json::{Value, json};
 
+use skein_base::order::Order as _;
 use skein_object::custom::{Catalog, compare_versions};
 
 use crate::extensions::servers::{Aggregated, Observed};
@@ -57,11 +58,11 @@ pub fn all(crds: &Catalog, aggregated: &Aggregated) -> Vec<Group> {
     }
     let mut groups: Vec<_> = groups.into_iter().map(|(name, versions)| Group { name, versions }).collect();
     for Group { versions, .. } in &mut groups {
-        versions.sort_by(|a, b| b.priority.version.cmp(&a.priority.version).then(compare_versions(&a.name, &b.name)));
+        versions.order_by(|a, b| b.priority.version.cmp(&a.priority.version).then(compare_versions(&a.name, &b.name)));
     }
     // `kubectl get middlewares` uses the first group that has them, which should not be Traefik's former one.
-    groups.sort_by_key(|group| group.name == skein_gateway::traefik::LEGACY_GROUP);
-    groups.sort_by_key(|group| Reverse(group.versions.iter().map(|version| version.priority.group).max()));
+    groups.order_by_key(|group| group.name == skein_gateway::traefik::LEGACY_GROUP);
+    groups.order_by_key(|group| Reverse(group.versions.iter().map(|version| version.priority.group).max()));
     groups
 }
 

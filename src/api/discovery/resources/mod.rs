@@ -12,6 +12,7 @@ use axum::http::{HeaderValue, Method, Response, StatusCode};
 use serde_json::{Value, json};
 use sha2::{Digest as _, Sha256};
 
+use skein_base::order::Order as _;
 use skein_object::custom::Catalog;
 use skein_object::json;
 
@@ -79,7 +80,7 @@ fn root(groups: &[Group]) -> Value {
     let mut document = builtin::root();
     if let Some(paths) = document["paths"].as_array_mut() {
         paths.extend(groups.iter().flat_map(Group::paths).map(Value::from));
-        paths.sort_by(|a, b| a.as_str().cmp(&b.as_str()));
+        paths.order_by(|a, b| a.as_str().cmp(&b.as_str()));
     }
     document
 }

@@ -12,6 +12,7 @@ use axum::http::{Method, Response};
 use serde_json::{Value, json};
 
 use skein_images::canonical;
+use skein_io::task;
 use skein_node::images::catalog;
 use skein_object::kinds::POD;
 use skein_state::storage::{disk, items, text};
@@ -90,7 +91,7 @@ async fn remove(api: &Api, call: Call) -> Result<Value, Status> {
         }
     }
     let count = move || json!({"pods": view.list(&POD, None).filter(|pod| uses(pod, &name)).count()});
-    tokio::task::spawn_blocking(count).await.map_err(Status::internal)
+    task::blocking(count).await.map_err(Status::internal)
 }
 
 fn uses(pod: &Entry, name: &str) -> bool {

@@ -8,6 +8,7 @@ use tokio::time::timeout;
 
 use skein_base::features::Feature;
 use skein_images::{Blob, Blobs, Error, Image, MAX_CONFIG_BYTES, MAX_LAYERS, Platform, canonical};
+use skein_io::task;
 use skein_node::images::catalog::{self, PushedImage};
 use skein_state::storage::text;
 use skein_state::store::{Rejected, Snapshot};
@@ -48,7 +49,7 @@ pub async fn enter(api: &Api, store: &ImageStore, call: Call) -> Result<Value, S
         }
     }
     let (blobs, described) = (store.blobs.clone(), image.clone());
-    let verified = tokio::task::spawn_blocking(move || verify(&blobs, &described)).await;
+    let verified = task::blocking(move || verify(&blobs, &described)).await;
     verified.map_err(Status::internal)?.map_err(|error| failed(&error))?;
     commit(api, &call.user, &mut entry).await?;
     let is_kept = |view: &Snapshot| is_kept(api, view, &entry);

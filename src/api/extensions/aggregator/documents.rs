@@ -9,6 +9,7 @@ use serde_json::{Map, Value, json};
 use tokio::time::timeout;
 
 use skein_auth::trust::{ADMINS, User};
+use skein_base::order::IntoMap as _;
 use skein_object::adapter::Registration;
 
 use crate::extensions::front_proxy as client;
@@ -88,7 +89,7 @@ fn own_part(server: &Registration, document: &Value) -> Option<Value> {
     let prefix = format!("{}/", server.root());
     let own =
         document["paths"].as_object()?.iter().filter(|(path, item)| path.starts_with(&prefix) && item.is_object());
-    let mut paths = Value::Object(own.map(|(path, item)| (path.clone(), item.clone())).collect());
+    let mut paths = Value::Object(own.map(|(path, item)| (path.clone(), item.clone())).into_map());
     let (mut open, mut definitions, mut budget) = (Vec::new(), Map::new(), MAX_INLINED_BYTES);
     resolve(&mut paths, &document["parameters"], &mut open, &mut budget)?;
     while let Some(name) = open.pop() {

@@ -14,6 +14,8 @@ use serde_json::json;
 use tokio_util::task::AbortOnDropHandle;
 
 use skein_auth::trust::ca::FRONT_PROXY_CLIENT;
+use skein_base::order::IntoMap as _;
+use skein_io::task;
 use skein_object::Key;
 use skein_object::adapter::Registration;
 use skein_object::kinds::{API_SERVICE, CONFIG_MAP};
@@ -80,13 +82,13 @@ impl Api {
                 let start = || {
                     let extension = Arc::new(Extension::new(registration));
                     let (api, key) = (Arc::clone(self), entry.key.clone());
-                    let task = tokio::spawn(availability::run(api, key, Arc::clone(&extension), node.to_owned()));
+                    let task = task::spawn(availability::run(api, key, Arc::clone(&extension), node.to_owned()));
                     (extension, AbortOnDropHandle::new(task))
                 };
                 running.insert(entry.key.name.clone(), unchanged.unwrap_or_else(start));
             }
             let extensions = running.iter().map(|(name, (extension, _))| (name.clone(), Arc::clone(extension)));
-            self.aggregated.extensions.store(Arc::new(extensions.collect()));
+            self.aggregated.extensions.store(Arc::new(extensions.into_map()));
         }
     }
 }

@@ -11,6 +11,7 @@ use percent_encoding::percent_decode_str;
 use tokio::io::copy_bidirectional;
 
 use skein_io::shares::SharePermit;
+use skein_io::task;
 
 use crate::extensions::servers::Extension;
 use crate::serving::params::Params;
@@ -95,14 +96,14 @@ async fn forward(
     let (mut sender, connection) =
         hyper::client::conn::http1::handshake(TokioIo::new(stream)).await.map_err(unreachable)?;
     let held = Arc::clone(&permit);
-    tokio::spawn(
+    task::spawn(
         api.shutdown.clone().run_until_cancelled_owned(async move { (connection.with_upgrades().await, held) }),
     );
     let mut response = sender.send_request(request).await.map_err(unreachable)?;
     if response.status() == StatusCode::SWITCHING_PROTOCOLS {
         let client = client_upgrade.ok_or_else(|| bad_gateway("the backend switched protocols without being asked"))?;
         let spliced = splice(client, hyper::upgrade::on(&mut response), permit);
-        tokio::spawn(api.shutdown.clone().run_until_cancelled_owned(spliced));
+        task::spawn(api.shutdown.clone().run_until_cancelled_owned(spliced));
         return Ok(response.map(|_| Body::empty()));
     }
     // A client would follow the redirect with its credentials.

@@ -17,6 +17,7 @@ use serde_json::{Value, json};
 use skein_auth::trust::User;
 use skein_io::metrics::Metrics;
 use skein_io::stats::{Detail, NodeStats, Page};
+use skein_io::task;
 use skein_object::Key;
 use skein_object::kinds::NODE;
 
@@ -145,7 +146,7 @@ fn decode(answer: &[u8]) -> Result<Contents, String> {
 
 /// Runs `work` on a blocking thread, because a large page would stall other requests.
 async fn blocking<T: Send + 'static>(work: impl FnOnce() -> T + Send + 'static) -> Result<T, Status> {
-    let done = tokio::task::spawn_blocking(work).await;
+    let done = task::blocking(work).await;
     done.map_err(|error| Status::unavailable(format!("failed to process the metrics: {error}")))
 }
 

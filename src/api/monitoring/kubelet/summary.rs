@@ -2,6 +2,7 @@
 
 use serde_json::{Map, Value, json};
 
+use skein_base::order::IntoMap as _;
 use skein_io::metrics::Metrics;
 use skein_io::stats::{CgroupStats, ContainerStats, FsUsage, InterfaceStats, NodeStats, PodStats};
 use skein_object::Key;
@@ -131,6 +132,6 @@ impl Writer<'_> {
     /// Builds an object of the time and those `fields` that are known.
     fn timed<'a>(&self, fields: impl IntoIterator<Item = (&'a str, Option<u64>)>) -> Value {
         let known = fields.into_iter().filter_map(|(name, value)| Some((name.to_owned(), Value::from(value?))));
-        Value::Object([("time".to_owned(), self.time.clone())].into_iter().chain(known).collect::<Map<_, _>>())
+        Value::Object([("time".to_owned(), self.time.clone())].into_iter().chain(known).into_map::<Map<_, _>>())
     }
 }

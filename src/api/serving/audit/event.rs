@@ -11,6 +11,7 @@ use serde::Serialize;
 
 use skein_auth::trust::User;
 use skein_base::ids::Uid;
+use skein_base::order::IntoMap as _;
 use skein_base::time::Wall;
 use skein_object::time::KubeTime;
 
@@ -228,7 +229,7 @@ fn object_ref(info: &RequestInfo) -> Option<BTreeMap<&str, Cow<'_, str>>> {
     ];
     let given = members.into_iter().filter(|(_, text)| !text.is_empty());
     (info.path.is_none() && !resource.is_empty())
-        .then(|| given.map(|(name, text)| (name, truncate(text, MAX_TEXT))).collect())
+        .then(|| given.map(|(name, text)| (name, truncate(text, MAX_TEXT))).into_map())
 }
 
 #[cfg(test)]

@@ -21,6 +21,7 @@ mod workloads;
 
 use serde_json::{Value, json};
 
+use skein_base::order::IntoMap as _;
 use skein_base::time::Wall;
 use skein_object::{Kind, view};
 
@@ -208,7 +209,7 @@ pub fn partial_metadata(object: &Value) -> Value {
 
 /// Builds a JSON object by moving the values. `json!` would clone them, which adds up over many rows.
 fn members<const N: usize>(members: [(&str, Value); N]) -> Value {
-    Value::Object(members.into_iter().map(|(name, value)| (name.to_owned(), value)).collect())
+    Value::Object(members.into_iter().map(|(name, value)| (name.to_owned(), value)).into_map())
 }
 
 #[cfg(test)]

@@ -17,6 +17,7 @@ use axum::http::{HeaderMap, HeaderName, HeaderValue, Method, Request, Response, 
 use hyper_util::rt::TokioIo;
 use tokio::io::copy_bidirectional;
 
+use skein_io::task;
 use skein_object::Key;
 
 use crate::serving::respond;
@@ -43,7 +44,7 @@ pub async fn proxy(api: &Api, key: &Key, head: Parts, body: Body) -> Result<Resp
     let stream = backend.connect(&api.containers).await.map_err(|why| failed(&why))?;
     let (mut sender, connection) =
         hyper::client::conn::http1::handshake(TokioIo::new(stream)).await.map_err(|why| failed(&why))?;
-    tokio::spawn(api.shutdown.clone().run_until_cancelled_owned(connection.with_upgrades()));
+    task::spawn(api.shutdown.clone().run_until_cancelled_owned(connection.with_upgrades()));
     let query = head.uri.query().map(|query| format!("?{query}")).unwrap_or_default();
     let target = format!("{}{query}", if rest.is_empty() { "/" } else { rest });
     let path = target.parse::<PathAndQuery>().map_err(|why| Status::bad_request(why.to_string()))?;
@@ -81,7 +82,7 @@ fn switch(head: Parts, response: Response<Body>) -> Response<Body> {
     *answer.headers_mut() = response.headers().clone();
     let client = hyper::upgrade::on(Request::from_parts(head, ()));
     let server = hyper::upgrade::on(response);
-    tokio::spawn(async move {
+    task::spawn(async move {
         if let (Ok(client), Ok(server)) = (client.await, server.await) {
             // Closing either side closes the other, and there is no one to report errors to.
             let _ = copy_bidirectional(&mut TokioIo::new(client), &mut TokioIo::new(server)).await;

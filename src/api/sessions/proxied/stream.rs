@@ -7,13 +7,14 @@ use rustls::pki_types::ServerName;
 use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _, duplex, split};
 use tokio_rustls::TlsConnector;
 
+use skein_io::task;
 use skein_io::tls::insecure_client_config;
 use skein_io::{Frame, MAX_CHUNK_BYTES, SessionChannel, Stream};
 
 /// Adapts a port-forward session to a byte stream.
 pub fn from_session(mut session: SessionChannel) -> Stream {
     let (here, there) = duplex(2 * MAX_CHUNK_BYTES);
-    tokio::spawn(async move {
+    task::spawn(async move {
         let (mut reader, mut writer) = split(there);
         let up = async {
             let mut chunk = BytesMut::with_capacity(MAX_CHUNK_BYTES);

@@ -20,6 +20,7 @@ use tokio::sync::mpsc;
 use tokio_util::io::ReaderStream;
 
 use skein_io::MAX_CHUNK_BYTES;
+use skein_io::task;
 
 use crate::serving::status::Status;
 use crate::sessions::websocket::{close, header_list};
@@ -79,7 +80,7 @@ impl Upgrade {
         headers.insert(CONNECTION, HeaderValue::from_static("Upgrade"));
         headers.insert(UPGRADE, HeaderValue::from_static(SPDY));
         headers.insert(PROTOCOL_HEADER, HeaderValue::from_static(self.protocol));
-        tokio::spawn(async move {
+        task::spawn(async move {
             if let Ok(connection) = self.connection.await {
                 session(Transport::Direct(connection)).await;
             }

@@ -14,6 +14,7 @@ use serde_json::{Value, json};
 use skein_auth::authorization::Attributes;
 use skein_auth::trust::User;
 use skein_auth::trust::service_account::ISSUER;
+use skein_base::order::IntoMap as _;
 use skein_object::decode::{self, DecodeError, Decoded, Target};
 use skein_object::time::KubeTime as _;
 use skein_object::{json as text, schema};
@@ -175,7 +176,7 @@ fn subject(spec: &Value) -> User {
         name: spec["user"].as_str().unwrap_or_default().to_owned(),
         uid: spec["uid"].as_str().unwrap_or_default().to_owned(),
         groups: list(&spec["groups"]),
-        extra: extra.collect::<BTreeMap<_, _>>(),
+        extra: extra.into_map::<BTreeMap<_, _>>(),
     }
 }
 

@@ -27,6 +27,7 @@ use skein_compose::model::Service;
 use skein_deploy::compose::import::{Claims, say};
 use skein_deploy::compose::{adopted, objects, pushed, source};
 use skein_insight::text::quote;
+use skein_io::task;
 use skein_object::typed::ObjectList;
 use skein_runtime::docker::local::{LocalDocker, escape};
 
@@ -276,7 +277,7 @@ impl Interrupts {
     /// other signals itself.
     fn release(self) {
         let [.., mut hangup] = self.0;
-        tokio::spawn(async move {
+        task::spawn(async move {
             hangup.recv().await;
             std::process::exit(129)
         });

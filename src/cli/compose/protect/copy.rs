@@ -20,6 +20,7 @@ use skein_deploy::compose::wait::{self, Goal};
 use skein_deploy::compose::{lifecycle, objects, record, updates, writers};
 use skein_insight::apps::{self, Copies};
 use skein_io::safe_fs;
+use skein_io::task;
 use skein_object::replication::PREFIX;
 use skein_object::typed::Workload;
 use skein_volumes::files;
@@ -135,7 +136,7 @@ impl<'a> Migration<'a> {
         let host_paths = target.remember(&selection.project, &self.conversion);
         self.run.apply(&plan, &host_paths).await.context("the copies are complete: run `agent compose up`")?;
         // A signal's handler is never removed.
-        tokio::spawn(async move {
+        task::spawn(async move {
             interrupts.next().await;
             std::process::exit(130)
         });

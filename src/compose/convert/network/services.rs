@@ -2,6 +2,7 @@
 
 use serde_json::{Map, Value, json};
 
+use skein_base::order::IntoMap as _;
 use skein_object::typed::ServicePort;
 
 use super::attachment::Attachment;
@@ -78,7 +79,7 @@ pub(super) fn add_names(
     }
     service["metadata"]["annotations"][NAMES] = Value::Object(by_network).to_string().into();
     let addresses: Map<_, _> =
-        attachment.networks().iter().filter_map(|it| Some((it.name.clone(), it.address()?.into()))).collect();
+        attachment.networks().iter().filter_map(|it| Some((it.name.clone(), it.address()?.into()))).into_map();
     if !addresses.is_empty() {
         service["metadata"]["annotations"][ADDRESSES] = Value::Object(addresses).to_string().into();
     }

@@ -7,6 +7,7 @@ use k8s_openapi::api::batch::v1::Job;
 use k8s_openapi::api::core::v1::ObjectReference;
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::Time;
 
+use skein_base::order::Order as _;
 use skein_base::time::Wall;
 use skein_object::cron::SCHEDULED;
 use skein_object::time::KubeTime;
@@ -43,7 +44,7 @@ pub fn of(view: &Snapshot, cron: &Entry) -> Vec<Run> {
         Some(Run { entry: Arc::clone(entry), outcome: outcome(&job), job, scheduled })
     };
     let mut runs: Vec<Run> = view.controlled_by(cron.uid, &kinds::JOB).filter_map(run).collect();
-    runs.sort_by(|a, b| (a.scheduled, &a.entry.key).cmp(&(b.scheduled, &b.entry.key)));
+    runs.order_by(|a, b| (a.scheduled, &a.entry.key).cmp(&(b.scheduled, &b.entry.key)));
     runs
 }
 

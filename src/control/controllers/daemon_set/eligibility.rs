@@ -8,6 +8,7 @@ use k8s_openapi::api::apps::v1::{DaemonSet, DaemonSetSpec};
 use k8s_openapi::api::core::v1::{Node, PodSpec, Taint, Toleration};
 
 use skein_auth::authorization::PrivilegedAccounts;
+use skein_base::order::IntoMap as _;
 use skein_object::{Key, Selector, fit, kinds};
 use skein_state::store::{Entry, RETURNING, Snapshot, UNREACHABLE, WatchEvent};
 
@@ -142,6 +143,6 @@ pub fn sets_of_binding(event: &WatchEvent, view: &Snapshot) -> Vec<Key> {
 /// Returns the node fields that can affect eligibility.
 fn relevant_fields(node: &Node) -> impl PartialEq + use<'_> {
     let conditions = node.status.iter().flat_map(|status| status.conditions.iter().flatten());
-    let conditions: BTreeMap<&str, &str> = conditions.map(|c| (c.type_.as_str(), c.status.as_str())).collect();
+    let conditions: BTreeMap<&str, &str> = conditions.map(|c| (c.type_.as_str(), c.status.as_str())).into_map();
     (node.metadata.labels.as_ref(), taints(node), conditions)
 }

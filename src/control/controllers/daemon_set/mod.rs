@@ -27,6 +27,7 @@ use k8s_openapi::api::core::v1::Pod;
 use serde_json::Value;
 
 use skein_base::ids::Uid;
+use skein_base::order::IntoMap as _;
 use skein_base::time::{Now, Wall};
 use skein_object::time::KubeTime;
 use skein_object::{Key, Note, NoteType, Selector, fit, hold, kinds};
@@ -160,7 +161,7 @@ fn group_by_node(
     let mut by_node: BTreeMap<String, NodePods> = fitting
         .filter(|(_, eligibility)| eligibility.should_run || eligibility.should_continue_running)
         .map(|(name, eligibility)| (name, NodePods { eligibility, pods: Vec::new() }))
-        .collect();
+        .into_map();
     let mut strays = Vec::new();
     // A finished pod that is being deleted no longer occupies its node.
     for entry in pods.into_iter().filter(|entry| !(entry.terminating && entry.is_finished())) {

@@ -1,5 +1,6 @@
 //! Deletes old ReplicaSets beyond `revisionHistoryLimit`.
 
+use skein_base::order::Order as _;
 use skein_state::store::{Change, DeleteOptions, Precondition};
 
 use super::super::MAX_DEPENDENTS_PER_PLAN;
@@ -12,7 +13,7 @@ impl DeploymentSync<'_> {
         let Some(history) = self.params.history else { return };
         let mut older: Vec<&ReplicaSetState> =
             self.older().map(|i| &self.sets[i]).filter(|s| !s.terminating()).collect();
-        older.sort_by_key(|s| (s.revision().unwrap_or(0), s.created, s.name.clone()));
+        older.order_by_key(|s| (s.revision().unwrap_or(0), s.created, s.name.clone()));
         let surplus = older.len().saturating_sub(history).min(MAX_DEPENDENTS_PER_PLAN);
         let idle = |s: &&&ReplicaSetState| s.actual == 0 && s.replicas == 0 && s.live == 0 && s.observed;
         let to_delete = older.iter().take(surplus).filter(idle).filter_map(|s| s.entry.as_ref());

@@ -29,6 +29,7 @@ use std::sync::Arc;
 use k8s_openapi::api::apps::v1::DeploymentStatus;
 use serde_json::Value;
 
+use skein_base::order::Order as _;
 use skein_base::time::Now;
 use skein_object::cause::Cause;
 use skein_object::{Key, Note, NoteType, Selector, hold, kinds};
@@ -267,7 +268,7 @@ impl<'a> DeploymentSync<'a> {
     /// Returns the indices of the older sets with `replicas > 0`, oldest first.
     fn active_older(&self) -> Vec<usize> {
         let mut older: Vec<usize> = self.older().filter(|i| self.sets[*i].active()).collect();
-        older.sort_by_key(|i| (self.sets[*i].created, self.sets[*i].name.clone()));
+        older.order_by_key(|i| (self.sets[*i].created, self.sets[*i].name.clone()));
         older
     }
 

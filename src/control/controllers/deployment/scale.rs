@@ -2,6 +2,8 @@
 
 use std::cmp::Reverse;
 
+use skein_base::order::Order as _;
+
 use super::DeploymentSync;
 use super::params::DeploymentParams;
 use super::set::{DESIRED, MAX, ReplicaSetState, sum};
@@ -51,7 +53,7 @@ impl DeploymentSync<'_> {
         let allowed = if self.params.replicas > 0 { self.params.max_pods() } else { 0 };
         let mut order: Vec<usize> = (0..self.sets.len()).filter(|i| self.sets[*i].active()).collect();
         let to_add = allowed - sum(&self.sets, |s| s.replicas);
-        order.sort_by_key(|i| {
+        order.order_by_key(|i| {
             let ReplicaSetState { replicas, created, name, .. } = &self.sets[*i];
             // Among sets of equal size, the newer grows first and the older shrinks first.
             let age = if to_add > 0 { -created.0 } else { created.0 };

@@ -6,6 +6,7 @@ use k8s_openapi::api::autoscaling::v2::{MetricIdentifier, MetricSpec, MetricTarg
 use percent_encoding::{AsciiSet, NON_ALPHANUMERIC, utf8_percent_encode};
 use serde_json::{Value, json};
 
+use skein_base::order::IntoMap as _;
 use skein_object::adapter::{CUSTOM, EXTERNAL};
 use skein_object::{Quantity, Selector, kinds};
 use skein_state::store::Snapshot;
@@ -90,7 +91,7 @@ impl<'a> Metric<'a> {
             }
             if self.part == "pods" {
                 return pods.replicas_for_values(
-                    &values.iter().map(|(pod, value)| (&**pod, value.as_f64())).collect(),
+                    &values.iter().map(|(pod, value)| (&**pod, value.as_f64())).into_map(),
                     self.metric_target,
                     target.spec_replicas,
                 );

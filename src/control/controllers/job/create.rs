@@ -6,6 +6,7 @@ use std::sync::Arc;
 use serde_json::{Value, json};
 use sha2::{Digest, Sha256};
 
+use skein_base::order::Order as _;
 use skein_object::{Key, kinds};
 use skein_state::store::{Change, Entry};
 
@@ -89,7 +90,7 @@ fn desired_active(sync: &Sync<'_>, active: usize) -> usize {
 fn surplus(sync: &Sync<'_>) -> Vec<Arc<Entry>> {
     let mut order: Vec<&Attempt> = sync.attempts.iter().filter(|a| a.state == State::Active).collect();
     let age = |a: &Attempt| (a.pod.metadata.creation_timestamp.clone().map(|t| t.0), a.entry.uid);
-    order.sort_by_key(|a| (!a.is_ready(), a.entry.node.is_none(), age(a)));
+    order.order_by_key(|a| (!a.is_ready(), a.entry.node.is_none(), age(a)));
     let (mut retained, mut surplus, mut used_indexes) = (0, Vec::new(), BTreeSet::new());
     let wanted = desired_active(sync, order.len());
     for attempt in order {

@@ -10,6 +10,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use k8s_openapi::api::core::v1::Pod;
 
 use skein_base::ids::Uid;
+use skein_base::order::Order as _;
 use skein_base::time::Wall;
 use skein_object::container_options::docker;
 use skein_object::kinds;
@@ -78,7 +79,7 @@ fn duplicates(replicas: &[Replica]) -> BTreeSet<Uid> {
         (pod::ready_since(&r.pod).is_none(), created, r.entry.uid)
     };
     let extras = slots.into_values().flat_map(|mut holders| {
-        holders.sort_by_key(keep_order);
+        holders.order_by_key(keep_order);
         holders.into_iter().skip(1)
     });
     extras.map(|r| r.entry.uid).collect()

@@ -2,6 +2,7 @@
 
 use std::collections::BTreeMap;
 
+use skein_base::order::IntoMap as _;
 use skein_object::kinds;
 use skein_state::storage::kept::{self, Share};
 use skein_updates::rollback::{
@@ -90,7 +91,7 @@ impl Update<'_> {
         };
         let leaves =
             self.all().flat_map(|it| dependencies::leaves(self.view, self.namespace(), template_of(&it.object)));
-        let leaves: BTreeMap<_, _> = leaves.map(|it| (it.uid, it)).collect();
+        let leaves: BTreeMap<_, _> = leaves.map(|it| (it.uid, it)).into_map();
         let mut leaves =
             leaves.into_values().filter(|it| dependencies::claims_of(self.view, it).iter().any(is_unnamed));
         leaves.find_map(|database| dependencies::other_user(self.view, database, &self.uids()))

@@ -2,6 +2,7 @@
 
 use std::time::Duration;
 
+use skein_base::order::Order as _;
 use skein_base::time::Wall;
 use skein_state::storage::disk::StorageNode;
 use skein_state::storage::pins::{Group, Pin, Trigger};
@@ -50,7 +51,7 @@ pub fn candidates(
         is_fit.then(|| (lacks_runtime, Candidate { node: node.clone(), as_of, is_missing, follows }))
     }));
     let heeds_pins = request.is_none_or(|it| !it.ignores_pins);
-    ranked.sort_by_key(|(lacks_runtime, it)| (heeds_pins && it.follows.is_err(), it.is_missing, *lacks_runtime));
+    ranked.order_by_key(|(lacks_runtime, it)| (heeds_pins && it.follows.is_err(), it.is_missing, *lacks_runtime));
     // An older replica must not discard writes that a pinned one still has.
     if ranked.iter().any(|(_, it)| it.as_of.is_none() && it.follows.is_err()) {
         ranked.retain(|(_, it)| it.as_of.is_none());

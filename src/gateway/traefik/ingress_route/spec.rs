@@ -4,6 +4,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use serde_json::{Value, json};
 
+use skein_base::order::Order as _;
 use skein_state::reader::{items, text};
 
 use crate::traefik::classes::resolver_secret;
@@ -138,7 +139,7 @@ impl Route {
             _ => rule::parse(&rule),
         };
         let mut alternatives = parsed.unwrap_or_else(|why| vec![rule::unsupported(&format!("its rule: {why}"))]);
-        alternatives.sort_by_key(|it| it.unsupported.is_some());
+        alternatives.order_by_key(|it| it.unsupported.is_some());
         Self {
             priority: route["priority"].as_i64().filter(|priority| *priority != 0).unwrap_or(rule.len() as i64),
             services: items(&route["services"]).map(|service| ServiceRef::of(service, namespace)).collect(),

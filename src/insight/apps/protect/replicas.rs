@@ -8,6 +8,7 @@ use k8s_openapi::api::core::v1::PodSpec;
 use serde_json::{Value, json};
 
 use skein_base::features::Feature;
+use skein_base::order::IntoMap as _;
 use skein_object::kinds;
 use skein_object::replication::{PREFIX, ReplicaPolicy};
 use skein_object::typed::Metadata;
@@ -178,7 +179,7 @@ impl<'a> Data<'a> {
             plan.patch(&claim.entry, json!({"metadata": {"annotations": added}}));
         }
         let settings = added.into_iter().map(|(key, value)| (key.trim_start_matches(PREFIX).to_owned(), value));
-        plan.volume_settings.insert(name.to_owned(), settings.collect());
+        plan.volume_settings.insert(name.to_owned(), settings.into_map());
     }
 
     /// Returns whether the claim or its class chooses the nodes of its replicas.

@@ -7,6 +7,8 @@ mod volumes;
 
 use std::collections::BTreeMap;
 
+use skein_base::order::Order as _;
+
 use crate::text::count;
 use crate::{Finding, Severity};
 
@@ -36,7 +38,7 @@ pub fn finish(
     effects::workloads(&mut reporter, simulation);
     effects::webhooks(&mut reporter, simulation);
     let Reporter { mut findings, written, hidden, .. } = reporter;
-    findings.sort_by_key(|finding| finding.severity);
+    findings.order_by_key(|finding| finding.severity);
     let verdict = match findings.first().map(|finding| finding.severity).into_iter().chain(hidden).min() {
         Some(Severity::Problem) => Verdict::Problem,
         Some(Severity::Warning) => Verdict::Warning,

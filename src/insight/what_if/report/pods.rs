@@ -3,6 +3,7 @@
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
+use skein_base::order::Order as _;
 use skein_object::typed::{self, Toleration};
 use skein_object::{Key, hold, kinds};
 use skein_state::store::Entry;
@@ -112,7 +113,7 @@ fn pair<'a>(fates: &mut Vec<Fate<'a>>, mut old: Vec<Pod<'a>>, mut new: Vec<Pod<'
         [|pod| &pod.key.name, |pod| pod.node.as_deref().unwrap_or_default(), |_| ""];
     for likeness in likenesses {
         // Pods that have a node come last, and so are taken first.
-        new.sort_by_key(|pod| pod.node.is_some());
+        new.order_by_key(|pod| pod.node.is_some());
         let mut candidates = BTreeMap::<&str, Vec<Pod<'a>>>::new();
         new.into_iter().for_each(|pod| candidates.entry(likeness(pod)).or_default().push(pod));
         old.retain(|&old| {

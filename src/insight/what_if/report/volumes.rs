@@ -1,5 +1,6 @@
 //! Findings about the data of local volumes.
 
+use skein_base::order::Order as _;
 use skein_control::controllers::failover_candidates;
 use skein_object::{Key, kinds};
 use skein_state::storage::pins::Pin;
@@ -65,7 +66,7 @@ fn of_lost_node(
 ) -> Finding {
     let (key, node) = (&claim.entry.key, binding.primary.as_str());
     let mut known = replicas::known(claim);
-    known.sort_by_key(|replica| !simulation.scope.is_in_sync(binding, &replica.node));
+    known.order_by_key(|replica| !simulation.scope.is_in_sync(binding, &replica.node));
     let newest = known.into_iter().find_map(|replica| {
         let is_usable = !replica.is_missing && replica.node != node && promoted.is_none_or(|to| to == replica.node);
         let is_usable = is_usable && disk::is_reachable(simulation.sandbox.view(), &replica.node);

@@ -6,6 +6,7 @@ use std::sync::Arc;
 use k8s_openapi::api::core::v1::Pod;
 
 use skein_base::ids::Uid;
+use skein_base::order::Order as _;
 use skein_control::scheduler::{self, Preemption, Rank, View};
 use skein_object::disruption::Disruption;
 use skein_object::{Key, hold, kinds};
@@ -109,7 +110,7 @@ impl Scheduler {
             Some((*rank, Arc::clone(entry)))
         });
         let mut due: Vec<_> = ranked.collect();
-        due.sort_by_key(|(rank, _)| *rank);
+        due.order_by_key(|(rank, _)| *rank);
         due
     }
 

@@ -1,5 +1,6 @@
 //! Backup schedules that are invalid, failing or overdue.
 
+use skein_base::order::Order as _;
 use skein_object::typed::Node;
 use skein_object::{Key, kinds};
 use skein_recovery::backups::paths::HOW_TO_CHOOSE;
@@ -23,7 +24,7 @@ pub fn problems(scope: &Scope<'_>, namespace: Option<&str>) -> Vec<Finding> {
 fn uncovered(scope: &Scope<'_>, namespace: Option<&str>) -> Vec<Finding> {
     let mut all = Coverage::of(scope, namespace).uncovered;
     all.retain(|it| scope.may_list(&kinds::POD, Some(&it.namespace)));
-    all.sort_by(|a, b| a.namespace.cmp(&b.namespace));
+    all.order_by(|a, b| a.namespace.cmp(&b.namespace));
     let finding = |own: &[Uncovered]| {
         let key = Key::cluster(&kinds::NAMESPACE, &own[0].namespace);
         let summary = format!("Backups leave out writable data of namespace {}.", key.name);

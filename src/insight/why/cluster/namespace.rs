@@ -2,6 +2,7 @@
 
 use std::sync::Arc;
 
+use skein_base::order::Order as _;
 use skein_object::typed::{Metadata, Object};
 use skein_object::{Key, kinds};
 use skein_state::store::{Entry, class};
@@ -44,7 +45,7 @@ fn contents<'a>(scope: &Scope<'a>, namespace: &str) -> Vec<&'a Arc<Entry>> {
     let mut all: Vec<_> = kinds.flat_map(|kind| scope.list(kind, Some(namespace))).collect();
     all.retain(|entry| entry.terminating && !is_projection(entry));
     // Pods are the many, and rarely the cause.
-    all.sort_by_key(|entry| *entry.key.kind == kinds::POD);
+    all.order_by_key(|entry| *entry.key.kind == kinds::POD);
     all.truncate(MAX_EXAMINED);
     all
 }

@@ -7,6 +7,7 @@ use memchr::memmem::Finder;
 use serde_json::Value;
 
 use skein_base::ids::Revision;
+use skein_base::order::Order as _;
 use skein_object::Key;
 use skein_object::cause::Cause;
 use skein_object::disruption::TARGET;
@@ -255,7 +256,7 @@ fn mentions<'a>(scope: &Scope<'a>, key: &Key) -> Vec<&'a Arc<Entry>> {
         let json = event.json.get();
         name.find_iter(&json).any(|at| is_word(&json, at))
     });
-    events.sort_by_key(|event| std::cmp::Reverse(event.revision));
+    events.order_by_key(|event| std::cmp::Reverse(event.revision));
     events.truncate(MAX_READ_EVENTS);
     events
 }

@@ -7,6 +7,7 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
 
+use skein_base::order::Order as _;
 use skein_base::time::Wall;
 use skein_object::Key;
 use skein_object::kinds::{CRON_JOB, JOB, POD};
@@ -37,7 +38,7 @@ pub fn of_workload(scope: &Scope<'_>, workload: &Entry) -> Vec<Finding> {
     let mut examiner = Examiner { scope, detailed: MAX_DETAILED, examined: 0, known: BTreeMap::new() };
     let affected = examiner.run(&owners::pods(scope, workload), Some(&workload.key));
     let mut findings: Vec<_> = affected.into_iter().map(|((key, _), affected)| finding(key, affected)).collect();
-    findings.sort_by_key(|finding| finding.severity);
+    findings.order_by_key(|finding| finding.severity);
     findings
 }
 

@@ -2,6 +2,7 @@
 
 use serde_json::{Value, json};
 
+use skein_base::order::Order as _;
 use skein_object::kinds::{DAEMON_SET, DEPLOYMENT, POD, REPLICA_SET, STATEFUL_SET};
 use skein_object::typed::{Workload, WorkloadSpec};
 use skein_state::store::Entry;
@@ -34,7 +35,7 @@ pub fn explain(scope: &Scope<'_>, entry: &Entry) -> Vec<Finding> {
     let mut findings = groups::of_workload(scope, entry);
     findings.extend(rollbacks::explain(scope, entry));
     findings.extend(rollout.obstacles());
-    findings.sort_by_key(|finding| finding.severity);
+    findings.order_by_key(|finding| finding.severity);
     let is_fine = findings.iter().all(|finding| finding.severity == Severity::Info);
     if is_fine && !findings.iter().any(|finding| finding.cause.starts_with("Rollout")) {
         let place = if findings.iter().any(|it| it.cause != "Terminating") { findings.len() } else { 0 };

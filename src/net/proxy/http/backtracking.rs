@@ -11,6 +11,7 @@ use tokio::sync::Semaphore;
 use skein_gateway::{
     Backtracking, GatewayConfig, MAX_BACKTRACKING_PATH_BYTES, RequestInfo, RouteMatch, TOO_MANY_STEPS,
 };
+use skein_io::task;
 
 use crate::proxy::shared::lock;
 
@@ -105,7 +106,7 @@ async fn run(
             let _permits = permits;
             expression.groups(&path)
         };
-        tokio::task::spawn_blocking(matching).await.ok()
+        task::blocking(matching).await.ok()
     };
     let done = tokio::time::timeout(TIMEOUT, work).await.ok().flatten();
     let late = || format!("{TOO_MANY_STEPS}: requests that wait over {TIMEOUT:?} for it are answered with 503");

@@ -14,6 +14,7 @@ use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::TcpStream;
 use tokio_rustls::{Accept, StartHandshake};
 
+use skein_base::order::Order as _;
 use skein_gateway::{GatewayConfig, GatewayPort, Handshake, Mode, Site, TlsPair};
 use skein_io::Stream;
 use skein_topology::listen::Listen;
@@ -259,7 +260,7 @@ fn provider(ciphers: &[u16]) -> CryptoProvider {
     let mut provider = ring::default_provider();
     let rank = |suite: &SupportedCipherSuite| ciphers.iter().position(|cipher| *cipher == u16::from(suite.suite()));
     provider.cipher_suites.retain(|suite| ciphers.is_empty() || suite.tls13().is_some() || rank(suite).is_some());
-    provider.cipher_suites.sort_by_key(rank);
+    provider.cipher_suites.order_by_key(rank);
     provider
 }
 

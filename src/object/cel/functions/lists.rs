@@ -2,6 +2,8 @@
 
 use std::cmp::Ordering;
 
+use skein_base::order::Order as _;
+
 use super::super::budget::{Budget, EvalError, EvalResult, no_overload};
 use super::super::eval::Evaluator;
 use super::super::expr::Op;
@@ -72,7 +74,7 @@ pub fn sorted<'a>(budget: &mut Budget, mut pairs: Vec<(Val<'a>, Val<'a>)>) -> Ev
             return Err("list elements must have the same type".into());
         }
     }
-    pairs.sort_by(|(a, _), (b, _)| compare(a, b).unwrap_or(Ordering::Equal));
+    pairs.order_by(|(a, _), (b, _)| compare(a, b).unwrap_or(Ordering::Equal));
     Ok(Val::list(pairs.into_iter().map(|(_, item)| item).collect()))
 }
 

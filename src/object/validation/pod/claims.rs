@@ -4,6 +4,8 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use serde_json::Value;
 
+use skein_base::order::IntoMap as _;
+
 use crate::validation::field::{Causes, Field, quoted};
 use crate::validation::frozen::pod::{all_containers, enumerated};
 use crate::validation::names;
@@ -86,7 +88,7 @@ pub(super) fn statuses(root: &Field<'_>, causes: &mut Causes) {
         }
     }
     let (status, all) = (root.child("status"), all_containers(&root.child("spec")));
-    let resources: BTreeMap<_, _> = all.iter().map(|c| (c.child("name").text(), &c.value["resources"])).collect();
+    let resources: BTreeMap<_, _> = all.iter().map(|c| (c.child("name").text(), &c.value["resources"])).into_map();
     if status.has("extendedResourceClaimStatus") {
         extended_claim(&status.child("extendedResourceClaimStatus"), &resources, causes);
     }

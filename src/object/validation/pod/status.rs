@@ -2,6 +2,8 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
+use skein_base::order::IntoMap as _;
+
 use crate::validation::field::{Causes, Field, quoted};
 use crate::validation::frozen::pod::{all_containers, user_id};
 use crate::validation::names;
@@ -72,7 +74,7 @@ fn addresses(status: &Field<'_>, primary: &str, causes: &mut Causes) {
 
 /// Checks that a terminated container that must not restart stays terminated.
 fn stays_terminated(now: &Field<'_>, was: &Field<'_>, spec: &Field<'_>, causes: &mut Causes) {
-    let containers: BTreeMap<_, _> = all_containers(spec).into_iter().map(|c| (c.child("name").text(), c)).collect();
+    let containers: BTreeMap<_, _> = all_containers(spec).into_iter().map(|c| (c.child("name").text(), c)).into_map();
     let is_ephemeral = now.path.ends_with("ephemeralContainerStatuses");
     if !is_ephemeral && containers.values().any(restart::restarts_all) {
         return;

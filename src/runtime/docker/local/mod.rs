@@ -18,6 +18,8 @@ use hyper_util::rt::TokioIo;
 use percent_encoding::{AsciiSet, NON_ALPHANUMERIC, utf8_percent_encode};
 use serde_json::Value;
 
+use skein_io::task;
+
 use super::client::READ_TIMEOUT;
 
 use endpoint::Endpoint;
@@ -124,7 +126,7 @@ impl LocalDocker {
         let request = request.header("Content-Type", "application/json").body(Full::new(body)).map_err(Error::other)?;
         let response = async {
             let (mut sender, connection) = hyper::client::conn::http1::handshake(TokioIo::new(stream)).await?;
-            tokio::spawn(connection);
+            task::spawn(connection);
             sender.send_request(request).await
         };
         response.await.map_err(|error| unreachable(Error::other(error)))

@@ -10,6 +10,7 @@ use serde::Deserialize;
 use serde_json::{Map, Value, json};
 
 use skein_base::ids::Uid;
+use skein_base::order::IntoMap as _;
 use skein_object::Key;
 
 use super::request::Rejected;
@@ -363,7 +364,7 @@ fn ports_by_name(spec: &Map<String, Value>) -> BTreeMap<String, u16> {
         let number = u16::try_from(port["nodePort"].as_u64()?).ok()?;
         Some((port["name"].as_str().unwrap_or_default().to_owned(), number))
     };
-    ports.into_iter().flatten().filter_map(named).collect()
+    ports.into_iter().flatten().filter_map(named).into_map()
 }
 
 fn hash(uid: Uid) -> u32 {

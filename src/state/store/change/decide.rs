@@ -6,6 +6,7 @@ use std::sync::Arc;
 use serde_json::{Map, Value, json};
 
 use skein_base::ids::{NodeId, Term, Uid};
+use skein_base::order::IntoMap as _;
 use skein_object::{Key, kinds};
 
 use crate::store::class::{self, StatusClass};
@@ -175,7 +176,7 @@ impl Store {
         let adds = added_parts(StatusLayer::Client, given, &found.working, &intent, observation(found));
         let old = &found.working.client_status;
         let mut fields: BTreeMap<String, Option<Arc<[u8]>>> =
-            adds.iter().map(|(part, value)| (part.clone(), Some(to_json(value)))).collect();
+            adds.iter().map(|(part, value)| (part.clone(), Some(to_json(value)))).into_map();
         fields.retain(|part, value| old.get(part).is_none_or(|old| old.value != *value));
         for (part, _) in old.iter().filter(|(part, old)| old.value.is_some() && !adds.contains_key(*part)) {
             fields.insert(part.clone(), None);
@@ -260,7 +261,7 @@ impl Store {
         intent["status"]["conditions"] = scheduled(&self.now.wall.to_string())["conditions"].take();
         let outdated = [part_of_condition("PodScheduled"), "field/nominatedNodeName".to_owned()];
         let outdated = outdated.into_iter().filter(|part| plan.after.client_status.get(part).is_some());
-        let cleared = outdated.map(|part| (part, None)).collect();
+        let cleared = outdated.map(|part| (part, None)).into_map();
         self.plan_client_fields(&mut plan, cleared);
         let leaves = self.leaves_of(&plan.key, &intent)?;
         plan.set_intent(to_json(&intent), leaves, false);

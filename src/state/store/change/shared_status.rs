@@ -12,6 +12,7 @@
 use serde_json::{Map, Value};
 
 use skein_base::ids::Term;
+use skein_base::order::IntoMap as _;
 use skein_object::{Key, kinds};
 
 use crate::store::parts::status::{is_field, is_same, part_of_condition};
@@ -51,7 +52,7 @@ impl Store {
             .iter()
             .filter(|(part, client_status)| client_status.value.is_some() && is_field(part))
             .filter(|(part, client_status)| published(part) == Some(client_status.stamp));
-        let fields = client_status.map(|(part, _)| (part.clone(), None)).collect();
+        let fields = client_status.map(|(part, _)| (part.clone(), None)).into_map();
         self.plan_client_fields(plan, fields)
     }
 }

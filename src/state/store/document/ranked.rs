@@ -8,6 +8,7 @@
 use std::borrow::Cow;
 use std::collections::BTreeMap;
 
+use skein_base::order::IntoMap as _;
 use skein_base::time::Wall;
 
 use super::leaves::{self, Delta, Leaf, Leaves};
@@ -62,7 +63,7 @@ pub fn name_of<'a>(stored: &'a Leaves, path: &'a str) -> &'a str {
 /// Maps the path of each plain leaf that has lost to a ranked one to the kept and the lost value.
 pub fn hidden(stored: &Leaves) -> BTreeMap<&str, (Option<&Leaf>, &Leaf)> {
     let all = ranked(stored).filter_map(|leaf| Some((leaf.path, (leaf.value, stored.get(leaf.path)?))));
-    all.filter(|(_, (kept, lost))| *kept != Some(*lost)).collect()
+    all.filter(|(_, (kept, lost))| *kept != Some(*lost)).into_map()
 }
 
 /// Returns the rank of a decided write at `now`. It follows the clock, so that a deleted name is not used again.

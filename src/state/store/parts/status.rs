@@ -8,6 +8,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use serde_json::{Map, Value, json};
 
+use skein_base::order::IntoMap as _;
 use skein_object::{Kind, custom, kinds};
 
 use crate::store::class;
@@ -110,7 +111,7 @@ fn extended(amounts: &Value, known: &Value) -> Fields {
     let all = amounts.as_object().into_iter().flatten();
     all.filter(|(name, _)| name.contains('/') && known.get(name).is_none())
         .map(|(n, a)| (n.clone(), a.clone()))
-        .collect()
+        .into_map()
 }
 
 /// Selects the fields and conditions of `given` that a writer on layer `own` adds to the other layers.
@@ -132,7 +133,7 @@ pub fn added_parts(
         };
         Some((part, value?))
     };
-    by_part(given).into_iter().filter_map(adds).collect()
+    by_part(given).into_iter().filter_map(adds).into_map()
 }
 
 /// Returns whether two values of `part` mean the same. A client's condition has nulls for its unset times, which are lost

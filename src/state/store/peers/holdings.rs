@@ -4,6 +4,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
 use skein_base::ids::Uid;
+use skein_base::order::IntoMap as _;
 use skein_packed::Packed;
 
 use crate::store::parts::{DeletionMark, Form, Object, Parts, Register};
@@ -66,7 +67,7 @@ impl Store {
             let epoch = object.and_then(|object| object.epoch.as_ref()).map(|epoch| RecordId::of(&epoch.record.get()));
             let changes = object.map(|object| &*object.changes).unwrap_or_default();
             let changes = changes.iter().map(|stored| RecordId::of(&stored.record.get()));
-            let positions: BTreeMap<_, usize> = epoch.into_iter().chain(changes).zip(0..).collect();
+            let positions: BTreeMap<_, usize> = epoch.into_iter().chain(changes).zip(0..).into_map();
             records.sort_by_cached_key(|record| positions.get(&RecordId::of(record)).copied().unwrap_or(usize::MAX));
         }
         by_object.into_values().flatten().collect()

@@ -5,6 +5,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use serde_json::{Map, Value};
 
 use skein_base::crypto::{EncryptionKey, KeyId};
+use skein_base::order::IntoMap as _;
 use skein_base::time::Wall;
 use skein_object::{Key, kinds};
 
@@ -151,7 +152,7 @@ fn encrypted_values(intent: &mut Map<String, Value>) -> BTreeMap<String, String>
     let is_marked = intent.contains_key(ENCRYPTED_FIELD);
     let values = text::values(intent, false).into_iter();
     let encrypted = values.filter(|(label, value)| is_marked && text::key_of(label, value).is_some());
-    encrypted.map(|(label, value)| (label, value.clone())).collect()
+    encrypted.map(|(label, value)| (label, value.clone())).into_map()
 }
 
 /// Returns whether every value of a Secret that should be encrypted is.

@@ -22,6 +22,7 @@ use std::collections::BTreeMap;
 use serde_json::{Map, Value};
 
 use skein_base::ids::{Term, Uid};
+use skein_base::order::IntoMap as _;
 use skein_base::time::Now;
 use skein_object::{Key, kinds};
 
@@ -144,7 +145,7 @@ impl Store {
             (keys::wrapped_key(&id, parts).as_ref() != Some(&text))
                 .then(|| (format!("{}{id}", keys::WRAPPED_KEY_PREFIX), Some(to_json(&text.into()))))
         };
-        used.into_iter().filter_map(wrap).collect()
+        used.into_iter().filter_map(wrap).into_map()
     }
 
     /// Decrypts `object` if it is a Secret. Returns `None` if decryption fails.

@@ -8,6 +8,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use serde_json::{Value, json};
 
 use skein_base::ids::{NodeId, Uid};
+use skein_base::order::IntoMap as _;
 use skein_base::time::Now;
 use skein_object::Key;
 
@@ -53,14 +54,14 @@ impl Store {
         self.advance(now);
         let keep: BTreeSet<RecordId> = cluster.iter().map(Verified::id).collect();
         let epochs = cluster.iter().filter_map(|record| Epoch::of(record.record()));
-        let epochs = epochs.filter_map(|(uid, epoch)| Some((uid, epoch.ok()?))).collect();
+        let epochs = epochs.filter_map(|(uid, epoch)| Some((uid, epoch.ok()?))).into_map();
         let mut lost = LocalOnly { keep: &keep, epochs, forgotten: BTreeSet::new(), displaced: Vec::new() };
         let objects = self.objects.iter();
         let mut affected: BTreeSet<Uid> =
             objects.filter(|(uid, o)| lost.scan(self, **uid, o)).map(|(uid, _)| *uid).collect();
         let tombstones = self.tombstones.iter().filter(|(_, tombstone)| lost.forgets(&tombstone.record));
         let tombstones: BTreeMap<Uid, Key> =
-            tombstones.map(|(uid, tombstone)| (uid, tombstone.birth.key.clone())).collect();
+            tombstones.map(|(uid, tombstone)| (uid, tombstone.birth.key.clone())).into_map();
         let batches: Vec<RecordId> =
             self.batches.records().filter(|r| lost.forgets(r)).map(|r| RecordId::of(r)).collect();
         let LocalOnly { forgotten, mut displaced, .. } = lost;

@@ -7,6 +7,7 @@ use std::sync::Arc;
 use imbl::{OrdMap, OrdSet};
 
 use skein_base::ids::{Revision, Uid};
+use skein_base::order::Order as _;
 use skein_object::{Key, Kind, Selector, kinds};
 
 use super::facets::{Facet, Facets};
@@ -285,7 +286,7 @@ impl Snapshot {
         let hooks = labels.iter().map(|(name, value)| Facet::Selects(name, value)).chain([Facet::SelectsAny]);
         let keys = hooks.flat_map(|hook| self.facets.of(hook.hash(), kind, Some(namespace)));
         let mut found: Vec<_> = keys.filter_map(|key| self.get(key)).collect();
-        found.sort_by(|a, b| a.key.cmp(&b.key));
+        found.order_by(|a, b| a.key.cmp(&b.key));
         found
     }
 

@@ -4,6 +4,7 @@ use std::time::Duration;
 
 use serde_json::Value;
 
+use skein_base::order::Order as _;
 use skein_base::time::Wall;
 use skein_consensus::election::Registers;
 use skein_object::json;
@@ -63,7 +64,7 @@ fn without_times(lease: &Value) -> Value {
             manager.remove("time");
         }
         // The managers are ordered by their times.
-        managers.sort_by_key(json::write);
+        managers.order_by_key(json::write);
     }
     lease
 }

@@ -150,7 +150,7 @@ impl Ledger {
     /// Sets whether a Lease is withheld from clients. The snapshot is published again, although its revision stays.
     pub fn set_outdated(&mut self, key: &Key, is_outdated: bool) {
         self.store.set_outdated(key, is_outdated);
-        self.published = Revision::default();
+        self.force_publish();
     }
 }
 

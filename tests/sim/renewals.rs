@@ -200,9 +200,18 @@ fn recovery_protects_a_lease_whose_mark_is_lost() {
     }
     cluster.pass(10);
     cluster.world.deliver(2, Input::Recover { id: RequestId(7), force: true }).expect("invariants hold");
+    while cluster.world.hosts[2].disk.ballot.voters.generation == 0 {
+        assert!(WALL + cluster.world.now < renewed + Duration::from_secs(20), "the recovery starts");
+        cluster.world.run_until(cluster.world.now + Duration::from_millis(1)).expect("invariants hold");
+    }
+    cluster.restart(&[2]);
     cluster.pass(3);
     cluster.watch(1, renewed);
     cluster.assert_protected(2);
+    cluster.pass(DURATION + 5);
+    cluster.restart(&[2]);
+    cluster.pass(3);
+    cluster.hold(2, "a", "b").expect("a dead holder is protected only once");
 }
 
 #[test]

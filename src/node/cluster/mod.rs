@@ -444,7 +444,6 @@ impl Node {
         match role {
             Role::Leader(term) => {
                 tracing::info!(term = term.0, "elected");
-                let is_recovery = self.cluster.leadership.recovering.is_some();
                 self.cluster.leadership.recovered(&mut self.ledger.out);
                 self.ledger.term = self.ledger.term.max(term);
                 self.cluster.leadership.mark_leader(now.mono);
@@ -453,7 +452,7 @@ impl Node {
                 self.leader_tasks.start(now, &mut self.ledger, &self.cluster);
                 // A member's records are not known to be complete until an anti-entropy session with it in this term.
                 self.cluster.refresh_reaches(now, &mut self.ledger);
-                self.inherit_leases(now, is_recovery);
+                self.inherit_leases(now);
             }
             Role::Follower { term, leader } => {
                 self.ledger.term = self.ledger.term.max(term);

@@ -269,6 +269,9 @@ impl Node {
 /// Returns the result of a Lease change without applying it.
 pub(crate) fn dry_run(now: Now, store: &mut Store, change: Change) -> Result<Committed, Rejected> {
     let key = change.key().clone();
+    if store.snapshot().outdated().any(|outdated| *outdated == key) {
+        return Err(no_leader(&key, NO_LEADER_MESSAGE));
+    }
     let decision = store.plan_decided(now, change)?;
     record_of(&key, &decision, 1)?;
     Ok(store.preview_decided(&key, &decision))

@@ -6,6 +6,7 @@ use serde_json::json;
 
 use skein_base::features::Feature;
 use skein_base::time::{Mono, Now, Wall};
+use skein_consensus::election::Input;
 use skein_object::time::KubeTime;
 
 use crate::Node;
@@ -13,6 +14,11 @@ use crate::leases::propose::LeaseRequester;
 use crate::leases::record::{LeaseWrite, REGISTERS, Record};
 
 use super::{Renewals, rules};
+
+/// The register with the last cluster generation whose Leases were all fenced, as a big-endian number.
+const FENCED_GENERATION: &str = "renewal-generation";
+/// The version numbers that a recovery skips, since it may have lost many fences.
+const RECOVERY_VERSION_GAP: u64 = 1 << 40;
 
 /// A Lease that was marked when this node became the leader.
 pub(super) struct Inherited {
@@ -35,10 +41,14 @@ impl Renewals {
 
 impl Node {
     /// Fences the marked Leases as a new leader. After `agent recover` a mark may be lost too, so all held Leases are.
-    pub(crate) fn inherit_leases(&mut self, now: Now, is_recovery: bool) {
+    pub(crate) fn inherit_leases(&mut self, now: Now) {
+        let generation = self.cluster.leadership.election.generation().to_be_bytes();
+        let fenced = self.cluster.leadership.registers().get(FENCED_GENERATION);
+        let is_recovery = fenced.map_or(&[0; 8][..], |register| &register.value) != generation;
         let fences_all = is_recovery && self.may_use(Feature::ConditionalWrites);
         let (registers, renewals) = (self.cluster.leadership.registers(), &mut self.cluster.leases.renewals);
         let ceiling = rules::ceiling(registers).max(if fences_all { now.wall } else { Wall(0) });
+        let gap = if fences_all { RECOVERY_VERSION_GAP } else { rules::VERSION_GAP };
         renewals.marked.clear();
         for (name, register) in registers.iter().filter(|(name, _)| name.starts_with(REGISTERS) && !rules::is_own(name))
         {
@@ -49,12 +59,17 @@ impl Node {
             // The object must change, or nodes would keep its resourceVersion.
             let known = rules::renew_time(&lease).max(renewals.held.get(name).copied()).unwrap_or(ceiling);
             lease["spec"]["renewTime"] = json!(ceiling.max(known + Duration::from_micros(1)).micro_time());
-            let fence = Record::new(&lease, record.version.saturating_add(rules::VERSION_GAP), record.namespace_uid());
+            let fence = Record::new(&lease, record.version.saturating_add(gap), record.namespace_uid());
             let protected_until = now.mono + rules::protection(&lease);
             let fence = Some(fence.with_mark(true).to_bytes());
             renewals.inherited.insert(name.clone(), Inherited { fence, protected_until });
         }
         self.propose_fences(now);
+        if fences_all {
+            // Writes commit in order, so a crash before the fences are durable makes the next leader repeat them.
+            let id = self.cluster.leadership.next_proposal_id();
+            self.elect(now, Input::Propose { id, key: FENCED_GENERATION.into(), value: generation.into() });
+        }
     }
 
     /// Proposes the fences that are neither committed nor in flight.

@@ -136,7 +136,10 @@ impl Node {
         }
         while let Some((register, InFlight { id, record, time, .. })) = self.take_committed_renewal() {
             let marked = self.cluster.leases.renewals.marked.get_mut(&register);
-            let result = marked.map(|lease| (lease.renewal, lease.written) = (Some((record, time)), now.mono));
+            let result = marked.map(|lease| {
+ (lease.renewal, lease.written) = (Some((record, time)), now.mono);
+ lease.idle_time = lease.idle_time.max(MIN_IDLE_TIME);
+});
             self.announce_lease(now, &register, None);
             self.lease_decided(now, id, result.ok_or(ProposalError::Lost));
         }
@@ -200,11 +203,10 @@ impl super::Renewals {
     pub fn on_durable_write(&mut self, now: Mono, register: &str, written: Option<&(Record, serde_json::Value)>) {
         self.held.remove(register);
         self.marked.remove(register);
-        if let Some(lease) = self.inherited.get_mut(register) {
-            lease.fence = None;
-        }
+        let is_fence = self.inherited.get_mut(register).and_then(|lease| lease.fence.take()).is_some();
         if let Some((record, lease)) = written.filter(|(record, _)| record.is_marked() && !rules::is_own(register)) {
-            let idle_time = rules::protection(lease).max(MIN_IDLE_TIME);
+            // The next election must not protect a dead holder once more.
+            let idle_time = rules::protection(lease).max(if is_fence { Duration::ZERO } else { MIN_IDLE_TIME });
             self.marked
                 .insert(register.into(), Marked { base: record.version, renewal: None, written: now, idle_time });
         }

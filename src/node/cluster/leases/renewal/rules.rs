@@ -17,7 +17,8 @@ pub(crate) const CEILING: &str = "renewal-ceiling";
 /// The version numbers that a marked record reserves, and that a fence skips.
 pub(super) const VERSION_GAP: u64 = 1 << 20;
 /// The longest duration with volatile renewals, which bounds the time for which a takeover or deletion is refused.
-const MAX_DURATION: Duration = Duration::from_secs(300);
+/// It must be well below the interval of the elections that compact the registers.
+const MAX_DURATION: Duration = Duration::from_secs(180);
 
 /// Returns the ceiling in `registers`.
 pub(super) fn ceiling(registers: &Registers) -> Wall {

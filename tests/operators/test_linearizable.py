@@ -200,6 +200,28 @@ class Linearizable(unittest.TestCase):
                 clients.progress(others(first))
                 repair()
 
+    def test_7_a_restarted_node_withholds_only_renewed_leases(self):
+        self.addCleanup(repair)
+        common_leader()
+        for _ in range(4):
+            renewed = time.strftime("%Y-%m-%dT%H:%M:%S.000000Z", time.gmtime())
+            spec = {"holderIdentity": "a", "leaseDurationSeconds": 60, "renewTime": renewed}
+            lease = {"apiVersion": "coordination.k8s.io/v1", "kind": "Lease", "metadata": {"name": "held"}, "spec": spec}
+            kubectl("apply", "--server-side", "-f", "-", stdin=json.dumps(lease))
+            time.sleep(1)
+        for node in NODES:
+            testnet("kill", node)
+        testnet("start", "n1")
+        # Backups list the volume bindings like this, and need no leader.
+        eventually("other Leases", lambda: kubectl("get", "leases", "-A", "-l", "deed", "-o=json"), TIMEOUT)
+        with self.assertRaisesRegex(AssertionError, "this node has restarted"):
+            kubectl("get", "leases")
+        repair()
+        shown = eventually("the Lease", lambda: kubectl("get", "lease", "held", "-o=jsonpath={.spec.renewTime}"), TIMEOUT)
+        self.assertGreater(shown, renewed)
+        with self.assertRaisesRegex(AssertionError, "cannot be taken over"):
+            kubectl("delete", "lease", "held")
+
 
 if __name__ == "__main__":
     unittest.main(verbosity=2)

@@ -12,10 +12,10 @@ use skein_base::ids::{Revision, Uid};
 use skein_client as client;
 use skein_insight::text::{items, string};
 use skein_object::{Key, kinds};
-use skein_state::storage::VolumeBinding;
+use skein_state::storage::{KIND_LABEL, VolumeBinding};
 use skein_state::store::Entry;
 use skein_updates::checkpoint;
-use skein_updates::rollback::{Phase, Record};
+use skein_updates::rollback::{OWNER_LABEL, Phase, Record};
 
 use crate::repository::local_client;
 
@@ -31,9 +31,9 @@ impl Baseline {
     /// Reads the bindings from the agent of `dir`.
     pub fn read(dir: &Path) -> anyhow::Result<Self> {
         let taken = |it: &Value| Some((string(&it["metadata"]["name"]).to_owned(), checkpoint::last_taken(it)?));
-        let (all, mut serials) = (leases(dir, "")?, BTreeMap::new());
+        let (all, mut serials) = (leases(dir, &with_label(KIND_LABEL))?, BTreeMap::new());
         serials.extend(items(&all["items"]).iter().filter_map(taken));
-        Ok(Self { serials, records: records(&all) })
+        Ok(Self { serials, records: records(&leases(dir, &with_label(OWNER_LABEL))?) })
     }
 
     /// Fails if `volume` has got a checkpoint since then, or its workload was between two versions or has changed its version.
@@ -50,7 +50,8 @@ impl Baseline {
             if matches!(before.phase, Phase::Stopping | Phase::Reverting) {
                 return Err(Error::Source("its workload was changing its version when the backup began".into()));
             }
-            if records(&read("")?).get(name).is_some_and(|now| now.running() != before.running()) {
+            if records(&read(&with_label(OWNER_LABEL))?).get(name).is_some_and(|now| now.running() != before.running())
+            {
                 return Err(Error::Source("its workload changed its version during the backup".into()));
             }
         }
@@ -74,6 +75,11 @@ fn records(leases: &Value) -> BTreeMap<String, Record> {
 fn entry(lease: &Value) -> Arc<Entry> {
     let key = Key::new(&kinds::LEASE, "kube-system", string(&lease["metadata"]["name"]));
     Arc::new(Entry::of(key, Revision(0), lease))
+}
+
+/// Returns a query that leaves out clients' Leases, which a restarted node may not serve without a leader.
+fn with_label(label: &str) -> String {
+    format!("?labelSelector={label}")
 }
 
 fn leases(dir: &Path, suffix: &str) -> anyhow::Result<Value> {

@@ -117,7 +117,10 @@ impl Cluster {
             &kinds::CONTROLLER_REVISION,
         ];
         let mut live = self.list(&listed, namespace)?;
-        live.extend(self.list(&[&kinds::LEASE], "kube-system")?);
+        // A restarted node may not serve clients' Leases without a leader.
+        for label in [skein_state::storage::KIND_LABEL, skein_updates::rollback::OWNER_LABEL] {
+            live.extend(self.select(&[&kinds::LEASE], "kube-system", &format!("?labelSelector={label}"))?);
+        }
         for Item { key, manifest, .. } in items.iter().filter(|item| !listed.contains(&item.key.kind)) {
             live.extend(self.find(&path(key, manifest))?.map(|object| (key.clone(), object)));
         }

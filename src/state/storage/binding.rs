@@ -22,7 +22,8 @@ pub const PRIMARY: &str = "skein.dev/home";
 
 const NAMESPACE: &str = "kube-system";
 const PREFIX: &str = "skein-deed-";
-const KIND_LABEL: &str = "deed";
+/// The label that every binding has, with its kind.
+pub const KIND_LABEL: &str = "deed";
 const CLAIM: &str = "claim";
 const TO: &str = "to";
 const FORCED: &str = "forced";

@@ -27,7 +27,7 @@ pub use manual::{Manual, annotation_patch, manual};
 pub use ownership::restore_template;
 pub use policy::{CLAIMS, DEADLINE, Policy, REQUEST, RETRY, ROLLBACK, STRICT, WATCH, may_opt_in, validate};
 pub use record::{
-    Checkpoints, Declared, Failure, Health, Hold, LOG_HEADING, Phase, Previous, Record, SavedClaim, Watch,
+    Checkpoints, Declared, Failure, Health, Hold, LOG_HEADING, OWNER_LABEL, Phase, Previous, Record, SavedClaim, Watch,
 };
 
 /// Condition type and Event reason of a workload that was rolled back.

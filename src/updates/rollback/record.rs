@@ -28,7 +28,7 @@ const ANNOTATION: &str = "skein.dev/rollback-record";
 /// The part of a Lease's 16 KiB that the annotation may take.
 const MAX_BYTES: usize = 15_000;
 /// Label with the workload's namespace.
-const OWNER_LABEL: &str = "skein.dev/rollback-namespace";
+pub const OWNER_LABEL: &str = "skein.dev/rollback-namespace";
 /// The same, but only while an update is in progress or held.
 const ACTIVE_LABEL: &str = "skein.dev/rollback-active";
 

@@ -137,9 +137,9 @@ impl Node {
         while let Some((register, InFlight { id, record, time, .. })) = self.take_committed_renewal() {
             let marked = self.cluster.leases.renewals.marked.get_mut(&register);
             let result = marked.map(|lease| {
- (lease.renewal, lease.written) = (Some((record, time)), now.mono);
- lease.idle_time = lease.idle_time.max(MIN_IDLE_TIME);
-});
+                (lease.renewal, lease.written) = (Some((record, time)), now.mono);
+                lease.idle_time = lease.idle_time.max(MIN_IDLE_TIME);
+            });
             self.announce_lease(now, &register, None);
             self.lease_decided(now, id, result.ok_or(ProposalError::Lost));
         }

@@ -141,9 +141,13 @@ impl Gate {
         overdue
     }
 
-    /// Returns whether [`Self::check_timeouts`] would find nothing to do at the next tick.
-    pub(super) fn may_skip_tick(&self) -> bool {
-        self.with_spare_links.is_empty() && self.links.values().all(|link| link.health().may_skip_tick())
+    /// Returns whether [`Self::check_timeouts`] would find nothing to do at the next tick, which then counts as run.
+    pub(super) fn try_skip_tick(&mut self) -> bool {
+        let is_idle = self.with_spare_links.is_empty() && self.links.values().all(|link| link.health().may_skip_tick());
+        if is_idle {
+            self.last_check += limits::TICK_INTERVAL;
+        }
+        is_idle
     }
 
     /// Tests all connections. What breaks one, such as a new address, often breaks the idle ones too.

@@ -264,7 +264,7 @@ impl SwarmTask {
         (self.dialer.is_slow, self.dialer.is_overloaded) = (is_slow, is_overloaded);
         let overdue = self.swarm.behaviour_mut().gate.check_timeouts(now, is_slow, is_overloaded);
         if overdue.is_empty() && self.settled_until.is_some_and(|until| now < until) {
-            let may_skip = !is_overloaded && self.swarm.behaviour().gate.may_skip_tick();
+            let may_skip = !is_overloaded && self.swarm.behaviour_mut().gate.try_skip_tick();
             return if may_skip { Step::SkipTick } else { Step::IdleTick };
         }
         self.redial();

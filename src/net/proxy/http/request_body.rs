@@ -104,7 +104,7 @@ impl StreamingBody {
                 self.copy.extend_from_slice(data);
             }
         }
-        if data.is_none() || self.body.is_end_stream() {
+        if data.is_none() || self.body.size_hint().exact() == Some(0) {
             let copy = Bytes::from(std::mem::take(&mut self.copy));
             self.mirrors.drain(..).for_each(|mirror| drop(mirror.send(copy.clone())));
         }

@@ -29,7 +29,7 @@ pub fn split(received: &mut BytesMut, scanned: &mut usize, max_bytes: usize) -> 
 /// Takes all lines up to the first empty one, if that has arrived.
 pub fn split_fields(received: &mut BytesMut, scanned: &mut usize, max_bytes: usize) -> io::Result<Option<Bytes>> {
     let from = std::mem::take(scanned);
-    let is_last = |at: &usize| matches!(received[..*at], [b'\r'] | [.., b'\n'] | [.., b'\n', b'\r']);
+    let is_last = |at: &usize| matches!(received[..*at], [] | [b'\r'] | [.., b'\n'] | [.., b'\n', b'\r']);
     let end = memchr_iter(b'\n', &received[from..]).map(|at| from + at).find(is_last);
     if end.unwrap_or(received.len()) >= max_bytes {
         return Err(io::Error::other("message head is too large"));

@@ -121,6 +121,7 @@ async fn only_a_clean_exchange_leaves_a_connection_to_reuse() {
     for (headers, body_bytes, response, expected) in [
         (&[][..], 9, OK.to_owned(), true),
         (&[], 0, format!("{CHUNKED}1\r\na\r\n0\r\n\r\n"), true),
+        (&[], 0, format!("{CHUNKED}0\r\n\n"), true),
         (&[], 0, with("Connection: keep-alive").replace("1.1", "1.0"), true),
         (&[("connection", "close")], 0, OK.to_owned(), false),
         (&[], 5_000, OK.to_owned(), false),

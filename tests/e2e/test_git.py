@@ -63,6 +63,8 @@ class Commits(GitLab):
         for app in ("shop", "notes"):
             inside(app, "echo old >/data/rows")
         wiki, migrates = pods("wiki"), {"image": "web:2", "command": ["sh", "-c", "echo migrated >/data/rows; exit 1"]}
+        # Without a check, a pod is sometimes seen ready before it exits. Other tests cover the slower verdict that follows.
+        migrates["healthcheck"] = {"test": ["CMD", "pidof", "httpd"]}
         bad = repository.commit({
             "shop/compose.yaml": shop("2", **migrates), "blog/compose.yaml": web("2", 8102),
             "notes/.env": "MODE=fast\n", "notes/compose.yaml": web("2$MODE", 8105, volume=True, **migrates),
@@ -70,8 +72,7 @@ class Commits(GitLab):
         })
         self.wait_for("blog", commit=bad)
         for app, port in (("shop", 8101), ("notes", 8103), ("typo", 8104)):
-            # One app's failure may excuse the other's, whose next crash then comes after its back-off.
-            self.assertEqual(self.wait_for(app, "RolledBack", bad, seconds=400)["running"]["id"], first)
+            self.assertEqual(self.wait_for(app, "RolledBack", bad)["running"]["id"], first)
             self.wait_for_page(port, "1")
         self.assertEqual((inside("shop", "cat /data/rows"), inside("notes", "cat /data/rows")), ("old", "migrated"))
         self.assertIn("is not restored", self.app("notes")["message"])

@@ -169,12 +169,12 @@ pub struct Watch {
     /// Whether a workload of the update was deleted, so that nobody has watched all writes.
     #[serde(default)]
     pub was_interrupted: bool,
-    /// Whether the candidate is known to have had a ready pod only for moments, also while its failures were excused.
-    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
-    pub is_short_lived: bool,
-    /// The time since which a short-lived candidate has had a ready pod without a break.
+    /// Seconds in which a pod may have been ready, excused or not. `None` once they are more than a few, or unknown.
     #[serde(default, skip_serializing_if = "Option::is_none")]
-    pub ready_since: Option<i64>,
+    pub briefly_ready: Option<i64>,
+    /// Whether that count has been running since `at`.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub has_ready_pod: bool,
 }
 
 /// The state of a candidate's pods.

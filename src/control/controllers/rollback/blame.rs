@@ -29,18 +29,20 @@ pub struct Fault {
     pub text: String,
     /// Whether it began before the candidate's failure, which it then cannot have followed from.
     pub came_first: bool,
+    /// The Unix time at which it ended, if it has.
+    pub ended: Option<i64>,
 }
 
 impl Update<'_> {
     /// Finds a fault that may explain a failure which began at the Unix time `at`.
     pub(super) fn other_fault(&self, at: i64) -> Option<Fault> {
         if let Some(text) = self.declared_fault() {
-            return Some(Fault { text, came_first: true });
+            return Some(Fault { text, came_first: true, ended: None });
         }
         // Whatever needs the workload goes down before its first pod is ready.
         let since = Some(self.record.watch.ready_at).filter(|it| *it > 0)?;
         let faults = self.services().filter_map(|(service, pods)| self.service_fault(service, &pods, since, at));
-        faults.chain(self.lost_node(since)).max_by_key(|fault| fault.came_first)
+        faults.chain(self.lost_node(since)).max_by_key(|fault| (fault.came_first, fault.ended))
     }
 
     /// Lists the Services that have no pods, so that they are not taken for faults later.
@@ -100,7 +102,11 @@ impl Update<'_> {
         };
         if let Some(back) = pods.iter().filter(|pod| is_serving(pod)).map(changed).min() {
             let is_recent = back > since.max(self.now - RECENT);
-            return is_recent.then(|| Fault { text: format!("{name} has only just come up"), came_first: false });
+            return is_recent.then(|| Fault {
+                text: format!("{name} has only just come up"),
+                came_first: false,
+                ended: Some(back),
+            });
         }
         let came_first = if pods.is_empty() {
             let Watch { since: began, idle_services, .. } = &self.record.watch;
@@ -111,7 +117,7 @@ impl Update<'_> {
             pods.iter().map(changed).filter(|it| *it >= since).min()? <= at
                 && !pods.iter().all(|pod| self.is_fellow_suspect(pod))
         };
-        Some(Fault { text: format!("{name} has no ready pod"), came_first })
+        Some(Fault { text: format!("{name} has no ready pod"), came_first, ended: None })
     }
 
     /// Returns whether `pod` is of another update, and both have been excused before. Two bad versions would otherwise
@@ -131,7 +137,7 @@ impl Update<'_> {
         let mut nodes = self.view.list(&kinds::NODE, None).filter_map(StorageNode::read);
         let is_recent = |node: &StorageNode| node.lost_since().is_none_or(|at| seconds(Some(at)) >= since);
         let is_lost = nodes.any(|node| node.is_returning() || !node.is_reachable() && is_recent(&node));
-        is_lost.then(|| Fault { text: "a node has just been lost".into(), came_first: false })
+        is_lost.then(|| Fault { text: "a node has just been lost".into(), came_first: false, ended: None })
     }
 }
 

@@ -261,7 +261,8 @@ impl Update<'_> {
         let record = &mut self.record;
         record.phase = Phase::Watching;
         record.is_exclusive = record.checkpoints.is_some();
-        record.watch = Watch { at: self.now, since: self.now, idle_services, is_short_lived: true, ..Watch::default() };
+        record.watch =
+            Watch { at: self.now, since: self.now, idle_services, briefly_ready: Some(0), ..Watch::default() };
         (record.hold, record.question, record.images.candidate) = (None, None, Ids::default());
         record.superseded =
             record.failure.take().filter(|it| !it.is_manual || it.is_announced).or(record.superseded.take());

@@ -78,6 +78,9 @@ impl Update<'_> {
             self.judge(&policy, seen);
         } else if seen.health == Health::Unknown {
             self.record.watch.health = Health::Unknown;
+        } else if seen.ready > 0 && self.now - self.record.watch.ready_at >= EARLY_PERIOD {
+            // Nothing is counted while checkpoints are awaited.
+            self.record.watch.briefly_ready = None;
         }
         self.report_question();
     }
@@ -165,7 +168,7 @@ impl Update<'_> {
     fn judge(&mut self, policy: &Policy, seen: Observation) {
         let (before, watch) = (&self.record.watch, count(&self.record.watch, &seen, self.now));
         let is_due = matches!(watch.health, Health::Up | Health::Down) && watch.at - before.at >= COUNT_INTERVAL;
-        let state = |it: &Watch| (it.health, it.peak, it.excused, it.ready_since);
+        let state = |it: &Watch| (it.health, it.peak, it.excused, it.has_ready_pod);
         let has_changed = state(&watch) != state(before);
         if is_due || has_changed || (before.up + 1..=watch.up).contains(&EARLY_PERIOD) {
             self.record.watch = watch.clone();
@@ -226,9 +229,11 @@ impl Update<'_> {
     /// Counts a failure against the candidate, unless something else explains it.
     fn blame(&mut self, cause: String, symptom: Option<Symptom>, watch: &Watch) {
         // An excuse outlasts the early period, which must not raise a doubt about a version that never stayed up.
-        let never_worked = watch.is_short_lived && symptom.as_ref().is_some_and(|it| it.is_loop);
-        match self.other_fault(symptom.as_ref().map_or(self.now, |it| it.at)) {
-            Some(fault) if fault.came_first => {
+        let never_worked = watch.briefly_ready.is_some() && symptom.as_ref().is_some_and(|it| it.is_loop);
+        let at = symptom.as_ref().map_or(self.now, |it| it.at);
+        let needs_next_run = |ended| never_worked && self.is_established() && at - ended < RECOVERY_PERIOD;
+        match self.other_fault(at) {
+            Some(fault) if fault.came_first || fault.ended.is_some_and(needs_next_run) => {
                 self.record.watch = Watch { excused: self.now + RECOVERY_PERIOD, down: 0, ..watch.clone() };
                 let message = format!("The new version is not judged for now, because {}", fault.text);
                 self.record_event(NoteType::Normal, UPDATE_EXCUSED, message);
@@ -288,8 +293,9 @@ fn count(before: &Watch, seen: &Observation, now: i64) -> Watch {
     if watch.peak > before.peak || watch.health != Health::Down {
         watch.down = 0;
     }
-    let has_stayed_up = before.ready_since.is_some_and(|since| now - since >= EARLY_PERIOD);
-    watch.is_short_lived &= !(has_stayed_up || has_gap || had_outage);
-    watch.ready_since = (watch.is_short_lived && seen.ready > 0).then(|| before.ready_since.unwrap_or(now));
+    let ready = if before.has_ready_pod { (now - before.at).max(0) } else { 0 };
+    let is_known = !has_gap && !had_outage;
+    watch.briefly_ready = before.briefly_ready.map(|sum| sum + ready).filter(|sum| is_known && *sum < EARLY_PERIOD);
+    watch.has_ready_pod = watch.briefly_ready.is_some() && seen.ready > 0;
     watch
 }

@@ -172,14 +172,16 @@ fn crash_loop_after_another_outage_is_left_to_the_user_only_if_the_version_has_s
         app.serve(0);
         app.set_healthy("db", false);
         // The long run falls into the excused time, which the watch period does not count.
-        app.set_life("app:3", &exit_after(if has_stayed_up { 20 } else { 3 }));
+        app.set_life("app:3", &exit_after(if has_stayed_up { 20 } else { 1 }));
         app.until(10, |app| app.record().watch.excused > 0);
         app.pass(8);
-        app.set_life("app:3", &exit_after(3));
+        app.set_life("app:3", &exit_after(1));
         app.set_healthy("db", true);
         if has_stayed_up {
             app.until(70, |app| app.condition(UPDATE_BLOCKED).contains("Service db has only just come up"));
         } else {
+            app.pass(30);
+            assert_eq!(app.phase(), Phase::Watching, "a crash while the database recovers is no proof");
             app.settle_on(NEW, 70);
         }
         assert_eq!(app.lost().is_empty(), has_stayed_up);

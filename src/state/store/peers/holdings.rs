@@ -166,12 +166,14 @@ impl Store {
         }
     }
 
-    /// Returns the stored form of `record` if it is that of a published register or of the object's epoch decision.
+    /// Returns the stored form of `record` if it is a published register, the epoch decision or a change of the object.
     fn find_packed(&self, uid: Uid, record: &Arc<[u8]>) -> Option<&Packed> {
         let object = self.objects.get(&uid)?;
         let registers = object.published.as_ref()?.registers.values().chain(object.observed.values());
         let decision = object.epoch.as_ref().map(|epoch| &epoch.record);
-        registers.filter_map(Register::record).chain(decision).find(|known| record == *known)
+        // A change loses its address if one epoch covers it and the next does not.
+        let changes = object.changes.iter().rev().map(|stored| &stored.record);
+        registers.filter_map(Register::record).chain(decision).chain(changes).find(|known| record == *known)
     }
 
     /// Compresses `record` if it is a change of the object. It must be durable: until then its address identifies it.

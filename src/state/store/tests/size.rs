@@ -136,6 +136,24 @@ fn a_compacted_crd_is_edited_sent_and_reopened() {
 }
 
 #[test]
+fn a_change_that_is_covered_and_uncovered_before_it_is_durable_is_indexed() {
+    let (mut rig, mut rival) = (Rig::new(1), Rig::bare(2));
+    let uid = rig.commit(create(definition(0, 0))).unwrap().entry.uid;
+    let compact = |rig: &mut Rig| {
+        let all = crate::store::epoch::CompactionCandidate::of(uid, &rig.store.objects[&uid]).unwrap();
+        assert!(rig.store.compact(rig.now, all));
+    };
+    rival.merge_all_from(&rig);
+    (0..2).for_each(|_| compact(&mut rival));
+    rival.flush();
+    rig.submit_as(Author::Client, update(definition(0, 1))).unwrap();
+    compact(&mut rig);
+    rig.merge_all_from(&rival);
+    assert_eq!(rig.store.objects[&uid].changes.len(), 1);
+    rig.check_index();
+}
+
+#[test]
 fn a_running_pod_takes_little_memory() {
     if !is_alone("a_running_pod_takes_little_memory") {
         return;

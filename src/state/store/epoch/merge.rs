@@ -208,7 +208,10 @@ impl Store {
         }
         self.unindex_object(uid);
         let Some(object) = self.objects.get_mut(&uid) else { return };
-        object.epoch = assembled.epoch;
+        if let Some(replaced) = std::mem::replace(&mut object.epoch, assembled.epoch) {
+            // A decision is indexed before it is durable, and `unindex_object` finds only durable records.
+            self.held.remove(&replaced.record.get());
+        }
         object.changes = assembled.changes;
         object.former = assembled.former;
         if let Some(birth) = assembled.birth {

@@ -162,9 +162,7 @@ impl Replicator {
         if let Some(as_of) = sent.as_ref().ok().and_then(as_of) {
             manager.synced.lock().await.insert((binding.volume.clone(), node.to_owned()), as_of);
         }
-        if let Ok(done) = &sent {
-            manager.stats.lock().await.entry(binding.volume.clone()).or_default().count_sync(done);
-        }
+        manager.stats.lock().await.entry(binding.volume.clone()).or_default().count_sync(sent.as_ref().ok());
         let reported = report(manager, binding, |claim| match &sent {
             Ok(done) => {
                 let is_reported = known(claim).is_some_and(|replica| {

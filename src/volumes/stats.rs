@@ -24,13 +24,15 @@ pub struct VolumeStats {
 }
 
 impl VolumeStats {
-    pub fn count_sync(&mut self, report: &SyncReport) {
+    /// Counts a sync, which has no report if it has failed.
+    pub fn count_sync(&mut self, report: Option<&SyncReport>) {
+        self.tracked_at = report.filter(|it| it.scans == 0).map(|it| it.as_of);
+        let Some(report) = report else { return };
         self.syncs += 1;
         self.sync_scans += u64::from(report.scans);
         if !report.frozen.is_zero() {
             self.last_freeze = report.frozen;
         }
-        self.tracked_at = (report.scans == 0).then_some(report.as_of);
         self.changed_at = self.changed_at.or(report.changed.then_some(report.as_of));
         self.growth += report.growth;
     }
@@ -59,7 +61,7 @@ mod tests {
             let mut stats = VolumeStats { usage: Some(1_000), ..VolumeStats::default() };
             for &(minute, scans, growth) in syncs {
                 let (as_of, frozen) = (start + Duration::from_mins(minute), Duration::ZERO);
-                stats.count_sync(&SyncReport { as_of, changed: growth != 0, sent: 0, frozen, scans, growth });
+                stats.count_sync(Some(&SyncReport { as_of, changed: growth != 0, sent: 0, frozen, scans, growth }));
             }
             stats.reuse_usage(start + Duration::from_mins(minute)).is_some()
         };

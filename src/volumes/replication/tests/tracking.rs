@@ -189,6 +189,10 @@ fn any_doubt_leads_to_a_scan() {
     lab.sh("rm disk/from/0/0");
     lab.run(0, &|| Err(io::Error::other("no freeze"))).unwrap_err();
     check(&lab, "a failed sync");
+    lab.sh("rm disk/from/0/9");
+    lab.run(0, &|| no_freeze().inspect(|_| lab.sh("mount -t tmpfs none disk/from/1"))).unwrap_err();
+    lab.sh("umount -l disk/from/1");
+    check(&lab, "a doubt during the freeze");
     lab.sh("rm -r out/0");
     check(&lab, "a lost replica");
     events::stalled(|| {

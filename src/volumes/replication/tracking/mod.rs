@@ -29,7 +29,7 @@ use watch::Watch;
 const MIN_ENTRIES: u64 = 5_000;
 /// The syncs between attempts on a tree that cannot be tracked.
 const RETRY_SYNCS: u32 = 20;
-/// The polled files up to which recently changed ones are polled too, and so spared the test for writers.
+/// The recently changed files that are polled, and so spared the test for writers.
 const MAX_SPARED_FILES: usize = 64;
 
 /// Runs the passes of the syncs to one replica.
@@ -43,6 +43,8 @@ pub struct Tracker {
     entries: Option<u64>,
     /// The syncs until a watch may start.
     delay: u32,
+    /// Whether the last pass visited only a selection.
+    was_partial: bool,
     /// Whether the log has said why the tree is not tracked.
     is_reported: bool,
 }
@@ -51,7 +53,16 @@ impl Tracker {
     /// Creates a tracker, which always scans unless it `is_reused` for further syncs.
     pub fn new(is_reused: bool) -> Self {
         let (min_entries, max_spared_files) = (if is_reused { MIN_ENTRIES } else { u64::MAX }, MAX_SPARED_FILES);
-        Self { min_entries, max_spared_files, scans: 0, watch: None, entries: None, delay: 0, is_reported: false }
+        Self {
+            min_entries,
+            max_spared_files,
+            scans: 0,
+            watch: None,
+            entries: None,
+            delay: 0,
+            was_partial: false,
+            is_reported: false,
+        }
     }
 
     pub fn start_sync(&mut self) {
@@ -84,11 +95,18 @@ impl Tracker {
     ) -> io::Result<PassResult> {
         if let Some(watch) = &mut self.watch {
             match watch.select(root, rows) {
-                Ok(some) => return Diff::new(rows, out, mode).observed(watch).run_part(root, Unchanged::new(), some),
+                Ok(some) => {
+                    self.was_partial = true;
+                    return Diff::new(rows, out, mode).observed(watch).run_part(root, Unchanged::new(), some);
+                }
+                // Without the digests of a live scan, a frozen one would stop the pod for seconds.
+                Err(error) if mode != PassMode::Live && self.was_partial => {
+                    return Err(io::Error::other(format!("failed to track the volume's last changes: {error}")));
+                }
                 Err(error) => tracing::debug!(?dir, %error, "scanning a volume again"),
             }
         }
-        (self.watch, self.scans) = (None, self.scans + 1);
+        (self.watch, self.scans, self.was_partial) = (None, self.scans + 1, false);
         let was_tracked = rows.children(INODES, &[])?.next().is_some();
         let is_large = self.entries.map_or(was_tracked, |entries| entries >= self.min_entries);
         if was_tracked && !is_large {

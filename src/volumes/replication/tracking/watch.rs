@@ -33,6 +33,7 @@ pub struct Watch {
     started: Instant,
     polled: Vec<Vec<u8>>,
     polled_bytes: usize,
+    spared_files: usize,
     max_spared_files: usize,
     /// During the scan, the rows of [`INODES`] that are still true.
     confirmed: Option<Filter>,
@@ -51,6 +52,7 @@ impl Watch {
             started: Instant::now(),
             polled: Vec::new(),
             polled_bytes: 0,
+            spared_files: 0,
             max_spared_files,
             confirmed: Some(Filter::new()),
             added: 0,
@@ -81,7 +83,7 @@ impl Watch {
             return Err(Error::other("its directory was replaced"));
         }
         let (mut paths, mut replaced) = (std::mem::take(&mut self.polled), BTreeSet::new());
-        self.polled_bytes = 0;
+        (self.polled_bytes, self.spared_files) = (0, 0);
         let mut bytes = 0;
         for event in self.subscription.take(&opened)? {
             let (id, name) = event.split_at(size_of::<InodeId>());
@@ -102,7 +104,8 @@ impl Watch {
     fn try_watch(&mut self, rows: &mut Rows<'_>, entry: Visited<'_>, found: &Metadata) -> io::Result<bool> {
         // The test for writers makes an `open` with `O_NONBLOCK` at that instant fail, so avoid the likeliest ones.
         let is_recent = || found.modified().is_ok_and(|at| at.elapsed().is_ok_and(|age| age < RECENT));
-        if found.is_file() && self.polled.len() < self.max_spared_files && is_recent() {
+        if found.is_file() && self.spared_files < self.max_spared_files && is_recent() {
+            self.spared_files += 1;
             return Ok(false);
         }
         let flags = OFlags::PATH | OFlags::NOFOLLOW | OFlags::CLOEXEC;

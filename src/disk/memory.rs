@@ -38,6 +38,8 @@ struct Disk {
     operations: u64,
     /// Number of bytes written so far.
     written: u64,
+    /// Number of preallocated zeros written besides.
+    preallocated: u64,
 }
 
 #[derive(Clone, Debug, Default)]
@@ -98,6 +100,11 @@ impl MemoryFiles {
     /// Returns the total number of bytes written, without preallocated zeros.
     pub fn written(&self) -> u64 {
         self.disk().written
+    }
+
+    /// Returns the total number of preallocated zeros written.
+    pub fn preallocated(&self) -> u64 {
+        self.disk().preallocated
     }
 
     /// Returns an independent copy of the directory.
@@ -275,7 +282,9 @@ impl Files for MemoryFiles {
             disk.rename(NameChange::Created(name.to_owned(), inode));
         }
         let written = if result.is_ok() { bytes } else { &bytes[..bytes.len() / 2] };
-        disk.written += super::files::preallocation_start(written).unwrap_or(written.len()) as u64;
+        let data = super::files::preallocation_start(written).unwrap_or(written.len());
+        disk.written += data as u64;
+        disk.preallocated += (written.len() - data) as u64;
         disk.contents_mut(name)?.write_at(offset as usize, written);
         result
     }

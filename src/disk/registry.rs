@@ -262,7 +262,7 @@ mod tests {
     use skein_base::ids::{NodeId, Term};
     use skein_consensus::election::Voters;
 
-    use super::super::memory::MemoryFiles;
+    use super::super::memory::{MemoryFiles, Tail};
     use super::*;
 
     fn register(seq: u64, value: &str) -> Register {
@@ -300,7 +300,7 @@ mod tests {
     }
 
     #[test]
-    fn a_lease_renewed_every_two_seconds_for_a_day_writes_under_10_mb() {
+    fn a_lease_renewed_every_two_seconds_for_a_day_writes_under_10_mb_and_fewer_zeros() {
         let mut files = MemoryFiles::default();
         let mut writer = RegistryWriter::new(Registry::default());
         writer.save(&mut files, &registry(0)).expect("writes");
@@ -311,6 +311,7 @@ mod tests {
         let written = files.written() - before;
         println!("a Lease renewed for a day: {written} bytes, {} each", written / 43_200);
         assert!(written < 10_000_000, "{written} bytes");
+        assert!(files.preallocated() < written, "{} zeros", files.preallocated());
         assert_eq!(found(&files), Some(registry(43_200)));
     }
 
@@ -335,14 +336,14 @@ mod tests {
         };
         let mut complete = MemoryFiles::default();
         run(&mut complete);
-        for torn in [0, 1, 40, 1_000] {
+        for tail in [0, 1, 40, 1_000].map(Tail::Kept).into_iter().chain([Tail::Hole(6)]) {
             for at in 0..complete.operations() {
                 let mut files = MemoryFiles::default();
                 files.die_at(at);
                 let last = run(&mut files);
                 for names in [0, u64::MAX] {
                     let files = files.copy();
-                    files.crash_with(names, |_| super::super::memory::Tail::Kept(torn));
+                    files.crash_with(names, |_| tail);
                     let both = [REGISTERS, REGISTERS_COPY].map(|name| read(&files, name).ok().flatten());
                     let seen = both.into_iter().flatten().next();
                     let stamp = |registry: &Registry| registry.registers["lease/default/operator"].stamp.seq;

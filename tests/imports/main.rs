@@ -88,7 +88,7 @@ const STORE_FIELDS: &[(&str, &str)] = &[
          projections reachability packer prepared keys",
     ),
     ("conflicts", "names allocations unresolved notices tombstones snapshot"),
-    ("epoch", "documents waiting quarantine epochs notices"),
+    ("epoch", "documents waiting quarantine epochs notices held packer"),
     (
         "intake",
         "clock documents outbox waiting quarantine epochs tombstones batches held snapshot publish_queue is_worker \

@@ -3,9 +3,11 @@
 import contextlib
 import http.client
 import json
+import re
 import socket
 import subprocess
 import sys
+import time
 from collections import Counter
 from collections.abc import Callable, Iterator
 from dataclasses import dataclass, field
@@ -14,14 +16,15 @@ from pathlib import Path
 import client
 import operators
 import volumes
+from api import Administrator
 from client import net
 from commands import sh
 from rawhttp import Endpoint
 from traffic import ingress, lan, served, thing
 
 sys.path.append(str(net.ROOT / "tests/e2e"))
+import apps_lab  # noqa: E402
 import git_lab  # noqa: E402
-from apps_lab import laptop  # noqa: E402
 
 APPS = [f"app-{n}" for n in range(40)]
 LARGE, FILES_IN_A_DIRECTORY = "photos", 100
@@ -58,6 +61,12 @@ class Plane:
                 for n, name in enumerate(operators.NAMES)]
 
 
+def skein() -> Plane:
+    admins = [Administrator(node) for node in net.NODES]
+    addresses, metrics = [(it.host, it.port) for it in admins], ["/metrics", "/metrics/cadvisor", "/metrics/probes"]
+    return Plane("Skein", Endpoint(addresses[0], admins[0].context()), addresses, admins[0].authority, metrics)
+
+
 def named(version: str, kind: str, name: str, namespace: str | None = "default", **fields: object) -> dict:
     return {"apiVersion": version, "kind": kind, "metadata": {"name": name} | ({"namespace": namespace} if namespace else {}), **fields}
 
@@ -91,7 +100,7 @@ def app(name: str) -> list[dict]:
 
 
 @contextlib.contextmanager
-def git_source() -> Iterator[git_lab.Server]:
+def git_source(apps: list[str]) -> Iterator[git_lab.Server]:
     """Serves the apps' repository, and waits until they run. A kept cluster finds the same server again."""
     directory = net.RUN / "git"
     directory.mkdir(exist_ok=True)
@@ -101,21 +110,21 @@ def git_source() -> Iterator[git_lab.Server]:
             server.stop()
             server.port, server.ca, server.key = json.loads(saved.read_text())
             server.start()
-            laptop("sync", "now", "home", code=None)
+            apps_lab.laptop("sync", "now", "home", code=None)
         else:
             repository = git_lab.Repository(server, "home")
-            repository.commit({f"{name}/{it['kind'].lower()}.json": json.dumps(it) for name in APPS for it in app(name)})
-            laptop("sync", "add", "home", repository.url, *server.flags)
+            repository.commit({f"{name}/{it['kind'].lower()}.json": json.dumps(it) for name in apps for it in app(name)})
+            apps_lab.laptop("sync", "add", "home", repository.url, *server.flags)
             saved.write_text(json.dumps([server.port, str(server.ca), str(server.key)]))
-        client.wait("all apps to be synced", lambda: laptop("sync", "status", "home", code=None).count("Synced") >= len(APPS), 900, 5)
-        check_routes()
+        client.wait("all apps to be synced", lambda: apps_lab.laptop("sync", "status", "home", code=None).count("Synced") >= len(apps), 900, 5)
+        check_routes(apps)
         yield server
     finally:
         server.stop()
 
 
-def check_routes() -> None:
-    for n, name in enumerate(APPS):
+def check_routes(apps: list[str]) -> None:
+    for n, name in enumerate(apps):
         served(lan(n % len(net.NODES) + 1), name=f"{name}.example")
 
 
@@ -131,7 +140,7 @@ def large_volume() -> Path:
 
 
 def install_volumes(files: int) -> None:
-    """Two synchronous volumes with a synced write every 5 s, and the large one, in which three files change every 20 s."""
+    """Two synchronous volumes with a synced write every 5 s, and the large one, in which three files change every 20 s once its pod has /tmp/busy."""
     commits = "while sleep 5; do echo row | busybox dd of=/data/log conv=notrunc,fsync status=none; done"
     for name, node, replica in (("database-1", "n2", "n3"), ("database-2", "n3", "n1")):
         start_writer(name, "100Mi", node, replica, commits, {"skein.dev/copies": "1", "skein.dev/copy-mode": "sync"})
@@ -143,13 +152,26 @@ def install_volumes(files: int) -> None:
         if not file:
             (root / str(directory)).mkdir()
         with open(f"{root}/{directory}/{file}", "wb", buffering=0) as photo:
-            photo.write(b"%100d" % n)
+            # A scan reads no contents, and a block for each file can take minutes to free.
+            photo.write(b"" if file else b"%100d" % n)
     net.kubectl("annotate", "pvc", LARGE, "skein.dev/copies=1")
 
 
 def wait_for_replicas() -> None:
     for name, reason in (("database-1", "InSync"), ("database-2", "InSync"), (LARGE, "Copied")):
         client.wait(f"the replica of {name}", lambda n=name, r=reason: [it["reason"] for it in volumes.copies(n).values()] == [r], 900, 2)
+
+
+def freezes(syncs: int) -> list[int]:
+    """Hurries some syncs of the large volume while its pod keeps writing one file. Returns their freezes in milliseconds."""
+    volumes.inside(LARGE, "touch /tmp/hot; while [ -e /tmp/hot ]; do echo edit >>/data/0/0; sleep 0.1; done >/dev/null 2>&1 &")
+    net.kubectl("annotate", "pvc", LARGE, "skein.dev/copy-every=2s")
+    try:
+        messages = [volumes.copied(LARGE, time.time(), 900)[1] for _ in range(syncs)]
+        return [int(re.search(r"frozen for (\d+) ms", it)[1]) for it in messages]
+    finally:
+        volumes.inside(LARGE, "rm /tmp/hot")
+        net.kubectl("annotate", "pvc", LARGE, "skein.dev/copy-every-")
 
 
 @contextlib.contextmanager

@@ -1,24 +1,32 @@
 """Fails when a write, a proxied request or an idle minute needs a fifth more allocations or system calls than it did.
+It also bounds the disk writes of Lease renewals and conditional writes, and the scans of a large volume.
 
 The counts are sums over three real nodes that run the sample app. The test prints them, for updating BASELINES.
 """
 
 import http.client
+import math
+import mmap
+import os
+import re
 import sys
 import time
 import unittest
+from datetime import UTC, datetime
 from pathlib import Path
 
 sys.path.insert(0, str(Path(__file__).resolve().parents[1] / "lib"))
 from agents import pid_of  # noqa: E402
 from api import Api  # noqa: E402
-from commands import check_bound  # noqa: E402
-from costs import counted  # noqa: E402
-from testnet import boot, kubectl, leader  # noqa: E402
+from commands import check_bound, eventually, sh  # noqa: E402
+from costs import counted, directory_reads  # noqa: E402
+from testnet import boot, create, kubectl, leader  # noqa: E402
 from traffic import apply, data_paths, ingress, lan, served, thing  # noqa: E402
+from volumes import claim, pod, ready, shelf  # noqa: E402
 
 # Allocations and system calls.
-BASELINES = {"idle minute": (160_000, 22_000), "write": (1_120, 60), "conditional write": (1_850, 155), "proxied request": (22, 6.1)}
+BASELINES = {"idle minute": (153_000, 20_500), "write": (1_120, 60), "conditional write": (1_850, 155), "proxied request": (16, 6.1),
+             "Lease renewal": (1_850, 44)}
 MAX_GROWTH = 1.2
 # The first three depend on how the kernel schedules threads. The last comes 119 times with each child process, such as a
 # firewall check that may fall into any measurement.
@@ -33,6 +41,14 @@ def setUpModule():
 
 def totals(costs):
     return costs.allocations, sum(calls for name, calls in costs.system_calls.items() if name not in IGNORED)
+
+
+def follower():
+    return next(node for node in NODES if node != leader(node))
+
+
+def now():
+    return datetime.now(UTC).strftime("%Y-%m-%dT%H:%M:%S.%fZ")
 
 
 class Costs(unittest.TestCase):
@@ -58,6 +74,42 @@ class Costs(unittest.TestCase):
                 operation(number)
         share = costs.seconds / self.idle.seconds
         self.check(name, [(total - idle * share) / times for total, idle in zip(totals(costs), totals(self.idle), strict=True)], costs)
+        return costs
+
+    def check_disk(self, name, costs, times, syncs, pages=math.inf):
+        """Checks the syncs and the written pages of one operation on one node."""
+        counts = costs.system_calls["fdatasync"] + costs.system_calls["fsync"], costs.written / mmap.PAGESIZE
+        for unit, count, limit in zip(["syncs", "pages"], counts, [syncs, pages], strict=True):
+            print(f"{name}: {count / times / len(NODES):.2f} {unit}")
+            check_bound(self, f"{name}: {unit}", count / times / len(NODES), limit)
+
+    def updater(self, collection, fields, pause):
+        """Creates an object at a follower. Returns a function that updates it with its resourceVersion and new `fields()`."""
+        api = Api(follower())
+        self.addCleanup(api.connection.close)
+        latest = api.ask("POST", collection, {"metadata": {"name": "lock"}, **fields()})
+
+        def update(_):
+            latest.update(api.ask("PUT", f"{collection}/lock", latest | fields()))
+            time.sleep(pause)
+
+        return update
+
+    def test_writes_of_a_lease(self):
+        renew = self.updater("/apis/coordination.k8s.io/v1/namespaces/default/leases",
+                             lambda: {"spec": {"holderIdentity": "a", "leaseDurationSeconds": 15, "renewTime": now()}}, 0.04)
+        # A durable renewal takes at least one sync and one page. The bounds leave room for periodic writes.
+        self.check_disk("Lease renewal", self.check_each("Lease renewal", renew, 100), 100, syncs=0.1, pages=0.25)
+
+    def test_writes_of_a_lock_in_a_config_map(self):
+        # After this pause an update shares no sync with the next.
+        update = self.updater("/api/v1/namespaces/default/configmaps", lambda: {"data": {"renewTime": now()}}, 1.5)
+        update(0)
+        with counted(self.pids) as costs:
+            for number in range(4):
+                update(number)
+        # One preallocation would outweigh the pages of so few writes.
+        self.check_disk("conditional update", costs, 4, syncs=4.5)
 
     def test_idle_minute(self):
         self.check("idle minute", [total * 60 / self.idle.seconds for total in totals(self.idle)], self.idle)
@@ -66,18 +118,19 @@ class Costs(unittest.TestCase):
         self.check_creates("write", "n1", "generateName")
 
     def test_write_through_the_leader(self):
-        self.check_creates("conditional write", next(node for node in NODES if node != leader(node)), "name")
+        costs = self.check_creates("conditional write", follower(), "name")
+        self.check_disk("conditional write", costs, 100, syncs=4, pages=6)
 
     def check_creates(self, name, node, name_field):
         api = Api(node)
         self.addCleanup(api.connection.close)
 
-        def create(number):
+        def post(number):
             api.ask("POST", "/api/v1/namespaces/default/configmaps", {"metadata": {name_field: f"map-{number}"}, "data": {"key": "x" * 100}})
             # Without a pause, the peers of a slow machine would take several writes in one batch.
             time.sleep(0.05)
 
-        self.check_each(name, create, 100)
+        return self.check_each(name, post, 100)
 
     def test_proxied_request(self):
         kubectl("label", "pods", "--field-selector=spec.nodeName=n1", "node=n1")
@@ -93,6 +146,37 @@ class Costs(unittest.TestCase):
             self.assertEqual(response.status, 200, response.read())
 
         self.check_each("proxied request", get, 2000)
+
+
+class Volume(unittest.TestCase):
+    """Runs after Costs, whose counts its syncs would raise."""
+
+    def wait_for_syncs(self, count):
+        def syncs():
+            return sum(map(int, re.findall(r"(?m)^skein_volume_syncs_total\S* (\d+)", kubectl("get", "--raw", "/metrics"))))
+
+        goal = syncs() + count
+        eventually(f"{count} syncs", lambda: syncs() >= goal, 180, every=0.5)
+
+    def test_unchanged_volume_is_not_scanned(self):
+        claim("large", "1Gi", {"skein.dev/copy-every": "1s"})
+        user = pod("large", nodeSelector={"kubernetes.io/hostname": "n1"})
+        user["spec"]["containers"][0]["image"] = "web:1"
+        create(**user)
+        data = shelf("large", ready("large")) / "data-0"
+        if (kind := sh("findmnt", "-no", "FSTYPE", "-T", data).split()[-1]) not in ("ext4", "xfs"):
+            self.skipTest(f"changes on {kind} may not be tracked")
+        (data / "photos").mkdir()
+        # Smaller volumes are always scanned.
+        for number in range(5100):
+            (data / f"photos/{number}").touch()
+            os.utime(data / f"photos/{number}", (0, 0))
+        with directory_reads(data / "photos") as reads:
+            kubectl("annotate", "pvc", "large", "skein.dev/copies=1")
+            self.wait_for_syncs(3)
+            self.assertGreater(reads(), 0)
+            # Scrapes have the new files measured once, at a time of their own.
+            eventually("three syncs without a scan", lambda: self.wait_for_syncs(3) or reads() == 0, 60)
 
 
 if __name__ == "__main__":

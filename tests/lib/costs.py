@@ -22,6 +22,7 @@ IN_CLOSE_NOWRITE, IN_OPEN = 0x10, 0x20
 class Costs:
     allocations: int = 0
     system_calls: Counter = field(default_factory=Counter)
+    written: int = 0
     seconds: float = 0
 
 
@@ -40,6 +41,11 @@ def allocations(pid):
         return struct.unpack("N", memory.read(struct.calcsize("N")))[0]
 
 
+def written(pid):
+    """Returns the bytes that a process has had written to disks."""
+    return int(Path(f"/proc/{pid}/io").read_text().partition("write_bytes:")[2].split()[0])
+
+
 @contextlib.contextmanager
 def counted(pids):
     """Yields the sum of these processes' costs, which is filled in when the block ends. Child processes are left out."""
@@ -53,7 +59,9 @@ def counted(pids):
                 for _ in pids:
                     assert "attached" in (line := strace.stderr.readline()), line
                 before, started = sum(map(allocations, pids)), time.monotonic()
+                written_before = sum(map(written, pids))
                 yield costs
+                costs.written = sum(map(written, pids)) - written_before
                 costs.allocations, costs.seconds = sum(map(allocations, pids)) - before, time.monotonic() - started
             finally:
                 strace.send_signal(signal.SIGINT)
@@ -71,7 +79,7 @@ def directory_reads(directory):
         assert libc.inotify_add_watch(queue.fileno(), bytes(directory), IN_OPEN | IN_CLOSE_NOWRITE) >= 0, directory
 
         def count():
-            events, opens = queue.read() or b"", 0
+            events, opens = b"".join(iter(lambda: queue.read(1 << 16), None)), 0
             while events:
                 _, mask, _, name_length = struct.unpack_from("iIII", events)
                 opens += bool(mask & IN_OPEN and not name_length)

@@ -8,5 +8,5 @@ use skein_io::task;
 /// Spawns `work` and discards its output.
 #[allow(clippy::disallowed_methods)]
 pub fn spawn(work: impl Future + Send + 'static) -> JoinHandle<()> {
-    task::spawn(work.map(drop).boxed())
+    task::spawn(work.map(drop))
 }

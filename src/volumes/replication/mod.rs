@@ -30,6 +30,7 @@ mod redo;
 mod replica;
 mod sender;
 mod slot;
+mod spool;
 mod store;
 mod tracking;
 mod watched;

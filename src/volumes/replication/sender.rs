@@ -1,6 +1,6 @@
 //! The sending end of a sync.
 
-use std::io::{self, BufReader, BufWriter, Seek as _, Write};
+use std::io::{self, BufReader, BufWriter, Write};
 use std::net::Shutdown;
 use std::os::unix::net::UnixStream;
 use std::path::Path;
@@ -12,11 +12,12 @@ use super::diff::{Diff, PassMode};
 use super::digests::DirDigests;
 use super::index::{INODES, Rows};
 use super::replica::Replica;
+use super::spool::Spool;
 use super::store::Index;
 use super::tracking::Tracker;
 use super::watched::{Watched, expect_silence};
 use super::wire::{Message, check_version, invalid_message, refusal};
-use crate::precopy::{Freeze, Policy, run_frozen, temp_file};
+use crate::precopy::{Freeze, Policy, run_frozen};
 
 /// The result of a sync.
 #[derive(Clone, Copy, Debug)]
@@ -102,14 +103,13 @@ impl SyncJob<'_> {
             Ok(scanned.touched.then_some(if needs_scan { u64::MAX } else { 0 }))
         })?;
         if backlog.is_some() {
-            let mut spool = BufWriter::new(temp_file(self.spool)?);
+            let mut spool = Spool::new(self.spool);
             let (scanned, frozen) = run_frozen(self.freeze, || {
                 report.as_of = Instant::now();
                 tracker.pass((self.dir, &root), rows, &mut spool, PassMode::Frozen(self.spool), &digests)
             })?;
-            let (scanned, mut spool) = (scanned?, spool.into_inner()?);
-            spool.rewind()?;
-            io::copy(&mut spool, &mut out)?;
+            let scanned = scanned?;
+            spool.copy_to(&mut out)?;
             report.frozen = frozen;
             report.changed |=
                 Diff::new(rows, &mut Watched { out: &mut out, stream }, PassMode::Live).finish(scanned)? > 0;

@@ -57,3 +57,17 @@ fn a_torn_slot_is_ignored_and_a_partly_applied_one_is_completed() {
         assert_eq!((listing(&pair.to.data()), sync_id(), pair.to.is_whole()), (listing(&pair.from), round, true));
     }
 }
+
+#[test]
+fn only_a_large_frozen_pass_creates_a_temporary_file() {
+    let (pair, mut random) = (pair_with_slot(), StdRng::seed_from_u64(1));
+    let spool = File::open(pair.top.path()).unwrap();
+    for (bytes, needs_file) in [(100, false), (40_000, false), (70_000, true), (900_000, true)] {
+        let content = noise(&mut random, bytes);
+        fs::write(pair.from.join("live"), &content).unwrap();
+        spool.set_modified(std::time::UNIX_EPOCH).unwrap();
+        pair.run(&|| fs::write(pair.from.join("frozen"), &content).and_then(|()| no_freeze())).unwrap();
+        assert_eq!(listing(&pair.to.data()), listing(&pair.from));
+        assert_eq!(spool.metadata().unwrap().mtime() != 0, needs_file, "{bytes} bytes");
+    }
+}

@@ -24,7 +24,7 @@ use skein_client::{self as client, Client};
 use skein_config::Config;
 use skein_insight::text::printable;
 
-use super::{kubeconfig, progress, volume};
+use super::{kubeconfig, progress, status, volume};
 
 /// Writes a backup and prints a summary.
 pub fn create(dir: &Path, to: &Path, key: Option<&Path>) -> anyhow::Result<()> {
@@ -39,7 +39,15 @@ pub fn create(dir: &Path, to: &Path, key: Option<&Path>) -> anyhow::Result<()> {
 
 /// Writes the state and all local volumes to a directory or URL. A failed volume does not stop the others.
 pub fn create_with_volumes(dir: &Path, to: &Path, key: Option<&Path>) -> anyhow::Result<()> {
-    let volumes = client::wait(volume::local(&Client::of(&kubeconfig::read(dir)?)?))?;
+    let client = Client::of(&kubeconfig::read(dir)?)?;
+    let (volumes, has_leader) =
+        client::wait(async { anyhow::Ok((volume::local(&client).await?, status::has_leader(&client).await)) })?;
+    if !has_leader && !volumes.is_empty() {
+        eprintln!(
+            "warning: this node has no leader, so it may not know that a volume has moved or failed over. The backup \
+             then gets that volume's older copy: back up again once `agent status` names a leader"
+        );
+    }
     let backup_dir = progress::during(&format!("Opening {}", to.display()), || BackupDir::open(to));
     let backup_dir = backup_dir.with_context(|| format!("failed to write {}", to.display()))?;
     create(dir, &backup_dir.dir.join(backup::STATE), key)?;

@@ -13,6 +13,7 @@ use skein_agent::admin::request::{NodeFacts, Request};
 use skein_agent::{CLOCK_SKEWED, DATA_LOST, Partition};
 use skein_client::{self as client, Client};
 use skein_mesh::LinkStatus;
+use skein_object::typed::Lease;
 
 use super::agent::Agent;
 use super::kubeconfig;
@@ -110,6 +111,12 @@ pub fn run(agent: &Agent, format: Format) -> anyhow::Result<()> {
 /// Returns the report in its JSON form.
 pub async fn document(dir: &Path) -> anyhow::Result<Value> {
     Ok(serde_json::to_value(local_report(dir).await?)?)
+}
+
+/// Returns whether the node knows of a leader.
+pub async fn has_leader(client: &Client) -> bool {
+    let lease = client.get(&format!("{LEASES}/{}", skein_agent::LEADER)).await.unwrap_or_default();
+    Lease::of(&lease).spec().holder_identity().is_some_and(|it| !it.is_empty())
 }
 
 async fn local_report(dir: &Path) -> anyhow::Result<Report> {

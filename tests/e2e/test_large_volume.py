@@ -8,7 +8,7 @@ from pathlib import Path
 
 sys.path.insert(0, str(Path(__file__).resolve().parents[1] / "lib"))
 from commands import eventually, sh
-from testnet import ROOT, all_ready, boot, create, kubectl, testnet
+from testnet import ROOT, RUN, all_ready, boot, create, kubectl, on_said, testnet
 from volumes import claim, inside, pod, ready, shelf
 
 FILES, SEED = int(os.environ.get("SKEIN_FILES", 5100)), int(os.environ.get("SKEIN_SEED", 1))
@@ -104,6 +104,17 @@ class LargeVolume(unittest.TestCase):
         await_syncs(3)
         self.assertEqual(scans(), before)
         self.assert_replicated()
+
+    def test_5_a_backup_without_a_leader_warns_that_the_volume_may_have_moved(self):
+        def backup():
+            output = on_said("n1", "agent", "backup", "--volumes", RUN / "vault")[1]
+            self.assertIn("the volume of default/large is in", output)
+            return output
+
+        self.assertNotIn("has no leader", backup())
+        self.addCleanup(testnet, "heal")
+        testnet("cut", "n1")
+        eventually("the warning", lambda: "may not know that a volume has moved" in backup(), 60, every=2)
 
 
 if __name__ == "__main__":

@@ -45,7 +45,7 @@ install() {
 claim_target() {
   local owner=$CARGO_TARGET_DIR/checkout
   [ "$(cat "$owner" 2>/dev/null)" != "$root" ] || return 0
-  touch "$root"/src/lib.rs "$root"/src/*/{lib,build}.rs
+  touch "$root"/build.rs "$root"/src/lib.rs "$root"/src/*/{lib,build}.rs
   mkdir -p "$CARGO_TARGET_DIR"
   echo "$root" >"$owner"
 }

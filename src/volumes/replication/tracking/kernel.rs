@@ -26,7 +26,7 @@ const XFS_SUPER_MAGIC: FsType = FsType(0x5846_5342);
 /// A hash of an inode's file handle. A collision only causes a needless check.
 pub type InodeId = [u8; 8];
 
-/// What an event says about an inode.
+/// A reported use or change of an inode.
 #[derive(Clone, Copy)]
 pub enum Event<'a> {
     /// It has changed, or another process has opened the file and may change it.

@@ -16,7 +16,7 @@ use crate::message::Message;
 use super::rules::{self, CEILING};
 use super::{RESEND_INTERVAL, RenewalMessage};
 
-/// How far the ceiling is set ahead of the clock. It costs a disk write this often. After a fence, candidates that
+/// The lead of a new ceiling over the clock. It costs a disk write this often. After a fence, candidates that
 /// compare `renewTime` with their clock wait up to this much longer for a dead holder.
 const CEILING_STEP: Duration = Duration::from_secs(30);
 /// The largest distance of a volatile `renewTime` from the leader's clock, so that no client can drive the ceiling.

@@ -103,7 +103,7 @@ async fn local(volume_dir: &VolumeDir, generation: u32) -> io::Result<PathBuf> {
 }
 
 /// Returns the directory that pods use, once a conversion has ended and a synchronous volume is mounted.
-async fn usable(volume_dir: &VolumeDir, generation: u32) -> io::Result<PathBuf> {
+pub(crate) async fn usable(volume_dir: &VolumeDir, generation: u32) -> io::Result<PathBuf> {
     let deadline = Instant::now() + MOUNT_TIMEOUT;
     loop {
         let (files, data) = (volume_dir.files(generation), volume_dir.data(generation));

@@ -8,9 +8,11 @@ import sys
 import textwrap
 import time
 import unittest
+from concurrent.futures import ThreadPoolExecutor
 from pathlib import Path
 
 sys.path.insert(0, str(Path(__file__).resolve().parents[1] / "lib"))
+from backup_lab import Schedule, agent  # noqa: E402
 from commands import eventually  # noqa: E402
 from compose_lab import Project, web_image, web_root  # noqa: E402
 from synchronous_lab import MISSING_DEVICES, pull_plug, repair  # noqa: E402
@@ -183,6 +185,24 @@ class Protect(Case):
         self.assertEqual(shell(app, "app", "cat /data/row"), "live")
         kubectl("rollout", "undo", "deployment/app", "-n", "busy")
         self.assertIn("may be stale", app.refused("up", "-d"))
+
+    def test_a_backup_is_complete_while_its_volume_is_converted_or_moved(self):
+        kubectl("cordon", "n1", "n3")
+        self.addCleanup(kubectl, "uncordon", "n1", "n3")
+        app = self.project("diary", BASE + "  db: {<<: *idle, restart: always, volumes: ['data:/data']}\nvolumes: {data: {}}")
+        app("up", "--wait")
+        kubectl("uncordon", "n1", "n3")
+        shell(app, "db", "echo kept >/data/note")
+        schedule = Schedule("meanwhile", RUN)
+        self.addCleanup(schedule.remove)
+        for command in (["protect"], ["move", "--to", "n3"]):
+            with ThreadPoolExecutor() as pool:
+                change = pool.submit(agent, *command, "diary", "--yes")
+                while not change.done():
+                    self.assertNotIn("missing", schedule.run())
+                change.result()
+            self.assertEqual(schedule.files("diary"), {"note": b"kept\n"})
+        self.assertEqual(modes("diary"), {"data": ("1", "sync", None)})
 
     def test_a_volume_that_cannot_be_converted_is_asynchronous(self):
         app = self.project("task", BASE + "  job: {<<: *idle, restart: 'no', volumes: ['data:/data']}\nvolumes: {data: {}}")

@@ -26,6 +26,7 @@ use skein_io::Stream;
 use skein_state::storage::{VolumeBinding, VolumeKind};
 
 use crate::manager::VolumeManager;
+use crate::mounter::usable;
 use crate::run_detached;
 use crate::transfer::answer;
 
@@ -63,7 +64,10 @@ impl VolumeManager {
     }
 
     async fn run_capture(&self, binding: &VolumeBinding, stream: UnixStream) -> io::Result<()> {
-        let (dir, volumes) = (self.volume_dir(&binding.volume)?.files(binding.generation), self.config.dir.clone());
+        let (volume_dir, volumes) = (self.volume_dir(&binding.volume)?, self.config.dir.clone());
+        // During a long conversion the old form can still be read.
+        let dir =
+            usable(&volume_dir, binding.generation).await.unwrap_or_else(|_| volume_dir.files(binding.generation));
         // The client sets the pace. At the priority of syncs, its own threads would starve this one.
         let freeze = self.freezer(dir.clone(), 0);
         run_detached(move || server::serve(&stream, &dir, &|_| true, &volumes, &freeze)).await

@@ -14,7 +14,7 @@ from browser import Browser
 from commands import eventually, sh
 from compose_lab import Project, web_image
 from synchronous_lab import pull_plug, repair
-from testnet import RUN, address, boot, function, kubectl, testnet
+from testnet import RUN, address, boot, function, get, kubectl, testnet
 
 WORK = Path(unittest.enterModuleContext(tempfile.TemporaryDirectory()))
 HOME = "n3"
@@ -81,6 +81,15 @@ class Answers(unittest.TestCase):
         self.addCleanup(kubectl, "delete", "deployment", "client", "-n", "plain")
         expected = "of my_web keeps no checkpoint of the data, and one of client keeps no known good version"
         eventually("both risks", lambda: expected in laptop("apps", "plain"), 30, every=1)
+
+    def test_1_a_yes_names_the_architecture_that_it_depends_on(self):
+        self.assertNotIn("images", answer("synced", "survives")["terms"])
+        own = get(f"node/{HOME}")["metadata"]["labels"]["kubernetes.io/arch"]
+        self.addCleanup(kubectl, "label", "--overwrite", "node", "n1", "n2", f"kubernetes.io/arch={own}")
+        kubectl("label", "--overwrite", "node", "n1", "n2", "kubernetes.io/arch=arm")
+        for name in ("stateless", "synced"):
+            eventually("the condition", lambda name=name: "if its images run on arm)" in laptop("apps", name), 30, every=1)
+            self.assertIn("set `platform`", laptop("apps", name))
 
     def test_2_exactly_the_apps_that_are_said_to_survive_do_and_within_their_terms(self):
         said = {name: answer(name, "survives", *causes) for name, (_, _, causes) in APPS.items()}

@@ -1,6 +1,6 @@
 //! Answers whether an app survives the loss of any one node, from a simulation of each loss.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::path::Path;
 use std::sync::Arc;
 use std::time::Duration;
@@ -22,6 +22,7 @@ use crate::{Finding, ObjectRef, Scope};
 
 /// The time on a LAN until a silent node counts as lost, with an election if it was the leader.
 const DETECTION_TIME: Duration = Duration::from_secs(10);
+const ARCHITECTURE: &str = "kubernetes.io/arch";
 
 /// The worst that has happened to one app so far.
 struct Tally<'a> {
@@ -30,6 +31,8 @@ struct Tally<'a> {
     answer: Answer,
     delay: Duration,
     loss: Duration,
+    /// The architectures that a service would move to, and on which it does not run now.
+    untried: BTreeSet<&'a str>,
 }
 
 /// The answers of some apps.
@@ -63,7 +66,8 @@ impl Survival {
 impl<'a> Tally<'a> {
     /// Starts with the causes that a simulation would miss: it knows no files, and sees only what a loss changes.
     fn new(scope: &'a Scope<'a>, parts: &'a Parts<'a>) -> Self {
-        let mut tally = Self { scope, parts, answer: Answer::default(), delay: Duration::ZERO, loss: Duration::ZERO };
+        let (answer, delay, loss, untried) = Default::default();
+        let mut tally = Self { scope, parts, answer, delay, loss, untried };
         if let Some((_, path)) = parts.remembered_paths().next().filter(|_| parts.services.is_empty()) {
             tally.answer.deny(Finding::problem(
                 "HostPath",
@@ -222,7 +226,7 @@ impl<'a> Tally<'a> {
         let pods = self.scope.with_snapshot(outage.view()).pods_of(service.entry);
         if let Some(start) = pods.iter().filter_map(|pod| outage.start_of(pod)).min() {
             self.delay = self.delay.max(DETECTION_TIME + start);
-            return;
+            return pods.iter().for_each(|pod| self.add_architecture(service, pod));
         }
         let (name, key) = (&service.name, &service.entry.key);
         let is_own = service.pods.iter().any(|pod| pod.node.as_deref() == Some(outage.node));
@@ -239,6 +243,19 @@ impl<'a> Tally<'a> {
         self.answer.deny(Finding::problem(cause, key, format!("{name} would stay down without {node}: {reason}.")));
     }
 
+    /// The simulation starts any image anywhere, since the cluster's state does not say which builds a registry has.
+    fn add_architecture(&mut self, service: &Service<'_>, replacement: &Entry) {
+        let view = self.scope.snapshot;
+        let of = |pod: &Entry| view.get(&Key::cluster(&kinds::NODE, pod.node.as_ref()?))?.labels.get(ARCHITECTURE);
+        if let Some(other) = of(replacement).filter(|other| service.pods.iter().all(|pod| of(pod) != Some(other))) {
+            self.untried.insert(other);
+            self.answer.note(format!(
+                "{} would move to an {other} node. If its image has no such build, set `platform` or a nodeSelector.",
+                service.name
+            ));
+        }
+    }
+
     fn finish(mut self) -> Answer {
         if self.answer.causes.is_empty() {
             self.answer.delay_seconds = Some(self.delay.as_secs());
@@ -249,10 +266,16 @@ impl<'a> Tally<'a> {
             Duration::ZERO => "keeps running".to_owned(),
             delay => format!("restarts after {}", duration(delay)),
         };
-        self.answer.conclude(match self.loss {
+        let terms = match self.loss {
             _ if self.parts.volumes.is_empty() => delay,
             Duration::ZERO => format!("{delay}, loses no synced write"),
             loss => format!("{delay}, loses about {} of writes", duration(loss)),
+        };
+        let untried = Vec::from_iter(self.untried).join(" and ");
+        self.answer.conclude(if untried.is_empty() {
+            terms
+        } else {
+            format!("{terms}, if its images run on {untried}")
         })
     }
 }

@@ -55,7 +55,8 @@ pub fn status(error: &io::Error, rule: &Rule) -> u16 {
 /// Records a failure for the log and for Events, and returns the status code for the client.
 pub fn report(error: &io::Error, rule: &Rule, record: &mut RequestRecord) -> u16 {
     record.connection.shared.gateway.refusals.record(&rule.source, error);
-    record.error = Some(error.to_string());
+    let lacks_endpoint = error.kind() == ErrorKind::NotFound && error.get_ref().is_none();
+    record.error = Some(if lacks_endpoint { "the backend is not ready".into() } else { error.to_string() });
     status(error, rule)
 }
 

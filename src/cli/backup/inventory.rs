@@ -26,7 +26,7 @@ use skein_volumes::directory::Connection;
 
 /// The time by which a replica's reported age may exceed the true one, since an idle one is reported seldom.
 const REPLICA_REPORT_LAG: Duration = Duration::from_mins(15);
-/// The pause before the second and last try at a volume whose node works.
+/// The pause before the second and last try at a volume.
 const RETRY_DELAY: Duration = Duration::from_secs(2);
 
 /// Reads the objects that tell which data there is.
@@ -95,9 +95,10 @@ impl LocalVolume {
         let (claim, volume) = (self.claim(), &self.saved.volume);
         let open = |deadline| Capture::open(socket, volume, deadline);
         self.saved.replica = None;
+        let is_down = || !self.replicas.is_empty() && Connection::open(socket, &self.primary).is_err();
         let mut why = match capture::save(backup, &claim, &open, limits, meter) {
-            Err(Error::Source(why)) if Connection::open(socket, &self.primary).is_err() => why,
-            // A conversion or a move ends a capture, and the volume is back soon after.
+            Err(Error::Source(why)) if is_down() => why,
+            // A conversion, a move or a failover ends a capture, and the volume is back soon after.
             Err(Error::Source(_)) if Instant::now() + RETRY_DELAY < limits.deadline => {
                 std::thread::sleep(RETRY_DELAY);
                 return capture::save(backup, &claim, &open, limits, meter).map(drop);

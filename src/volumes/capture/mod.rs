@@ -18,7 +18,7 @@ mod wire;
 #[cfg(test)]
 pub(crate) mod tests;
 
-use std::io;
+use std::io::{self, Write as _};
 use std::net::Shutdown;
 use std::os::unix::net::UnixStream;
 
@@ -65,9 +65,11 @@ impl VolumeManager {
 
     async fn run_capture(&self, binding: &VolumeBinding, stream: UnixStream) -> io::Result<()> {
         let (volume_dir, volumes) = (self.volume_dir(&binding.volume)?, self.config.dir.clone());
-        // During a long conversion the old form can still be read.
-        let dir =
-            usable(&volume_dir, binding.generation).await.unwrap_or_else(|_| volume_dir.files(binding.generation));
+        let dir = match (usable(&volume_dir, binding.generation).await, volume_dir.files(binding.generation)) {
+            (Err(why), dir) if !dir.is_dir() => return (&stream).write_all(&refusal(&why.to_string())),
+            // During a long conversion the old form can still be read.
+            (_, dir) => dir,
+        };
         // The client sets the pace. At the priority of syncs, its own threads would starve this one.
         let freeze = self.freezer(dir.clone(), 0);
         run_detached(move || server::serve(&stream, &dir, &|_| true, &volumes, &freeze)).await

@@ -250,7 +250,8 @@ impl<'a> Tally<'a> {
         if let Some(other) = of(replacement).filter(|other| service.pods.iter().all(|pod| of(pod) != Some(other))) {
             self.untried.insert(other);
             self.answer.note(format!(
-                "{} would move to an {other} node. If its image has no such build, set `platform` or a nodeSelector.",
+                "{} would move to {other}. If its image has no such build, set `platform` or a nodeSelector. It then \
+                 needs a second node of its own architecture.",
                 service.name
             ));
         }

@@ -12,6 +12,7 @@
 #[cfg(test)]
 mod tests;
 
+use std::any::Any;
 use std::future::poll_fn;
 use std::io::{self, ErrorKind, IoSlice};
 use std::pin::Pin;
@@ -19,10 +20,13 @@ use std::sync::{Arc, Mutex};
 use std::task::{Context, Poll, Waker, ready};
 use std::time::Duration;
 
+use socket2::SockRef;
 use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
+use tokio::net::TcpStream;
 use tokio::runtime::{Handle, RuntimeFlavor};
 use tokio::task::unconstrained;
 use tokio::time::timeout;
+use tokio_rustls::server::TlsStream;
 
 use skein_io::Stream;
 
@@ -112,6 +116,15 @@ impl BatchedStream {
 }
 
 impl State {
+    /// Holds back partial segments, so that the message, TLS's `close_notify` and the FIN share a packet.
+    fn cork(&self) {
+        let stream: &dyn Any = &*self.stream;
+        let below_tls = || Some(stream.downcast_ref::<TlsStream<TcpStream>>()?.get_ref().0);
+        if let Some(socket) = stream.downcast_ref::<TcpStream>().or_else(below_tls) {
+            SockRef::from(socket).set_tcp_cork(true).ok();
+        }
+    }
+
     /// Sends the message now.
     fn poll_drain(&mut self, cx: &mut Context<'_>) -> Poll<io::Result<()>> {
         if self.message.is_empty() {
@@ -182,6 +195,9 @@ impl AsyncWrite for BatchedStream {
 
     fn poll_shutdown(self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<io::Result<()>> {
         let mut state = lock(&self.0);
+        if state.owner.is_some() {
+            state.cork();
+        }
         ready!(state.poll_drain(cx))?;
         Pin::new(&mut state.stream).poll_shutdown(cx)
     }

@@ -58,6 +58,20 @@ async fn later_writes_and_the_shutdown_follow_the_message() {
 }
 
 #[tokio::test]
+async fn only_a_shutdown_corks_the_socket_and_its_message_arrives() {
+    let listener = tokio::net::TcpListener::bind("127.0.0.1:0").await.unwrap();
+    let near = TcpStream::connect(listener.local_addr().unwrap()).await.unwrap();
+    let (far, socket) = (listener.accept().await.unwrap().0, SockRef::from(&near).try_clone().unwrap());
+    let mut stream = BatchedStream::new(Box::new(near));
+    queue(&mut stream, &[MESSAGE.as_bytes()]).await.unwrap();
+    stream.flush().await.unwrap();
+    assert!(!socket.tcp_cork().unwrap());
+    stream.shutdown().await.unwrap();
+    assert!(socket.tcp_cork().unwrap());
+    assert_eq!(rest(far).await, MESSAGE);
+}
+
+#[tokio::test]
 async fn a_task_that_only_reads_sends_what_did_not_fit() {
     let (stream, mut far) = queued(3).await;
     tokio::spawn(async move {

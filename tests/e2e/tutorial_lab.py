@@ -54,7 +54,8 @@ class Home:
         sh("strip", "-o", self.path(".cargo/bin/agent"), AGENT)
         nginx_archive(disk("x1") / "srv/root.tar")
         inside("""docker import -c 'CMD ["nginx", "-c", "/etc/nginx.conf"]' -c 'EXPOSE 80' /srv/root.tar nginx:alpine
-            docker save -o /srv/nginx.tar nginx:alpine""")
+            docker import /srv/root.tar nginx:stable-alpine
+            docker save -o /srv/nginx.tar nginx:alpine nginx:stable-alpine""")
         for host in ("x2", "x3"):
             self.authorize(host, "ann", ".ssh/id_ed25519.pub")
             shutil.copy(disk("x1") / "srv/nginx.tar", disk(host) / "srv")

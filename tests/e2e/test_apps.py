@@ -127,6 +127,7 @@ class Answers(unittest.TestCase):
         for name, causes in (("synced", []), ("lagging", ["NoRollback"])):
             eventually(f"{name} to serve", lambda name=name: page(name), 120)
             promise, project = answer(name, "undoable", *causes), projects[name]
+            self.assertEqual(promise["terms"], "" if causes else "with its data, if the image changes")
             answer("synced", "survives")
             write(name, "schema", "old")
             project.edit("web:1", "web:2")

@@ -264,7 +264,7 @@ class Story(unittest.TestCase):
         self.assertEqual(served(lan(1), 53).pod, "c")
 
     def test_07_an_ingress_answers_on_every_node(self):
-        self.apply(ingress("photos", "b"), ingress("lost", "nothing"))
+        self.apply(ingress("photos", "b"), ingress("lost", "nothing"), service("vacant", {"app": "none"}), ingress("vacant", "vacant"))
         self.assertEqual(addresses("ingress", "photos"), [lan(1), lan(2), lan(3)])
         body = os.urandom(5 << 20)
         for n in (1, 2):
@@ -281,6 +281,9 @@ class Story(unittest.TestCase):
         log = Path("/run/skein-" + hashlib.sha256(str(RUN / "n1/data").encode()).hexdigest()[:16]) / "access.log"
         line = eventually("the log", lambda: [entry for entry in map(json.loads, log.open()) if entry["path"] == "/a%20b//c"])[-1]
         self.assertEqual((line["client"], line["status"], line["route"]), (lan(253), 200, "Ingress default/photos"))
+        served(lan(1), 80, "vacant.example", "/vacant", status=503)
+        line = eventually("the log", lambda: [entry for entry in map(json.loads, log.open()) if entry["path"] == "/vacant" and entry["status"] == 503])[-1]
+        self.assertEqual(line["error"], "the backend is not ready")
 
     def test_07_many_connections_are_served_by_more_threads(self):
         self.apply(ingress("crowd", "all"))

@@ -138,7 +138,7 @@ async fn race(
     // With session affinity, it is worth waiting for a retransmission.
     let hedge_delay = if is_affine { timeout.min(shared.config.dial_timeout) / 2 } else { shared.config.hedge_delay };
     let mut tried: Vec<SocketAddrV4> = Vec::new();
-    let (mut attempts, mut last) = (FuturesUnordered::new(), io::Error::from(io::ErrorKind::NotFound));
+    let (mut attempts, mut last) = (FuturesUnordered::new(), None);
     loop {
         let next = first.take().or_else(|| target.pick_preferred(*client.from.ip(), &tried, preference));
         let mut until = deadline;
@@ -151,7 +151,7 @@ async fn race(
         tokio::select! {
             biased;
             answered = attempts.next() => match answered {
-                None => return Err(last),
+                None => return Err(last.unwrap_or_else(no_endpoint)),
                 Some((pick, Ok(server))) => {
                     pick.succeeded();
                     return Ok((pick, server));
@@ -161,7 +161,7 @@ async fn race(
                     if preference.is_some_and(|preference| preference.stops_at_refusal) {
                         return Err(error);
                     }
-                    last = error;
+                    last = Some(error);
                 }
             },
             () = sleep_until(until) => match tried.last() {
@@ -170,6 +170,11 @@ async fn race(
             },
         }
     }
+}
+
+/// Returns the error for a Service without a ready endpoint.
+pub(super) fn no_endpoint() -> io::Error {
+    io::Error::new(io::ErrorKind::NotFound, "the backend is not ready")
 }
 
 async fn attempt(pick: Pick, identity: Ipv4Addr, shared: &Shared) -> (Pick, io::Result<Server>) {

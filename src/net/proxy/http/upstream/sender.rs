@@ -21,7 +21,7 @@ use skein_io::Stream;
 use skein_routing::Preference;
 use skein_topology::listen::Listen;
 
-use crate::proxy::dial::dial_preferred;
+use crate::proxy::dial::{dial_preferred, no_endpoint};
 use crate::proxy::shared::Shared;
 use crate::proxy::socket_options::prepare;
 use crate::proxy::target::Pick;
@@ -55,8 +55,7 @@ pub fn status(error: &io::Error, rule: &Rule) -> u16 {
 /// Records a failure for the log and for Events, and returns the status code for the client.
 pub fn report(error: &io::Error, rule: &Rule, record: &mut RequestRecord) -> u16 {
     record.connection.shared.gateway.refusals.record(&rule.source, error);
-    let lacks_endpoint = error.kind() == ErrorKind::NotFound && error.get_ref().is_none();
-    record.error = Some(if lacks_endpoint { "the backend is not ready".into() } else { error.to_string() });
+    record.error = Some(error.to_string());
     status(error, rule)
 }
 
@@ -258,7 +257,7 @@ async fn connect(
             listen
         }
     };
-    let target = shared.target(listen).ok_or(ErrorKind::NotFound)?;
+    let target = shared.target(listen).ok_or_else(no_endpoint)?;
     let (pick, server) = dial_preferred(&target, *client, shared, first, demands.preference).await?;
     let key = (pick.address, to, demands.max_head_bytes);
     let conn = open(shared, server.into_stream(), &key).await?;

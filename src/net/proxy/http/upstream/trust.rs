@@ -81,7 +81,8 @@ fn config(tls: &BackendTls, web: &GatewayConfig, h2: bool) -> io::Result<Arc<Cli
     let builder = builder.map_err(io::Error::other)?.dangerous().with_custom_certificate_verifier(verifier);
     let mut config = match &tls.options.certificate {
         Some(name) => {
-            let key = web.certificates.get(name).ok_or(io::ErrorKind::NotFound)?.load().map_err(io::Error::other)?;
+            let key = web.certificates.get(name).ok_or_else(|| missing("client certificate"))?;
+            let key = key.load().map_err(io::Error::other)?;
             builder.with_client_cert_resolver(Arc::new(SingleCertAndKey::from(key)))
         }
         None => builder.with_no_client_auth(),
@@ -104,6 +105,10 @@ struct BackendVerifier {
     algorithms: WebPkiSupportedAlgorithms,
 }
 
+fn missing(what: &str) -> io::Error {
+    io::Error::new(io::ErrorKind::NotFound, format!("the {what} for the backend is missing"))
+}
+
 impl BackendVerifier {
     /// Creates a verifier. Fails if the CA bundle has left the routes since the request matched its rule.
     fn of(tls: &BackendTls, web: &GatewayConfig) -> io::Result<Self> {
@@ -112,7 +117,7 @@ impl BackendVerifier {
             Roots::Any => None,
             Roots::System => Some(system_roots()),
             Roots::Given(hash) => {
-                bundle.clone_from(web.authorities.get(hash).ok_or(io::ErrorKind::NotFound)?);
+                bundle.clone_from(web.authorities.get(hash).ok_or_else(|| missing("CA bundle"))?);
                 let mut roots = RootCertStore::empty();
                 roots.add_parsable_certificates(CertificateDer::pem_slice_iter(bundle.as_bytes()).flatten());
                 Some(roots)

@@ -20,6 +20,7 @@ from pathlib import Path
 from types import SimpleNamespace
 
 sys.path.insert(0, str(Path(__file__).resolve().parents[1] / "lib"))
+import http2  # noqa: E402
 from commands import eventually, said, sh  # noqa: E402
 from testnet import NODES, ROOT, RUN, all_ready, boot, container_of, docker, get, kubectl, kubectl_said, on, on_said, settled, testnet  # noqa: E402
 from traffic import (apply, ask, certificate, connect, data_paths, flow, host, ingress, lan, listed, reaches, secret, served, service,  # noqa: E402
@@ -284,6 +285,25 @@ class Story(unittest.TestCase):
         served(lan(1), 80, "vacant.example", "/vacant", status=503)
         line = eventually("the log", lambda: [entry for entry in map(json.loads, log.open()) if entry["path"] == "/vacant" and entry["status"] == 503])[-1]
         self.assertEqual(line["error"], "the backend is not ready")
+
+    def test_07_the_protocol_is_detected_however_the_first_bytes_arrive(self):
+        self.apply(ingress("slow", "b"))
+        served(lan(1), name="slow.example")
+
+        def answer(*parts):
+            with connect(lan(1)) as client:
+                client.setsockopt(socket.IPPROTO_TCP, socket.TCP_NODELAY, 1)
+                for part in parts:
+                    client.sendall(part)
+                    time.sleep(0.05)
+                return client.recv(4096)
+
+        head = b' /?q="a" HTTP/1.1\r\nHost: slow.example\r\nContent-Length: 0\r\n\r\n'
+        self.assertRegex(answer(b"P", b"OST" + head), b"^HTTP/1.1 200")
+        self.assertRegex(answer(b"PRI * HTTP/", b"2.1\r\n\r\n"), b"^HTTP/1.1 400")
+        for cut in (1, 4, 23, 24):
+            frame_type = answer(http2.HELLO[:cut], http2.HELLO[cut:])[3]
+            self.assertEqual(frame_type, 4, "an HTTP/2 server opens with SETTINGS")
 
     def test_07_many_connections_are_served_by_more_threads(self):
         self.apply(ingress("crowd", "all"))

@@ -1,15 +1,17 @@
 //! Serving of one client connection.
 
+use std::future::poll_fn;
 use std::io;
 use std::net::IpAddr;
+use std::pin::{Pin, pin};
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
 use hyper::Response;
+use hyper::server::conn::{http1, http2};
 use hyper::service::service_fn;
 use hyper_util::rt::{TokioExecutor, TokioIo};
-use hyper_util::server::conn::auto;
 use tokio::io::copy_bidirectional;
 use tokio::net::TcpStream;
 use tokio::time::{sleep, timeout};
@@ -152,36 +154,62 @@ async fn serve_requests(
         // Unboxed, the large future would be copied several times, and take room in every idle connection.
         Box::pin(exchange::handle(Arc::clone(&connection), RequestBody::adopt(request, &connection)))
     });
-    let mut builder = auto::Builder::new(TokioExecutor::new());
-    builder.http1().max_buf_size(BUFFER_BYTES).header_read_timeout(None).title_case_headers(true);
-    builder.http2().max_header_list_size(BUFFER_BYTES as u32).max_send_buf_size(BUFFER_BYTES);
-    let stream = TokioIo::new(ClientStream::new(stream, Arc::clone(&connection)));
-    let mut serving = std::pin::pin!(builder.serve_connection_with_upgrades(stream, service));
-    let stopping = async {
-        shared.stopping.cancelled().await;
-        // Grace period: clients that just connected or are mid-request get a response that asks them to reconnect.
-        sleep(Duration::from_secs(1)).await;
-    };
-    let ending = async {
-        tokio::select! {
-            () = connection.idle() => {}
-            () = stopping => {}
-        }
-    };
-    let served = tokio::select! {
+    let mut stream = ClientStream::new(stream, Arc::clone(&connection));
+    let mut ending = pin!(skein_io::when_woken(ending(&connection)));
+    let is_http1 = tokio::select! {
         biased;
-        served = &mut serving => Some(served),
-        () = skein_io::when_woken(ending) => None,
+        is_http1 = poll_fn(|cx| stream.poll_is_http1(cx)) => is_http1?,
+        () = &mut ending => return Ok(()),
     };
-    if served.transpose().map_err(io::Error::other)?.is_none() && connection.started.load(Ordering::Relaxed) > 0 {
-        serving.as_mut().graceful_shutdown();
-        tokio::select! {
-            served = serving => served.map_err(io::Error::other)?,
-            () = connection.idle() => {}
-        }
+    if is_http1 {
+        let mut builder = http1::Builder::new();
+        builder.max_buf_size(BUFFER_BYTES).header_read_timeout(None).title_case_headers(true);
+        let serving = pin!(builder.serve_connection(TokioIo::new(stream), service).with_upgrades());
+        drive(serving, http1::UpgradeableConnection::graceful_shutdown, ending, &connection).await?;
+    } else {
+        let mut builder = http2::Builder::new(TokioExecutor::new());
+        builder.max_header_list_size(BUFFER_BYTES as u32).max_send_buf_size(BUFFER_BYTES);
+        // Boxed, or every HTTP/1 connection would be as large as this one.
+        let mut serving = Box::pin(builder.serve_connection(TokioIo::new(stream), service));
+        drive(serving.as_mut(), http2::Connection::graceful_shutdown, ending, &connection).await?;
     }
     let upgraded = lock(&connection.upgraded).take();
     if let Some(upgraded) = upgraded { upgraded.await } else { Ok(()) }
+}
+
+/// Completes when the connection is idle or the proxy stops.
+async fn ending(connection: &Connection) {
+    let stopping = async {
+        connection.shared.stopping.cancelled().await;
+        // Grace period: clients that just connected or are mid-request get a response that asks them to reconnect.
+        sleep(Duration::from_secs(1)).await;
+    };
+    tokio::select! {
+        () = connection.idle() => {}
+        () = stopping => {}
+    }
+}
+
+/// Serves requests until the client is done, or until `ending` and the end of those in flight.
+async fn drive<C: Future<Output = hyper::Result<()>>>(
+    mut serving: Pin<&mut C>,
+    shut_down: fn(Pin<&mut C>),
+    ending: Pin<&mut impl Future<Output = ()>>,
+    connection: &Connection,
+) -> io::Result<()> {
+    tokio::select! {
+        biased;
+        served = &mut serving => return served.map_err(io::Error::other),
+        () = ending => {}
+    }
+    if connection.started.load(Ordering::Relaxed) == 0 {
+        return Ok(());
+    }
+    shut_down(serving.as_mut());
+    tokio::select! {
+        served = serving => served.map_err(io::Error::other),
+        () = connection.idle() => Ok(()),
+    }
 }
 
 /// Serves a `healthCheckNodePort` as kube-proxy does.
@@ -193,8 +221,6 @@ pub async fn health(stream: TcpStream, backends: &Backends) -> io::Result<()> {
             Response::builder().status(if count == 0 { 503 } else { 200 }).header("content-type", "application/json");
         std::future::ready(head.header("x-load-balancing-endpoint-weight", count).body(body.to_string()))
     };
-    let serving = hyper::server::conn::http1::Builder::new()
-        .keep_alive(false)
-        .serve_connection(TokioIo::new(stream), service_fn(answer));
+    let serving = http1::Builder::new().keep_alive(false).serve_connection(TokioIo::new(stream), service_fn(answer));
     timeout(FIRST_REQUEST_TIMEOUT, serving).await?.map_err(io::Error::other)
 }

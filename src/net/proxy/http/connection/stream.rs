@@ -25,14 +25,16 @@ use crate::proxy::http::batch::BatchedStream;
 const READ_BYTES: usize = 8 << 10;
 /// Maximum size of a write whose parts are joined first.
 const MAX_JOINED_BYTES: usize = 2 << 10;
+/// The first bytes of an HTTP/2 connection (RFC 9113, section 3.4).
+const HTTP2_PREFACE: &[u8] = b"PRI * HTTP/2.0\r\n\r\nSM\r\n\r\n";
 
 pub struct ClientStream {
     stream: BatchedStream,
     connection: Arc<Connection>,
     /// Bytes that were read but not yet passed on.
     pending: Bytes,
-    /// Whether the client speaks HTTP/1; unknown until its first bytes arrive.
-    is_http1: Option<bool>,
+    /// The result of [`Self::poll_is_http1`].
+    is_http1: bool,
     /// The number of started requests when a part of a request head was last read.
     head_read_at: Option<u64>,
     has_delayed_eof: bool,
@@ -45,22 +47,31 @@ impl ClientStream {
             stream: BatchedStream::new(stream),
             connection,
             pending: Bytes::new(),
-            is_http1: None,
+            is_http1: false,
             head_read_at: None,
             has_delayed_eof: false,
             linger: None,
         }
     }
 
-    /// Reads the first bytes. hyper would ask for only as many as tell it the protocol.
-    fn read_first(&mut self, cx: &mut Context<'_>) -> Poll<io::Result<()>> {
+    /// Reads until the first bytes tell the protocol, and keeps them for hyper.
+    ///
+    /// hyper-util's detection would pass on the first 24 bytes alone, so that the head is parsed twice and its buffer grows.
+    pub fn poll_is_http1(&mut self, cx: &mut Context<'_>) -> Poll<io::Result<bool>> {
         let mut space = [MaybeUninit::uninit(); READ_BYTES];
         let mut first = ReadBuf::uninit(&mut space);
-        ready!(Pin::new(&mut self.stream).poll_read(cx, &mut first))?;
+        first.put_slice(&self.pending);
+        while first.filled().len() < HTTP2_PREFACE.len() && HTTP2_PREFACE.starts_with(first.filled()) {
+            self.pending = Bytes::from_static(&HTTP2_PREFACE[..first.filled().len()]);
+            ready!(Pin::new(&mut self.stream).poll_read(cx, &mut first))?;
+            if first.filled().len() == self.pending.len() {
+                break;
+            }
+        }
         let first = first.filled();
-        self.is_http1 = Some(!b"PRI ".starts_with(&first[..first.len().min(4)]));
+        self.is_http1 = !first.starts_with(HTTP2_PREFACE);
         self.pending = self.inspect(first).unwrap_or_else(|| first.to_vec()).into();
-        Poll::Ready(Ok(()))
+        Poll::Ready(Ok(self.is_http1))
     }
 
     /// Returns whether to report the end of the input one poll later. If it arrives together with a head, hyper would
@@ -72,7 +83,7 @@ impl ClientStream {
 
     /// Leaves the last write of an HTTP/1 response to the outbox of a busy event loop, and returns its length if so.
     fn queue(&mut self, cx: &Context<'_>, parts: &[IoSlice<'_>]) -> Option<usize> {
-        if self.is_http1 != Some(true) || !self.connection.is_between_requests() {
+        if !self.is_http1 || !self.connection.is_between_requests() {
             return None;
         }
         self.stream.queue(self.connection.outbox()?, cx, parts)
@@ -80,7 +91,7 @@ impl ClientStream {
 
     /// Returns a replacement for bytes that were just read, if they need one.
     fn inspect(&mut self, read: &[u8]) -> Option<Vec<u8>> {
-        if read.is_empty() || self.is_http1 != Some(true) || !self.connection.is_between_requests() {
+        if read.is_empty() || !self.is_http1 || !self.connection.is_between_requests() {
             return None;
         }
         // Only the first read since the last request can open a head.
@@ -122,9 +133,7 @@ fn escape_target(read: &[u8]) -> Option<Vec<u8>> {
 
 impl AsyncRead for ClientStream {
     fn poll_read(mut self: Pin<&mut Self>, cx: &mut Context<'_>, buf: &mut ReadBuf<'_>) -> Poll<io::Result<()>> {
-        if self.is_http1.is_none() {
-            ready!(self.read_first(cx))?;
-        } else if self.pending.is_empty() {
+        if self.pending.is_empty() {
             let before = buf.filled().len();
             ready!(Pin::new(&mut self.stream).poll_read(cx, buf))?;
             if buf.filled().len() == before && self.delays_eof() {

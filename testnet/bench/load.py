@@ -2,6 +2,7 @@
 
 import contextlib
 import json
+import math
 import re
 import shutil
 import statistics
@@ -92,3 +93,12 @@ def compare(what, rounds, measure, **ways):
     for name, figures, of_way in zip(ways, medians, zip(*taken)):
         spread = f"[{min(of_way)[0]:.5g} to {max(of_way)[0]:.5g}]"
         print(f"  {name}: {' / '.join(f'{figure:.5g}' for figure in figures)}  {spread}  ({medians[0][0] / figures[0]:.2f} x)", flush=True)
+    for name, of_way in list(zip(ways, zip(*taken)))[1:] if rounds > 1 else []:
+        print(f"  beside {name} in the same round: {paired([it[0][0] for it in taken], [it[0] for it in of_way])}", flush=True)
+
+
+def paired(ours: list[float], theirs: list[float]) -> str:
+    """The geometric mean of the rounds' ratios, and its standard error. Unlike a ratio of medians, it cancels the machine's drift."""
+    logs = [math.log(one / other) for one, other in zip(ours, theirs, strict=True)]
+    mean = math.exp(statistics.mean(logs))
+    return f"{mean:.2f} x ± {mean * statistics.stdev(logs) / math.sqrt(len(logs)):.2f}"

@@ -27,7 +27,7 @@ const LOCK_CHECK_INTERVAL: Duration = Duration::from_secs(10);
 #[derive(Clone, Debug, Default, Serialize)]
 #[serde(rename_all = "camelCase")]
 pub struct Pruned {
-    /// The ids of the generations that were removed.
+    /// The ids of the generations that were removed, the oldest first.
     pub forgotten: Vec<String>,
     /// The amount by which the packs shrank.
     pub freed_bytes: u64,

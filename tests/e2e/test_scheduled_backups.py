@@ -150,7 +150,10 @@ class Story(unittest.TestCase):
         hook('["sleep", "60"]', "1s")
         self.assertIn("did not end within 1", refused("run"))
         hook(HOOK)
-        backup("run")
+        before = [generation["id"] for generation in generations()]
+        code, text = on_said("n2", "agent", "backup", "run", timeout=300)
+        self.assertEqual(code, 0, text)
+        self.assertIn(f"--keep has removed {len(before)} generations, of which {before[-1]} was the newest", text)
         self.assertEqual([generation["partial"] for generation in generations()], [False])
         self.assertEqual(len(json.loads(restic("snapshots", "--json"))), 3)
         self.assertNotIn("BackupPartial", causes())

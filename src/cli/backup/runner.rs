@@ -10,10 +10,10 @@ use nix::sched::{CloneFlags, unshare};
 use skein_agent::admin::backup;
 use skein_agent::admin::join_token;
 use skein_backup::scheduler::child::{self, Input};
-use skein_backup::{Error, Owner, Retention};
+use skein_backup::{Error, Owner, Pruned, Retention};
 use skein_host::clock;
 use skein_recovery::backups::layout::Contents;
-use skein_recovery::backups::{self, Location, Outcome, Schedule};
+use skein_recovery::backups::{self, Expired, Location, Outcome, Schedule};
 
 use super::leader_warning;
 use super::saving::{Saving, state_files};
@@ -74,7 +74,12 @@ fn back_up(dir: &Path, input: &Input, outcome: &mut Outcome) -> anyhow::Result<(
     let [last, hourly, daily, weekly, monthly, yearly] = settings.keep.0;
     let retention = Retention { last, hourly, daily, weekly, monthly, yearly };
     match opened.repository.prune(&owner, &retention, &settings.time_zone()) {
-        Ok(_) | Err(Error::Locked(_)) => Ok(()),
+        Ok(Pruned { mut forgotten, .. }) => {
+            let count = forgotten.len();
+            outcome.expired = forgotten.pop().map(|newest| Expired { count, newest });
+            Ok(())
+        }
+        Err(Error::Locked(_)) => Ok(()),
         Err(Error::AppendOnly(_)) => {
             let filter = format!("--tag cluster={},schedule={}", owner.cluster, owner.schedule);
             outcome.warnings.push(format!(

@@ -212,6 +212,9 @@ pub fn run_now(agent: &Agent, name: Option<&str>) -> anyhow::Result<()> {
         std::thread::sleep((started.elapsed() / 20).clamp(POLL_INTERVAL / 6, POLL_INTERVAL));
     };
     drop(progress);
+    if let Some(expired) = &last.outcome.expired {
+        eprintln!("{}", printable(&format!("the schedule's --keep has removed {expired}")));
+    }
     let summary = format!("backup {name} on node {} {}", last.run.node, last.outcome.summary().1);
     let problems: Vec<_> = last.outcome.problems.iter().map(|problem| printable(problem)).collect();
     if last.outcome.is_success() {

@@ -32,7 +32,9 @@ pub use covered::Covered;
 pub use decide::{Action, REQUEST, Schedule};
 pub use hook::{HOOK, Hook, MAX_HOOK_TIMEOUT};
 pub use settings::{Access, BadSetting, Keep, Location, Settings, set_setting, setting};
-pub use status::{Finished, Outcome, Progress, Run, Status, Uncovered, known_repository, set_known_repository};
+pub use status::{
+    Expired, Finished, Outcome, Progress, Run, Status, Uncovered, known_repository, set_known_repository,
+};
 
 /// The namespace of the schedules' Secrets.
 pub const NAMESPACE: &str = "kube-system";

@@ -135,6 +135,27 @@ pub struct Outcome {
     /// Whether time ran out for data of which more was saved, so that another run gets further.
     #[serde(skip_serializing_if = "std::ops::Not::not")]
     pub is_unfinished: bool,
+    /// The generations that retention has removed after the run.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub expired: Option<Expired>,
+}
+
+/// Generations that retention has removed. A shorter policy can remove too many to name them all.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Expired {
+    /// Their number.
+    pub count: usize,
+    /// The id of the newest.
+    pub newest: String,
+}
+
+impl fmt::Display for Expired {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        match self.count {
+            1 => write!(f, "generation {}", self.newest),
+            count => write!(f, "{count} generations, of which {} was the newest", self.newest),
+        }
+    }
 }
 
 impl Status {

@@ -35,11 +35,12 @@ pub struct Pruned {
 
 impl Repository {
     /// Applies `keep` to the generations of `owner`, with periods in `zone`, and frees unused space.
+    /// `done` also gets the generations that were removed before an error.
     ///
     /// # Errors
     /// [`Error::Locked`] while anything else uses the repository. [`Error::Damaged`] while a remaining snapshot lacks
     /// data: generations still expire then, but no pack is deleted. [`Error::AppendOnly`] if the target refuses deletions.
-    pub fn prune(&self, owner: &Owner, keep: &Retention, zone: &TimeZone) -> Result<Pruned> {
+    pub fn prune(&self, owner: &Owner, keep: &Retention, zone: &TimeZone, done: &mut Pruned) -> Result<()> {
         // No file has this id, so it only tests whether the target allows deletions.
         self.storage.remove(SNAPSHOTS, &Id::default())?;
         let (lock, session) = (Lock::exclusive(self)?, self.session()?);
@@ -61,7 +62,7 @@ impl Repository {
             && self.storage.list(repair::LOSSES)?.is_empty()
             && self.storage.list(INDEX)?.len() <= FEW_INDEX_FILES
         {
-            return Ok(Pruned::default());
+            return Ok(());
         }
         let faults = faults(&session, &catalog.snapshots, BTreeSet::new())?;
         let mut damaged = BTreeSet::new();
@@ -73,6 +74,7 @@ impl Repository {
         let forgotten = expired.iter().flat_map(|generation| generation.snapshots().rev()).chain(orphans);
         let forgotten: Vec<_> = forgotten.map(|snapshot| (FileType::Snapshot, snapshot.id)).collect();
         self.delete(&lock, &forgotten)?;
+        done.forgotten = expired.iter().map(|generation| generation.id.clone()).collect();
         let remains = |id: Id| !forgotten.contains(&(FileType::Snapshot, id));
         catalog.snapshots.retain(|snapshot| remains(snapshot.id));
         if let Some((id, fault)) = faults.iter().find(|(id, _)| remains(*id)) {
@@ -84,8 +86,8 @@ impl Repository {
         }
 
         let is_interrupted = catalog.generations.last().is_some_and(|newest| newest.provisional);
-        let freed_bytes = self.free_space(&lock, &catalog.snapshots, is_interrupted && has_room)?;
-        Ok(Pruned { forgotten: expired.iter().map(|generation| generation.id.clone()).collect(), freed_bytes })
+        done.freed_bytes = self.free_space(&lock, &catalog.snapshots, is_interrupted && has_room)?;
+        Ok(())
     }
 
     fn pack_bytes(&self) -> Result<u64> {

@@ -135,6 +135,20 @@ fn a_backup_notices_a_missing_pack_of_directories_by_itself() {
 }
 
 #[test]
+fn a_failed_prune_names_the_generations_that_it_has_removed() {
+    let (_directory, repository) = create();
+    let old = save(&repository, &[file("a", 1, 10)]);
+    save(&repository, &[file("a", 2, 10)]);
+    let bad = save(&repository, &[file("a", 3, 50_000)]);
+    let pack = largest_pack(&repository);
+    flip_byte(&repository, &pack);
+    assert_fails(load(&repository, &bad), &pack);
+    let (keep, mut done) = (Retention { last: 1, ..Retention::default() }, Pruned::default());
+    assert_fails(repository.prune(&owner(), &keep, &TimeZone::UTC, &mut done), &pack);
+    assert_eq!(done.forgotten, [old.id]);
+}
+
+#[test]
 fn lost_data_is_reported_until_its_generation_expires() {
     let (_directory, repository) = create();
     let good = save(&repository, &[file("a", 1, 10)]);

@@ -97,7 +97,8 @@ fn load(repository: &Repository, generation: &Generation) -> io::Result<Vec<File
 }
 
 fn keep_last(repository: &Repository, last: u32) -> Result<Pruned> {
-    repository.prune(&owner(), &Retention { last, ..Retention::default() }, &TimeZone::UTC)
+    let mut done = Pruned::default();
+    repository.prune(&owner(), &Retention { last, ..Retention::default() }, &TimeZone::UTC, &mut done).map(|()| done)
 }
 
 fn create() -> (TempDir, Repository) {

@@ -73,13 +73,12 @@ fn back_up(dir: &Path, input: &Input, outcome: &mut Outcome) -> anyhow::Result<(
     // After a failure too: it frees what the failed run wrote to a full target.
     let [last, hourly, daily, weekly, monthly, yearly] = settings.keep.0;
     let retention = Retention { last, hourly, daily, weekly, monthly, yearly };
-    match opened.repository.prune(&owner, &retention, &settings.time_zone()) {
-        Ok(Pruned { mut forgotten, .. }) => {
-            let count = forgotten.len();
-            outcome.expired = forgotten.pop().map(|newest| Expired { count, newest });
-            Ok(())
-        }
-        Err(Error::Locked(_)) => Ok(()),
+    let mut done = Pruned::default();
+    let pruned = opened.repository.prune(&owner, &retention, &settings.time_zone(), &mut done);
+    outcome.expired =
+        done.forgotten.last().map(|newest| Expired { count: done.forgotten.len(), newest: newest.clone() });
+    match pruned {
+        Ok(()) | Err(Error::Locked(_)) => Ok(()),
         Err(Error::AppendOnly(_)) => {
             let filter = format!("--tag cluster={},schedule={}", owner.cluster, owner.schedule);
             outcome.warnings.push(format!(
@@ -89,6 +88,7 @@ fn back_up(dir: &Path, input: &Input, outcome: &mut Outcome) -> anyhow::Result<(
             Ok(())
         }
         Err(_) if outcome.generation.is_none() => Ok(()),
+        Err(error) if outcome.expired.is_some() => Err(error).context("failed to free the space of old generations"),
         Err(error) => Err(error).context("failed to remove old generations"),
     }
 }

@@ -216,7 +216,7 @@ impl Outcome {
             None => ("BackupFailed", "failed".into()),
             Some(id) if self.is_partial => ("BackupPartial", format!("saved only the partial generation {id}")),
             Some(id) if self.is_success() => ("BackupCompleted", format!("saved generation {id}")),
-            Some(id) => ("BackupNotPruned", format!("saved generation {id}, but did not remove old ones")),
+            Some(id) => ("BackupNotPruned", format!("saved generation {id}, but did not clean up old ones")),
         }
     }
 }

@@ -61,24 +61,14 @@ pub(super) fn answer(scope: &Scope<'_>, parts: &Parts<'_>) -> Answer {
     if !has_data {
         return answer.conclude("it has no data");
     }
-    let unprobed =
-        Vec::from_iter(members.iter().filter(|it| may_be_ready_at_once(it)).map(|it| it.service.name.as_str()));
-    if unprobed.is_empty() || !unguarded.is_empty() {
-        return answer.conclude(terms);
+    if unguarded.is_empty() {
+        answer.note(
+            "An update that keeps the image is undone without its data once it has been ready, which without a health \
+             check is at once. `agent rollback --with-data` then restores the data."
+                .into(),
+        );
     }
-    answer.note(format!(
-        "An update of {} that keeps the image may be undone without its data. It declares no health check or \
-         readiness probe, and without one it counts as working once it runs.",
-        unprobed.join(" or ")
-    ));
     answer.conclude(format!("{terms}, if the image changes"))
-}
-
-/// Returns whether a member with data may count as having served as soon as it runs, even if it crashes a moment later.
-/// An image's own health check would prevent that, but the cluster's state does not show it.
-fn may_be_ready_at_once(member: &Member<'_>) -> bool {
-    let mut containers = member.service.template().spec().containers();
-    !member.saved.is_empty() && containers.all(|it| it.readiness_probe().or(it.startup_probe()).is_none())
 }
 
 /// Says what an update of each member risks. Only one with volumes lacks a checkpoint.

@@ -64,7 +64,10 @@ fn paragraph(Summary { app, state, urls, nodes, services, safety, .. }: &Summary
     let place = if app.namespace == app.name { String::new() } else { format!(" in {}", app.namespace) };
     let nodes = if nodes.is_empty() { String::new() } else { format!(" on {}", nodes.join(", ")) };
     let mut lines = vec![format!("{} ({}{place}): {state:?}{nodes}", app.name, app.source)];
-    lines.extend(urls.iter().map(|it| format!("  {}", it.url)));
+    lines.extend(urls.iter().map(|it| match it.served_at.filter(|_| is_whole) {
+        Some(address) => format!("  {} (at {address})", it.url),
+        None => format!("  {}", it.url),
+    }));
     for finding in services.iter().flat_map(|it| &it.missing_data) {
         lines.push(format!("  {}", finding.summary));
         lines.extend(finding.evidence.iter().filter(|_| is_whole).map(|it| format!("    - {it}")));

@@ -37,6 +37,9 @@ pub struct Address {
     /// Whether the host is one node's own address, which is lost with that node.
     #[serde(default)]
     pub is_of_node: bool,
+    /// An IP address at which an Ingress serves the URL's host name.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub served_at: Option<IpAddr>,
 }
 
 impl Address {
@@ -53,7 +56,7 @@ impl Address {
         let is_host = !host.is_empty() && only(host, ".-") || host.parse::<IpAddr>().is_ok();
         let linked = if path.starts_with('/') && only(path, "/-._~%") { path } else { "/" };
         let link = (is_host && matches!(scheme, "http" | "https")).then(|| format!("{origin}{linked}"));
-        Self { url: origin + if path == "/" { "" } else { path }, link, is_of_node: false }
+        Self { url: origin + if path == "/" { "" } else { path }, link, is_of_node: false, served_at: None }
     }
 
     fn of_web(is_secure: bool, host: &str, path: &str) -> Self {
@@ -114,9 +117,9 @@ fn of_ingress(object: &Value) -> Vec<Address> {
     for rule in spec.rules().take(MAX_ADDRESSES) {
         let host = rule.host().unwrap_or(own);
         let has_tls = spec.tls().any(|tls| tls.hosts().is_empty() || tls.hosts().any(|pattern| covers(pattern, host)));
-        all.extend(
-            rule.http().paths().map(|it| Address::of_web(is_secure || has_tls, host, it.path().unwrap_or_default())),
-        );
+        let served_at = own.parse().ok().filter(|_| host != own);
+        let address = |path| Address { served_at, ..Address::of_web(is_secure || has_tls, host, path) };
+        all.extend(rule.http().paths().map(|it| address(it.path().unwrap_or_default())));
     }
     all.extend(spec.default_backend().json().is_object().then(|| Address::of_web(is_secure, own, "")));
     all
@@ -178,7 +181,12 @@ fn listeners(scope: &Scope<'_>, key: &Key, object: &Value) -> Vec<(Vec<Address>,
     let path = route.rules().next().and_then(|rule| rule.matches().next()).map_or("", |it| it.path().value());
     for parent in route.parent_refs() {
         let Some(found) = parent.key(gateway::kind("Gateway"), key).and_then(|key| scope.get(&key).found()) else {
-            let bare = route.hostnames().map(|host| Address { url: host.into(), link: None, is_of_node: false });
+            let bare = route.hostnames().map(|host| Address {
+                url: host.into(),
+                link: None,
+                is_of_node: false,
+                served_at: None,
+            });
             all.push((bare.collect(), Vec::new()));
             continue;
         };

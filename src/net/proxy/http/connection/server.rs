@@ -163,7 +163,9 @@ async fn serve_requests(
     };
     if is_http1 {
         let mut builder = http1::Builder::new();
-        builder.max_buf_size(BUFFER_BYTES).header_read_timeout(None).title_case_headers(true);
+        // The buffer may be larger than was asked for, so its size alone does not limit a head.
+        builder.max_buf_size(BUFFER_BYTES).max_header_size(BUFFER_BYTES);
+        builder.header_read_timeout(None).title_case_headers(true);
         let serving = pin!(builder.serve_connection(TokioIo::new(stream), service).with_upgrades());
         drive(serving, http1::UpgradeableConnection::graceful_shutdown, ending, &connection).await?;
     } else {

@@ -87,6 +87,7 @@ pub fn problems(scope: &Scope<'_>, namespace: Option<&str>) -> Vec<Finding> {
         let is_of_node = |finding: &Finding| ["NodeUnreachable", "NodeNotReady"].contains(&&*finding.cause);
         findings.retain(|finding| finding.object.kind != DAEMON_SET.kind || !is_of_node(finding));
     }
+    findings.iter_mut().for_each(|finding| rollbacks::add_excuse(scope, finding));
     let workloads = WORKLOADS.iter().flat_map(|kind| scope.list(kind, namespace));
     findings.extend(workloads.flat_map(|entry| obstacles(scope, entry)).filter(|it| it.severity != Severity::Info));
     let is_symptom = |finding: &Finding| finding.cause == rollout::DEADLINE_EXCEEDED;

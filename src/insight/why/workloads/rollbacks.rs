@@ -51,11 +51,8 @@ pub fn explain(scope: &Scope<'_>, entry: &Entry) -> Vec<Finding> {
         finding.evidence.extend(stake(scope, entry, &record));
         findings.push(finding);
     }
-    if let Some(finding) = findings.first_mut().filter(|_| record.phase == Phase::Watching) {
-        let since = Some(Wall::from_secs(record.watch.since));
-        let excuse =
-            events::about(scope, entry).into_iter().find(|it| it.reason == rollback::UPDATE_EXCUSED && it.at >= since);
-        finding.evidence.extend(excuse.map(|it| it.line(scope.now)));
+    if let Some(finding) = findings.first_mut() {
+        finding.evidence.extend(excuse(scope, entry, &record));
     }
     if let Some(failure) = record.failure.filter(|_| record.phase != Phase::Reverting) {
         let mut finding = outcome(scope, key, &failure);
@@ -65,6 +62,21 @@ pub fn explain(scope: &Scope<'_>, entry: &Entry) -> Vec<Finding> {
         findings.push(finding);
     }
     findings
+}
+
+/// Adds to a finding about a workload's pods why its update has not been rolled back so far.
+pub fn add_excuse(scope: &Scope<'_>, finding: &mut Finding) {
+    let Some(entry) = finding.object.key().and_then(|key| scope.get(&key).found()) else { return };
+    // A question has a finding of its own.
+    if let Some(record) = Record::of(scope.snapshot, entry.uid).filter(|it| it.question.is_none()) {
+        finding.evidence.extend(excuse(scope, entry, &record));
+    }
+}
+
+fn excuse(scope: &Scope<'_>, entry: &Entry, record: &Record) -> Option<String> {
+    let since = (record.phase == Phase::Watching).then(|| Wall::from_secs(record.watch.since))?;
+    let mut events = events::about(scope, entry).into_iter();
+    Some(events.find(|it| it.reason == rollback::UPDATE_EXCUSED && it.at >= Some(since))?.line(scope.now))
 }
 
 /// Lists the recent rollbacks that another update has followed. They are no longer problems, but may be unannounced.

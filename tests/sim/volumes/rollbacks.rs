@@ -8,6 +8,7 @@ mod loss;
 mod pulls;
 mod recreated;
 mod status;
+mod together;
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;

@@ -121,12 +121,14 @@ impl Update<'_> {
     }
 
     /// Returns whether `pod` is of another update, and both have been excused before. Two bad versions would otherwise
-    /// go on excusing each other. A doubt remains, so no writes are given up unasked.
+    /// go on excusing each other. A doubt remains, so the user is asked unless this version has never stayed up.
     fn is_fellow_suspect(&self, pod: &Entry) -> bool {
         let was_excused = |workload: &Entry| {
+            let record = Record::of(self.view, workload.uid);
+            let record = record.filter(|it| it.phase == Phase::Watching && it.watch.excused > 0);
             // The record alone does not tell an excuse from a pause or a change of the leader.
-            Record::of(self.view, workload.uid).is_some_and(|it| it.phase == Phase::Watching && it.watch.excused > 0)
-                && self.view.events_about(workload.uid).any(|it| Event::of(&it.value()).reason() == UPDATE_EXCUSED)
+            record
+                .is_some_and(|record| self.view.events_about(workload.uid).any(|it| is_excuse(it, record.watch.since)))
         };
         (self.record.checkpoints.is_none() || self.is_established())
             && was_excused(self.entry)
@@ -139,6 +141,13 @@ impl Update<'_> {
         let is_lost = nodes.any(|node| node.is_returning() || !node.is_reachable() && is_recent(&node));
         is_lost.then(|| Fault { text: "a node has just been lost".into(), came_first: false, ended: None })
     }
+}
+
+/// Returns whether `event` has excused an update since the Unix time `since`.
+fn is_excuse(event: &Entry, since: i64) -> bool {
+    let object = event.value();
+    let event = Event::of(&object);
+    event.reason() == UPDATE_EXCUSED && seconds(event.last_timestamp()) >= since
 }
 
 fn hash(service: &Entry) -> String {

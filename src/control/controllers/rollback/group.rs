@@ -118,6 +118,7 @@ impl<'a> Update<'a> {
             all.ready += seen.ready;
             all.has_served |= seen.has_served;
             all.rebooted = all.rebooted.max(seen.rebooted);
+            all.looped = all.looped.max(seen.looped);
             all.crash = all.crash.into_iter().chain(seen.crash).max_by_key(|it| it.at);
             all.lapse = all.lapse.or(seen.lapse);
             all.failed_pull = all.failed_pull.or(seen.failed_pull);

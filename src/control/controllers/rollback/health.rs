@@ -21,7 +21,7 @@ const PULL_FAILURES: [&str; 4] = ["ErrImagePull", "ImagePullBackOff", "ErrImageN
 pub const UNREADY_GRACE: i64 = 5;
 /// A crash is part of a loop if it ends this or a later run of a container, within [`MAX_LOOP_RUN`] seconds.
 const MIN_LOOP_RUN: u64 = 3;
-const MAX_LOOP_RUN: i64 = 60;
+pub const MAX_LOOP_RUN: i64 = 60;
 const MAX_LOG_LINES: usize = 10;
 /// Maximum length of each text that is quoted from a pod.
 const MAX_QUOTE_BYTES: usize = 700;
@@ -38,6 +38,8 @@ pub struct Observation {
     pub images: Ids,
     /// The last time at which a pod that had run got a new sandbox, as it does after a reboot.
     pub rebooted: i64,
+    /// The last time at which a running container was started after a loop of short runs, whatever their exit codes.
+    pub looped: i64,
     /// The latest crash.
     pub crash: Option<Symptom>,
     /// A pod that was ready and no longer is, or has used up its health check, although its containers still run.
@@ -129,6 +131,10 @@ impl Observation {
             let at = seconds(exit.finished_at());
             // A container that could not start has no start time.
             let started = Some(seconds(exit.started_at())).filter(|it| *it > 0).unwrap_or(at);
+            let is_short = at - started <= MAX_LOOP_RUN;
+            if is_short && container.restart_count() >= MIN_LOOP_RUN {
+                self.looped = self.looped.max(seconds(container.state().running().and_then(|it| it.started_at())));
+            }
             if started < sandbox_since || sandbox.is_some_and(Condition::is_false) {
                 self.rebooted = self.rebooted.max(sandbox_since);
             } else if is_crash(container, exit) && self.crash.as_ref().is_none_or(|known| known.at < at) {
@@ -136,8 +142,7 @@ impl Observation {
                 let how = if exit.reason() == "OOMKilled" { "ran out of memory" } else { "crashed" };
                 let text = format!("container {name} of pod {} {how} with exit code {code}", pod.key.name);
                 let persists = container.state().running().is_none();
-                let is_loop =
-                    container.restart_count() + u64::from(persists) >= MIN_LOOP_RUN && at - started <= MAX_LOOP_RUN;
+                let is_loop = container.restart_count() + u64::from(persists) >= MIN_LOOP_RUN && is_short;
                 let (pod, log) = (Arc::clone(pod), quote(exit.message()));
                 self.crash = Some(Symptom { pod, text, at, log, running: None, is_loop, persists });
             }

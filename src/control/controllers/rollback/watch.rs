@@ -6,8 +6,8 @@ use skein_object::NoteType;
 use skein_updates::rollback::loss::{self, TOO_LATE, Undo, WayBack};
 use skein_updates::rollback::{Failure, Health, Phase, Policy, UPDATE_EXCUSED, WATCH, Watch, images, template_of};
 
-use super::Update;
-use super::health::{Observation, Symptom, UNREADY_GRACE};
+use super::health::{MAX_LOOP_RUN, Observation, Symptom, UNREADY_GRACE};
+use super::{COMPONENT, Update, note};
 
 /// Seconds between writes of the counted time. A gap of more than two of these means that there was no leader or that
 /// the clock jumped, and is not counted.
@@ -175,10 +175,13 @@ impl Update<'_> {
         }
         let is_counted =
             watch.health != Health::Unknown && self.now > watch.excused && !self.all().any(Self::is_paused);
+        // The short runs of a crash loop add up to a watch period sooner or later.
+        let run = self.now - seen.looped;
+        let is_looping = run <= MAX_LOOP_RUN && !has_passed(run.max(0), policy.watch);
         let failure = (is_counted && !self.awaits_answer()).then(|| self.failure(policy, &watch, seen));
         if let Some((cause, symptom)) = failure.flatten() {
             self.blame(cause, symptom, &watch);
-        } else if is_counted && watch.health == Health::Up && has_passed(watch.up, policy.watch) {
+        } else if is_counted && watch.health == Health::Up && !is_looping && has_passed(watch.up, policy.watch) {
             self.accept();
             self.record_event(NoteType::Normal, "UpdateSucceeded", "The new version passed its watch period".into());
         } else if !is_counted && self.is_undecided_for_too_long(&watch) {
@@ -236,7 +239,10 @@ impl Update<'_> {
             Some(fault) if fault.came_first || fault.ended.is_some_and(needs_next_run) => {
                 self.record.watch = Watch { excused: self.now + RECOVERY_PERIOD, down: 0, ..watch.clone() };
                 let message = format!("The new version is not judged for now, because {}", fault.text);
-                self.record_event(NoteType::Normal, UPDATE_EXCUSED, message);
+                // Users and other updates look for it at the member that is down, which need not be the lead.
+                let excuse = |it: &Self| note(it.entry, NoteType::Normal, COMPONENT, UPDATE_EXCUSED, message.clone());
+                let excuses = Vec::from_iter(self.all().map(excuse));
+                self.plan.notes.extend(excuses);
             }
             Some(fault) if self.is_established() && !never_worked => {
                 self.fail(cause, symptom, Some(&format!("it may not be to blame, since {}", fault.text)));

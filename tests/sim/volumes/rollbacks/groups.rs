@@ -63,7 +63,7 @@ impl App {
     }
 
     /// Calls `action` as if the Deployment `name` were the app.
-    fn with<T>(&mut self, name: &str, action: impl FnOnce(&mut Self) -> T) -> T {
+    pub(super) fn with<T>(&mut self, name: &str, action: impl FnOnce(&mut Self) -> T) -> T {
         let own = std::mem::replace(&mut self.key, key(name));
         let result = action(self);
         self.key = own;

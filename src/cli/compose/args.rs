@@ -183,7 +183,7 @@ pub struct Up {
 /// The flags of `up` and `start` that wait for health.
 #[derive(clap::Args, Default)]
 pub struct Wait {
-    /// Return once the services are running and healthy
+    /// Return once the services are running and healthy, and an update with rollbacks has passed its watch period
     #[arg(long)]
     pub wait: bool,
     /// Fail if the services take longer than this

@@ -288,7 +288,7 @@ impl Update<'_> {
             };
             // The details change with each attempt, which would restart the clock.
             let reason = reason.split(": ").next().unwrap_or_default();
-            Some((format!("{reason}, and is rolled back at its deadline"), limit.saturating_add(VERDICT_TIMEOUT)))
+            Some((format!("{reason}, and is not rolled back so far"), limit.saturating_add(VERDICT_TIMEOUT)))
         })
     }
 }

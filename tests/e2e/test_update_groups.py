@@ -97,6 +97,7 @@ class Case(unittest.TestCase):
 
     def assert_asks(self):
         eventually("the question", lambda: self.assertIn("RollbackUndecided", self.causes()) or True, 20)
+        self.assertEqual(on_said("n1", "agent", "apps", self.name)[1].count("needs your decision"), 1)
 
     def roll_back_with_data(self):
         result = on_said("n1", "agent", "rollback", *self.app, "--with-data", "--yes", "--timeout=90s", timeout=120)
@@ -132,6 +133,14 @@ class OneUpdate(Case):
         self.services["cache"]["environment"]["TZ"] = "CET"
         self.fail_to_migrate()
         eventually("the old cache", lambda: self.run_in("cache", "sh", "-c", "echo $TZ") == "UTC")
+
+    def test_a_held_version_is_not_shown_as_running(self):
+        self.open("held")
+        self.fail_to_migrate()
+        self.fails(self.up(), "rolled back before")
+        for shown in (self.project("ps"), on_said("n1", "agent", "apps", self.name)[1]):
+            self.assertIn(f"ledger:{OLD}", shown)
+            self.assertNotIn(f"ledger:{CRASHING}", shown)
 
     @long
     def test_a_failed_migration_alone_takes_back_the_database(self):

@@ -80,6 +80,7 @@ fn row(namespace: &Namespace<'_>, container: &Container<'_>, services: &[Value])
     let port = |it: Publisher<'_>| format!("{}:{}->{}/{}", it.address(), it.published(), it.target(), it.protocol());
     let fields = [
         ("Name", objects::name(pod)),
+        ("Image", image(container)),
         ("ID", container.status.container_id().trim_start_matches("docker://")),
         ("Node", objects::node_of(pod).unwrap_or_default()),
         ("CreatedAt", string(&pod["metadata"]["creationTimestamp"])),
@@ -91,6 +92,14 @@ fn row(namespace: &Namespace<'_>, container: &Container<'_>, services: &[Value])
     fields.into_iter().for_each(|(field, value)| row[field] = value.into());
     (row["ExitCode"], row["Publishers"]) = (container.exit_code().unwrap_or_default().into(), publishers.into());
     row
+}
+
+/// Returns the pod's image, without a digest that Skein has added. The workload may name another, which does not run yet.
+fn image<'a>(container: &Container<'a>) -> &'a str {
+    let (name, declared) = (container.spec.name(), container.spec.image());
+    let own = typed::Pod::of(container.pod).spec().containers().find(|it| it.name() == name);
+    let image = own.map_or(declared, |it| it.image());
+    image.split_once('@').filter(|_| !declared.contains('@')).map_or(image, |(name, _)| name)
 }
 
 /// Returns Docker's name for a container's state, and a description.

@@ -8,6 +8,7 @@ use skein_base::order::Order as _;
 use skein_object::typed::{ContainerStatus, Pod};
 use skein_object::{Kind, kinds};
 use skein_state::storage::{disk, replicas};
+use skein_updates::rollback::{History, Record};
 
 use super::app::pods_of;
 use super::backups::Backups;
@@ -110,6 +111,9 @@ pub struct ServiceSummary {
     /// The reason why it waits for data that its node lacks.
     #[serde(default, rename = "missingData", skip_serializing_if = "Option::is_none")]
     pub missing_data: Option<Finding>,
+    /// The decision that its update waits for.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub question: Option<Finding>,
 }
 
 /// A claim of an app.
@@ -227,12 +231,22 @@ impl ServiceSummary {
             state,
             ready,
             wanted,
-            images: service.template().spec().containers().map(|it| it.image().to_owned()).collect(),
+            images: images(scope, service),
             nodes: nodes.into_iter().collect(),
             paths: service.places().map(|(place, _)| parts.name_of(&place)).collect(),
             missing_data,
+            question: why::open_question(scope, service.entry),
         }
     }
+}
+
+/// Lists the images that a service runs. Its spec may name a version that has failed before, and is held.
+fn images(scope: &Scope<'_>, service: &Service<'_>) -> Vec<String> {
+    let images = |template: Pod<'_>| template.spec().containers().map(|it| it.image().to_owned()).collect();
+    let running = Record::of(scope.snapshot, service.entry.uid).and_then(|record| {
+        Some(images(Pod::of(&History::of(scope.snapshot, service.entry).find(record.running())?.template)))
+    });
+    running.unwrap_or_else(|| images(service.template()))
 }
 
 /// Returns whether a pod or a volume of a service is on an unreachable node, which reports no failure.

@@ -27,7 +27,7 @@ use crate::finding::{Finding, Report, Severity};
 use crate::scope::{Lookup, Scope};
 
 pub use sources::is_of_source;
-pub(crate) use workloads::missing_data;
+pub(crate) use workloads::{missing_data, open_question};
 
 /// The cause of a pod that waits for the data of a host path.
 pub const HOST_PATH_EMPTY: &str = "HostPathEmpty";

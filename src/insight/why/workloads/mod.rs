@@ -29,6 +29,7 @@ use crate::scope::Scope;
 pub(super) use cause::{ask, kubectl, some_of};
 pub(super) use groups::of_workload as pods_of;
 pub(super) use refusal::cite;
+pub use rollbacks::open_question;
 pub(super) use rollbacks::superseded_rollbacks;
 pub use scan::is_ready;
 

@@ -10,7 +10,7 @@ use skein_updates::rollback::{
     self, Failure, History, Phase, ROLLBACK_FAILED, ROLLED_BACK, Record, UNDECIDED, UPDATE_BLOCKED,
 };
 
-use super::cause::kubectl;
+use super::cause::{ask, kubectl};
 use super::{events, scan};
 use crate::finding::{Finding, LOG_PREFIX, Severity};
 use crate::rollback::{Progress, stake};
@@ -62,6 +62,12 @@ pub fn explain(scope: &Scope<'_>, entry: &Entry) -> Vec<Finding> {
         findings.push(finding);
     }
     findings
+}
+
+/// Returns the decision that a workload's update waits for.
+pub fn open_question(scope: &Scope<'_>, entry: &Entry) -> Option<Finding> {
+    let record = Record::of(scope.snapshot, entry.uid).filter(|it| it.phase == Phase::Watching)?;
+    Some(question(scope, entry, &record, record.question.as_ref()?).command(ask(&entry.key)))
 }
 
 /// Adds to a finding about a workload's pods why its update has not been rolled back so far.

@@ -15,11 +15,12 @@ sys.path.insert(0, str(Path(__file__).resolve().parents[1] / "lib"))
 import agents  # noqa: E402
 from commands import eventually, sh  # noqa: E402
 from sites import wait_for_link  # noqa: E402
-from testnet import NODES, ROOT, RUN, all_ready, boot, get, kubectl, on, on_said, testnet  # noqa: E402
+from testnet import NODES, ROOT, RUN, all_ready, at, boot, get, kubectl, on, on_said, testnet  # noqa: E402
 from traffic import apply, ask, connect, host, ingress, lan, served, service, thing, within  # noqa: E402
 from volumes import copied, ready  # noqa: E402
 
 EXCLUDED = "node.kubernetes.io/exclude-from-external-load-balancers"
+UNREACHABLE = "node.kubernetes.io/unreachable"
 long = unittest.skipUnless(os.environ.get("SKEIN_LONG"), "slow")
 
 
@@ -61,9 +62,9 @@ def address(kind, name):
     return eventually(f"the LAN address of {name}", look)
 
 
-def holder(at):
+def holder(ip):
     cards = {json.loads(on(node, "ip", "-j", "link", "show", "eth0"))[0]["address"]: node for node in NODES}
-    return cards[json.loads(sh("ip", "-j", "neighbour", "show", at))[0]["lladdr"]]
+    return cards[json.loads(sh("ip", "-j", "neighbour", "show", ip))[0]["lladdr"]]
 
 
 def give_addresses_to(node, name):
@@ -157,10 +158,12 @@ class Story(unittest.TestCase):
         connections = [kept_open(*way) for way in ways]
         self.addCleanup(revive, "n2")
         testnet("kill", "n2")
-        eventually("n2 to be unreachable", lambda: "taints" in get("node", "n2")["spec"])
+        # Each node judges for itself, and the leader may be either.
+        for node in ("n1", "n3"):
+            eventually(f"n2 to be unreachable from {node}", lambda node=node: UNREACHABLE in str(get(*at(node), "node", "n2")["spec"]))
         code, said = on_said("n1", "agent", "volume", "promote", "data-db-0")
-        self.assertNotIn("n2", [again() for again in connections] + [answer(*way) for way in ways])
         self.assertRegex(f"{code} {said}", r"^0 the volume of default/data-db-0 is on node n3 now.*\n$")
+        self.assertNotIn("n2", [again() for again in connections] + [answer(*way) for way in ways])
         self.new_pod_answers(by_lan, 20)
 
     @long

@@ -260,13 +260,16 @@ impl Update<'_> {
     /// Writes the good template if the spec has the failed one. Returns whether it did.
     fn restore_spec(&mut self) -> bool {
         let current = rollback::version(rollback::template_of(&self.object));
-        let is_restart = self.record.phase == Phase::Reverting && self.is_restart_of_candidate();
+        let is_automatic = self.record.failure.as_ref().is_some_and(|it| !it.is_manual);
+        let is_held = self.record.hold.as_ref().is_some_and(|it| it.version == self.record.candidate);
+        // A restart that has itself caused the rollback asks for another try, like any third template.
+        let is_restart =
+            self.record.phase == Phase::Reverting && (is_automatic || is_held) && self.is_restart_of_candidate();
         let has_failed = self.record.failure.as_ref().is_some_and(|it| it.version == self.record.candidate);
         let is_failed = has_failed && (current == self.record.candidate || is_restart) && current != self.record.good;
         let Some(good) = self.history.find(&self.record.good).filter(|_| is_failed) else { return false };
         // A tool that waits for its template is to see it fail, and would only apply it again.
         let is_strict = matches!(self.policy, Ok(Some(Policy { is_strict: true, .. })));
-        let is_automatic = self.record.failure.as_ref().is_some_and(|it| !it.is_manual);
         if is_strict && is_automatic && !loss::is_same_manifest(&good.template, rollback::template_of(&self.object)) {
             return false;
         }

@@ -209,6 +209,33 @@ fn failure_that_another_service_follows_is_left_to_the_user() {
 }
 
 #[test]
+fn restart_of_a_version_that_was_never_ready_tries_it_again() {
+    let mut app = App::guarded(&DEPLOYMENT, 1);
+    app.set_life("app:3", &Life::Run);
+    app.set_healthy("app:3", false);
+    app.update("app:3");
+    app.until(20, |app| app.runs("app:3"));
+    app.rollout_restart();
+    app.until(10, |app| app.phase() == Phase::Reverting);
+    app.set_healthy("app:3", true);
+    app.settle_on("app:3", 120);
+    assert_eq!(app.lost(), []);
+}
+
+#[test]
+fn restart_does_not_bring_back_a_version_that_the_user_rolls_back() {
+    let mut app = App::guarded(&DEPLOYMENT, 1);
+    app.update("app:3");
+    app.serve(3);
+    app.rollout_restart();
+    app.pass(3);
+    app.roll_back(true).unwrap();
+    app.settle_on(NEW, 30);
+    app.pass(20);
+    assert!(app.runs(NEW) && !app.has_written("app:3"));
+}
+
+#[test]
 fn taking_back_an_image_warns_and_asks_once_the_bound_has_passed() {
     let mut app = App::guarded(&DEPLOYMENT, 1);
     app.update("app:3");

@@ -68,10 +68,7 @@ fn paragraph(Summary { app, state, urls, nodes, services, safety, .. }: &Summary
         Some(address) => format!("  {} (at {address})", it.url),
         None => format!("  {}", it.url),
     }));
-    // The services of one update share its question.
-    let asked = services.iter().filter(|it| it.question.is_some()).min_by_key(|it| it.state);
-    let question = asked.and_then(|it| it.question.as_ref());
-    for finding in services.iter().flat_map(|it| &it.missing_data).chain(question) {
+    for finding in services.iter().flat_map(|it| it.missing_data.iter().chain(&it.question)) {
         lines.push(format!("  {}", finding.summary));
         lines.extend(finding.evidence.iter().filter(|_| is_whole).map(|it| format!("    - {it}")));
         lines.extend(finding.command.iter().map(|command| format!("    Try: {command}")));

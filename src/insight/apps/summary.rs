@@ -111,7 +111,7 @@ pub struct ServiceSummary {
     /// The reason why it waits for data that its node lacks.
     #[serde(default, rename = "missingData", skip_serializing_if = "Option::is_none")]
     pub missing_data: Option<Finding>,
-    /// The decision that its update waits for.
+    /// The decision that its update waits for. Of the services of one update, only one has it.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub question: Option<Finding>,
 }
@@ -170,7 +170,10 @@ impl Safety {
 
 impl Summary {
     fn of(scope: &Scope<'_>, parts: &Parts<'_>) -> Self {
-        let services = Vec::from_iter(parts.services.iter().map(|it| ServiceSummary::of(scope, parts, it)));
+        let records = Vec::from_iter(parts.services.iter().map(|it| Record::of(scope.snapshot, it.entry.uid)));
+        let summary = |(it, record): (_, &Option<Record>)| ServiceSummary::of(scope, parts, it, record.as_ref());
+        let mut services = Vec::from_iter(parts.services.iter().zip(&records).map(summary));
+        drop_repeated_questions(&mut services, &records);
         let volumes = Vec::from_iter(parts.volumes.iter().map(|it| VolumeSummary::of(scope, it)));
         let nodes = services.iter().flat_map(|it| &it.nodes).chain(volumes.iter().flat_map(|it| &it.node));
         let nodes = BTreeSet::from_iter(nodes).into_iter().cloned().collect();
@@ -179,6 +182,18 @@ impl Summary {
             worst => worst.unwrap_or(State::Stopped),
         };
         Self { app: parts.app.clone(), state, urls: urls(scope, parts), nodes, services, volumes, safety: None }
+    }
+}
+
+/// Leaves the question of a group's update to the member that is worst off.
+fn drop_repeated_questions(services: &mut [ServiceSummary], records: &[Option<Record>]) {
+    let mut asked = Vec::from_iter(services.iter_mut().zip(records).filter(|(it, _)| it.question.is_some()));
+    asked.order_by_key(|(it, _)| it.state);
+    let mut seen = BTreeSet::new();
+    for (service, record) in asked {
+        if record.as_ref().and_then(|it| it.group.as_ref()).is_some_and(|group| !seen.insert(&group.id)) {
+            service.question = None;
+        }
     }
 }
 
@@ -194,7 +209,7 @@ fn urls(scope: &Scope<'_>, parts: &Parts<'_>) -> Vec<Address> {
 }
 
 impl ServiceSummary {
-    fn of(scope: &Scope<'_>, parts: &Parts<'_>, service: &Service<'_>) -> Self {
+    fn of(scope: &Scope<'_>, parts: &Parts<'_>, service: &Service<'_>, record: Option<&Record>) -> Self {
         let workload = service.workload();
         // The pods know best, since nobody writes a workload's status without a leader.
         let objects = Vec::from_iter(service.pods.iter().take(MAX_PARSED_PODS).map(|it| it.value()));
@@ -231,19 +246,19 @@ impl ServiceSummary {
             state,
             ready,
             wanted,
-            images: images(scope, service),
+            images: images(scope, service, record),
             nodes: nodes.into_iter().collect(),
             paths: service.places().map(|(place, _)| parts.name_of(&place)).collect(),
             missing_data,
-            question: why::open_question(scope, service.entry),
+            question: record.and_then(|it| why::open_question(scope, service.entry, it)),
         }
     }
 }
 
 /// Lists the images that a service runs. Its spec may name a version that has failed before, and is held.
-fn images(scope: &Scope<'_>, service: &Service<'_>) -> Vec<String> {
+fn images(scope: &Scope<'_>, service: &Service<'_>, record: Option<&Record>) -> Vec<String> {
     let images = |template: Pod<'_>| template.spec().containers().map(|it| it.image().to_owned()).collect();
-    let running = Record::of(scope.snapshot, service.entry.uid).and_then(|record| {
+    let running = record.and_then(|record| {
         Some(images(Pod::of(&History::of(scope.snapshot, service.entry).find(record.running())?.template)))
     });
     running.unwrap_or_else(|| images(service.template()))

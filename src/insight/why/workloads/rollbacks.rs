@@ -32,8 +32,8 @@ pub fn explain(scope: &Scope<'_>, entry: &Entry) -> Vec<Finding> {
     let mut findings = Vec::new();
     let record = Record::of(scope.snapshot, entry.uid).unwrap_or_default();
     let object = if scan::status_has(entry, UPDATE_BLOCKED) { entry.value() } else { serde_json::Value::Null };
-    if let Some(asked) = record.question.as_ref().filter(|_| record.phase == Phase::Watching) {
-        findings.push(question(scope, entry, &record, asked));
+    if let Some(finding) = question(scope, entry, &record) {
+        findings.push(finding);
     } else if let Some(condition) = Workload::of(&object).condition(UPDATE_BLOCKED) {
         let summary = format!("The update of {name} is blocked. {}.", condition.message());
         let wanted = rollback::version(Workload::of(&object).spec().template().json());
@@ -65,9 +65,8 @@ pub fn explain(scope: &Scope<'_>, entry: &Entry) -> Vec<Finding> {
 }
 
 /// Returns the decision that a workload's update waits for.
-pub fn open_question(scope: &Scope<'_>, entry: &Entry) -> Option<Finding> {
-    let record = Record::of(scope.snapshot, entry.uid).filter(|it| it.phase == Phase::Watching)?;
-    Some(question(scope, entry, &record, record.question.as_ref()?).command(ask(&entry.key)))
+pub fn open_question(scope: &Scope<'_>, entry: &Entry, record: &Record) -> Option<Finding> {
+    Some(question(scope, entry, record)?.command(ask(&entry.key)))
 }
 
 /// Adds to a finding about a workload's pods why its update has not been rolled back so far.
@@ -102,8 +101,8 @@ fn is_repaired(scope: &Scope<'_>, workload: &Entry, failure: &Failure) -> bool {
 }
 
 /// Explains an update that waits for the user, with a command for each answer.
-fn question(scope: &Scope<'_>, entry: &Entry, record: &Record, asked: &Failure) -> Finding {
-    let key = &entry.key;
+fn question(scope: &Scope<'_>, entry: &Entry, record: &Record) -> Option<Finding> {
+    let (key, asked) = (&entry.key, record.question.as_ref().filter(|_| record.phase == Phase::Watching)?);
     let (name, why) = (text::name(key), asked.not_reverted.as_deref().unwrap_or_default());
     let summary = format!("{name} needs your decision: {}, but {why}. No writes were given up.", asked.cause);
     let saved = record.checkpoints.as_ref();
@@ -121,7 +120,7 @@ fn question(scope: &Scope<'_>, entry: &Entry, record: &Record, asked: &Failure) 
     let back = if has_old { format!("{command} --with-data") } else { apply.into() };
     let with_data = |writes| format!("To return to the old version and give up {writes}: {back}");
     finding.evidence.extend(writes.map(with_data).into_iter().chain(log(asked)));
-    finding.since(Some(Wall::from_secs(asked.at)))
+    Some(finding.since(Some(Wall::from_secs(asked.at))))
 }
 
 fn log(failure: &Failure) -> Vec<String> {

@@ -215,9 +215,7 @@ pub(crate) fn last_updated(scope: &Scope<'_>, workloads: &[&Arc<Entry>]) -> Vec<
 
 /// Returns the version of a template, apart from the time of its last restart.
 fn without_restart(template: &Value) -> String {
-    let mut template = template.clone();
-    template["metadata"]["annotations"]["kubectl.kubernetes.io/restartedAt"] = "any".into();
-    rollback::version(&template)
+    rollback::version(&loss::restarted(template, "any"))
 }
 
 fn has_completed(pod: &Entry) -> bool {

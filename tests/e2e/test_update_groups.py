@@ -2,6 +2,7 @@
 
 import json
 import os
+import re
 import sys
 import time
 import unittest
@@ -9,15 +10,17 @@ from collections import Counter
 from pathlib import Path
 
 sys.path.insert(0, str(Path(__file__).resolve().parents[1] / "lib"))
-from commands import eventually
+from browser import Browser
+from commands import eventually, sh
 from compose_lab import Project
 from ledger import DATABASE_IMAGE, SCHEMA, load_images
-from testnet import boot, get, identity, kubectl, on_said, pods
+from testnet import AGENT, RUN, boot, function, get, identity, kubectl, on_said, pods
 
 long = unittest.skipUnless(os.environ.get("SKEIN_LONG"), "part of the group `long`")
 OLD, CRASHING, HEALTHY = 1, 2, 3
 # A pod that is wrongly let through reports its start within this time.
 QUIET_SECONDS = 8
+LAPTOP = "n5"
 WORKER = f"""
 until psql -qc 'create table jobs (id uuid default gen_random_uuid())'; do sleep 0.3; done
 while :; do psql -qAtc "insert into jobs default values returning 'job', id, {SCHEMA}" 2>/dev/null; sleep 0.3; done
@@ -35,6 +38,9 @@ def healthcheck(*command):
 
 
 class Case(unittest.TestCase):
+    def setUp(self):
+        self.volumes = {"db": None}
+
     def open(self, name, watch="3s", app=(), **others):
         """Starts the old release, which takes the entry 1."""
         self.name, self.app = name, ("deployment/app", "-n", name)
@@ -52,7 +58,7 @@ class Case(unittest.TestCase):
     def up(self, *args, release=None):
         if release:
             self.services["app"]["image"] = f"ledger:{release}"
-        self.project.write("compose.yaml", json.dumps({"services": self.services, "volumes": {"db": None}, "x-skein": self.settings}))
+        self.project.write("compose.yaml", json.dumps({"services": self.services, "volumes": self.volumes, "x-skein": self.settings}))
         self.earlier_starts = len(observer.starts)
         done = self.project.run("up", "-d", *args, timeout=90)
         return done.returncode, done.stdout + done.stderr
@@ -157,8 +163,11 @@ class OneUpdate(Case):
             return {job for job, found in lines if found == str(schema)}
 
         before = eventually("a job", lambda: jobs(OLD))
-        self.fails(self.up(release=CRASHING))
+        self.fails(self.up(release=CRASHING), "waits for you")
         self.assert_asks()
+        template = get(*self.app)["spec"]["template"]
+        self.fails(self.up("--wait"), "waits for you")
+        self.assertEqual(get(*self.app)["spec"]["template"], template)
         acknowledged = eventually("a job after the migration", lambda: jobs(CRASHING)) | jobs(OLD)
         self.assertEqual(acknowledged - set(self.sql("select id from jobs")), set())
         self.assertEqual(self.sql(f"select {SCHEMA}"), [str(CRASHING)])
@@ -176,6 +185,70 @@ class OneUpdate(Case):
         self.assert_serves(OLD, "1")
         self.assertEqual(self.starts(), {})
         self.assertEqual(identity(pods("", self.name)), running)
+
+
+@long
+class Unready(Case):
+    """A new version is still starting, and has written to a volume that it shares with a service which stays."""
+
+    def begin(self, name):
+        def writer(mark, **fields):
+            script = f"echo {mark} >>/files/log; exec sleep 1000"
+            return {"image": f"ledger:{OLD}", "command": ["sh", "-c", script], "stop_signal": "SIGKILL", "volumes": ["files:/files"], **fields}
+
+        check = healthcheck("sh", "-c", f"[ $$RELEASE = {OLD} ]") | {"retries": 600}
+        self.volumes["files"] = None
+        self.open(name, watch="5m", slow=writer("$$RELEASE", healthcheck=check, **{"x-skein": {"rollback-volumes": ["files"]}}),
+                  other=writer("other", **{"x-skein": {"rollback": False}}))
+        self.services["slow"]["image"] = f"ledger:{HEALTHY}"
+        self.fails(self.up("--wait", "--wait-timeout=2"), "timed out")
+        eventually("the new version", lambda: str(HEALTHY) in self.log(), 30)
+        self.run_in("other", "sh", "-c", "echo late >>/files/log")
+
+    def log(self):
+        return self.run_in("slow", "cat", "/files/log").split()
+
+    def assert_starts_over(self, said):
+        self.assertRegex(said, "takes the new version back with its data, which gives up .* claim files")
+        eventually("the restored data", lambda: "late" not in self.log(), 60)
+        eventually("the new version again", lambda: self.run_in("slow", "sh", "-c", "echo $RELEASE") == str(HEALTHY), 30)
+        self.assertEqual(self.log().count(str(HEALTHY)), 1)
+
+    def test_restart_says_that_it_gives_up_writes(self):
+        self.begin("restarted")
+        self.assert_starts_over(self.project.run("restart", "slow").stderr)
+
+        # The manual's way to read what was given up.
+        kept = eventually("the kept data", lambda: re.search(r"agent volume undelete (\S+)", on_said("n1", "agent", "why", self.name)[1]))
+        self.succeeds(on_said("n1", "agent", "volume", "undelete", kept[1], "--as", "files-old"))
+        self.volumes["files-old"] = {"external": True}
+        self.services["old"] = {"image": DATABASE_IMAGE, "command": "sleep 1d", "stop_signal": "SIGKILL", "volumes": ["files-old:/old:ro"]}
+        self.succeeds(self.up("old"))
+        self.project("cp", "old:/old", str(self.project.dir))
+        self.assertIn("late", (self.project.dir / "old/log").read_text())
+
+    def test_so_does_a_forced_up(self):
+        self.begin("forced")
+        result = self.up("--force-recreate", "--wait", "--wait-timeout=20", "slow")
+        self.fails(result, "timed out")
+        self.assert_starts_over(result[1])
+
+    def test_the_restart_button_asks_first(self):
+        self.begin("button")
+        slow = ("deployment/slow", "-n", self.name)
+        template = get(*slow)["spec"]["template"]
+        function("make_host", LAPTOP)
+        with Browser(function("ns", LAPTOP)) as browser:
+            browser.open(sh(AGENT, "ui", f"--kubeconfig={RUN / 'kubeconfig'}").strip())
+            browser.wait("Apps", "h1")
+            browser.open(f"https://{function('address', 'n1')}:7843/o/deployments.apps/{self.name}/slow")
+            browser.click("form[data-key=restart] button")
+            browser.click("#confirm-yes")
+            browser.wait("anyway?", "#confirm[open]")
+            question = browser.text("#confirm")
+            self.assertEqual(get(*slow)["spec"]["template"], template)
+            browser.click("#confirm-yes")
+            self.assert_starts_over(question)
 
 
 @long
@@ -202,14 +275,14 @@ class Migration(Case):
 
 @long
 class Recreated(Case):
+    """The data remembers its version when the workloads are deleted and created again."""
+
     def test_pull_says_that_a_service_which_is_down_gets_no_checkpoint(self):
         self.open("pulled")
         warning = "will start without a checkpoint"
         self.assertNotIn(warning, self.project.run("pull", "app").stderr)
         self.project("down", "--timeout=0")
         self.assertIn(warning, self.project.run("pull", "app").stderr)
-
-    """The data remembers its version when the workloads are deleted and created again."""
 
     def migrate(self):
         self.succeeds(self.up(release=HEALTHY))
@@ -247,6 +320,18 @@ class Recreated(Case):
         self.assert_app_does_not_start()
         self.succeeds(self.up("--wait", release=OLD))
         self.assert_serves(OLD, "1")
+
+    def test_two_updates_of_one_app_each_show_their_question(self):
+        script = f"[ $$RELEASE = {OLD} ] && exec sleep 1000"
+        names = ("one", "two")
+        self.volumes |= dict.fromkeys(names)
+        self.open("twice", **{it: {"image": f"ledger:{OLD}", "command": ["sh", "-c", script], "volumes": [f"{it}:/own"],
+                                   "stop_signal": "SIGKILL"} for it in names})
+        self.project("down", "--timeout=0")
+        for name in names:
+            self.services[name]["image"] = f"ledger:{CRASHING}"
+            self.fails(self.up(name))
+        eventually("both questions", lambda: on_said("n1", "agent", "apps", self.name)[1].count("needs your decision") == 2, 30)
 
     def test_a_new_image_after_down_gets_a_checkpoint(self):
         self.open("newer")

@@ -250,6 +250,9 @@ pub struct Restart {
     /// Do not restart the services that depend on these with `restart: true`
     #[arg(long)]
     pub no_deps: bool,
+    /// Do not ask before restarting an unfinished update gives up writes
+    #[arg(short, long)]
+    pub yes: bool,
 }
 
 /// The arguments of `ps`.

@@ -12,7 +12,7 @@ use skein_deploy::compose::selection::Selection;
 use skein_deploy::compose::snapshot::Snapshot;
 use skein_deploy::compose::target::Survey;
 use skein_deploy::compose::wait::{self, Goal};
-use skein_deploy::compose::{objects, one_off, pushed, remember, report, sidecars, source};
+use skein_deploy::compose::{objects, one_off, pushed, remember, report, sidecars, source, updates};
 use skein_insight::text::quote;
 
 use super::args::{Down, Pull, Restart, Start, Stop};
@@ -74,7 +74,7 @@ pub async fn run_start(namespace: &Namespace<'_>, project: Option<&Project>, arg
     let services = snapshot.select(&args.services, project)?;
     for workload in start_order(namespace, &snapshot, &services)? {
         let has_exited = snapshot.containers(workload).iter().any(|container| container.has_exited());
-        if objects::is_stopped(workload) || has_exited {
+        if objects::is_stopped(workload) || has_exited && !updates::is_unsettled(namespace, workload).await {
             restart(namespace, workload).await?;
         }
     }
@@ -91,6 +91,13 @@ pub async fn run_restart(namespace: &Namespace<'_>, project: Option<&Project>, a
     }
     let workloads = start_order(namespace, &snapshot, &services)?;
     snapshot.workloads_of(&services).iter().for_each(|workload| sidecars::warn(workload, &services, "restarts"));
+    let mut gives_up_writes = false;
+    for workload in &workloads {
+        gives_up_writes |= updates::warn_of_restart(namespace, workload).await;
+    }
+    if gives_up_writes && !args.yes {
+        crate::prompt::confirm_at_terminal(crate::rollback::UNDO_QUESTION)?;
+    }
     for workload in &workloads {
         restart(namespace, workload).await?;
         report::progress(&format!("{} restarted", objects::title(workload)));

@@ -164,7 +164,7 @@ impl Run<'_> {
             }
             if self.is_forced(existing)
                 || objects::runs_any(existing, &restarted)
-                || needs_rerun(&self.survey.snapshot, step)
+                || needs_rerun(&self.survey.snapshot, step) && !updates::is_unsettled(&self.namespace, existing).await
             {
                 step.restart();
             }

@@ -9,15 +9,13 @@ use serde_json::{Value, json};
 use skein_insight::apps::{resume_patch, stop_patch};
 use skein_object::typed::{Metadata, Node, Object, Pod, Workload};
 use skein_updates::images::updated_images;
+use skein_updates::rollback::loss::{self, RESTARTED_AT};
 
 use super::namespace::{Namespace, list_if_allowed};
 use super::objects::{self, POD, STOPPED};
 use super::report;
 use super::snapshot::Poll;
 use super::watch::Watch;
-
-/// The annotation whose change replaces a workload's pods, as in `kubectl rollout restart`.
-const RESTARTED_AT: &str = "kubectl.kubernetes.io/restartedAt";
 
 /// The time that a pod may outlast its grace period.
 const REMOVAL_TIMEOUT: Duration = Duration::from_secs(60);
@@ -91,6 +89,12 @@ pub async fn restart(namespace: &Namespace<'_>, workload: &Value) -> anyhow::Res
     }
     let annotations = json!({RESTARTED_AT: jiff::Timestamp::now().to_string()});
     namespace.patch(workload, &json!({"spec": {"template": {"metadata": {"annotations": annotations}}}})).await
+}
+
+/// Returns the pod template that [`restart`] would write, if it writes one.
+pub(super) fn restarted_template(workload: &Value) -> Option<Value> {
+    let time = jiff::Timestamp::now().to_string();
+    (!objects::is_stopped(workload)).then(|| loss::restarted(objects::template(workload), &time))
 }
 
 /// Undoes [`stop`] for a Deployment or a DaemonSet. Without `replicas`, their number stays as it is.

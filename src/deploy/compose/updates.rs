@@ -17,7 +17,7 @@ use super::plan::{self, Action, Plan};
 use super::snapshot::Snapshot;
 use super::views::Version;
 use super::wait::{self, Awaited, OUTAGE_TIMEOUT, SETTLE_TIME, Verdict};
-use super::{objects, report};
+use super::{lifecycle, objects, report};
 use crate::rollback::{BLOCKED_TIMEOUT, POLL_INTERVAL, Subject, describe, warn_of_undo};
 
 /// The time that the cluster gets to roll back a service which `up` would already call failed.
@@ -51,6 +51,23 @@ pub fn rolls_back(object: &Value) -> bool {
     objects::is_workload(object) && objects::kind(object) != "Job" && matches!(Policy::of(object), Ok(Some(_)))
 }
 
+/// Returns whether a restart of `workload` would take its update back with the data, or wait for the verdict.
+pub async fn is_unsettled(namespace: &Namespace<'_>, workload: &Value) -> bool {
+    let is_open = |now: Progress| now.warning.is_some() || now.phase == Phase::Watching && now.blocked.is_some();
+    rolls_back(workload) && subject(namespace, workload).progress().await.is_ok_and(is_open)
+}
+
+/// Warns if a restart of `workload` takes its update back. Returns whether that gives up writes.
+pub async fn warn_of_restart(namespace: &Namespace<'_>, workload: &Value) -> bool {
+    let Some(template) = lifecycle::restarted_template(workload).filter(|_| rolls_back(workload)) else { return false };
+    let subject = subject(namespace, workload);
+    subject.progress().await.is_ok_and(|now| warn_of_undo(&subject.object, &now, &template))
+}
+
+fn subject<'a>(namespace: &'a Namespace<'_>, workload: &Value) -> Subject<'a> {
+    Subject { client: namespace.client, object: objects::title(workload), namespace: &namespace.name }
+}
+
 /// Notes the state of the workloads of `plan` that roll back, before it is applied, and warns of writes that it gives up.
 pub async fn survey<'a>(namespace: &'a Namespace<'_>, plan: &Plan<'_>) -> anyhow::Result<Vec<Update<'a>>> {
     let (client, mut updates) = (namespace.client, Vec::new());
@@ -62,13 +79,14 @@ pub async fn survey<'a>(namespace: &'a Namespace<'_>, plan: &Plan<'_>) -> anyhow
         if updates.is_empty() && !Version::of(&client.get("/version").await?).git_version().contains("skein") {
             break;
         }
-        let subject = Subject { client, object: objects::title(step.wanted), namespace: &namespace.name };
+        let subject = subject(namespace, step.wanted);
         let before = if existing.is_some() { subject.progress().await? } else { Progress::default() };
-        let mut gives_up_writes = false;
-        if before.warning.is_some() && step.action == Action::Recreate {
-            let template = plan::applied_template(namespace, step.wanted).await?;
-            gives_up_writes = template.is_some_and(|it| warn_of_undo(&subject.object, &before, &it));
-        }
+        let template = match step.action {
+            Action::Recreate if before.warning.is_some() => plan::applied_template(namespace, step.wanted).await?,
+            Action::Restart => existing.and_then(lifecycle::restarted_template),
+            _ => None,
+        };
+        let gives_up_writes = template.is_some_and(|it| warn_of_undo(&subject.object, &before, &it));
         updates.push(Update {
             subject,
             services: services(step.wanted),
@@ -86,10 +104,8 @@ pub async fn survey<'a>(namespace: &'a Namespace<'_>, plan: &Plan<'_>) -> anyhow
 /// Names the workloads among `doomed` whose update has no verdict yet. `claims` are those that stay.
 pub async fn report_open(namespace: &Namespace<'_>, doomed: &[&Value], claims: &[&Value]) {
     for workload in doomed.iter().filter(|object| rolls_back(object)) {
-        let subject =
-            Subject { client: namespace.client, object: objects::title(workload), namespace: &namespace.name };
         if claims.iter().any(|claim| objects::uses(workload, claim))
-            && subject.progress().await.is_ok_and(|now| now.phase == Phase::Watching)
+            && subject(namespace, workload).progress().await.is_ok_and(|now| now.phase == Phase::Watching)
         {
             let has_checkpoint = matches!(Policy::of(workload), Ok(Some(Policy { with_data: true, .. })));
             let kept = if has_checkpoint { "; its checkpoint is kept for the next `up`" } else { "" };
@@ -241,7 +257,8 @@ impl Update<'_> {
     fn failure(&mut self, now: &Progress) -> Option<Failure> {
         let applied = self.applied.get_or_insert_with(|| now.wanted.clone());
         let failure = now.failure_since(&self.before)?;
-        if !failure.is_manual || failure.version == *applied {
+        // A rollback may also overwrite a template that only restarts the version which it takes back.
+        if !failure.is_manual || failure.version == *applied || now.wanted != *applied {
             return Some(failure.clone());
         }
         // An `up` that replaces a watched version withdraws it, which is no failure of its own.
@@ -259,6 +276,9 @@ impl Update<'_> {
     ) -> anyhow::Result<Duration> {
         let fault = match &now.blocked {
             Some(why) if self.created.is_some() => Some((format!("is not started. {why}"), NEW_BLOCKED_TIMEOUT)),
+            Some(why) if now.phase == Phase::Watching && now.wanted == now.running => {
+                Some((format!("has an update that waits for you. {why}"), BLOCKED_TIMEOUT))
+            }
             Some(why) => Some((format!("is not updated. {why}"), BLOCKED_TIMEOUT)),
             None if now.phase == Phase::Watching && !now.is_on_trial() => self.fault(namespace, goals).await,
             None => None,

@@ -21,7 +21,7 @@ use crate::views::is_written;
 use super::{Checkpoints, History, Phase, Record, claims, dependencies, images, template_of, version};
 
 /// The template annotation that `kubectl rollout restart` sets.
-const RESTARTED_AT: &str = "kubectl.kubernetes.io/restartedAt";
+pub const RESTARTED_AT: &str = "kubectl.kubernetes.io/restartedAt";
 /// The reason to ask about an update that is older than its bound.
 pub const TOO_LATE: &str = "the watch period and the deadline have both passed";
 /// Seconds by which a leader's clock may be behind that of the leader who started the watch period.
@@ -79,6 +79,13 @@ pub fn objection(record: &Record, now: i64) -> Option<String> {
 /// Returns whether somebody may have been told that a write since the checkpoints has succeeded.
 pub fn may_have_writes(record: &Record) -> bool {
     record.watch.has_served() || record.watch.had_outage || record.claims().iter().any(|claim| claim.is_shared)
+}
+
+/// Returns `template` as a restart at `time` leaves it.
+pub fn restarted(template: &Value, time: &str) -> Value {
+    let mut template = template.clone();
+    annotate(&mut template, RESTARTED_AT, time);
+    template
 }
 
 /// Returns whether two templates differ only by a restart or a reload.
@@ -170,7 +177,8 @@ impl Warning {
         };
         let gives_up_writes = way == WayBack::WithData;
         let unready = (gives_up_writes && !record.watch.has_served()).then(|| record.candidate.clone());
-        Some(Self { undo: Undo::of(&record, &history)?, unready, gives_up_writes, message })
+        let undo = Undo::of(&record, &history).or_else(|| unready.is_some().then(Undo::default))?;
+        Some(Self { undo, unready, gives_up_writes, message })
     }
 
     /// Returns whether `template` takes the update back.

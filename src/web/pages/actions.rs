@@ -3,11 +3,14 @@
 use hyper::{Method, StatusCode};
 use serde_json::{Value, json};
 
+use skein_insight::rollback::Progress;
 use skein_insight::text;
 use skein_object::Key;
 use skein_object::kinds::{NODE, Subresource};
 use skein_object::typed::Workload;
 use skein_recovery::backups::directories::Place;
+use skein_updates::rollback::loss::{self, RESTARTED_AT};
+use skein_updates::rollback::template_of;
 use skein_updates::views::is_written;
 
 use super::context::Fields;
@@ -48,7 +51,7 @@ async fn on_object(viewer: &Viewer, path: &str, form: &Fields) -> Result<String,
         "scale" if key.kind.has(Subresource::Scale) => {
             scale(viewer, &key, form.get("replicas"), form.get("accepted")).await
         }
-        "restart" if workloads::RESTARTABLE.contains(&key.kind) => restart(viewer, &key).await,
+        "restart" if workloads::RESTARTABLE.contains(&key.kind) => restart(viewer, &key, form.get("accepted")).await,
         "update" if workloads::RESTARTABLE.contains(&key.kind) => {
             updates::apply(viewer, &key, form.get("digests")).await
         }
@@ -94,14 +97,22 @@ fn shares_data(workload: &Value) -> bool {
     shared.any(|volume| is_written(spec, volume))
 }
 
-async fn restart(viewer: &Viewer, key: &Key) -> Result<String, Failure> {
-    let name = text::name(key);
-    if viewer.get(key)?.value()["spec"]["paused"] == true {
+async fn restart(viewer: &Viewer, key: &Key, accepted: &str) -> Result<String, Failure> {
+    let (name, entry) = (text::name(key), viewer.get(key)?);
+    let object = entry.value();
+    if Workload::of(&object).spec().paused() {
         let message = format!("{name} is paused: run kubectl rollout resume {} first", text::arguments(key));
         return Err(Failure::new(StatusCode::CONFLICT, message));
     }
-    let annotations = json!({"kubectl.kubernetes.io/restartedAt": viewer.now().whole_seconds().to_string()});
-    let patch = json!({"spec": {"template": {"metadata": {"annotations": annotations}}}});
+    let time = viewer.now().whole_seconds().to_string();
+    let warning = viewer.with_scope(|scope| Progress::of(scope, &entry).warning);
+    if let Some(warning) = warning.filter(|it| it.applies_to(&loss::restarted(template_of(&object), &time)))
+        && warning.message != accepted
+    {
+        let lines = [format!("Warning: {}.", warning.message), format!("Restart {name} anyway?")];
+        return Err(Failure::question(lines.iter().map(String::as_str), &warning.message));
+    }
+    let patch = json!({"spec": {"template": {"metadata": {"annotations": {RESTARTED_AT: time}}}}});
     viewer.request(Method::PATCH, &object_path(key), Some(&patch)).await?;
     Ok(format!("{name} is restarting."))
 }

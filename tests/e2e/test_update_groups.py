@@ -191,25 +191,29 @@ class OneUpdate(Case):
 class Unready(Case):
     """A new version is still starting, and has written to a volume that it shares with a service which stays."""
 
-    def begin(self, name):
+    def begin(self, name, is_shared=True):
         def writer(mark, **fields):
             script = f"echo {mark} >>/files/log; exec sleep 1000"
-            return {"image": f"ledger:{OLD}", "command": ["sh", "-c", script], "stop_signal": "SIGKILL", "volumes": ["files:/files"], **fields}
+            return {"image": f"ledger:{OLD}", "command": ["sh", "-c", script], "stop_signal": "SIGKILL", "user": "0",
+                    "volumes": ["files:/files"], **fields}
 
         check = healthcheck("sh", "-c", f"[ $$RELEASE = {OLD} ]") | {"retries": 600}
         self.volumes["files"] = None
-        self.open(name, watch="5m", slow=writer("$$RELEASE", healthcheck=check, **{"x-skein": {"rollback-volumes": ["files"]}}),
-                  other=writer("other", **{"x-skein": {"rollback": False}}))
+        services = {"slow": writer("$$RELEASE", healthcheck=check)}
+        if is_shared:
+            services["slow"]["x-skein"] = {"rollback-volumes": ["files"]}
+            services["other"] = writer("other") | {"x-skein": {"rollback": False}}
+        self.open(name, watch="5m", **services)
         self.services["slow"]["image"] = f"ledger:{HEALTHY}"
         self.fails(self.up("--wait", "--wait-timeout=2"), "timed out")
         eventually("the new version", lambda: str(HEALTHY) in self.log(), 30)
-        self.run_in("other", "sh", "-c", "echo late >>/files/log")
+        self.run_in("other" if is_shared else "slow", "sh", "-c", "echo late >>/files/log")
 
     def log(self):
         return self.run_in("slow", "cat", "/files/log").split()
 
-    def assert_starts_over(self, said):
-        self.assertRegex(said, "takes the new version back with its data, which gives up .* claim files")
+    def assert_starts_over(self, said, warning="takes the new version back with its data, which gives up"):
+        self.assertIn(f"{warning} the writes to claim files", said)
         eventually("the restored data", lambda: "late" not in self.log(), 60)
         eventually("the new version again", lambda: self.run_in("slow", "sh", "-c", "echo $RELEASE") == str(HEALTHY), 30)
         self.assertEqual(self.log().count(str(HEALTHY)), 1)
@@ -219,13 +223,19 @@ class Unready(Case):
         self.assert_starts_over(self.project.run("restart", "slow").stderr)
 
         # The manual's way to read what was given up.
-        kept = eventually("the kept data", lambda: re.search(r"agent volume undelete (\S+)", on_said("n1", "agent", "why", self.name)[1]))
+        kept = eventually("the kept data", lambda: re.search(r"undelete (\S+/kept-update-\d+)", on_said("n1", "agent", "why", self.name)[1]))
         self.succeeds(on_said("n1", "agent", "volume", "undelete", kept[1], "--as", "files-old"))
         self.volumes["files-old"] = {"external": True}
         self.services["old"] = {"image": DATABASE_IMAGE, "command": "sleep 1d", "stop_signal": "SIGKILL", "volumes": ["files-old:/old:ro"]}
         self.succeeds(self.up("old"))
         self.project("cp", "old:/old", str(self.project.dir))
         self.assertIn("late", (self.project.dir / "old/log").read_text())
+        self.project("down", "--volumes", "--timeout=0")
+        self.assertNotIn("deletionTimestamp", get("pvc/files-old", "-n", self.name)["metadata"])
+
+    def test_it_also_says_so_if_no_client_can_have_written(self):
+        self.begin("private", is_shared=False)
+        self.assert_starts_over(self.project.run("restart", "slow").stderr, "starts over from its checkpoint, which sets aside")
 
     def test_so_does_a_forced_up(self):
         self.begin("forced")

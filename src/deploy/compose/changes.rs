@@ -6,6 +6,7 @@
 
 use std::time::Duration;
 
+use anyhow::ensure;
 use futures_util::future::try_join_all;
 use serde_json::Value;
 
@@ -156,6 +157,14 @@ impl Run<'_> {
         let (flags, project) = (&self.flags, &self.selection.project);
         let may_inherit_port = |it: &Value| !flags.replaced.is_empty() && objects::kind(it) == objects::SERVICE.1;
         let mut steps = plan::check_except(&self.namespace, &self.survey, wanted, &may_inherit_port).await?;
+        let external = steps.iter().filter(|step| objects::is_external_volume(step.wanted));
+        for claim in external.filter_map(|step| step.existing).filter(|it| !objects::is_managed(it)) {
+            let claim = objects::title(claim);
+            ensure!(!flags.adopt, "cannot adopt data into {claim}: it exists, and `agent compose` has not created it");
+            report::note(&format!(
+                "{claim} is used as it is: `agent compose` has not created it, and sets nothing on it"
+            ));
+        }
         let mut restarted = Vec::from_iter(edits.iter().flat_map(Edits::services).filter(|_| !flags.no_recreate));
         for step in &mut steps {
             let Some(existing) = step.existing.filter(|existing| objects::is_workload(existing)) else { continue };

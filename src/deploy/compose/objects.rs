@@ -124,6 +124,11 @@ pub fn is_restored_path(object: &Value) -> bool {
     Metadata::of_object(object).annotation(skein_recovery::restore::as_claims::COMPOSE_PATH).is_some()
 }
 
+/// Whether an object is the claim of a volume that is declared `external`.
+pub fn is_external_volume(object: &Value) -> bool {
+    kind(object) == CLAIM.1 && annotation(object, names::KEEP).is_some() && !is_restored_path(object)
+}
+
 /// Whether an object runs services.
 pub fn is_workload(object: &Value) -> bool {
     WORKLOADS.iter().any(|workload| workload.1 == kind(object))

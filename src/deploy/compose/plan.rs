@@ -121,8 +121,11 @@ async fn compare(
     }
     if let Some(existing) = existing {
         let is_ours = is_namespace || objects::is_managed(existing) || objects::is_restored_path(existing);
-        ensure!(is_ours, "it exists, and `agent compose` has not created it");
+        ensure!(is_ours || objects::is_external_volume(wanted), "it exists, and `agent compose` has not created it");
         ensure!(!objects::is_deleting(existing), "it is being deleted; try again when it is gone");
+        if !is_ours {
+            return Ok(Action::Keep);
+        }
     }
     match (dry_run(namespace, wanted).await?, existing) {
         (Ok(_), None) => Ok(Action::Create),

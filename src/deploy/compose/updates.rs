@@ -53,15 +53,24 @@ pub fn rolls_back(object: &Value) -> bool {
 
 /// Returns whether a restart of `workload` would take its update back with the data, or wait for the verdict.
 pub async fn is_unsettled(namespace: &Namespace<'_>, workload: &Value) -> bool {
-    let is_open = |now: Progress| now.warning.is_some() || now.phase == Phase::Watching && now.blocked.is_some();
+    let is_open = |now: Progress| {
+        now.warning.is_some() || now.restart_cost.is_some() || now.phase == Phase::Watching && now.blocked.is_some()
+    };
     rolls_back(workload) && subject(namespace, workload).progress().await.is_ok_and(is_open)
 }
 
-/// Warns if a restart of `workload` takes its update back. Returns whether that gives up writes.
+/// Warns if a restart of `workload` restores its data. Returns whether that gives up acknowledged writes.
 pub async fn warn_of_restart(namespace: &Namespace<'_>, workload: &Value) -> bool {
-    let Some(template) = lifecycle::restarted_template(workload).filter(|_| rolls_back(workload)) else { return false };
-    let subject = subject(namespace, workload);
-    subject.progress().await.is_ok_and(|now| warn_of_undo(&subject.object, &now, &template))
+    rolls_back(workload) && subject(namespace, workload).progress().await.is_ok_and(|now| warn_of_cost(workload, &now))
+}
+
+fn warn_of_cost(workload: &Value, now: &Progress) -> bool {
+    let Some(template) = lifecycle::restarted_template(workload) else { return false };
+    let object = objects::title(workload);
+    if let Some(cost) = &now.restart_cost {
+        report::warn(&printable(&format!("{object}: {cost}")));
+    }
+    warn_of_undo(&object, now, &template)
 }
 
 fn subject<'a>(namespace: &'a Namespace<'_>, workload: &Value) -> Subject<'a> {
@@ -81,12 +90,14 @@ pub async fn survey<'a>(namespace: &'a Namespace<'_>, plan: &Plan<'_>) -> anyhow
         }
         let subject = subject(namespace, step.wanted);
         let before = if existing.is_some() { subject.progress().await? } else { Progress::default() };
-        let template = match step.action {
-            Action::Recreate if before.warning.is_some() => plan::applied_template(namespace, step.wanted).await?,
-            Action::Restart => existing.and_then(lifecycle::restarted_template),
-            _ => None,
+        let gives_up_writes = match step.action {
+            Action::Recreate if before.warning.is_some() => {
+                let template = plan::applied_template(namespace, step.wanted).await?;
+                template.is_some_and(|it| warn_of_undo(&subject.object, &before, &it))
+            }
+            Action::Restart => existing.is_some_and(|it| warn_of_cost(it, &before)),
+            _ => false,
         };
-        let gives_up_writes = template.is_some_and(|it| warn_of_undo(&subject.object, &before, &it));
         updates.push(Update {
             subject,
             services: services(step.wanted),

@@ -47,9 +47,6 @@ pub struct Progress {
     /// The cost of taking the watched update back.
     #[serde(default)]
     pub warning: Option<Warning>,
-    /// The cost of restarting a watched version that has acknowledged no writes.
-    #[serde(default, skip_serializing_if = "Option::is_none")]
-    pub restart_cost: Option<String>,
     /// The writable data that the checkpoints of the watched update lack.
     #[serde(default)]
     pub uncovered: Vec<String>,
@@ -76,18 +73,6 @@ fn describe_unreplicated(scope: &Scope<'_>, namespace: &str) -> Option<String> {
     })
 }
 
-/// Such a version has no clients, but may have migrated for an hour, or have been written to by `exec`.
-fn describe_restart(scope: &Scope<'_>, record: &Record, history: &History) -> Option<String> {
-    let saved = record.checkpoints.as_ref().filter(|_| record.phase == Phase::Watching)?;
-    let way = loss::way_back(record, history, scope.now.whole_seconds().as_second());
-    let writes = loss::writes(saved, loss::taken_at(scope.snapshot, saved)?);
-    (way == WayBack::WithData && !loss::may_have_writes(record)).then(|| {
-        format!(
-            "the new version has never been ready, so it starts over from its checkpoint, which sets aside {writes}"
-        )
-    })
-}
-
 impl Progress {
     /// Reads the progress of a Deployment, StatefulSet or DaemonSet.
     pub fn of(scope: &Scope<'_>, workload: &Entry) -> Self {
@@ -108,7 +93,6 @@ impl Progress {
         Self {
             uncovered: uncovered
                 .map_or_else(Vec::new, |(it, saved)| loss::uncovered(view, workload, &it.template, saved)),
-            restart_cost: describe_restart(scope, &record, &history),
             displaced_image: crate::displaced_image::describe(scope, workload),
             unreplicated: record.failure.as_ref().and_then(|_| describe_unreplicated(scope, &workload.key.namespace)),
             phase: record.phase,

@@ -21,6 +21,7 @@ OLD, CRASHING, HEALTHY = 1, 2, 3
 # A pod that is wrongly let through reports its start within this time.
 QUIET_SECONDS = 8
 LAPTOP = "n5"
+SETS_ASIDE = "starts over from its checkpoint, which sets aside"
 WORKER = f"""
 until psql -qc 'create table jobs (id uuid default gen_random_uuid())'; do sleep 0.3; done
 while :; do psql -qAtc "insert into jobs default values returning 'job', id, {SCHEMA}" 2>/dev/null; sleep 0.3; done
@@ -235,7 +236,16 @@ class Unready(Case):
 
     def test_it_also_says_so_if_no_client_can_have_written(self):
         self.begin("private", is_shared=False)
-        self.assert_starts_over(self.project.run("restart", "slow").stderr, "starts over from its checkpoint, which sets aside")
+        self.assert_starts_over(self.project.run("restart", "slow").stderr, SETS_ASIDE)
+
+    def test_so_does_an_up_with_another_variable(self):
+        self.begin("edited", is_shared=False)
+        self.services["slow"]["environment"] = {"DEBUG": "1"}
+        self.assert_starts_over(self.up("--wait", "--wait-timeout=20")[1], SETS_ASIDE)
+
+    def test_so_does_kubectl(self):
+        self.begin("rollout", is_shared=False)
+        self.assert_starts_over(on_said("n1", "kubectl", "rollout", "restart", "deployment/slow", "-n", self.name)[1], SETS_ASIDE)
 
     def test_so_does_a_forced_up(self):
         self.begin("forced")

@@ -93,7 +93,7 @@ pub async fn run_restart(namespace: &Namespace<'_>, project: Option<&Project>, a
     snapshot.workloads_of(&services).iter().for_each(|workload| sidecars::warn(workload, &services, "restarts"));
     let mut gives_up_writes = false;
     for workload in &workloads {
-        gives_up_writes |= updates::warn_of_restart(namespace, workload).await;
+        gives_up_writes |= updates::warn_of_restart(namespace, workload).await?;
     }
     if gives_up_writes && !args.yes {
         crate::prompt::confirm_at_terminal(crate::rollback::UNDO_QUESTION)?;

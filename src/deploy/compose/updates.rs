@@ -3,11 +3,12 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::{Duration, Instant};
 
-use anyhow::{bail, ensure};
+use anyhow::{Context as _, bail, ensure};
 use serde_json::Value;
 
 use skein_base::order::Order as _;
 use skein_base::time::Wall;
+use skein_client::Client;
 use skein_insight::rollback::Progress;
 use skein_insight::text::{self, printable};
 use skein_updates::rollback::{Failure, Phase, Policy};
@@ -51,26 +52,32 @@ pub fn rolls_back(object: &Value) -> bool {
     objects::is_workload(object) && objects::kind(object) != "Job" && matches!(Policy::of(object), Ok(Some(_)))
 }
 
-/// Returns whether a restart of `workload` would take its update back with the data, or wait for the verdict.
+/// Returns whether a restart of `workload` may take its update back with the data, or wait for the verdict.
 pub async fn is_unsettled(namespace: &Namespace<'_>, workload: &Value) -> bool {
-    let is_open = |now: Progress| {
-        now.warning.is_some() || now.restart_cost.is_some() || now.phase == Phase::Watching && now.blocked.is_some()
-    };
-    rolls_back(workload) && subject(namespace, workload).progress().await.is_ok_and(is_open)
+    let is_open = |now: Progress| now.warning.is_some() || now.phase == Phase::Watching && now.blocked.is_some();
+    rolls_back(workload) && progress(&subject(namespace, workload)).await.map_or(true, is_open)
 }
 
 /// Warns if a restart of `workload` restores its data. Returns whether that gives up acknowledged writes.
-pub async fn warn_of_restart(namespace: &Namespace<'_>, workload: &Value) -> bool {
-    rolls_back(workload) && subject(namespace, workload).progress().await.is_ok_and(|now| warn_of_cost(workload, &now))
+///
+/// # Errors
+/// Fails if the server cannot tell.
+pub async fn warn_of_restart(namespace: &Namespace<'_>, workload: &Value) -> anyhow::Result<bool> {
+    let Some(template) = lifecycle::restarted_template(workload).filter(|_| rolls_back(workload)) else {
+        return Ok(false);
+    };
+    let subject = subject(namespace, workload);
+    let context = || format!("cannot tell whether a restart of {} gives up writes", subject.object);
+    Ok(warn_of_undo(&subject.object, &progress(&subject).await.with_context(context)?, &template))
 }
 
-fn warn_of_cost(workload: &Value, now: &Progress) -> bool {
-    let Some(template) = lifecycle::restarted_template(workload) else { return false };
-    let object = objects::title(workload);
-    if let Some(cost) = &now.restart_cost {
-        report::warn(&printable(&format!("{object}: {cost}")));
-    }
-    warn_of_undo(&object, now, &template)
+/// A server that is not Skein's rolls nothing back.
+async fn progress(subject: &Subject<'_>) -> anyhow::Result<Progress> {
+    if is_skein(subject.client).await? { subject.progress().await } else { Ok(Progress::default()) }
+}
+
+async fn is_skein(client: &Client) -> anyhow::Result<bool> {
+    Ok(Version::of(&client.get("/version").await?).git_version().contains("skein"))
 }
 
 fn subject<'a>(namespace: &'a Namespace<'_>, workload: &Value) -> Subject<'a> {
@@ -85,19 +92,17 @@ pub async fn survey<'a>(namespace: &'a Namespace<'_>, plan: &Plan<'_>) -> anyhow
         if !rolls_back(step.wanted) && !existing.is_some_and(rolls_back) {
             continue;
         }
-        if updates.is_empty() && !Version::of(&client.get("/version").await?).git_version().contains("skein") {
+        if updates.is_empty() && !is_skein(client).await? {
             break;
         }
         let subject = subject(namespace, step.wanted);
         let before = if existing.is_some() { subject.progress().await? } else { Progress::default() };
-        let gives_up_writes = match step.action {
-            Action::Recreate if before.warning.is_some() => {
-                let template = plan::applied_template(namespace, step.wanted).await?;
-                template.is_some_and(|it| warn_of_undo(&subject.object, &before, &it))
-            }
-            Action::Restart => existing.is_some_and(|it| warn_of_cost(it, &before)),
-            _ => false,
+        let template = match step.action {
+            Action::Recreate if before.warning.is_some() => plan::applied_template(namespace, step.wanted).await?,
+            Action::Restart => existing.and_then(lifecycle::restarted_template),
+            _ => None,
         };
+        let gives_up_writes = template.is_some_and(|it| warn_of_undo(&subject.object, &before, &it));
         updates.push(Update {
             subject,
             services: services(step.wanted),

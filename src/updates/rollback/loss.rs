@@ -151,7 +151,7 @@ pub struct Warning {
     undo: Undo,
     /// The candidate, if any other template takes it back because none of its pods has been ready.
     unready: Option<String>,
-    /// Whether writes are given up. Otherwise the old version waits for an answer.
+    /// Whether acknowledged writes are given up. Otherwise there are none, or the old version waits for an answer.
     pub gives_up_writes: bool,
     /// The sentences for the user.
     pub message: String,
@@ -160,12 +160,17 @@ pub struct Warning {
 impl Warning {
     /// Returns `None` if `workload` has no update that would cost anything to take back now.
     pub fn of(view: &Snapshot, workload: &Entry, now: Wall) -> Option<Self> {
-        let record = Record::of(view, workload.uid).filter(|it| it.phase == Phase::Watching && may_have_writes(it))?;
+        let record = Record::of(view, workload.uid).filter(|it| it.phase == Phase::Watching)?;
         let (saved, history) = (record.checkpoints.as_ref()?, History::of(view, workload));
         let (writes, command) = (writes(saved, taken_at(view, saved)?), command(&workload.key));
         let way = way_back(&record, &history, now.whole_seconds().as_second());
         let message = match way {
             WayBack::WithoutData => return None,
+            // It has no clients, but may have migrated for an hour, or have been written to by `exec`.
+            WayBack::WithData if !may_have_writes(&record) => format!(
+                "the new version has never been ready, so this starts over from its checkpoint, which sets aside \
+                 {writes}"
+            ),
             WayBack::WithData => format!(
                 "this takes the new version back with its data, which gives up {writes}; `{command}` would \
                  keep them, and run the old version on the new data"
@@ -175,8 +180,8 @@ impl Warning {
                  `{command}` keeps them"
             ),
         };
-        let gives_up_writes = way == WayBack::WithData;
-        let unready = (gives_up_writes && !record.watch.has_served()).then(|| record.candidate.clone());
+        let gives_up_writes = way == WayBack::WithData && may_have_writes(&record);
+        let unready = (way == WayBack::WithData && !record.watch.has_served()).then(|| record.candidate.clone());
         let undo = Undo::of(&record, &history).or_else(|| unready.is_some().then(Undo::default))?;
         Some(Self { undo, unready, gives_up_writes, message })
     }

@@ -105,11 +105,12 @@ async fn restart(viewer: &Viewer, key: &Key, accepted: &str) -> Result<String, F
         return Err(Failure::new(StatusCode::CONFLICT, message));
     }
     let time = viewer.now().whole_seconds().to_string();
-    let Progress { warning, restart_cost, .. } = viewer.with_scope(|scope| Progress::of(scope, &entry));
-    let warning = warning.filter(|it| it.applies_to(&loss::restarted(template_of(&object), &time)));
-    if let Some(cost) = warning.map(|it| it.message).or(restart_cost).filter(|it| it != accepted) {
-        let lines = [format!("Warning: {cost}."), format!("Restart {name} anyway?")];
-        return Err(Failure::question(lines.iter().map(String::as_str), &cost));
+    let warning = viewer.with_scope(|scope| Progress::of(scope, &entry).warning);
+    if let Some(warning) = warning.filter(|it| it.applies_to(&loss::restarted(template_of(&object), &time)))
+        && warning.message != accepted
+    {
+        let lines = [format!("Warning: {}.", warning.message), format!("Restart {name} anyway?")];
+        return Err(Failure::question(lines.iter().map(String::as_str), &warning.message));
     }
     let patch = json!({"spec": {"template": {"metadata": {"annotations": {RESTARTED_AT: time}}}}});
     viewer.request(Method::PATCH, &object_path(key), Some(&patch)).await?;

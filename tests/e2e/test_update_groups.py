@@ -226,13 +226,21 @@ class Unready(Case):
         # The manual's way to read what was given up.
         kept = eventually("the kept data", lambda: re.search(r"undelete (\S+/kept-update-\d+)", on_said("n1", "agent", "why", self.name)[1]))
         self.succeeds(on_said("n1", "agent", "volume", "undelete", kept[1], "--as", "files-old"))
-        self.volumes["files-old"] = {"external": True}
+        self.volumes["files-old"] = {"external": True, "x-skein": {"rollback": False}}
         self.services["old"] = {"image": DATABASE_IMAGE, "command": "sleep 1d", "stop_signal": "SIGKILL", "volumes": ["files-old:/old:ro"]}
-        self.succeeds(self.up("old"))
+        result = self.up("old")
+        self.succeeds(result)
+        self.assertIn('has no effect until you annotate it with skein.dev/rollback="false"', result[1])
         self.project("cp", "old:/old", str(self.project.dir))
         self.assertIn("late", (self.project.dir / "old/log").read_text())
-        self.project("down", "--volumes", "--timeout=0")
-        self.assertNotIn("deletionTimestamp", get("pvc/files-old", "-n", self.name)["metadata"])
+        # The second finds no service that mounts the claim.
+        for _ in range(2):
+            self.project("down", "--volumes", "--timeout=0")
+        claim = get("pvc/files-old", "-n", self.name)["metadata"]
+        self.assertNotIn("deletionTimestamp", claim)
+        self.assertNotIn("skein.dev/rollback", claim.get("annotations", {}))
+        # The remembered files may have the only password for the data.
+        self.assertIn("files.compose.skein.dev", kubectl("get", "secrets", "-n", self.name))
 
     def test_it_also_says_so_if_no_client_can_have_written(self):
         self.begin("private", is_shared=False)

@@ -11,6 +11,7 @@ use futures_util::future::try_join_all;
 use serde_json::Value;
 
 use skein_compose::convert::{Conversion, names};
+use skein_object::claims::ENFORCE_SIZE;
 use skein_object::typed::Metadata;
 
 use super::edits::{self, Edits};
@@ -157,13 +158,11 @@ impl Run<'_> {
         let (flags, project) = (&self.flags, &self.selection.project);
         let may_inherit_port = |it: &Value| !flags.replaced.is_empty() && objects::kind(it) == objects::SERVICE.1;
         let mut steps = plan::check_except(&self.namespace, &self.survey, wanted, &may_inherit_port).await?;
-        let external = steps.iter().filter(|step| objects::is_external_volume(step.wanted));
-        for claim in external.filter_map(|step| step.existing).filter(|it| !objects::is_managed(it)) {
-            let claim = objects::title(claim);
-            ensure!(!flags.adopt, "cannot adopt data into {claim}: it exists, and `agent compose` has not created it");
-            report::note(&format!(
-                "{claim} is used as it is: `agent compose` has not created it, and sets nothing on it"
-            ));
+        for step in steps.iter().filter(|step| objects::is_external_volume(step.wanted)) {
+            let Some(claim) = step.existing.filter(|it| !objects::is_managed(it)) else { continue };
+            let title = objects::title(claim);
+            ensure!(!flags.adopt, "cannot adopt data into {title}: it exists, and `agent compose` has not created it");
+            report_foreign(claim, step.wanted);
         }
         let mut restarted = Vec::from_iter(edits.iter().flat_map(Edits::services).filter(|_| !flags.no_recreate));
         for step in &mut steps {
@@ -183,6 +182,21 @@ impl Run<'_> {
             }
         }
         Ok(Plan { steps, obsolete: plan::obsolete(&self.survey.contents, wanted, kept) })
+    }
+}
+
+/// Says that an external volume's `claim` stays as it is, and which settings of `wanted` are therefore not in force.
+fn report_foreign(claim: &Value, wanted: &Value) {
+    let is_setting =
+        |key: &str| key.strip_prefix("skein.dev/").is_some_and(|it| !it.starts_with("compose-")) && key != ENFORCE_SIZE;
+    let settings = Metadata::of_object(wanted).annotations().iter();
+    let unset = settings.filter(|(key, value)| is_setting(key) && objects::annotation(claim, key) != Some(*value));
+    let unset = Vec::from_iter(unset.map(|(key, value)| format!("{key}={value:?}"))).join(", ");
+    let message = format!("{} is used as it is: `agent compose` has not created it", objects::title(claim));
+    if unset.is_empty() {
+        report::note(&message);
+    } else {
+        report::warn(&format!("{message}, so `x-skein` has no effect until you annotate it with {unset}"));
     }
 }
 

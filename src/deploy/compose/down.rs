@@ -65,7 +65,8 @@ impl<'a> Removal<'a> {
         let kept: Vec<_> = staying.iter().collect();
         let mut doomed = plan::obsolete(&survey.contents, &[], &kept);
         values::spare(&mut doomed, &survey.snapshot);
-        let claims = survey.contents.iter().filter(|it| objects::kind(it) == CLAIM.1 && objects::is_managed(it));
+        let claims = survey.contents.iter().filter(|it| objects::kind(it) == CLAIM.1);
+        let (claims, foreign): (Vec<_>, Vec<_>) = claims.partition(|it| objects::is_managed(it));
         let named = &flags.services;
         // Naming a service activates its profile, and with it its volumes.
         let is_inactive = |service: &&String| project.is_some_and(|project| project.disabled.contains_key(*service));
@@ -76,10 +77,13 @@ impl<'a> Removal<'a> {
             .map(|it| source::load(it, &wider, true))
             .transpose()?;
         let scope = VolumeScope { snapshot: &survey.snapshot, kept: &kept, project: wider.as_ref().or(project), named };
-        let (deleted, retained): (Vec<_>, Vec<_>) = claims.partition(|claim| flags.volumes && scope.contains(claim));
-        updates::report_open(namespace, &doomed, &retained).await;
+        let (deleted, retained): (Vec<_>, Vec<_>) =
+            claims.into_iter().partition(|claim| flags.volumes && scope.contains(claim));
+        let external = Vec::from_iter(foreign.into_iter().filter(|claim| scope.is_external(claim)));
+        updates::report_open(namespace, &doomed, &[&retained[..], &external].concat()).await;
         doomed.extend(deleted);
-        let (deletable, lasting): (Vec<&Value>, Vec<_>) = retained.iter().partition(|claim| scope.contains(claim));
+        let (deletable, mut lasting): (Vec<&Value>, Vec<_>) = retained.iter().partition(|claim| scope.contains(claim));
+        lasting.extend(external);
         Ok(Self { namespace, survey, flags, kept: staying, doomed, deletable, lasting })
     }
 
@@ -225,6 +229,13 @@ impl VolumeScope<'_> {
         let (model, mut mounts) = (project.view(), services.flat_map(|(_, spec)| spec.volumes()));
         mounts.any(|mount| model.volume(mount.source()).name() == name)
             && !model.volumes().iter().any(|(_, volume)| volume.name() == name && volume.external())
+    }
+
+    /// Whether the project uses a claim that it has not created.
+    fn is_external(&self, claim: &Value) -> bool {
+        let mut volumes = self.project.into_iter().flat_map(|project| project.view().volumes().iter());
+        volumes.any(|(key, volume)| volume.external() && key == objects::name(claim))
+            || self.snapshot.workloads.iter().any(|it| objects::volume_of(objects::template(it), claim).is_some())
     }
 
     /// Whether the container of a service mounts a claim. The others in its pod do not count.

@@ -6,6 +6,10 @@ import subprocess
 import threading
 import time
 
+# Older versions of kubectl log this at random, if the empty first message of an `exec` or `attach` session arrives before
+# they have set up their streams: https://github.com/kubernetes/kubernetes/pull/131203
+KUBECTL_NOISE = re.compile(r"^E\d{4} .* websocket\.go:\d+\] Unknown stream id \d, discarding message\n", re.MULTILINE)
+
 
 def sh(*command, check=True, timeout=180, stdin=None):
     """Runs a command; returns its standard output, or on failure raises with all that it said."""
@@ -19,7 +23,7 @@ def sh(*command, check=True, timeout=180, stdin=None):
 def said(*command, timeout=60, stdin=None):
     """Runs a command that may fail; returns its exit code and all that it said."""
     done = subprocess.run([str(part) for part in command], capture_output=True, text=True, timeout=timeout, input=stdin)
-    return done.returncode, done.stdout + done.stderr
+    return done.returncode, done.stdout + KUBECTL_NOISE.sub("", done.stderr)
 
 
 @contextlib.contextmanager

@@ -28,6 +28,8 @@ DRAWN_SEED = settings.number("SKEIN_LONG_SEED", random.randrange(1_000, 1_000_00
 PROPERTY_ROUNDS = 3
 # The longest Rust tests run one in this many of their seeds or days, which keeps a part under 30 minutes.
 SAMPLE = settings.number("SKEIN_SAMPLE", 10)
+# It compares two times by the wall clock, which other jobs disturb.
+TIMED_SIM_TEST = "long_worker_record_costs_at_most_a_tenth_more"
 
 
 def rust(target: str, *arguments: str, lane: Lane = Lane.COMPUTE, name: str = "", **env: object) -> Job:
@@ -160,7 +162,7 @@ LONG = {
         *(replace(python("tenant", "-k", "random_objects", SKEIN_SEED=str(DRAWN_SEED + n), SKEIN_ROUNDS="6"), name=f"tenant-{n}")
           for n in range(PROPERTY_ROUNDS)),
     ],
-    "soak": long_rust("sim"),
+    "soak": [*long_rust("sim", "--skip", TIMED_SIM_TEST), rust("sim", "--ignored", TIMED_SIM_TEST, lane=Lane.ALONE, name="timed")],
     "exhaustive": long_rust("skein_consensus skein_state skein_synchronous"),
     "stress": [
         *long_rust("hostile scenarios skein_disk"),

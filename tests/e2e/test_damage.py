@@ -25,6 +25,8 @@ from testnet import AGENT  # noqa: E402
 COUNT = int(os.environ.get("SKEIN_DAMAGE", "3"))
 NAME = f"skein-damage-{os.getpid()}"
 MAPS = "/api/v1/namespaces/default/configmaps"
+# The start of the header of a segment that replaces all earlier ones: see src/disk/frame.rs.
+COMPACTED = b"\0SKEINP1\x01"
 
 
 def eventually(what, probe, seconds=30):
@@ -111,6 +113,8 @@ class Host:
     def flip(self, random_source):
         """Flips a byte of the log; says where."""
         segments = [path for path in sorted((self.data / "log").glob("*.log")) if path.stat().st_size]
+        # A kill during a compaction can leave the replaced segments, which the next start deletes unused.
+        segments = segments[max((n for n, path in enumerate(segments) if COMPACTED in path.read_bytes()[:32]), default=0):]
         # The preallocated zeros and the mark before them hold no data.
         sizes = [len(path.read_bytes().rstrip(b"\0")) - 1 for path in segments]
         path = random_source.choices(segments, sizes)[0]

@@ -262,9 +262,11 @@ class Tunnels(unittest.TestCase):
         eventually("a new reverse tunnel", lambda: tunnel_count("n1", "n2", "segs_out"), 15)
 
     def test_3_udp_crosses_two_slow_lines_and_a_download_leaves_room(self):
+        sites.wait_for_link("n3", "n2", "relayed")
         for node in ("n2", "n3"):
             self.addCleanup(sites.uplink, node)
-            sites.uplink(node, delay=150, loss=2, rate=1)
+            # With loss, a flow's first datagram may be dropped.
+            sites.uplink(node, delay=150, rate=1)
         address, [pod] = get("service", "photos")["spec"]["clusterIP"], settled(1, "app=photos").values()
         container = pod["status"]["containerStatuses"][0]["containerID"].removeprefix("docker://")
         pid = on("n2", "docker", "inspect", "-f", "{{.State.Pid}}", container).strip()
@@ -274,6 +276,7 @@ class Tunnels(unittest.TestCase):
             with within(host("n3")), socket.socket(type=socket.SOCK_DGRAM) as client:
                 client.sendto(b"once", (address, 80))
                 self.assertEqual(server.recv(9), b"once")
+        sites.uplink("n3", delay=150, loss=2, rate=1)
         for loss in (2, 0):
             sites.uplink("n2", delay=150, loss=loss, rate=1)
             with started("n1", "curl", "-sm", "60", "-o", "/dev/null", f"http://{address}/large") as download:

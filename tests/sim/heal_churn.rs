@@ -73,10 +73,13 @@ fn write_note(world: &mut World, host: usize, name: &str) {
     );
 }
 
+fn directions(one: &[usize], other: &[usize]) -> impl Iterator<Item = (usize, usize)> {
+    one.iter().flat_map(move |a| other.iter().flat_map(move |b| [(*a, *b), (*b, *a)]))
+}
+
 /// Partitions the hosts `one` from the hosts `other`.
 fn split(world: &mut World, one: &[usize], other: &[usize]) {
-    let directions = one.iter().flat_map(|a| other.iter().flat_map(move |b| [(*a, *b), (*b, *a)]));
-    world.network.partition(directions.collect());
+    world.network.partition(directions(one, other).collect());
 }
 
 /// Returns the running pods that are not terminating according to their own host.
@@ -96,6 +99,21 @@ fn running(world: &World) -> Apps {
 fn collect_pods(world: &World, seen: &mut BTreeMap<Uid, String>) {
     for pod in world.hosts.iter().flat_map(|host| host.view.list(&kinds::POD, None)) {
         seen.entry(pod.uid).or_insert_with(|| pod.labels["app"].clone());
+    }
+}
+
+/// Runs until the sides are connected, and returns the pods from before. Until then a side cannot know of the heal,
+/// and rightly replaces pods if its grace period ends.
+fn pods_before_reconnection(world: &mut World, one: &[usize], other: &[usize]) -> BTreeMap<Uid, String> {
+    let (mut pods, deadline) = (BTreeMap::new(), world.now + CONVERGENCE_TIMEOUT);
+    collect_pods(world, &mut pods);
+    loop {
+        world.run_until(world.now + Duration::from_millis(1)).expect("invariants hold");
+        if directions(one, other).any(|direction| world.network.connection(direction).is_some()) {
+            return pods;
+        }
+        assert!(world.now < deadline, "the sides did not reconnect");
+        collect_pods(world, &mut pods);
     }
 }
 
@@ -146,15 +164,13 @@ fn heal(seed: u64) -> Cost {
         }
     }
     pass(&mut world, random.random_range(1..=15));
-    let mut seen = BTreeMap::new();
-    collect_pods(&world, &mut seen);
-    let (running_at_heal, at_heal) = (running(&world), seen.clone());
+    let (running_at_heal, since) = (running(&world), world.now);
 
     world.heal();
-    let since = world.now;
-    let mut cost = Cost::default();
-    for tick in 1..=1_500 {
-        world.run_until(since + POLL_INTERVAL * tick).expect("invariants hold");
+    let at_heal = pods_before_reconnection(&mut world, one, other);
+    let (mut seen, mut cost) = (at_heal.clone(), Cost::default());
+    for tick in 1..=1_500_u32 {
+        world.run_until(world.now + POLL_INTERVAL).expect("invariants hold");
         collect_pods(&world, &mut seen);
         if tick.is_multiple_of(CHECK_EVERY)
             && running(&world).iter().any(|(app, pods)| pods.len() != wanted(&world, app))

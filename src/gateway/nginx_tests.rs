@@ -266,8 +266,8 @@ fn a_canary_is_chosen_by_header_then_cookie_then_weight() {
 
 /// Returns the annotations in the table, with their states.
 fn table() -> Vec<(&'static str, &'static str)> {
-    let rows =
-        include_str!("../../docs/reference/ingress-annotations.md").lines().take_while(|line| *line != "## Paths");
+    let page = std::fs::read_to_string("../../docs/reference/ingress-annotations.md").unwrap().leak();
+    let rows = page.lines().take_while(|line| *line != "## Paths");
     let rows = rows.filter(|line| line.starts_with("| `"));
     let cells = rows.map(|row| row.split('|').map(str::trim).collect::<Vec<_>>());
     cells.flat_map(|cells| cells[1].split(", ").map(move |name| (name.trim_matches('`'), cells[2]))).collect()

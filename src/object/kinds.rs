@@ -208,7 +208,7 @@ mod tests {
 
     #[test]
     fn docs_list_the_inert_kinds() {
-        let docs = include_str!("../../docs/reference/kinds.md");
+        let docs = std::fs::read_to_string("../../docs/reference/kinds.md").unwrap();
         let list = docs.split_once("with the table of kinds. -->").expect("the list is marked").1;
         let list = list.split_once(".\n").expect("the list ends with a full stop").0;
         let documented: Vec<&str> = list.split(',').map(str::trim).collect();

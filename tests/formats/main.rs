@@ -18,7 +18,7 @@ const WALL: Wall = Wall(1_763_900_000_000_000);
 
 /// Returns the corpus directory of a feature level.
 fn corpus(level: u32) -> PathBuf {
-    PathBuf::from(env!("CARGO_MANIFEST_DIR")).join(format!("tests/golden/{level}"))
+    PathBuf::from(format!("tests/golden/{level}"))
 }
 
 fn now() -> Now {

@@ -45,7 +45,7 @@ fn frames() -> usize {
 
 /// Returns the corpus directory of a fuzz target.
 fn corpus(target: &str) -> PathBuf {
-    PathBuf::from(env!("CARGO_MANIFEST_DIR")).join("tests/fuzz/corpus").join(target)
+    PathBuf::from("tests/fuzz/corpus").join(target)
 }
 
 #[test]

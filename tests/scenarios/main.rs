@@ -25,7 +25,7 @@ mod why_paths;
 mod why_workloads;
 mod writes;
 
-use std::path::{Path, PathBuf};
+use std::path::PathBuf;
 
 /// Generates a test for each script, and one that checks that the list is complete.
 macro_rules! scripts {
@@ -63,5 +63,5 @@ scripts! {
 }
 
 fn dir() -> PathBuf {
-    Path::new(env!("CARGO_MANIFEST_DIR")).join("tests/scenarios/node")
+    PathBuf::from("tests/scenarios/node")
 }

@@ -94,7 +94,7 @@ fn long_a_silent_server_times_out() {
 #[test]
 #[ignore = "installs SeaweedFS"]
 fn long_seaweedfs_holds_a_repository_that_restic_reads() {
-    let script = concat!(env!("CARGO_MANIFEST_DIR"), "/../../tests/lib/s3.py");
+    let script = "../../tests/lib/s3.py";
     let mut server = Command::new("python3").arg(script).stdin(Stdio::piped()).stdout(Stdio::piped()).spawn().unwrap();
     let line = BufReader::new(server.stdout.take().unwrap()).lines().next().unwrap().unwrap();
     let settings: BTreeMap<String, String> = serde_json::from_str(&line).unwrap();

@@ -59,7 +59,7 @@ fn name(row: &Row) -> String {
 
 /// Returns the source of each module under `controllers`, without comments and tests.
 fn sources() -> BTreeMap<String, String> {
-    let dir = Path::new(env!("CARGO_MANIFEST_DIR")).join("controllers");
+    let dir = Path::new("controllers");
     let parts = fs::read_dir(dir).unwrap().map(|part| part.unwrap().path()).filter(|part| !part.ends_with("tests"));
     parts.map(|part| (part.file_stem().unwrap().to_str().unwrap().replace('_', ""), code(&part))).collect()
 }

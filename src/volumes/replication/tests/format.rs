@@ -6,7 +6,7 @@ use super::*;
 use crate::precopy::{Attributes, Stamp};
 
 fn golden(name: &str) -> Vec<u8> {
-    fs::read(Path::new(env!("CARGO_MANIFEST_DIR")).join("../../tests/golden/copies-1").join(name)).unwrap()
+    fs::read(Path::new("../../tests/golden/copies-1").join(name)).unwrap()
 }
 
 fn attributes(mode: u32) -> Attributes {
@@ -122,7 +122,7 @@ fn a_later_format_is_refused_and_left_as_it_is() {
 #[test]
 #[ignore = "writes the golden files of a new format and the fuzz seeds"]
 fn regenerate() {
-    let tests = Path::new(env!("CARGO_MANIFEST_DIR")).join("../../tests");
+    let tests = Path::new("../../tests");
     let (golden, seeds) = (tests.join(format!("golden/copies-{}", wire::VERSION)), tests.join("fuzz/corpus/round"));
     fs::create_dir(&golden).and_then(|()| fs::create_dir_all(&seeds)).unwrap();
     for (name, messages, bare) in [("journal", journal(), 6), ("talk", control_messages(), 3)] {

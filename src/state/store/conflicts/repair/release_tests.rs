@@ -91,7 +91,7 @@ fn custom_objects_are_repaired_like_runtime_classes() {
 }
 
 fn golden(name: &str) -> PathBuf {
-    Path::new(env!("CARGO_MANIFEST_DIR")).join("../../tests/golden/repair-1").join(name)
+    Path::new("../../tests/golden/repair-1").join(name)
 }
 
 fn seeds() -> BTreeMap<String, Vec<Value>> {

@@ -12,10 +12,9 @@ net=${SKEIN_TESTNET:-skein}
 run=$here/.run
 [ "$net" = skein ] || run=$here/.run-$net
 lab=$net-lab
-export CARGO_TARGET_DIR="${CARGO_TARGET_DIR:-${XDG_CACHE_HOME:-$HOME/.cache}/skein/target}"
 # The profile of the agent that the hosts run: dev (shared with the tests) or release.
 profile=${SKEIN_PROFILE:-dev}
-agent=${SKEIN_AGENT:-$CARGO_TARGET_DIR/${profile/dev/debug}/agent}
+agent=${SKEIN_AGENT:-${CARGO_TARGET_DIR:-$root/target}/${profile/dev/debug}/agent}
 
 say() { printf '%s\n' "$*" >&2; }
 die() { say "$*"; exit 1; }
@@ -38,16 +37,6 @@ install() {
   local apt=(flock --close /run/skein-apt.lock apt-get -qq -o DPkg::Lock::Timeout=300)
   "${apt[@]}" install -y --no-install-recommends "$@" >/dev/null 2>&1 && return
   "${apt[@]}" update >/dev/null && "${apt[@]}" install -y --no-install-recommends "$@" >/dev/null
-}
-
-# Checkouts share the target directory, and with it the built dependencies. Cargo compares only modification times, so it would take
-# another checkout's newer build of our own crates for this one's.
-claim_target() {
-  local owner=$CARGO_TARGET_DIR/checkout
-  [ "$(cat "$owner" 2>/dev/null)" != "$root" ] || return 0
-  touch "$root"/build.rs "$root"/src/lib.rs "$root"/src/*/{lib,build}.rs
-  mkdir -p "$CARGO_TARGET_DIR"
-  echo "$root" >"$owner"
 }
 
 # The third number of the switch's /24, chosen when the testnet is made.

@@ -26,7 +26,7 @@ import strange  # noqa: E402
 from api import Administrator, Api  # noqa: E402
 from commands import at_once, check_bound, eventually, sh  # noqa: E402
 from installed import install, npm, pip, place  # noqa: E402
-from testnet import (NODES, RUN, TARGET, all_ready, at, boot, fetch, get, is_ready, kubectl, kubectl_said, leader, next_leader,  # noqa: E402
+from testnet import (CACHE, NODES, RUN, all_ready, at, boot, fetch, get, is_ready, kubectl, kubectl_said, leader, next_leader,  # noqa: E402
                      on, on_said, ready_nodes, testnet)
 
 
@@ -308,7 +308,7 @@ class KubeRs(unittest.TestCase):
     @classmethod
     def setUpClass(cls):
         sh("cargo", "build", "--quiet", "--locked", "--example=operator", "--manifest-path", HERE / "operator/Cargo.toml",
-           "--target-dir", TARGET, timeout=1800)
+           "--target-dir", CACHE / "operator", timeout=1800)
         namespace("rust")
         open_shop("rust")
 
@@ -318,7 +318,7 @@ class KubeRs(unittest.TestCase):
 
     def operator(self, command, node, **options):
         env = {**os.environ, "KUBECONFIG": config_of(node, "rust"), "GROUP": "rust.example.com"}
-        return subprocess.Popen([f"{TARGET}/debug/examples/operator", command], env=env, stdout=subprocess.PIPE, stderr=subprocess.STDOUT,
+        return subprocess.Popen([f"{CACHE}/operator/debug/examples/operator", command], env=env, stdout=subprocess.PIPE, stderr=subprocess.STDOUT,
                                 text=True, **options)
 
     def test_what_clients_do(self):

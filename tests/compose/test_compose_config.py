@@ -29,7 +29,7 @@ def setUpModule():
     if not os.environ.get("SKEIN_DOCKER_COMPOSE"):
         install(conda, LISTED)
     if not os.environ.get("SKEIN_AGENT"):
-        subprocess.run(["cargo", "build", "--quiet", "--bin", "agent"], cwd=HERE, check=True)
+        subprocess.run([HERE.parents[1] / "testnet/build"], check=True)
 
 
 def run(program, folder, args):

@@ -5,7 +5,7 @@ from dataclasses import replace
 from pathlib import Path
 
 from groups import CRATES
-from job import Job, Lane, Result, run
+from job import ROOT, Job, Lane, Result, run
 
 
 def program(command: str) -> Result:
@@ -15,13 +15,13 @@ def program(command: str) -> Result:
 def tests(jobs: list[Job]) -> tuple[Result, list[Job]]:
     """Builds all targets in one call, which uses all cores. Returns the jobs with their binaries, or none if the build fails."""
     targets = sorted({"--lib" if job.target in CRATES else f"--test={job.target}" for job in jobs})
-    command = ("cargo", "test", "--quiet", "--locked", "--no-run", "--message-format=json-render-diagnostics")
+    command = ("testnet/cargo", "test", "--quiet", "--locked", "--no-run", "--message-format=json-render-diagnostics")
     result = run(Job("tests", (*command, *targets), group="build"))
     messages = [json.loads(line) for line in result.output if is_message(line)]
     result.output = [line for line in result.output if not is_message(line)]
     built = {it["target"]["name"]: it for it in messages if it.get("executable") and it["profile"]["test"]}
     return result, [
-        replace(job, command=(built[job.target]["executable"], *job.command), cwd=Path(built[job.target]["manifest_path"]).parent)
+        replace(job, command=(built[job.target]["executable"], *job.command), cwd=ROOT / (f"src/{job.target[6:]}" if job.target in CRATES else ""))
         for job in jobs if not result.failed
     ]
 

@@ -108,7 +108,7 @@ GATE = {
     **{name: [rust(name, lane=Lane.REAL_TIME)] for name in ("api", "contract", "traffic")},
     "lint": [
         Job("rustfmt", ("cargo", "fmt", "--all", "--check")),
-        Job("clippy", ("cargo", "clippy", "--quiet", "--locked", "--all-targets", "--", "-D", "warnings")),
+        Job("clippy", ("testnet/cargo", "clippy", "--quiet", "--locked", "--all-targets", "--", "-D", "warnings")),
         Job("scripts", ("tests/lint/run",)),
         # From a cold cache it could miss a job's time limit at the priority of the other linters.
         Job("go", ("tests/lint/go", "--optional"), lane=Lane.REAL_TIME),

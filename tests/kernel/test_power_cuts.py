@@ -68,7 +68,7 @@ class PowerCuts(unittest.TestCase):
         return names
 
     def test_both_files_keep_every_commit(self):
-        built = said("cargo", "test", "--locked", "--no-run", "--manifest-path", ROOT / "src/blockdev/Cargo.toml", timeout=1800)[1]
+        built = said(ROOT / "testnet/cargo", "test", "--locked", "--no-run", "--package=skein-blockdev", timeout=1800)[1]
         self.assertIn("Executable", built)
         program = Path(re.search(r"Executable .*\((.*)\)", built)[1]).resolve()
         work = Path(self.enterContext(tempfile.TemporaryDirectory()))

@@ -16,7 +16,7 @@ NAME = os.environ.setdefault("SKEIN_TESTNET", "e2e")
 RUN = ROOT / "testnet" / (".run" if NAME == "skein" else f".run-{NAME}")
 # As testnet/lib.sh has it.
 CACHE = Path(os.environ.get("XDG_CACHE_HOME") or Path.home() / ".cache") / "skein"
-TARGET = Path(os.environ.get("CARGO_TARGET_DIR") or CACHE / "target")
+TARGET = Path(os.environ.get("CARGO_TARGET_DIR") or ROOT / "target")
 AGENT = Path(os.environ.get("SKEIN_AGENT") or TARGET / (os.environ.get("SKEIN_PROFILE") or "dev").replace("dev", "debug") / "agent")
 KUBECTL = (str(RUN / "bin/kubectl"), f"--kubeconfig={RUN}/kubeconfig")
 # kubectl caches discovery by address, which the next testnet uses again with other kinds.

@@ -1,30 +1,37 @@
-"""Builds the agent and the test binaries that jobs need."""
+"""The jobs that build the agent, the test binaries and other programs."""
 
 import json
-from dataclasses import replace
+import os
 from pathlib import Path
 
-from groups import CRATES
-from job import ROOT, Job, Lane, Result, run
+import settings
+from groups import CRATES, PACKAGES
+from job import ROOT, Job, Lane
+
+TESTS = ROOT / "target/tests"
+# Cargo calls this in place of each test binary, while it holds the lock. Later, another checkout's build may replace the binary.
+KEEP_BINARY = 'name=${1##*/}; kept=$0/${name%-*}; mkdir -p "$0" && rm -f "$kept" && { ln "$1" "$kept" 2>/dev/null || cp "$1" "$kept"; }'
 
 
-def program(command: str) -> Result:
-    return run(Job(command, ("sh", "-c", command), lane=Lane.ALONE, group="build"))
+def program(command: str) -> Job:
+    if command in PACKAGES.values():
+        # A package names its commit, and stays in the checkout's dist.
+        return Job(command, ("sh", "-c", command), lane=Lane.ALONE, group="build", cwd=settings.CHECKOUT)
+    return Job(command, ("sh", "-c", command), lane=Lane.ALONE, group="build")
 
 
-def tests(jobs: list[Job]) -> tuple[Result, list[Job]]:
-    """Builds all targets in one call, which uses all cores. Returns the jobs with their binaries, or none if the build fails."""
+def tests(jobs: list[Job]) -> Job:
+    """Builds all targets in one call, which uses all cores."""
     targets = sorted({"--lib" if job.target in CRATES else f"--test={job.target}" for job in jobs})
-    command = ("testnet/cargo", "test", "--quiet", "--locked", "--no-run", "--message-format=json-render-diagnostics")
-    result = run(Job("tests", (*command, *targets), group="build"))
-    messages = [json.loads(line) for line in result.output if is_message(line)]
-    result.output = [line for line in result.output if not is_message(line)]
-    built = {it["target"]["name"]: it for it in messages if it.get("executable") and it["profile"]["test"]}
-    return result, [
-        replace(job, command=(built[job.target]["executable"], *job.command), cwd=ROOT / (f"src/{job.target[6:]}" if job.target in CRATES else ""))
-        for job in jobs if not result.failed
-    ]
+    runner = f"target.'cfg(all())'.runner={json.dumps(['sh', '-c', KEEP_BINARY, str(TESTS)])}"
+    return Job("tests", ("testnet/cargo", "test", "--quiet", "--locked", "--config", runner, *targets), group="build")
 
 
-def is_message(line: str) -> bool:
-    return line.startswith('{"reason":')
+def test_binary(target: str) -> Path:
+    return TESTS / target
+
+
+def agent() -> Path:
+    """Returns the binary that testnets run, as testnet/lib.sh does."""
+    profile = (os.environ.get("SKEIN_PROFILE") or "dev").replace("dev", "debug")
+    return Path(os.environ.get("SKEIN_AGENT") or ROOT / "target" / profile / "agent")

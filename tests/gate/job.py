@@ -2,6 +2,7 @@
 
 import contextlib
 import enum
+import math
 import os
 import re
 import select
@@ -17,13 +18,17 @@ ROOT = Path(__file__).resolve().parents[2]
 
 LIBTEST_SUMMARY = re.compile(r"test result: .* (\d+) passed; (\d+) failed")
 LIBTEST_CASE = re.compile(r"test (\S+) (?:- should panic )?\.\.\. (ok|FAILED)(?: <([\d.]+)s>)?")
+LIBTEST_IGNORED = re.compile(r"test (\S+) (?:- should panic )?\.\.\. ignored(?:, (.*))?")
 UNITTEST_CASE = re.compile(r"test\w* \(\w+\.(\S+)\)")
 # A test may print figures between its name and its outcome.
 UNITTEST_OUTCOME = re.compile(r"(?:.* \.\.\. )?(ok|FAIL|ERROR)")
+UNITTEST_SKIPPED = re.compile(r"(?:.* \.\.\. )?skipped (['\"])(.*)\1")
 # The heading of a traceback, also that of a subtest or a fixture.
 UNITTEST_FAILURE = re.compile(r"(?:FAIL|ERROR): (\w+) \(\w+(?:\.(\w+))?")
 UNITTEST_TOO_SLOW = "commands.TooSlow: "
 UNITTEST_SUMMARY = re.compile(r"Ran \d+ tests? in ")
+# A script that lacks a tool says so in such a line, and exits with 0.
+SCRIPT_SKIPPED = re.compile(r"SKIPPED (.*)")
 
 # As a subreaper, tini inherits the agents, engines and containers that a job detaches, so their CPU time counts as the job's.
 SUBREAPER = ("tini", "-s", "-g", "--")
@@ -73,6 +78,10 @@ class Job:
     builds: tuple[str, ...] = ()
     group: str = ""
     cwd: Path = ROOT
+    # Patterns for all files that decide its result. If there are none, inputs.py finds them.
+    reads: tuple[str, ...] = ()
+    # The value of SKEIN_LONG_SEED from which its seeds are derived, if they are new in each run.
+    seed: int | None = None
 
     def __str__(self) -> str:
         return f"{self.group}:{self.name}"
@@ -83,6 +92,12 @@ class Result:
     job: Job
     passed: int = 0
     failed: int = 0
+    # The reason for each test that did not run.
+    skipped: list[str] = field(default_factory=list)
+    # The tests that passed in an earlier run on the same inputs, and did not run now.
+    remembered: int = 0
+    # Why the job has no verdict, such as that the run had no time left for it.
+    left_out: str = ""
     # Whether the test runner reached its end.
     has_summary: bool = False
     failed_tests: list[str] = field(default_factory=list)
@@ -97,8 +112,11 @@ class Result:
     cpu_seconds: float = 0.0
 
 
-def run(job: Job) -> Result:
-    """Runs a job. One that exits with an error, stops early or runs no test counts as one failure at least."""
+def run(job: Job, stop_at: float = math.inf) -> Result:
+    """Runs a job, at most until the monotonic time `stop_at`.
+
+    One that exits with an error, stops early or neither runs nor skips a test counts as one failure at least.
+    """
     result = Result(job)
     started = test_started = time.monotonic()
     test, deadline = job.name, started + MAX_SECONDS[job.lane]
@@ -106,7 +124,7 @@ def run(job: Job) -> Result:
         SUBREAPER + IDLE_PRIORITY * (job.lane is Lane.COMPUTE) + job.command, cwd=job.cwd, env=os.environ | job.env,
         bufsize=0, stdin=subprocess.DEVNULL, stdout=subprocess.PIPE, stderr=subprocess.STDOUT, start_new_session=True,
     ) as process:
-        for line in lines(process, deadline):
+        for line in lines(process, min(deadline, stop_at)):
             if job.format is Format.LIBTEST and not read_libtest(line, result):
                 continue
             result.output.append(line)
@@ -118,14 +136,21 @@ def run(job: Job) -> Result:
                     test_started = time.monotonic()
         _, status, usage = os.wait4(process.pid, 0)
         process.returncode = os.waitstatus_to_exitcode(status)
+    ended = time.monotonic()
     if job.format is Format.EXIT_CODE:
-        result.has_summary, result.passed = True, int(process.returncode == 0)
-    if time.monotonic() > deadline:
+        result.has_summary = True
+        result.skipped = [skip[1] for line in result.output if (skip := SCRIPT_SKIPPED.fullmatch(line))]
+        result.passed = int(process.returncode == 0 and not result.skipped)
+    has_finished = process.returncode == 0 and result.has_summary and (result.passed > 0 or bool(result.skipped))
+    if ended > deadline:
         result.output.append("The job was stopped, since it did not end in time.")
         result.failed += 1
-    elif result.failed == 0 and (process.returncode != 0 or result.passed == 0 or not result.has_summary):
+    elif ended > stop_at or stopping.is_set():
+        # A process that is told to stop can fail for that reason, or exit with 0 before its end.
+        result = Result(job, left_out="it was stopped when the time was up", output=result.output)
+    elif result.failed == 0 and not has_finished:
         result.failed = 1
-    result.seconds, result.cpu_seconds = time.monotonic() - started, usage.ru_utime + usage.ru_stime
+    result.seconds, result.cpu_seconds = ended - started, usage.ru_utime + usage.ru_stime
     return result
 
 
@@ -166,7 +191,10 @@ def read_libtest(line: str, result: Result) -> bool:
         if case[2] == "ok":
             return False
         result.failed_tests.append(case[1])
-    return bool(line) and " ... ignored" not in line and "has been running for over" not in line
+    elif ignored := LIBTEST_IGNORED.fullmatch(line):
+        result.skipped.append(ignored[2] or "no reason is given")
+        return False
+    return bool(line) and "has been running for over" not in line
 
 
 def read_unittest(line: str, result: Result) -> bool:
@@ -178,6 +206,8 @@ def read_unittest(line: str, result: Result) -> bool:
         result.slow_failures.add(result.failed)
     elif UNITTEST_SUMMARY.match(line):
         result.has_summary = True
+    elif skip := UNITTEST_SKIPPED.fullmatch(line):
+        result.skipped.append(skip[2])
     elif outcome := UNITTEST_OUTCOME.fullmatch(line):
         result.passed += outcome[1] == "ok"
         return True

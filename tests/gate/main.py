@@ -1,124 +1,113 @@
-"""Schedules the jobs of a run. `tests/run` is the entry point."""
+"""The command line of a run. `tests/run` is the entry point, and describes it."""
 
+import argparse
+import math
 import os
 import signal
-import subprocess
 import sys
 import time
-from concurrent.futures import Future, ThreadPoolExecutor
-from pathlib import Path
 
-import build
 import groups
-import retries
+import inputs
+import plan
+import records
 import settings
-from job import ROOT, Job, Lane, Result, run, stopping
-from report import has_drawn_seed, show, summarize
+from job import Job, Result
+from report import summarize
+from runner import Runner
 
-# A real-time job uses up to a core, and the compute jobs take what it leaves. More of them would miss deadlines and end no sooner.
-REAL_TIME_JOBS = settings.number("SKEIN_JOBS", min(len(os.sched_getaffinity(0)), 4))
-COMPUTE_JOBS = 2
+BUDGET_MINUTES = settings.number("SKEIN_BUDGET", 15, minimum=0)
 
 
 def main(arguments: list[str]) -> int:
     if arguments == ["parts"]:
         print(*groups.LONG, sep="\n")
         return 0
+    options = parse(arguments)
     try:
-        jobs = groups.select([it for it in arguments if it != "--list"] or list(groups.GATE))
+        required, optional = choose(options)
     except ValueError as error:
         print(error, file=sys.stderr)
         return settings.USAGE_ERROR
-    if "--list" in arguments:
-        print(*jobs, sep="\n")
+    if options.list:
+        print(*required, *(job if options.next else f"{job} (while the budget lasts)" for job in optional), sep="\n")
         return 0
-    started = time.monotonic()
-    print(f"Building and running {len(jobs)} jobs. Each prints its output when it ends.", flush=True)
-    if any(map(has_drawn_seed, jobs)):
+    announce(required + optional)
+    for stop in (signal.SIGINT, signal.SIGTERM, signal.SIGHUP):
+        signal.signal(stop, interrupt)
+    started = time.monotonic() - seconds_since_start()
+    runner = Runner(options.again)
+    try:
+        results = runner.run_all(required)
+        if has_failed(runner.builds() + results):
+            results += [Result(job, left_out="other jobs have failed") for job in optional]
+        else:
+            deadline = started + 60 * (options.next or BUDGET_MINUTES)
+            results += runner.run_until(optional, deadline, confirms_failures=bool(options.next))
+    except KeyboardInterrupt:
+        print("Interrupted. The next run skips the jobs that have passed.", file=sys.stderr)
+        return 130
+    results = runner.builds() + results
+    is_gate = not options.names and not options.next
+    if is_gate and not has_failed(results):
+        records.save_tree(inputs.digests())
+    records.prune()
+    summarize(results, time.monotonic() - started, plan.failing())
+    return int(has_failed(results))
+
+
+def parse(arguments: list[str]) -> argparse.Namespace:
+    parser = argparse.ArgumentParser("./tests/run", add_help=False, allow_abbrev=False)
+    parser.add_argument("names", nargs="*", metavar="GROUP")
+    parser.add_argument("--list", action="store_true")
+    parser.add_argument("--again", action="store_true")
+    parser.add_argument("--next", type=minutes, metavar="MINUTES")
+    options = parser.parse_intermixed_args(arguments)
+    if options.next and options.names:
+        parser.error(f"--next chooses its jobs itself, so leave out {' '.join(options.names)}")
+    return options
+
+
+def minutes(value: str) -> float:
+    try:
+        if 0 < float(value) < math.inf:
+            return float(value)
+    except ValueError:
+        pass
+    raise argparse.ArgumentTypeError(f"{value!r}: expected a number of minutes above 0")
+
+
+def choose(options: argparse.Namespace) -> tuple[list[Job], list[Job]]:
+    """Returns the jobs that must run, and those that run while there is time."""
+    if options.next:
+        return [], plan.longest_ago()
+    return (plan.named(options.names), []) if options.names else plan.gate()
+
+
+def announce(jobs: list[Job]) -> None:
+    print(f"{len(jobs)} jobs. Each that runs prints its output when it ends.", flush=True)
+    if untracked := plan.git("ls-files", "--others", "--exclude-standard").splitlines():
+        print("These files are tested, but not added to git:", *untracked, flush=True)
+    if any(job.seed == groups.DRAWN_SEED for job in jobs):
         print(f"New seeds: SKEIN_LONG_SEED={groups.DRAWN_SEED}", flush=True)
     if groups.SAMPLE > 1 and any("SKEIN_SAMPLE" in job.env for job in jobs):
         print(f"The longest Rust tests run one in {groups.SAMPLE} of their seeds or days. SKEIN_SAMPLE=1 runs all.", flush=True)
-    for stop in (signal.SIGTERM, signal.SIGHUP):
-        signal.signal(stop, signal.default_int_handler)
-    try:
-        results = run_all(jobs, only_changed=arguments == ["quick"])
-    except KeyboardInterrupt:
-        return 130
-    finally:
-        remove_testnets(jobs)
-    summarize(results, time.monotonic() - started)
-    return int(any(result.failed for result in results))
 
 
-def run_all(jobs: list[Job], only_changed: bool = False) -> list[Result]:
-    # Only these threads run jobs, so that the main thread can stop them when it is interrupted.
-    sizes = {Lane.REAL_TIME: REAL_TIME_JOBS, Lane.COMPUTE: COMPUTE_JOBS, Lane.ALONE: 1}
-    lanes = {lane: ThreadPoolExecutor(size) for lane, size in sizes.items()}
-
-    def start(job: Job) -> Future:
-        # The scenarios are files that their binary reads when it runs.
-        may_skip = only_changed and job.target not in ("", "scenarios")
-        return lanes[job.lane].submit(run_if_changed if may_skip else run_and_show, job)
-
-    def alone(work, *arguments):
-        return lanes[Lane.ALONE].submit(work, *arguments).result()
-
-    try:
-        results = [show(alone(build.program, command)) for command in dict.fromkeys(it for job in jobs for it in job.builds)]
-        if any(result.failed for result in results):
-            return results
-        # End-to-end tests need only the agent, so the other tests are built while they wait.
-        early = [job for job in jobs if job.lane is Lane.REAL_TIME and not job.target]
-        started = [start(job) for job in early]
-        ready = {str(job): job for job in jobs if not job.target and job not in early}
-        if unbuilt := [job for job in jobs if job.target]:
-            result, built = alone(build.tests, unbuilt)
-            results.append(show(result))
-            if result.failed:
-                return results + [future.result() for future in started if future.done()]
-            ready |= {str(job): job for job in built}
-        rest = [ready[str(job)] for job in jobs if job not in early]
-        started += [start(job) for job in rest if job.lane is not Lane.ALONE]
-        results += [future.result() for future in started]
-        results += [start(job).result() for job in rest if job.lane is Lane.ALONE]
-        return [alone(retry, result) for result in results]
-    finally:
-        for lane in lanes.values():
-            lane.shutdown(wait=False, cancel_futures=True)
-        stopping.set()
-        for lane in lanes.values():
-            lane.shutdown()
-        stopping.clear()
+def seconds_since_start() -> float:
+    """Returns the time that tests/run has spent before this process."""
+    return max(time.time() - float(os.environ.pop("TESTS_STARTED_AT", time.time())), 0)
 
 
-def run_and_show(job: Job) -> Result:
-    return show(run(job))
+def interrupt(*_: object) -> None:
+    # A second signal, such as the copy that snapshot.py passes on, must not break off the cleanup.
+    for stop in (signal.SIGINT, signal.SIGTERM, signal.SIGHUP):
+        signal.signal(stop, lambda *_: None)
+    raise KeyboardInterrupt
 
 
-def run_if_changed(job: Job) -> Result:
-    """Skips a test binary that has passed since it was last linked."""
-    binary = Path(job.command[0])
-    stamp, linked = binary.with_suffix(".passed"), str(binary.stat().st_mtime_ns)
-    if stamp.exists() and stamp.read_text() == linked:
-        return show(Result(job), "unchanged, not run: ")
-    result = run_and_show(job)
-    if not result.failed:
-        stamp.write_text(linked)
-    return result
-
-
-def retry(first: Result) -> Result:
-    if not retries.gets_second_try(first, retries.LISTED):
-        return first
-    # The whole job runs again, since the tests of a module build on each other.
-    return retries.combine(first, show(run(first.job), "second try: "))
-
-
-def remove_testnets(jobs: list[Job]) -> None:
-    """Takes down the testnets of jobs that were interrupted or crashed."""
-    for job in jobs:
-        if (ROOT / f"testnet/.run-{job.env['SKEIN_TESTNET']}").exists():
-            subprocess.run([ROOT / "testnet/down"], env=os.environ | job.env)
+def has_failed(results: list[Result]) -> bool:
+    return any(result.failed for result in results)
 
 
 if __name__ == "__main__":

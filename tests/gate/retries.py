@@ -22,6 +22,6 @@ def gets_second_try(first: Result, listed: dict[str, dict[str, str]]) -> bool:
 
 def combine(first: Result, second: Result) -> Result:
     return replace(
-        second, retried_tests=list(dict.fromkeys(first.failed_tests)),
+        second, retried_tests=list(dict.fromkeys(first.failed_tests or ["as a whole"])),
         seconds=first.seconds + second.seconds, cpu_seconds=first.cpu_seconds + second.cpu_seconds,
     )

@@ -2,8 +2,13 @@
 
 import os
 import sys
+from pathlib import Path
 
 USAGE_ERROR = 2
+CACHE = Path(os.environ.get("XDG_CACHE_HOME") or Path.home() / ".cache") / "skein"
+# A run works in a temporary copy of this directory.
+CHECKOUT = Path(os.environ.get("SKEIN_TESTED_CHECKOUT") or Path(__file__).resolve().parents[2])
+DIST = CHECKOUT / (os.environ.get("SKEIN_DIST") or "dist")
 
 
 def number(variable: str, default: int, minimum: int = 1) -> int:

@@ -6,16 +6,18 @@ import os
 import signal
 import sys
 import tempfile
+import time
 import unittest
 from dataclasses import replace
 from pathlib import Path
 from unittest import mock
 
 import groups
-import main
+import records
 import report
 import retries
 from job import ROOT, Format, Job, Lane, Result, run
+from runner import Runner as JobRunner
 
 MODULE = """
 import os, pathlib, unittest
@@ -34,13 +36,19 @@ SLOW = "check_bound(self, 'seconds', 9 * is_first, 1)"
 
 
 class Runner(unittest.TestCase):
+    def setUp(self):
+        self.enterContext(mock.patch.object(records, "DIRECTORY", Path(self.enterContext(tempfile.TemporaryDirectory()))))
+        self.enterContext(mock.patch("packages.install"))
+        # The gate sets it for the jobs of a changed area.
+        self.enterContext(mock.patch.dict(os.environ, SKEIN_NO_BOUNDS=""))
+
     def summary(self, listed="pass", unlisted="pass"):
         file = Path(self.enterContext(tempfile.TemporaryDirectory())) / "module.py"
         file.write_text(MODULE.format(listed, unlisted))
         job = Job("module", (sys.executable, str(file)), Format.UNITTEST, Lane.REAL_TIME, {"PYTHONPATH": str(ROOT / "tests/lib")}, group="e2e")
         with mock.patch.dict(retries.LISTED, {"e2e:module": {"Story.test_2": "why"}}), contextlib.redirect_stdout(io.StringIO()) as text:
-            report.summarize(main.run_all([job]), 0)
-        return [line for line in text.getvalue().rpartition("\n\n")[2].splitlines() if not line.startswith(" ")]
+            report.summarize(JobRunner().run_all([job]), 0, [])
+        return [line for line in text.getvalue().rpartition("\n\n")[2].splitlines() if not line.startswith((" ", "Not run"))]
 
     def test_an_unlisted_test_has_one_try(self):
         self.assertEqual(self.summary(unlisted=SLOW), ["FAILED: e2e:module Story.test_3", "2 passed, 1 failed"])
@@ -71,6 +79,10 @@ class Runner(unittest.TestCase):
             with mock.patch("job.GRACE_SECONDS", 0), mock.patch.dict("job.MAX_SECONDS", {Lane.REAL_TIME: 0.5}):
                 result = run(Job("hung", ("sh", "-c", f"trap '{action}' TERM; sleep 600"), lane=Lane.REAL_TIME))
             self.assertEqual((result.failed, result.output[-1]), (1, "The job was stopped, since it did not end in time."))
+
+    def test_a_job_that_is_stopped_for_time_neither_passes_nor_fails(self):
+        result = run(Job("late", ("sh", "-c", "trap 'exit 0' TERM; sleep 600 & wait")), stop_at=time.monotonic() + 0.3)
+        self.assertEqual((result.passed, result.failed, bool(result.left_out)), (0, 0, True))
 
     def test_an_early_exit_is_a_failure(self):
         self.assertEqual(self.summary(listed="os._exit(0)")[-1], "1 passed, 1 failed")

@@ -1,6 +1,7 @@
 """Runs commands, waits for what comes of them, and does things at once."""
 
 import contextlib
+import os
 import re
 import subprocess
 import threading
@@ -62,6 +63,9 @@ class TooSlow(AssertionError):
 
 def check_bound(test, what, value, limit):
     """Checks a figure that grows on a busy machine. The test goes on after a miss, so that its other checks run on the first try."""
+    if os.environ.get("SKEIN_NO_BOUNDS"):
+        print(f"{what}: {value:.2f}; `full` checks that it is below {limit}")
+        return
     with test.subTest(what):
         if value >= limit:
             raise TooSlow(f"{what}: {value:.2f} is not below {limit}")

@@ -1,0 +1,92 @@
+"""Chooses the jobs of the gate and of `--next`."""
+
+import hashlib
+import os
+import subprocess
+import tomllib
+from dataclasses import replace
+from pathlib import Path
+
+import areas
+import groups
+import inputs
+import records
+import settings
+from job import Job
+
+# The longest job that joins the gate after a failure.
+MAX_JOINING_SECONDS = 180
+DURATIONS: dict[str, dict[str, int]] = tomllib.loads(Path(__file__).with_name("durations.toml").read_text())
+
+
+def named(names: list[str]) -> list[Job]:
+    """Selects jobs. One that is failing gets the seed on which it failed, since a pass on another would prove nothing."""
+    jobs = groups.select(names)
+    if os.environ.get("SKEIN_LONG_SEED"):
+        return jobs
+    seeds = [records.history(job).seed for job in jobs]
+    return [job if seed is None else groups.select([str(job)], seed)[0] for job, seed in zip(jobs, seeds, strict=True)]
+
+
+def outside_gate() -> list[Job]:
+    in_gate = {str(job) for job in groups.select(groups.GATE)}
+    return [job for job in named(["full", "long"]) if str(job) not in in_gate]
+
+
+def failing() -> list[Job]:
+    return [job for job in outside_gate() if records.history(job).is_failing]
+
+
+def gate() -> tuple[list[Job], list[Job]]:
+    """Returns the jobs that the gate must run, and in order those that it runs while its budget lasts."""
+    required = groups.select(groups.GATE) + [job for job in failing() if records.history(job).joins_gate]
+    skipped = {str(job) for job in required + failing()}
+    changed = areas.jobs(changed_files())
+    return required, [replace(job, env=job.env | groups.WITHOUT_BOUNDS) for job in changed if str(job) not in skipped]
+
+
+def changed_files() -> list[str]:
+    """Compares with the most similar tree that has passed the gate here. If none has, the last commit and later edits count."""
+    present = inputs.digests().items()
+    differences = [sorted({path for path, _ in present ^ passed.items()}) for passed in records.passed_trees()]
+    if differences:
+        return min(differences, key=len)
+    return git("diff", "--name-only", "--no-renames", "HEAD~").splitlines()
+
+
+def longest_ago() -> list[Job]:
+    """Orders the jobs outside the gate by their last verdict. Among those without one, `full` comes first."""
+    # Machines that start with an empty cache then take other jobs for each commit.
+    commit = git("rev-parse", "HEAD")
+
+    def order(job: Job) -> tuple:
+        return records.history(job).judged_at, job.group in groups.LONG, hashlib.sha256(f"{commit}{job}".encode()).digest()
+
+    return sorted(outside_gate(), key=order)
+
+
+def seconds(job: Job) -> float:
+    """Estimates a job's time: from its last run here, or else from durations.toml."""
+    measured = records.history(job).seconds
+    listed = DURATIONS.get(job.group, {})
+    return listed.get(job.name, listed.get("default", DURATIONS["default"]["default"])) if measured is None else measured
+
+
+def build_seconds(build: Job) -> float:
+    """Estimates a build's time. All but the packages are kept, so only their first build counts."""
+    if build.name in groups.PACKAGES.values():
+        return 0 if os.environ.get("SKEIN_DIST") else DURATIONS["build"]["package"]
+    if build.name == groups.AGENT or records.history(build).judged_at:
+        return 0
+    return DURATIONS["build"]["default"]
+
+
+def may_join_gate(job: Job, failed_after: float) -> bool:
+    return groups.has_gate_tools(job) and max(seconds(job), failed_after) <= MAX_JOINING_SECONDS
+
+
+def git(*arguments: str) -> str:
+    """Returns git's output in the checkout, or nothing if that is no repository."""
+    if not (settings.CHECKOUT / ".git").exists():
+        return ""
+    return subprocess.run(("git", "--no-optional-locks", *arguments), cwd=settings.CHECKOUT, capture_output=True, text=True).stdout

@@ -1,4 +1,4 @@
-# A push runs the gate. A pipeline schedule, which you create in the project for each night, runs the parts of `long`.
+# A push runs `full`. A pipeline schedule, which you create in the project for each night, runs the parts of `long`.
 # A tag vVERSION becomes a generic package of the project. That needs the variables that CONTRIBUTING.md lists,
 # and a privileged runner with Linux 6.7 or newer.
 include: tests/ci/gitlab.yml
@@ -6,8 +6,10 @@ include: tests/ci/gitlab.yml
 default:
   image: rust:1.95-bookworm
 
-gate:
+full:
   extends: .tests
+  variables:
+    PART: full
   interruptible: true
   rules:
     - if: $CI_PIPELINE_SOURCE == "push" && $CI_COMMIT_BRANCH

@@ -1,4 +1,4 @@
-# Runs the gate on a push, or one part of `long` for nightly.yml.
+# Runs `full` on a push, or one part of `long` for nightly.yml.
 name: tests
 on:
   push:
@@ -11,21 +11,20 @@ permissions:
   contents: read
 jobs:
   run:
-    name: ${{ inputs.part || 'gate' }}
+    name: ${{ inputs.part || 'full' }}
     runs-on: ubuntu-latest
-    # A part may have to build releases or packages first.
-    timeout-minutes: ${{ inputs.part && 180 || 90 }}
+    timeout-minutes: 180
     container:
       image: rust:1.95-bookworm
       # Tests wait for killed agents to be reaped, and Docker's overlay driver does not work on the container's own overlay.
-      options: --privileged --init --volume /tmp --shm-size 1g
+      options: --privileged --init --volume /tmp --volume /var/tmp --shm-size 1g
     env:
-      PART: ${{ inputs.part }}
+      PART: ${{ inputs.part || 'full' }}
       CARGO_INCREMENTAL: "0"
       XDG_CACHE_HOME: /var/cache
       CACHED: |
         /usr/local/cargo/registry
-        /var/cache/skein/target
+        /var/cache/skein/build/cargo
         /var/cache/skein/released/*/agent
     steps:
       - uses: actions/checkout@v4
@@ -36,11 +35,11 @@ jobs:
         uses: actions/cache/restore@v4
         with:
           path: ${{ env.CACHED }}
-          key: rust-1.95/${{ inputs.part || 'gate' }}/${{ hashFiles('Cargo.lock', 'Cargo.toml', 'testnet/released') }}
+          key: rust-1.95/${{ inputs.part || 'full' }}/${{ hashFiles('Cargo.lock', 'Cargo.toml', 'testnet/released') }}
           restore-keys: |
-            rust-1.95/${{ inputs.part || 'gate' }}/
-            rust-1.95/gate/
-      - run: ./tests/run ${PART:+"$PART"}
+            rust-1.95/${{ inputs.part || 'full' }}/
+            rust-1.95/full/
+      - run: ./tests/run "$PART"
       - run: tests/ci/trim-cache
       - if: steps.cache.outputs.cache-hit != 'true'
         uses: actions/cache/save@v4

@@ -1,4 +1,4 @@
-# The job that runs the gate, or the part of `long` that PART names. It needs a privileged runner.
+# The job that runs what PART names: `full`, or a part of `long`. It needs a privileged runner.
 .tests:
   image: rust:1.95-bookworm
   timeout: 3h
@@ -12,7 +12,7 @@
     key:
       prefix: tests-$PART
       files: [Cargo.lock, Cargo.toml]
-    paths: [.cache/skein/target, .cache/skein/released/*/agent]
+    paths: [.cache/skein/build/cargo, .cache/skein/released/*/agent]
     when: always
   script:
     - tests/ci/refuse-signing-key
@@ -20,7 +20,7 @@
     - unset SKEIN_RELEASE_KEY
     - tests/ci/prepare
     # Docker's overlay driver does not work on the container's own overlay.
-    - mkdir -p .cache/tmp && chmod 1777 .cache/tmp && mount --bind .cache/tmp /tmp
+    - mkdir -p .cache/tmp && chmod 1777 .cache/tmp && mount --bind .cache/tmp /tmp && mount --bind .cache/tmp /var/tmp
     # Tests wait for killed agents to be reaped.
     - tini -s -- ./tests/run $PART
   after_script:

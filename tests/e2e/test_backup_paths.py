@@ -451,9 +451,7 @@ class Csi(Case):
 class Faults(Case):
     def assert_only_hogs_failed(self, schedule, text, victims, hogs):
         newest = schedule.generations()[-1]
-        # Images come after all claims, and an export may outlast the first round.
-        failed = [it for it in newest["failed"] if not it["name"].startswith("@image")]
-        self.assertEqual(sorted(f"{it['namespace']}/{it['name']}" for it in failed), hogs, text)
+        self.assertEqual(sorted(f"{it['namespace']}/{it['name']}" for it in newest["failed"]), hogs, text)
         self.assertFalse(newest["provisional"], text)
         for hog in hogs:
             self.assertIn(hog, text)

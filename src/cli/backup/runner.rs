@@ -57,7 +57,9 @@ fn back_up(dir: &Path, input: &Input, outcome: &mut Outcome) -> anyhow::Result<(
     let repository = &opened.repository;
     let saved = repository.begin(&owner, time).and_then(|backup| {
         let (state, contents) = (state_files(state, input), &mut contents);
-        Saving { dir, input, state, repository, location, backup, baseline, deadline, contents, outcome }.run()
+        let failures = status.failures;
+        Saving { dir, input, state, repository, location, backup, baseline, deadline, failures, contents, outcome }
+            .run()
     });
     match saved {
         Ok(generation) => (outcome.generation, outcome.is_partial) = (Some(generation.id), generation.partial),

@@ -40,6 +40,8 @@ pub struct Saving<'a> {
     pub baseline: Baseline,
     /// The end of the time for data.
     pub deadline: Instant,
+    /// The number of runs that have failed in a row before this one.
+    pub failures: u32,
     pub contents: &'a mut Contents,
     pub outcome: &'a mut Outcome,
 }
@@ -74,7 +76,7 @@ impl Saving<'_> {
             is_claim: matches!(data, Data::Volume(_)),
             stored_bytes: self.backup.stored_bytes(claim).1,
         };
-        let mut shares = Shares::new(items.iter().map(share).collect());
+        let mut shares = Shares::new(items.iter().map(share).collect(), self.failures);
         let with_hooks = items.iter().filter(|item| !matches!(item.data, Data::Image(_)));
         let with_hooks = BTreeSet::from_iter(with_hooks.map(|item| item.claim.namespace.clone()));
         while let Some(step) = shares.next(self.time_left(), self.repository.free_bytes()) {

@@ -1,6 +1,6 @@
 //! Saves the images that no registry has, each in a snapshot of its own.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::fmt;
 use std::io::{self, Cursor, Read};
 use std::path::{Path, PathBuf};
@@ -49,10 +49,13 @@ pub fn plan(
     out: &mut Vec<String>,
     unsaved: &mut Vec<String>,
 ) -> Vec<Planned> {
-    let agent = LocalClient { socket: socket(dir), deadline: Instant::now() + MAX_SURVEY_TIME.min(time_left / 8) };
+    let survey_time = MAX_SURVEY_TIME.min(time_left / 8);
+    let agent = LocalClient { socket: socket(dir), deadline: Instant::now() + survey_time };
+    let half_time = Instant::now() + survey_time / 2;
     let mut planner = Planner { backup, planned: Vec::new(), warnings: BTreeMap::new() };
     let pushed = agent.pushed().inspect_err(|why| out.push(format!("failed to list the pushed images: {why}")));
-    for wanted in wanted(objects, &pushed.unwrap_or_default()) {
+    let mut unasked = VecDeque::from(wanted(objects, &pushed.unwrap_or_default()));
+    while let Some(wanted) = take_next(&mut unasked, Instant::now() >= half_time) {
         if wanted.name.starts_with("sha256:") {
             planner.warn(&wanted.name, "not saved, because an ID stands for an image on one node only".into());
             continue;
@@ -78,6 +81,16 @@ pub fn plan(
         out.push(format!("image {listed}{}: {why}", more.unwrap_or_default()));
     }
     planner.planned
+}
+
+/// Takes the next name to ask about. A survey that `is_late` draws it, or slow names would keep the same others out of
+/// every backup.
+fn take_next<T>(unasked: &mut VecDeque<T>, is_late: bool) -> Option<T> {
+    if is_late && !unasked.is_empty() {
+        unasked.swap_remove_back(rand::random_range(0..unasked.len()))
+    } else {
+        unasked.pop_front()
+    }
 }
 
 struct Planner<'a> {

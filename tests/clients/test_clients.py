@@ -27,7 +27,7 @@ from api import Administrator, Api  # noqa: E402
 from commands import at_once, check_bound, eventually, sh  # noqa: E402
 from installed import install, npm, pip, place  # noqa: E402
 from testnet import (CACHE, NODES, RUN, all_ready, at, boot, fetch, get, is_ready, kubectl, kubectl_said, leader, next_leader,  # noqa: E402
-                     on, on_said, ready_nodes, testnet)
+                     on, on_said, ready_nodes, testnet, wait_until_seen)
 
 
 PYTHON_CLIENT_LIST = HERE / "python/kubernetes.txt"
@@ -49,9 +49,8 @@ def setUpModule():
 def namespace(name):
     """Makes a namespace that every node shows, with its account."""
     kubectl("create", "namespace", name)
-    for node in NODES:
-        eventually(f"the account of {name} at {node}",
-                   lambda n=node: kubectl(*at(n), "-n", name, "get", "serviceaccount", "default"))
+    wait_until_seen("namespace", name)
+    wait_until_seen("-n", name, "serviceaccount", "default")
 
 
 def open_shop(namespace):
@@ -252,7 +251,7 @@ class Python(unittest.TestCase):
         self.assertEqual((node.spec.provider_id, node.spec.taints or []), ("test://3", []))
         kubectl("-n", "python", "rollout", "status", "deployment/shop", "--timeout=60s")
         kubectl("-n", "python", "expose", "service/shop", "--name=cloud", "--type=LoadBalancer", "--port=80")
-        eventually("n2 to have the Service", lambda: get(*at("n2"), "-n", "python", "service", "cloud"))
+        wait_until_seen("-n", "python", "service", "cloud", readers=["n2"])
         core.patch_namespaced_service_status("cloud", "python", {"status": {"loadBalancer": {"ingress": [{"ip": "203.0.113.7"}]}}})
         eventually("its address to answer", lambda: fetch("n2", "http://203.0.113.7/", timeout=1)[0] == 0)
         status = core.read_namespaced_service("cloud", "python").status

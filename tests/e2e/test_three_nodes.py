@@ -18,7 +18,7 @@ import agents  # noqa: E402
 from commands import check_bound, eventually, listening, said, sh  # noqa: E402
 from testnet import (AGENT, KUBECTL, NAME, NODES, RUN, Prober, address, all_ready, at, boot, container_of, create, docker, fetch,  # noqa: E402
                      function, get, identity, is_ready, kubectl, kubectl_said, leader, next_leader, on, on_said, pods,
-                     ready_nodes, restarts, settled, started, testnet)
+                     ready_nodes, restarts, settled, started, testnet, wait_until_seen)
 
 NODE_PORT = 30080
 # Seconds from the cut to the replicas running elsewhere: 2 until unreachable, 5 more until lost, and a start.
@@ -195,7 +195,7 @@ class Story(unittest.TestCase):
         victim = next(p for p in originals.values() if p["spec"]["nodeName"] == "n3")
         ip, home = vip(), address("n3")
         create(apiVersion="v1", kind="ConfigMap", metadata={"name": "shared"}, data={"zero": "0"})
-        eventually("it on n3", lambda: "shared" in names("n3", "configmaps"), seconds=5)
+        wait_until_seen("configmap", "shared", readers=["n3"], seconds=5)
         probers = [Prober(node, [f"{ip}:80", f"{address(node)}:{NODE_PORT}"], timeout=5000) for node in ("n1", "n2")]
         time.sleep(0.5)
         testnet("cut", "n3")

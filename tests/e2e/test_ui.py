@@ -11,7 +11,7 @@ sys.path.insert(0, str(Path(__file__).resolve().parents[1] / "lib"))
 from browser import CONTROL, ENTER, Browser  # noqa: E402
 from commands import eventually, said, sh  # noqa: E402
 from testnet import (  # noqa: E402
-    AGENT, ROOT, RUN, boot, create, function, get, kubectl, kubectl_said, on, on_said, settled, started, testnet,
+    AGENT, ROOT, RUN, boot, create, function, get, kubectl, kubectl_said, on, on_said, settled, started, testnet, wait_until_seen,
 )
 
 PORT = 7843
@@ -247,7 +247,7 @@ class Ui(unittest.TestCase):
         browser = self.log_in(link("--context=n2"))
         # Once the UI has had its port, a Service does not get it.
         kubectl("expose", "deployment/talk", "--name=usurper", "--type=LoadBalancer", f"--port={PORT}")
-        eventually("the Service at n2", lambda: get("--context=n2", "service", "usurper"))
+        wait_until_seen("service", "usurper", readers=["n2"])
         testnet("kill", "n2")
         browser.wait("Offline", "#offline")
         squat = f"import socket, time; s = socket.create_server(('', {PORT})); print(flush=True); time.sleep(600)"

@@ -11,7 +11,7 @@ from pathlib import Path
 sys.path.insert(0, str(Path(__file__).resolve().parents[1] / "lib"))
 from commands import at_once, eventually  # noqa: E402
 from testnet import (NODES, ROOT, Prober, address, at, boot, create, fetch, get, is_ready, kubectl, kubectl_said,  # noqa: E402
-                     pods, testnet)
+                     pods, testnet, wait_until_seen)
 
 MANIFESTS = ROOT / "testnet/manifests"
 HERE = ("-n", "workloads")
@@ -26,8 +26,8 @@ def setUpModule():
     # What takes its time begins now, each at another node.
     kubectl(*at("n1"), "apply", "-f", MANIFESTS / "node-exporter.yaml")
     unittest.addModuleCleanup(kubectl, "delete", "--ignore-not-found", "-f", MANIFESTS / "node-exporter.yaml", timeout=90)
+    wait_until_seen("namespace", "workloads")
     for node, name in (("n2", "store"), ("n3", "nightly")):
-        eventually(f"the namespace at {node}", lambda n=node: kubectl(*at(n), "get", "namespace", "workloads"))
         # The nightly job must not be due during the tests, at whatever hour they run.
         manifest = (MANIFESTS / f"{name}.yaml").read_text().replace("30 3 * * *", f"30 {(time.gmtime().tm_hour + 12) % 24} * * *")
         kubectl(*at(node), *HERE, "apply", "-f", "-", stdin=manifest)

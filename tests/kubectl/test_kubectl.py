@@ -16,7 +16,7 @@ from pathlib import Path
 
 sys.path.insert(0, str(Path(__file__).resolve().parents[1] / "lib"))
 from commands import eventually, listening, said, sh  # noqa: E402
-from testnet import NODES, RUN, at, boot, is_ready, testnet  # noqa: E402
+from testnet import NODES, RUN, at, boot, is_ready, testnet, wait_until_seen  # noqa: E402
 
 FIXTURES = Path(__file__).with_name("fixtures")
 GROUP = "widgets.example.com"
@@ -37,8 +37,7 @@ class Kubectl:
         cls.turn = itertools.cycle(NODES)
         cls.base = [str(RUN / "bin" / cls.binary), "--kubeconfig", str(RUN / "kubeconfig")]
         sh(*cls.base, "create", "namespace", cls.namespace)
-        for node in NODES:
-            eventually(f"the namespace at {node}", lambda n=node: sh(*cls.base, *at(n), "get", "namespace", cls.namespace))
+        wait_until_seen("namespace", cls.namespace)
         eventually("its account", lambda: sh(*cls.base, "-n", cls.namespace, "get", "serviceaccount", "default"))
         sh(*cls.base, "-n", cls.namespace, "apply", "-f", str(FIXTURES / "shop.yaml"))
         sh(*cls.base, "-n", cls.namespace, "rollout", "status", "deployment/shop", "--timeout=90s", timeout=100)

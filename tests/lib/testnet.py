@@ -93,6 +93,28 @@ def get(*args):
     return endpoint.get(KUBECTL[0], RUN / "kubeconfig", args) or json.loads(kubectl("get", *args, "-o", "json"))
 
 
+def wait_until_seen(*what, writer="n1", readers=NODES, seconds=30):
+    """Waits until `readers` have seen what `writer` has written to an object, which `what` names as for `get`.
+
+    Only the node that took a write is sure to return it at once. The status is not compared, since it arrives separately."""
+
+    def written(node):
+        found = get(*at(node), *what)
+        # Each node assigns its own versions.
+        del found["metadata"]["resourceVersion"]
+        found.pop("status", None)
+        return found
+
+    def is_seen(reader):
+        # The writer is asked each time, since a controller may change the object too.
+        theirs, ours = written(reader), written(writer)
+        assert theirs == ours, f"{theirs} instead of {ours}"
+        return True
+
+    for reader in readers:
+        eventually(f"{reader} to see {' '.join(what)} as {writer} does", lambda reader=reader: is_seen(reader), seconds)
+
+
 def address(name="n1", node="n1"):
     """A node's address, as one node shows it."""
     return get(*at(node), "node", name)["status"]["addresses"][0]["address"]

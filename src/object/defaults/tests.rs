@@ -231,10 +231,26 @@ fn wrongly_typed_values_are_left_alone() {
             json!([]),
             json!({"spec": 1}),
             json!({"spec": {"containers": {}, "template": [], "ports": [1], "type": 5, "volumes": [null]}}),
+            json!({"type": 5, "spec": {"replicas": "two", "strategy": "x", "restartPolicy": 1, "sessionAffinity": []}}),
+            json!({"spec": {"containers": [{"imagePullPolicy": 1, "resources": [], "livenessProbe": {"periodSeconds": "x"}}]}}),
             json!({"metadata": [], "stringData": {"a": 1}, "status": "x"}),
         ] {
-            defaulted(kind, malformed);
+            let after = defaulted(kind, malformed.clone());
+            assert!(is_kept(&malformed, &after), "{}: {malformed} became {after}", kind.plural);
         }
+    }
+}
+
+/// Returns whether `after` differs from `before` only by added fields.
+fn is_kept(before: &Value, after: &Value) -> bool {
+    match (before, after) {
+        (Value::Object(before), Value::Object(after)) => {
+            before.iter().all(|(name, value)| after.get(name).is_some_and(|it| is_kept(value, it)))
+        }
+        (Value::Array(before), Value::Array(after)) => {
+            before.len() == after.len() && before.iter().zip(after).all(|(before, after)| is_kept(before, after))
+        }
+        _ => before == after,
     }
 }
 

@@ -5,8 +5,8 @@
 //! cargo test --test sim                       the default seeds
 //! SKEIN_SEEDS=1000 cargo test --test sim      more seeds
 //! SKEIN_FIRST_SEED=500 cargo test --test sim  other seeds
-//! SKEIN_SEED=42 cargo test --test sim replay -- --nocapture
-//! SKEIN_NODES=1 SKEIN_SEED=42 cargo test --test sim replay -- --nocapture
+//! SKEIN_SEED=42 cargo test --test sim replay -- --ignored --nocapture
+//! SKEIN_NODES=1 SKEIN_SEED=42 cargo test --test sim replay -- --ignored --nocapture
 //! ```
 //!
 //! Each run creates a cluster, joins the other nodes and injects faults. Then all faults stop, and all nodes must
@@ -142,8 +142,9 @@ fn every_invariant_catches_its_planted_bug() {
 }
 
 #[test]
+#[ignore = "replays the seed in SKEIN_SEED"]
 fn replay() {
-    let Some(seed) = seeds::replayed() else { return };
+    let seed = seeds::replayed().expect("SKEIN_SEED names the seed");
     // Interleave the nodes' logs with the trace.
     tracing_subscriber::fmt().with_max_level(tracing::Level::DEBUG).with_ansi(false).without_time().init();
     let nodes = seeds::number("SKEIN_NODES").and_then(|count| usize::try_from(count).ok());

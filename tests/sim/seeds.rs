@@ -36,7 +36,7 @@ pub fn check_all_seeds(settings: &str, default_seeds: u64, counted: &[&str], mut
         if let Err(broken) = outcome.result {
             panic!(
                 "seed {seed}: {broken}\nreplay: {settings}SKEIN_SEED={seed} cargo test --test sim replay -- \
-                 --nocapture"
+                 --ignored --nocapture"
             );
         }
         for (what, n) in outcome.counts {

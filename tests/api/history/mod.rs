@@ -5,8 +5,8 @@
 //! * a watch from a version that this process has not issued expires, so that the client lists again.
 //!
 //! ```text
-//! cargo test --test api history                                  the default seeds
-//! SKEIN_SEED=42 cargo test --test api history::replay            one seed
+//! cargo test --test api history                                       the default seeds
+//! SKEIN_SEED=42 cargo test --test api history::replay -- --ignored    one seed
 //! ```
 
 mod run;
@@ -53,7 +53,8 @@ async fn runs(seeds: u64) -> Counts {
     for seed in crate::sample::seeds(seeds) {
         let of_run = run(seed, None).await;
         let of_run = of_run.unwrap_or_else(|violation| {
-            panic!("seed {seed}: {violation}\nreplay: SKEIN_SEED={seed} cargo test --test api history::replay")
+            let replay = format!("SKEIN_SEED={seed} cargo test --test api history::replay -- --ignored");
+            panic!("seed {seed}: {violation}\nreplay: {replay}")
         });
         of_run.into_iter().for_each(|(what, n)| *counts.entry(what).or_default() += n);
         *counts.entry("runs").or_default() += 1;
@@ -94,7 +95,8 @@ async fn injected_bugs_are_detected() {
 }
 
 #[tokio::test]
+#[ignore = "replays the seed in SKEIN_SEED"]
 async fn replay() {
-    let Some(seed) = crate::sample::number("SKEIN_SEED") else { return };
+    let seed = crate::sample::number("SKEIN_SEED").expect("SKEIN_SEED names the seed");
     println!("{:?}", run(seed, None).await.unwrap_or_else(|violation| panic!("seed {seed}: {violation}")));
 }

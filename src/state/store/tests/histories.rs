@@ -4,6 +4,8 @@
 //! Users on 3 to 5 replicas create, patch, delete and re-create objects of several kinds, each based on their own
 //! replica's state. Records arrive late and in any order. Occasionally all replicas sync and a leader resolves
 //! conflicts. Every write would pass API validation, so the merged results must be valid too.
+//!
+//! `SKEIN_HISTORY=42 cargo test -p skein-state histories::replay -- --ignored` runs one seed.
 
 use std::collections::BTreeMap;
 
@@ -501,7 +503,8 @@ fn long_histories_converge() {
 }
 
 #[test]
+#[ignore = "replays the seed in SKEIN_HISTORY"]
 fn replay() {
-    let Some(seed) = std::env::var("SKEIN_HISTORY").ok().and_then(|s| s.parse().ok()) else { return };
+    let seed = sample::number("SKEIN_HISTORY").expect("SKEIN_HISTORY names the seed");
     histories(seed..seed + 1);
 }

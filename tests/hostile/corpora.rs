@@ -90,16 +90,17 @@ fn every_target_is_built_by_cargo_fuzz() {
 }
 
 #[test]
-fn update_regenerates_seeds() {
-    if std::env::var_os("UPDATE").is_none() {
-        return;
-    }
+fn seeds_can_be_generated() {
+    let is_update = std::env::var_os("UPDATE").is_some();
     for (target, seeds) in seeds() {
+        assert!(!seeds.is_empty(), "{target} has no seed");
         let dir = corpus(target);
-        fs::create_dir_all(&dir).unwrap();
         for (n, seed) in seeds.into_iter().enumerate() {
             assert!(target != "journal" || skein_disk::registry::fuzz(&seed) > 0, "the journal seed is readable");
-            fs::write(dir.join(format!("seed{n:02}")), seed).unwrap();
+            if is_update {
+                fs::create_dir_all(&dir).unwrap();
+                fs::write(dir.join(format!("seed{n:02}")), seed).unwrap();
+            }
         }
     }
 }

@@ -1,6 +1,7 @@
 """Manifests written for k3s: the classes that it preinstalls, Traefik's annotations, Middlewares and IngressRoutes, and HelmChart.
 
-With SKEIN_TRAEFIK set to a Traefik 3 binary, that must pass the table of cases too, configured as k3s configures it.
+With SKEIN_LONG, Traefik must pass the table of cases too, configured as k3s configures it. It comes from conda-forge, unless
+SKEIN_TRAEFIK names a Traefik 3 binary.
 """
 
 import base64
@@ -21,14 +22,15 @@ import gateways
 import pki
 import wire
 from case import Reply, Request, ingress, path, secret
-from commands import eventually
-from testnet import RUN, boot, get, kubectl, kubectl_said, on
+from commands import eventually, sh
+from testnet import ROOT, RUN, boot, get, kubectl, kubectl_said, on
 from traffic import host, lan, listed, within
 
 PREFIX = "traefik.ingress.kubernetes.io/"
 USERS = "ann:{SHA}" + base64.b64encode(hashlib.sha1(b"open").digest()).decode()
 LOGIN = {"Authorization": "Basic " + base64.b64encode(b"ann:open").decode()}
-TRAEFIK = os.environ.get("SKEIN_TRAEFIK")
+OWN_TRAEFIK = os.environ.get("SKEIN_TRAEFIK")
+TRAEFIK = (OWN_TRAEFIK,) if OWN_TRAEFIK else (ROOT / "tests/lib/conda-tool", "traefik", "3.7.1")
 
 
 @dataclass
@@ -221,8 +223,10 @@ def start_traefik():
     flags = [f"--providers.file.filename={RUN}/traefik.yaml", "--entrypoints.web.address=:80", "--entrypoints.websecure.address=:443",
              "--entrypoints.websecure.http.tls=true", f"--entrypoints.web.forwardedHeaders.trustedIPs={gateways.words['proxy']}",
              "--global.checknewversion=false"]
+    # This fetches it, which the testnet's hosts cannot.
+    sh(*TRAEFIK, "version", timeout=900)
     with within(host("lab")):
-        process = subprocess.Popen([TRAEFIK, *flags])
+        process = subprocess.Popen([*TRAEFIK, *flags])
     unittest.addModuleCleanup(process.wait)
     unittest.addModuleCleanup(process.terminate)
     eventually("Traefik", lambda: send("plain", gateway="traefik").status == 200)
@@ -249,10 +253,10 @@ class Habits(unittest.TestCase):
         # Traefik 3.7.1 passes the resulting `/../secret` on.
         self.assertEqual(send("strip", Request("/a../secret")).status, 400)
 
-    if TRAEFIK:
-        def test_1_traefik_agrees(self):
-            start_traefik()
-            self.run_cases("traefik")
+    @unittest.skipUnless(OWN_TRAEFIK or os.environ.get("SKEIN_LONG"), "part of `long`")
+    def test_1_traefik_agrees(self):
+        start_traefik()
+        self.run_cases("traefik")
 
     def test_2_entry_points_and_string_prefixes(self):
         apply(routed("pair", entrypoints="web", middlewares="default-scheme-0@kubernetescrd"),

@@ -1,11 +1,14 @@
 """Compares `agent compose config` with `docker-compose config`, which is the judge of what a file means.
 
-SKEIN_SEEDS is the number of generated projects. SKEIN_COMPOSE_DIRS lists directories, separated by colons, whose Compose
-files are compared too. SKEIN_DOCKER_COMPOSE names the judge; without it, it comes from conda-forge.
+SKEIN_SEEDS is the number of generated projects. The Compose files in the manual and in the end-to-end tests are compared too, or
+else those in the directories that SKEIN_COMPOSE_DIRS lists, separated by colons.
+SKEIN_DOCKER_COMPOSE names the judge; without it, it comes from conda-forge.
 """
 
+import ast
 import json
 import os
+import re
 import subprocess
 import sys
 import tempfile
@@ -16,7 +19,7 @@ HERE = Path(__file__).resolve().parent
 sys.path[:0] = [str(HERE.parent / "lib"), str(HERE.parent / "clients")]
 import generate
 from installed import conda, install, place
-from testnet import AGENT
+from testnet import AGENT, ROOT
 
 SEEDS = int(os.environ.get("SKEIN_SEEDS") or 300)
 DIRS = [Path(name).resolve() for name in os.environ.get("SKEIN_COMPOSE_DIRS", "").split(":") if name]
@@ -29,7 +32,7 @@ def setUpModule():
     if not os.environ.get("SKEIN_DOCKER_COMPOSE"):
         install(conda, LISTED)
     if not os.environ.get("SKEIN_AGENT"):
-        subprocess.run([HERE.parents[1] / "testnet/build"], check=True)
+        subprocess.run([ROOT / "testnet/build"], check=True)
 
 
 def run(program, folder, args):
@@ -48,6 +51,24 @@ def differences(theirs, ours, path=""):
         keys = sorted({*theirs, *ours})
         return [line for key in keys for line in differences(theirs.get(key, ...), ours.get(key, ...), f"{path}/{key}")]
     return [] if theirs == ours else [f"{path}: Compose has {theirs!r:.400}, Skein {ours!r:.400}"]
+
+
+def own_texts():
+    """Yields the YAML blocks of the manual and the strings of the end-to-end tests, each after its file."""
+    for page in [ROOT / "README.md", *sorted(ROOT.glob("docs/**/*.md"))]:
+        yield from ((page, text) for text in re.findall(r"(?ms)^```yaml\n(.*?)^```", page.read_text()))
+    for module in sorted(ROOT.glob("tests/e2e/*.py")):
+        constants = (node.value for node in ast.walk(ast.parse(module.read_text())) if isinstance(node, ast.Constant))
+        yield from ((module, text) for text in constants if isinstance(text, str))
+
+
+def write_own_projects(directory):
+    """Writes the Compose files among `own_texts`, each into a directory of its own. Some are only fragments, which Compose refuses."""
+    for number, (source, text) in enumerate(it for it in own_texts() if re.search(r"(?m)^services:", it[1])):
+        project = directory / f"{source.stem.lower()}-{number}"
+        project.mkdir()
+        (project / "compose.yaml").write_text(text)
+    return directory
 
 
 class Config(unittest.TestCase):
@@ -70,10 +91,10 @@ class Config(unittest.TestCase):
                 self.assertFalse(differences(again, ours), "in the printed YAML")
         self.assertGreaterEqual(accepted, SEEDS * 0.7)
 
-    @unittest.skipUnless(DIRS, "SKEIN_COMPOSE_DIRS is not set")
     def test_99_percent_of_the_files_that_compose_accepts_mean_the_same(self):
+        directories = DIRS or [write_own_projects(Path(self.enterContext(tempfile.TemporaryDirectory())))]
         accepted = equal = 0
-        for file in sorted(file for folder in DIRS for file in folder.rglob("*compose*.y*ml") if file.is_file()):
+        for file in sorted(file for folder in directories for file in folder.rglob("*compose*.y*ml") if file.is_file()):
             args = ["-f", file.name, "--profile", "*", "config"]
             theirs, ours = model(JUDGE, file.parent, args), model(OURS, file.parent, args)
             found = [] if isinstance(theirs, str) and isinstance(ours, str) else differences(theirs, ours)

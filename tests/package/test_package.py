@@ -1,9 +1,10 @@
 """The x86_64 package, installed on a fresh Debian that cannot see the checkout, runs the sample app.
 
-The package is the one in SKEIN_DIST. Without that, `packaging/build` builds it, and fails if the binary is too large."""
+The package is the one in SKEIN_DIST. Without that, `packaging/build` builds it."""
 
 import shutil
 import sys
+import tempfile
 import unittest
 from pathlib import Path
 
@@ -12,9 +13,11 @@ from commands import eventually, sh
 from machine import DISK, inside, load_sample_image, package_for, power_on
 from testnet import ROOT, RUN, TARGET, function, testnet
 
+# Every node stores the binary, and receives it over the mesh at each upgrade.
+MAX_BINARY_BYTES = 64_000_000
 
-def setUpModule():
-    package = package_for("x86_64")
+
+def prepare_machine(package):
     testnet("down")
     unittest.addModuleCleanup(testnet, "down")
     # Not `boot`, which would build and start another agent than the packaged one.
@@ -37,11 +40,20 @@ def wait_for_page(scheme, port):
     return eventually(url, lambda: sh("curl", "-fsSk", "--compressed", "--noproxy", "*", "-m", "3", url), 60)
 
 
+def binary_bytes(package):
+    with tempfile.TemporaryDirectory() as directory:
+        sh("dpkg-deb", "--extract", package, directory)
+        return Path(directory, "usr/bin/agent").stat().st_size
+
+
 class Package(unittest.TestCase):
+    @classmethod
+    def setUpClass(cls):
+        prepare_machine(package_for("x86_64"))
+
     def test_1_it_installs_and_systemd_runs_its_binary(self):
         inside(f"test ! -e '{ROOT}/Cargo.toml'; test ! -e '{TARGET}'; test ! -e /usr/bin/agent")
         inside("dpkg -i /srv/skein.deb; agent install")
-        print(f"the binary has {(DISK / 'usr/bin/agent').stat().st_size:,} bytes")
         self.assertEqual(inside("readlink /proc/$(systemctl show skein -P MainPID)/exe"), "/usr/bin/agent\n")
         self.assertRegex(inside("agent status"), r"x1 .* Ready")
 
@@ -54,6 +66,17 @@ class Package(unittest.TestCase):
     def test_3_the_ui_and_the_schemas_are_built_in(self):
         self.assertIn("<!doctype html", wait_for_page("https", 7843).lower())
         self.assertIn("replicas", kubectl("explain deployment.spec"))
+
+
+class Size(unittest.TestCase):
+    def test_no_packaged_binary_is_too_large(self):
+        own = Path(package_for("x86_64"))
+        # The ARM packages of this version count too, where they have been built.
+        for package in sorted(own.parent.glob(own.name.replace("_amd64.deb", "_*.deb"))):
+            with self.subTest(package.name):
+                size = binary_bytes(package)
+                print(f"the binary of {package.name} has {size:,} bytes")
+                self.assertLessEqual(size, MAX_BINARY_BYTES)
 
 
 if __name__ == "__main__":

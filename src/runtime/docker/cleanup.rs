@@ -36,7 +36,10 @@ pub async fn remove_leftovers(socket: &Path, dir: &Path) -> Result<(), String> {
         for id in pulled.ids() {
             pulled.remove(&client, &id).await.ok();
         }
-        for name in [&images::pause(), images::PAUSE_PATH] {
+        // Each version that has run here has imported its own.
+        let listed = client.images().await.unwrap_or_default();
+        let tags = listed.iter().flat_map(|image| &image.repo_tags).map(String::as_str);
+        for name in images::pause_names(tags) {
             client.remove_image(name).await.ok();
         }
     }

@@ -18,12 +18,20 @@ use super::{Engine, kept, lock, platform};
 const PAUSE: &[u8] = include_bytes!(concat!(env!("OUT_DIR"), "/pause"));
 /// The start of the pause image's name. [`normalize`] refuses it, so no registry, mirror or member can supply the image.
 const PAUSE_REGISTRY: &str = "embedded.invalid/";
-/// The rest of that name, and all of it in earlier builds.
-pub const PAUSE_PATH: &str = concat!("skein/pause:", env!("CARGO_PKG_VERSION"));
+/// The rest of that name. Its tag is the agent's version.
+const PAUSE_PATH: &str = "skein/pause";
+/// The pause image's names in the releases that gave it no registry.
+const FORMER_PAUSE_NAMES: [&str; 2] = ["skein/pause:0.1.0", "skein/pause:0.2.0"];
 
-/// The reference of the pause image.
+/// The reference of the pause image. A running sandbox is never compared with it, or an upgrade would restart pods.
 pub fn pause() -> String {
-    format!("{PAUSE_REGISTRY}{PAUSE_PATH}")
+    format!("{PAUSE_REGISTRY}{PAUSE_PATH}:{}", env!("CARGO_PKG_VERSION"))
+}
+
+/// Returns the names under which any version may have imported its pause image, given the daemon's `tags`.
+pub fn pause_names<'a>(tags: impl Iterator<Item = &'a str>) -> Vec<&'a str> {
+    let repository = format!("{PAUSE_REGISTRY}{PAUSE_PATH}:");
+    tags.filter(|tag| tag.starts_with(&repository)).chain(FORMER_PAUSE_NAMES).collect()
 }
 
 /// Imports the pause image into the daemon, unless another pod has just done so.
@@ -399,6 +407,14 @@ mod tests {
             };
             assert_eq!(image_info(inspected).unwrap(), expected, "{config}");
         }
+    }
+
+    #[test]
+    fn the_pause_images_of_all_versions_are_found() {
+        let own = pause();
+        let earlier = "embedded.invalid/skein/pause:0.2.0";
+        let tags = ["skein/pause:latest", &own, "embedded.invalid/skein/pauses:1", earlier, "web:1"];
+        assert_eq!(pause_names(tags.into_iter()), [&own, earlier, "skein/pause:0.1.0", "skein/pause:0.2.0"]);
     }
 
     #[test]

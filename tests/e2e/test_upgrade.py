@@ -11,8 +11,9 @@ sys.path.insert(0, str(Path(__file__).resolve().parents[1] / "lib"))
 import upgrade_data  # noqa: E402
 from commands import eventually, sh  # noqa: E402
 from releases import LEVEL, released, using  # noqa: E402
-from testnet import NODES, ROOT, RUN, address, all_ready, at, boot, create, fetch, function, get, identity, is_ready, kubectl, settled, testnet  # noqa: E402
-from volumes import claim, inside, pod  # noqa: E402
+from testnet import (AGENT, NODES, ROOT, RUN, address, all_ready, at, boot, create, docker, fetch, function, get, identity, is_ready,  # noqa: E402
+                     kubectl, settled, testnet)
+from volumes import claim, inside, pod, ready  # noqa: E402
 
 KEPT = "deployments,services,configmaps,secrets,serviceaccounts,roles,rolebindings"
 # What the release has written besides objects.
@@ -25,6 +26,8 @@ def setUpModule():
     sh(ROOT / "testnet/manifests/databases", timeout=600)
     if LEVEL >= 9:
         data.extend(kind(released()) for kind in upgrade_data.KINDS)
+    if LEVEL >= 10:
+        data.extend(kind(released()) for kind in upgrade_data.KINDS_OF_LEVEL_10)
 
 
 def stored(node):
@@ -34,6 +37,26 @@ def stored(node):
 
 def running():
     return identity({found["metadata"]["name"]: found for found in get("pods", "-A")["items"] if is_ready(found)})
+
+
+def start_with_pause_container(name):
+    """Starts a pod on n1 that has a pause container, since it has two others. That one's image is named after the agent's version."""
+    containers = [{"name": it, "image": "databases:1", "command": ["sleep", "10000"]} for it in "ab"]
+    create(apiVersion="v1", kind="Pod", metadata={"name": name},
+           spec={"nodeSelector": {"kubernetes.io/hostname": "n1"}, "terminationGracePeriodSeconds": 1, "containers": containers})
+    ready(name)
+
+
+def pause_containers():
+    """Returns the ID and the image of each that runs on n1."""
+    return {line for line in docker("ps", "--format", "{{.ID}} {{.Image}}").splitlines() if "skein/pause:" in line}
+
+
+def replace_agent(node, build):
+    function("end_process", RUN / node / "agent.pid", "10")
+    with using(build):
+        testnet("start", node)
+    all_ready()
 
 
 class Story(unittest.TestCase):
@@ -48,11 +71,11 @@ class Story(unittest.TestCase):
         create(**pod("waiting"))
         (RUN / "former.kubeconfig").write_text((RUN / "kubeconfig").read_text())
         settled()
-        objects, pods = stored("n1"), running()
+        start_with_pause_container("before")
+        objects, pods, pauses = stored("n1"), running(), pause_containers()
+        self.assertTrue(pauses)
         for node in NODES:
-            function("end_process", RUN / node / "agent.pid", "10")
-            testnet("start", node)
-            all_ready()
+            replace_agent(node, AGENT)
             kubectl(*at(node), "create", "configmap", f"by-{node}")
             for other in NODES:
                 eventually(f"{other} to show what {node} wrote", lambda: get(*at(other), "configmap", f"by-{node}"))
@@ -61,6 +84,7 @@ class Story(unittest.TestCase):
         time.sleep(5)
         settled()
         self.assertEqual({name: state for name, state in running().items() if name in pods}, pods)
+        self.assertLessEqual(pauses, pause_containers())
 
     def test_2_a_claim_that_waited_gets_its_volume(self):
         self.assertEqual(inside("waiting", "echo here >/data/note; cat /data/note"), "here")
@@ -81,8 +105,21 @@ class Story(unittest.TestCase):
 
         eventually("no file to have it", lambda: not clear(), 60, despite=[FileNotFoundError])
 
+    def test_5_no_pod_restarts_when_a_node_goes_back_to_the_release(self):
+        if int(sh(AGENT, "feature-level")) > LEVEL:
+            self.skipTest("the cluster has left the release's level")
+        start_with_pause_container("after")
+        pods, pauses = running(), pause_containers()
+        self.assertEqual(len({line.split()[1] for line in pauses}), 2, pauses)
+        for build in (released(), AGENT):
+            replace_agent("n1", build)
+            # Time for the agent to replace what it does not accept.
+            time.sleep(5)
+            self.assertLessEqual(pods.items(), running().items())
+            self.assertEqual(pause_containers(), pauses)
+
     @unittest.skipIf(LEVEL < 9, "the release has none of these")
-    def test_5_the_data_of_levels_8_and_9_is_still_usable(self):
+    def test_6_the_data_of_levels_8_to_10_is_still_usable(self):
         # The tokens come last, since they add members.
         for written in reversed(data):
             with self.subTest(type(written).__name__):

@@ -111,6 +111,10 @@ def all_pods():
     return identity({pod["metadata"]["name"]: pod for pod in get("pods")["items"] if is_ready(pod)})
 
 
+def version(binary):
+    return sh(binary, "--version").split()[1]
+
+
 def word(name, node):
     return base64.b64decode(get(*at(node), "secret", name)["data"]["word"]).decode()
 
@@ -127,6 +131,9 @@ class Upgrade(unittest.TestCase):
         # Objects are dated in whole seconds.
         time.sleep(1)
         guest, overlap = Editor("guest"), ingress("web", "web", path="/guest")
+        if LEVEL >= 10:
+            # The upgrade from an earlier release records this grant.
+            kubectl("annotate", "namespace", "guest", "skein.dev/grants=host:web.example")
         guest.run("apply", overlap)
         settled()
         for kind in WORKLOADS:
@@ -151,6 +158,7 @@ class Upgrade(unittest.TestCase):
         self.assertEqual(prober.end()["failed"], [])
 
         self.assertEqual(output.count(": upgraded"), len(ALL), output)
+        self.assertEqual(set(re.findall(r": upgraded from (\S+) to (\S+)", output)), {(version(released()), version(RUN / "new"))})
         self.assertEqual(all_pods(), pods)
         self.assertEqual([agent(node, "token", "create")[:3] for node in NODES], ["SK3"] * 3)
         for node in NODES:

@@ -49,7 +49,7 @@ class UpgradeDuringUpdate(unittest.TestCase):
         self.assertIn("gives up", on("n1", AGENT, "rollback", "deployment/shop", "--with-data", "--yes", timeout=180))
         self.assert_old_data(shop)
 
-        # The node does not answer the request to pull ahead.
+        # A node of 0.2.0 does not answer the request to pull ahead.
         shop.deploy(2, image)
         eventually("the rollback", lambda: "crashed" in (shop.condition() or {})["message"], 180, every=0.5)
         self.assert_old_data(shop)

@@ -1,8 +1,9 @@
-"""Data in the formats of feature levels 8 and 9, for test_upgrade.py.
+"""Data in the formats of feature levels 8 to 10, for test_upgrade.py.
 
 Each class creates its data with the release's agent, and its `check` uses that data with this build."""
 
 import json
+import re
 import shutil
 import subprocess
 import time
@@ -10,9 +11,10 @@ import time
 from commands import eventually, sh
 from compose_lab import Project
 from editor import Editor, connection, grants
-from releases import using
+from releases import LEVEL, using
 from shop import Shop
 from sites import restart
+from synchronous_lab import MISSING_DEVICES, OUTSIDE, Writer
 from testnet import AGENT, RUN, address, all_ready, create, docker, function, get, identity, kubectl, on, pods, ready_nodes, started
 from traffic import apply, ingress, thing
 from volumes import claim, inside, pod, shelf
@@ -155,8 +157,8 @@ class Compose:
     def check(self, test):
         self.project("up", "-d", "--wait")
         test.assertEqual(self.state(), self.before)
-        test.assertIn("canary-one", str(get("deployments", "-n", "notes")))
-        # The first change moves the values into a Secret.
+        # Release 0.2.0 has left the values in the Deployment, and the first change moves them into a Secret.
+        test.assertEqual("canary-one" in str(get("deployments", "-n", "notes")), LEVEL < 10)
         self.project.edit("canary-one", "canary-two", ".env")
         self.project("up", "-d", "--wait")
         test.assertNotIn("canary", str(get("deployments", "-n", "notes")))
@@ -183,9 +185,16 @@ class Grants:
         self.guest, self.stranger = (Editor(name, role="edit-without-exec") for name in ("guest", "stranger"))
         self.manifests = (ingress("shared", "guest", path="/index.html"), self.deployment("guest", "echo saved"),
                           thing("Service", "guest", type="LoadBalancer", selector={"app": "guest"}, ports=[{"port": 80}]))
+        if LEVEL >= 10:
+            self.give_grants()
         self.guest.run("apply", *self.manifests)
         self.served_by("guest")
         on("n1", release, "backup", RUN / "before-grants.backup")
+
+    def give_grants(self):
+        """Gives the guest what the release asks for. The upgrade from an earlier one records the same grants."""
+        hook = re.search(r"backup-hook:[0-9a-f]+", self.guest.refusal(self.manifests[1]))[0]
+        kubectl("annotate", "namespace", "guest", f"skein.dev/grants={hook},host:{self.HOST},port:80/TCP")
 
     @staticmethod
     def deployment(name, hook):
@@ -229,9 +238,35 @@ class Grants:
         self.restore(RUN / "grants.backup")
         self.guest.run("apply", *self.manifests)
         self.served_by("guest")
-        # The release's backup has the objects and no grants.
+        # The release's backup has the objects, and below level 10 no grants.
         self.restore(RUN / "before-grants.backup")
         self.apply_again(test)
 
 
+class SynchronousVolume:
+    """A pod that syncs one write after another to a synchronous volume, also during the upgrade."""
+
+    def __init__(self, _release):
+        OUTSIDE.mkdir()
+        self.writer = Writer("ledger")
+        # A backup would freeze the writer.
+        kubectl("annotate", "pvc", "ledger", "skein.dev/backup=false")
+        self.writer.writes()
+        self.nodes = self.writer.protected()
+
+    def check(self, test):
+        primary, replica = self.nodes
+        self.writer.writes(on=primary)
+        test.assertEqual(self.writer.protected(), (primary, replica))
+        test.assertEqual((len({it.run for it in self.writer.acks()}), self.writer.acks("failed")), (1, []))
+        # The replica's file, which the release has created, becomes the volume.
+        self.writer.nodes, both = (replica,), self.writer.nodes
+        self.writer.deploy()
+        self.writer.writes(on=replica)
+        self.writer.nodes = both
+        test.assertEqual(self.writer.protected(), (replica, primary))
+        test.assertEqual((self.writer.lost(), self.writer.kept()), ([], []))
+
+
 KINDS = (Tokens, Grants, Backup, Checkpoint, Trash, PushedImage, Compose)
+KINDS_OF_LEVEL_10 = () if MISSING_DEVICES else (SynchronousVolume,)

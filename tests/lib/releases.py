@@ -5,7 +5,7 @@ import unittest.mock
 
 from testnet import testnet
 
-FEATURE_LEVELS = {"0579a29": 5, "e6667c2": 7, "85a69058": 9}
+FEATURE_LEVELS = {"0579a29": 5, "e6667c2": 7, "85a69058": 9, "8bae825e": 10}
 RELEASE = os.environ.get("SKEIN_UPGRADE_FROM") or list(FEATURE_LEVELS)[-1]
 assert RELEASE in FEATURE_LEVELS, f"SKEIN_UPGRADE_FROM={RELEASE}: the releases are {', '.join(FEATURE_LEVELS)}"
 LEVEL = FEATURE_LEVELS[RELEASE]

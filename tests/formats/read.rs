@@ -8,7 +8,8 @@ use ipnet::Ipv4Net;
 use serde_json::Value;
 
 use skein_agent::admin::backup;
-use skein_agent::bootstrap::{component_config, node_identity};
+use skein_agent::bootstrap::component_config;
+use skein_agent::bootstrap::node_identity::{self, BootState};
 use skein_auth::trust::recovery::Recovery;
 use skein_auth::trust::{Member, Members, Removal, Role, Token};
 use skein_base::ids::{ClusterId, NodeId, Term, Uid};
@@ -23,10 +24,7 @@ use skein_object::hold;
 use skein_state::store::record::{Body, Record};
 use skein_state::store::{Author, Slot, Store, Verified};
 
-use super::{WALL, corpus, now};
-
-/// The feature levels that have a corpus.
-const LEVELS: [u32; 7] = [1, 3, 4, 5, 6, 7, 8];
+use super::{LEVELS, WALL, corpus, now};
 
 /// Returns the corpus file name for a record of this kind.
 pub fn record_name(record: &Record) -> String {
@@ -79,7 +77,8 @@ fn first_word(text: &str) -> String {
     text.chars().take_while(|c| c.is_alphanumeric()).collect()
 }
 
-fn names(dir: &Path) -> Vec<String> {
+/// Lists the names in a directory, in order.
+pub fn names(dir: &Path) -> Vec<String> {
     let entries = fs::read_dir(dir).unwrap_or_else(|e| panic!("{}: {e}", dir.display()));
     let mut names: Vec<String> =
         entries.map(|entry| entry.unwrap().file_name().to_string_lossy().into_owned()).collect();
@@ -88,7 +87,7 @@ fn names(dir: &Path) -> Vec<String> {
 }
 
 /// Copies a data directory into memory, so that tests do not modify the corpus.
-fn copy(dir: &Path) -> MemoryFiles {
+pub fn copy(dir: &Path) -> MemoryFiles {
     let mut files = MemoryFiles::default();
     for name in names(dir).iter().filter(|name| dir.join(name).is_file()) {
         files.append(name, &fs::read(dir.join(name)).unwrap()).unwrap();
@@ -98,8 +97,21 @@ fn copy(dir: &Path) -> MemoryFiles {
     files
 }
 
-fn config() -> Config {
+/// Returns the settings of the node that wrote a corpus.
+pub fn config() -> Config {
     Settings::default().complete("n1").unwrap()
+}
+
+/// Returns the identity and the registers in a corpus's data directory.
+pub fn boot(level: u32) -> BootState {
+    node_identity::load(&mut copy(&corpus(level).join("data")), &config(), WALL).unwrap()
+}
+
+/// Returns the only message in a corpus's frame.
+pub fn message(level: u32, name: &str) -> Message {
+    let messages = decode(&fs::read(corpus(level).join("frames").join(name)).unwrap()).unwrap();
+    let [message] = messages.try_into().unwrap();
+    message
 }
 
 /// Returns whether `new` contains everything in `old`. A later version may add fields.

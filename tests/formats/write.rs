@@ -37,10 +37,9 @@ use skein_state::store::{
 
 use super::{WALL, now};
 
-/// Writes the corpus, replacing any existing one for this level.
+/// Writes the formats of the levels up to 7.
 pub fn corpus() {
     let to = super::corpus(features::LEVEL);
-    let _ = fs::remove_dir_all(&to);
     for dir in ["data/log", "frames", "records"] {
         fs::create_dir_all(to.join(dir)).unwrap();
     }
@@ -56,6 +55,12 @@ pub fn corpus() {
     let removal = Removal { at: WALL, by: boot.node_id(), lost: Some((2, 9)), manifest: None };
     fs::write(to.join("removal"), removal.sign(&worker.sign(&boot.key), &boot.key)).unwrap();
     backup::create(&to.join("data"), &to.join("backup"), None).unwrap();
+}
+
+/// Adds a frame with one message to the corpus.
+pub fn frame(message: Message) {
+    let to = super::corpus(features::LEVEL).join("frames").join(super::read::message_name(&message));
+    fs::write(to, encode(&[message])).unwrap();
 }
 
 fn token(boot: &BootState) -> Token {
@@ -99,7 +104,8 @@ fn data_dir(dir: &Path) -> BootState {
     boot
 }
 
-fn empty(boot: &BootState) -> Store {
+/// Opens a store without records, as the node of `boot`.
+pub fn empty(boot: &BootState) -> Store {
     let config = Settings::default().complete("n1").unwrap();
     let config = component_config::node_config(&config, boot, "192.0.2.1".parse().unwrap(), Vec::new());
     let (_, keys) = keys_in(&boot.registers, &boot.key);
@@ -111,7 +117,8 @@ fn commit(store: &mut Store, author: Author, change: Change) {
     store.commit(now(), author, Term(3), change).unwrap();
 }
 
-fn create(store: &mut Store, key: &Key, mut object: Value) {
+/// Creates an object as a client would, with its defaults.
+pub fn create(store: &mut Store, key: &Key, mut object: Value) {
     object["apiVersion"] = key.kind.api_version().into();
     object["kind"] = key.kind.kind.into();
     object["metadata"]["name"] = key.name.clone().into();
@@ -119,7 +126,8 @@ fn create(store: &mut Store, key: &Key, mut object: Value) {
     commit(store, Author::Client, Change::Create { key: key.clone(), object: written.object });
 }
 
-fn template(image: &str) -> Value {
+/// Returns the pod template of the Deployment `web`.
+pub fn template(image: &str) -> Value {
     json!({"metadata": {"labels": {"app": "web"}}, "spec": {"containers": [
         {"name": "web", "image": image, "ports": [{"containerPort": 53, "protocol": "UDP"}, {"containerPort": 53}]}]}})
 }

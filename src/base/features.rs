@@ -17,6 +17,8 @@
 //! | 8 | [`Feature::RemovalDigests`] to [`Feature::JoinProofs`] |
 //! | 9 | [`Feature::Kubernetes137`], [`Feature::Updates`], [`Feature::DeferredSandboxes`] |
 //! | 10 | [`Feature::Grants`], [`Feature::ConditionalWrites`], [`Feature::Relocation`] |
+//!
+//! Level 10 is released (0.3.0, commit 8bae825e), so nothing may be added to it: a new format takes level 11.
 
 /// This build's level.
 pub const LEVEL: u32 = 10;

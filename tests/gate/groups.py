@@ -38,8 +38,22 @@ TIMED_UNIT_TESTS = {
     "skein_images": ["old_absent_and_silent_members_cost_one_short_wait"],
     "skein_mesh": ["a_restarted_peer_is_gone_by_reset_and_back_within_two_seconds", "silent_peer_is_gone_without_reset_and_redialed"],
 }
-# The simulator's tests that take too long for the gate.
-SLOW_SIM_TESTS = []
+# The simulator's tests that take several seconds each, and are left to `full`.
+SLOW_SIM_TESTS = """
+    an_idle_cluster_writes_nothing backlog_for_full_disk_is_bounded_and_eventually_saved backlogged_leader_keeps_sending_heartbeats
+    bindings_beyond_a_mebibyte_survive_a_new_leader_a_new_voter_a_restart_and_a_recovery checkpoint_follows_a_drain_and_a_failover
+    cluster_recovers_quickly_after_full_power_loss conditional_writes_are_linearizable dead_host_at_a_site_takes_only_its_own_pods_along
+    each_attempt_is_refused_and_named_in_an_event every_invariant_catches_its_planted_bug
+    every_kind_rolls_back_after_a_crash_a_missed_deadline_or_turning_unready group_reaches_one_verdict_whenever_a_host_fails
+    groups_end_and_give_up_writes_only_by_the_rule heal_creates_no_extra_pod_and_stops_no_wanted_pod
+    hostile_worker_changes_only_what_it_is_granted invariants_hold_for_thirty_nodes_at_ten_sites
+    key_rotation_loses_no_secret_under_partitions_and_power_loss leader_partitioned_while_creating_pods_causes_no_duplicates
+    leaders_site_without_uplink_keeps_its_pods_and_heals manual_rollback_with_the_data_takes_all_members_back
+    migration_is_undone_with_its_version_and_does_not_hold_up_the_old_one new_workloads_do_not_wait_for_returning_nodes
+    outage_is_no_failure_of_the_new_version pods_of_dead_host_are_replaced_quickly rollback_survives_an_outage runs_are_deterministic
+    site_of_workers_without_uplink_keeps_its_pods_and_heals site_without_uplink_keeps_its_pods_and_heals
+    there_are_never_two_holders_of_a_lease worker_rumour_marks_no_member_lost_among_twenty writes_are_given_up_only_by_the_rule
+""".split()
 # With this, `check_bound` prints a missed bound on real time instead of failing.
 WITHOUT_BOUNDS = {"SKEIN_NO_BOUNDS": "1"}
 
@@ -205,7 +219,10 @@ def long_parts(seed: int) -> dict[str, list[Job]]:
                     *upgrades("upgrade_rollback", RELEASES[2:]), *whole_modules("hosts")],
         "sites": whole_modules("sites_faults sites_paths zones publishing sites addresses sites_sample"),
         "upstream": [
-            *whole_modules("differential/live clients/tools compose/compose_config monitoring certificates nginx/nginx"),
+            *whole_modules("differential/live clients/tools monitoring certificates nginx/nginx"),
+            # It takes its Compose files from the manual and from other tests.
+            replace(python("compose/compose_config", SKEIN_LONG="1"), reads=EVERYTHING),
+            python("k3s", "-k", "traefik_agrees", SKEIN_LONG="1"),
             python("kubectl/kubectl", "Kubectl133", SKEIN_LONG="1"),
             python("clients/clients", lane=Lane.ALONE, SKEIN_LONG="1"),
         ],

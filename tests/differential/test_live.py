@@ -1,6 +1,6 @@
 """Skein's answers against those of a running kube-apiserver, for more mutants than the recorded ones.
 
-SKEIN_SEED chooses other mutants. With SKEIN_RECORD=1 the recording that the gate replays is written again first.
+SKEIN_SEED chooses other mutants. With SKEIN_RECORD=1 the recording that `full` replays is written again first.
 """
 
 import os

@@ -53,6 +53,8 @@ SLOW_SIM_TESTS = """
     outage_is_no_failure_of_the_new_version pods_of_dead_host_are_replaced_quickly rollback_survives_an_outage runs_are_deterministic
     site_of_workers_without_uplink_keeps_its_pods_and_heals site_without_uplink_keeps_its_pods_and_heals
     there_are_never_two_holders_of_a_lease worker_rumour_marks_no_member_lost_among_twenty writes_are_given_up_only_by_the_rule
+    short_runs_do_not_add_up_to_a_watch_period watch_misses_nothing_under_leader_changes_and_stalls undo_at_any_moment
+    no_write_is_acknowledged_by_a_superseded_volume update_gives_up_on_a_checkpoint_that_is_never_taken for_any_broken_link
 """.split()
 # With this, `check_bound` prints a missed bound on real time instead of failing.
 WITHOUT_BOUNDS = {"SKEIN_NO_BOUNDS": "1"}
@@ -297,6 +299,14 @@ def select(names: list[str], seed: int = DRAWN_SEED) -> list[Job]:
 
 def has_new_seed(job: Job) -> bool:
     return any(name.endswith("_SEED") and value != str(FIXED_SEED) for name, value in job.env.items())
+
+
+def has_bounds(job: Job) -> bool:
+    return not WITHOUT_BOUNDS.items() <= job.env.items()
+
+
+def without_bounds(job: Job) -> Job:
+    return replace(job, env=job.env | WITHOUT_BOUNDS)
 
 
 def has_gate_tools(job: Job) -> bool:

@@ -32,7 +32,7 @@ NAMED_PATH = re.compile(r"""["'](?:\.\./|/)*((?:docs|src|\.ci|\.github)/[\w./-]*
 NAMED_DIRECTORY = re.compile(r"""(?:/ ["']|join\("|new\("|Path\("|\.\./)(docs|src)["']""")
 IMPORT = re.compile(r"(?m)^\s*(?:from (\w+) import|import (\w+))")
 # The inherited variables that tests or their builds read.
-VARIABLES = re.compile(r"SKEIN_.*|PROPTEST_.*|RUST.*|CARGO_(?:ENCODED_RUSTFLAGS|PROFILE_.*)|UPDATE|SCENARIO|ONLY|NGINX|NODEPORT")
+VARIABLES = re.compile(r"SKEIN_.*|PROPTEST_.*|RUST.*|CARGO_(?:ENCODED_RUSTFLAGS|PROFILE_.*)|SCENARIO|ONLY|NGINX|NODEPORT")
 # These say only where or how quickly a run works.
 NEUTRAL_VARIABLES = {"SKEIN_JOBS", "SKEIN_TESTNET", "SKEIN_BUILD_DIR", "SKEIN_TESTED_CHECKOUT", "SKEIN_LONG_SEED", "SKEIN_BUDGET"}
 # Tests are skipped where these are missing.

@@ -115,7 +115,7 @@ class Result:
 def run(job: Job, stop_at: float = math.inf) -> Result:
     """Runs a job, at most until the monotonic time `stop_at`.
 
-    One that exits with an error, stops early or neither runs nor skips a test counts as one failure at least.
+    One that exits with an error, stops early or runs no test counts as one failure at least.
     """
     result = Result(job)
     started = test_started = time.monotonic()
@@ -141,7 +141,8 @@ def run(job: Job, stop_at: float = math.inf) -> Result:
         result.has_summary = True
         result.skipped = [skip[1] for line in result.output if (skip := SCRIPT_SKIPPED.fullmatch(line))]
         result.passed = int(process.returncode == 0 and not result.skipped)
-    has_finished = process.returncode == 0 and result.has_summary and (result.passed > 0 or bool(result.skipped))
+    has_skipped_script = job.format is Format.EXIT_CODE and bool(result.skipped)
+    has_finished = process.returncode == 0 and result.has_summary and (result.passed > 0 or has_skipped_script)
     if ended > deadline:
         result.output.append("The job was stopped, since it did not end in time.")
         result.failed += 1

@@ -51,6 +51,9 @@ def main(arguments: list[str]) -> int:
     is_gate = not options.names and not options.next
     if is_gate and not has_failed(results):
         records.save_tree(inputs.digests())
+        for result in results:
+            if result.left_out:
+                records.update_history(result.job, is_owed=True)
     records.prune()
     summarize(results, time.monotonic() - started, plan.failing())
     return int(has_failed(results))

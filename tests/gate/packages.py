@@ -14,7 +14,7 @@ COMMON = """
 # The libraries of Knot DNS, which is only unpacked, since its package starts a service.
 COMMON += ["knot-dnsutils", "libcap-ng0", "liblmdb0", "liburcu8"]
 BY_GROUPS = {
-    ("e2e", "sites", "data", "apps", "git"): ["chromium", "chromium-driver"],
+    ("e2e", "sites", "data", "apps", "git", "synchronous"): ["chromium", "chromium-driver"],
     ("data", "faults", "stress"): ["xfsprogs"],
     ("boards",): ["gcc-arm-linux-gnueabihf", "libc6-dev-armhf-cross", "qemu-user"],
 }

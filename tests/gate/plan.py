@@ -4,7 +4,6 @@ import hashlib
 import os
 import subprocess
 import tomllib
-from dataclasses import replace
 from pathlib import Path
 
 import areas
@@ -39,10 +38,10 @@ def failing() -> list[Job]:
 
 def gate() -> tuple[list[Job], list[Job]]:
     """Returns the jobs that the gate must run, and in order those that it runs while its budget lasts."""
-    required = groups.select(groups.GATE) + [job for job in failing() if records.history(job).joins_gate]
-    skipped = {str(job) for job in required + failing()}
-    changed = areas.jobs(changed_files())
-    return required, [replace(job, env=job.env | groups.WITHOUT_BOUNDS) for job in changed if str(job) not in skipped]
+    joined = [job for job in failing() if records.history(job).joins_gate]
+    required = groups.select(groups.GATE) + [job if records.history(job).had_bounds else groups.without_bounds(job) for job in joined]
+    names = set(map(str, required))
+    return required, [groups.without_bounds(job) for job in areas.jobs(changed_files()) if str(job) not in names]
 
 
 def changed_files() -> list[str]:
@@ -55,12 +54,17 @@ def changed_files() -> list[str]:
 
 
 def longest_ago() -> list[Job]:
-    """Orders the jobs outside the gate by their last verdict. Among those without one, `full` comes first."""
+    """Orders the jobs outside the gate by their last verdict, and `full` before `long` where they have none.
+
+    Before all of them come those that await a second try, and those that the gate had no time for.
+    """
     # Machines that start with an empty cache then take other jobs for each commit.
     commit = git("rev-parse", "HEAD")
 
     def order(job: Job) -> tuple:
-        return records.history(job).judged_at, job.group in groups.LONG, hashlib.sha256(f"{commit}{job}".encode()).digest()
+        history = records.history(job)
+        is_urgent = history.is_owed or (history.has_failed and not history.is_failing)
+        return not is_urgent, history.judged_at, job.group in groups.LONG, hashlib.sha256(f"{commit}{job}".encode()).digest()
 
     return sorted(outside_gate(), key=order)
 
@@ -81,8 +85,8 @@ def build_seconds(build: Job) -> float:
     return DURATIONS["build"]["default"]
 
 
-def may_join_gate(job: Job, failed_after: float) -> bool:
-    return groups.has_gate_tools(job) and max(seconds(job), failed_after) <= MAX_JOINING_SECONDS
+def may_join_gate(job: Job) -> bool:
+    return groups.has_gate_tools(job) and seconds(job) <= MAX_JOINING_SECONDS
 
 
 def git(*arguments: str) -> str:

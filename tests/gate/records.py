@@ -32,9 +32,15 @@ class History:
 
     judged_at: float = 0.0
     seconds: float | None = None
-    # The fields below are set from a confirmed failure until the next pass.
+    # Whether the gate wanted it for a change, and had no time for it.
+    is_owed: bool = False
+    # The fields below are set from a failure until the next pass.
+    has_failed: bool = False
+    # Whether the failure counts: it has happened twice, or in the gate.
     is_failing: bool = False
     joins_gate: bool = False
+    # Whether the failed run judged bounds on real time. If so, only such a run can end the failure.
+    had_bounds: bool = False
     failed_tests: list[str] = field(default_factory=list)
     seed: int | None = None
 
@@ -63,8 +69,13 @@ def update_history(job: Job, **changes: object) -> None:
     _write(DIRECTORY / "history" / _file_name(job), dataclasses.asdict(history(job)) | changes)
 
 
+def reset_history(job: Job, seconds: float) -> None:
+    """Notes a pass, which ends any failure."""
+    update_history(job, **dataclasses.asdict(History(judged_at=time.time(), seconds=seconds)))
+
+
 def log(job: Job) -> Path:
-    """Returns the file that has the output of a job's last confirmed failure."""
+    """Returns the file that has the output of a job's last failure."""
     return DIRECTORY / "logs" / f"{_file_name(job)}.log"
 
 

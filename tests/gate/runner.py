@@ -58,8 +58,8 @@ class Runner:
             # End-to-end tests need only the agent, so the other tests are built while they wait.
             early = [job for job in jobs if job.lane is Lane.REAL_TIME and not job.target]
             started = [start(job) for job in early]
-            with_target = [job for job in jobs if job.target]
-            if with_target and not alone.submit(self.build, build.tests(with_target)).result():
+            targets = [job.target for job in jobs if job.target]
+            if targets and not alone.submit(self.build, build.tests(targets)).result():
                 return [future.result() for future in started if future.done()]
             started += [start(job) for job in jobs if job not in early and job.lane is not Lane.ALONE]
             results = [future.result() for future in started]
@@ -82,30 +82,35 @@ class Runner:
             return Result(job, left_out=obstacle)
         if not self.prepare(job, stop_at):
             return Result(job, left_out="its build failed or ran out of time")
+        has_failed_before = records.history(job).has_failed
         first = self.run_one(job, stop_at)
         if not first.failed:
             return first
         if not confirms_failures:
-            return self.remember_failure(first, joins_gate=True)
+            # Otherwise a later gate could pass by having no time for it.
+            record_failure(first, is_failing=True, joins_gate=True)
+            return first
+        record_failure(first, is_failing=has_failed_before)
+        if has_failed_before:
+            return first
         second = self.run_one(replace(job, lane=Lane.ALONE), stop_at, "second try: ")
         if second.left_out:
             return first
         if second.failed:
-            second.output = [*first.output, "== second try", *second.output]
-            self.remember_failure(second, plan.may_join_gate(job, second.seconds))
+            record_failure(replace(second, output=[*first.output, "== second try", *second.output]), is_failing=True)
         return retries.combine(first, second)
 
     def prepare(self, job: Job, stop_at: float) -> bool:
         """Installs and builds what one job needs, while others run. Returns whether that succeeded."""
         with self.building:
             packages.install([job])
-            for program in map(build.program, job.builds):
+            for each in build.needed_by(job):
                 # A long build would fail the bounds of the jobs beside it.
-                is_long = program.command not in self.built and plan.build_seconds(program) > 0
-                with self.place(program, stop_at) if is_long else contextlib.nullcontext(True) as has_place:
-                    if not has_place or not self.build(program, stop_at):
+                needs_place = each.command not in self.built and each.name != groups.AGENT
+                with self.place(each, stop_at) if needs_place else contextlib.nullcontext(True) as has_place:
+                    if not has_place or not self.build(each, stop_at):
                         return False
-            return not job.target or self.build(build.tests([job]), stop_at)
+            return True
 
     def build(self, job: Job, stop_at: float = math.inf) -> bool:
         """Runs a build unless this run has done so. Returns whether it succeeded."""
@@ -129,13 +134,14 @@ class Runner:
         return result
 
     def recall(self, job: Job, key: str) -> Result | None:
-        if self.again or str(job) == groups.ALWAYS_RUN or records.history(job).is_failing:
+        if self.again or str(job) == groups.ALWAYS_RUN or records.history(job).has_failed:
             return None
         found = records.find_pass(key)
         return found and Result(job, remembered=found.passed, skipped=found.skipped)
 
     def place(self, job: Job, stop_at: float) -> contextlib.AbstractContextManager[bool]:
-        if job.lane is Lane.COMPUTE:
+        # In `run_all` these have a pool of their own, which is empty before a job runs alone.
+        if job.lane is Lane.COMPUTE and stop_at == math.inf:
             return contextlib.nullcontext(True)
         return slots.taken(slots.COUNT if job.lane is Lane.ALONE else 1, stop_at)
 
@@ -159,32 +165,41 @@ class Runner:
         # The whole job runs again, since the tests of a module build on each other.
         return retries.combine(first, self.run_one(replace(first.job, lane=Lane.ALONE), prefix="second try: "))
 
-    def remember_failure(self, result: Result, joins_gate: bool) -> Result:
-        records.save_log(result.job, result.output)
-        records.update_history(
-            result.job, judged_at=time.time(), is_failing=True, joins_gate=joins_gate, seed=result.job.seed,
-            failed_tests=list(dict.fromkeys(result.failed_tests)),
-        )
-        return result
-
 
 def record(key: str, result: Result) -> None:
     job = result.job
     if result.left_out:
         if not stopping.is_set():
             records.update_history(job, seconds=max(plan.seconds(job), result.seconds * STOPPED_JOB_FACTOR))
-        return
-    if result.failed:
+    elif result.failed:
         records.forget_pass(key)
-        return
-    if result.passed:
+    # A binary outside the run's copy, such as SKEIN_AGENT, may have been replaced meanwhile.
+    elif result.passed and inputs.key(job) == key:
         records.save_pass(key, result)
-    records.update_history(job, seconds=result.seconds)
-    history = records.history(job)
-    has_judged_all = not groups.WITHOUT_BOUNDS.items() <= job.env.items()
-    has_other_seed = history.is_failing and history.seed != job.seed
-    if has_judged_all and not has_other_seed:
-        records.update_history(job, judged_at=time.time(), is_failing=False, joins_gate=False, failed_tests=[], seed=None)
+        if is_verdict(job, records.history(job)):
+            records.reset_history(job, result.seconds)
+        else:
+            records.update_history(job, seconds=result.seconds)
+
+
+def is_verdict(job: Job, history: records.History) -> bool:
+    """Returns whether a pass of this job has judged all that its last failure did, or else all that `full` does."""
+    if not history.has_failed:
+        return groups.has_bounds(job)
+    return job.seed == history.seed and (groups.has_bounds(job) or not history.had_bounds)
+
+
+def record_failure(result: Result, is_failing: bool, joins_gate: bool = False) -> None:
+    job = result.job
+    before = records.history(job)
+    records.save_log(job, result.output)
+    # A job that fails early may need far longer to pass.
+    records.update_history(job, seconds=max(plan.seconds(job), result.seconds))
+    records.update_history(
+        job, judged_at=time.time(), is_owed=False, has_failed=True, is_failing=is_failing,
+        joins_gate=is_failing and (joins_gate or before.joins_gate or plan.may_join_gate(job)),
+        had_bounds=before.had_bounds or groups.has_bounds(job), seed=job.seed, failed_tests=list(dict.fromkeys(result.failed_tests)),
+    )
 
 
 def out_of_time(job: Job) -> Result:

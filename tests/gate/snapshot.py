@@ -22,9 +22,14 @@ PREFIX = "skein-t"
 LOCK = ".git/run.lock"
 # These would direct git to the checkout's own repository, as in a hook.
 GIT_VARIABLES = ("GIT_DIR", "GIT_WORK_TREE", "GIT_INDEX_FILE", "GIT_COMMON_DIR", "GIT_OBJECT_DIRECTORY")
+RECORDING_VARIABLES = {"UPDATE": "testnet/cargo test", "SKEIN_RECORD": "python3 tests/differential/test_live.py"}
 
 
 def main(arguments: list[str]) -> int:
+    for variable, command in RECORDING_VARIABLES.items():
+        if os.environ.get(variable):
+            print(f"{variable} is set, but a run works in a temporary copy, where a recording is lost. Use {command}", file=sys.stderr)
+            return settings.USAGE_ERROR
     for variable in GIT_VARIABLES:
         os.environ.pop(variable, None)
     remove_leftovers()

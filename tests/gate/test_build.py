@@ -83,6 +83,18 @@ class Build(miniature.Case):
         (self.root / "src/word/part.rs").unlink()
         self.assertIn("file not found for module `part`", self.call("testnet/cargo", "build", code=101))
 
+    def test_a_directory_with_other_files_is_not_built_in(self):
+        self.write("../mine/source/thesis", "")
+        self.assertIn("refusing to build in", self.call("testnet/cargo", "build", code=1, SKEIN_BUILD_DIR=str(self.outside / "mine")))
+        self.assertEqual([path.name for path in (self.outside / "mine").rglob("*")], ["source", "thesis"])
+
+    def test_a_script_gets_a_test_binary_that_other_builds_leave_alone(self):
+        binary = self.call("python3", "tests/gate/build.py", "skein_word").split()[-1]
+        clone = self.clone()
+        self.edit("one", "six", clone)
+        self.call("testnet/cargo", "test", "--lib", root=clone, code=101)
+        self.call(binary, root=self.root / "src/word")
+
     def test_what_cargo_writes_reaches_the_checkout(self):
         self.call("testnet/cargo", "fmt")
         self.assertIn("fn main() {\n", (self.root / "src/main.rs").read_text())

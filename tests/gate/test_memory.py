@@ -81,12 +81,22 @@ class Memory(miniature.Case):
         self.assertEqual(self.ran(code=1), ["second"])
 
     def test_a_skip_is_counted_apart_with_its_reason(self):
-        self.module("first", 'self.skipTest("it\'s too dark")')
+        self.module("first", 'pass\n    def test_more(self): self.skipTest("it\'s too dark")')
         for _ in range(2):
             self.ran()
             self.assertIn("1  it's too dark (core:first)", self.output)
             self.assertIn(" 1 tests skipped", self.output)
         self.assertTrue(self.output.endswith("\n1 passed, 0 failed\n"))
+
+    def test_a_job_that_skips_all_its_tests_fails(self):
+        self.module("first", 'self.skipTest("no device")')
+        self.assertIn("FAILED: core:first", self.call("./tests/run", code=1))
+
+    def test_a_pass_is_not_remembered_for_an_agent_that_was_replaced_meanwhile(self):
+        self.module("first", '(outside / "agent").write_text("another")')
+        for _ in range(2):
+            self.write("../agent", "one")
+            self.assertEqual(self.ran("core:first", SKEIN_AGENT="../agent"), ["first"])
 
 
 class Areas(miniature.Case):
@@ -103,16 +113,24 @@ class Areas(miniature.Case):
         self.assertCountEqual(self.ran(), [*BOTH, "near"])
 
     def test_the_budget_leaves_out_only_the_area_and_names_it(self):
+        self.ran("e2e:near")
         self.append("src/word/lib.rs", "// edited")
         self.commit()
         self.assertCountEqual(self.ran(SKEIN_BUDGET="0"), BOTH)
         self.assertIn("cannot finish in the time that was left:\n  e2e:near", self.output)
+        self.assertEqual(self.ran(), [])
+        self.assertIn("e2e:near", self.call("./tests/run", "--list", "--next", "1").split()[0])
+        self.ran("--again", "e2e:near")
+        self.assertIn("e2e:near", self.call("./tests/run", "--list", "--next", "1").split()[-1])
 
     def test_a_failed_job_of_the_area_stays_whatever_the_budget(self):
         self.ran()
         self.module("near", "assert False")
         self.ran(code=1)
         self.assertEqual(self.ran(code=1, SKEIN_BUDGET="0"), ["near"])
+        self.module("near", 'check_bound(self, "seconds", 9, 1)')
+        self.assertEqual(self.ran(SKEIN_BUDGET="0"), ["near"])
+        self.assertNotIn("FAILING", self.output)
 
     def test_only_full_judges_bounds_on_real_time(self):
         self.ran()

@@ -58,11 +58,21 @@ class Next(miniature.Case):
         self.assertIn("NEEDED A SECOND TRY: e2e:far Story.test", self.output)
         self.assertNotIn("far", self.ran())
 
+    def test_a_second_try_that_does_not_fit_is_left_to_the_next_run(self):
+        self.append("tests/gate/durations.toml", "e2e.near = 6000\nrandom.default = 6000\npackage.default = 6000")
+        self.module("far", 'time.sleep(0 if (outside / "quick").exists() else 6); assert False')
+        self.assertEqual(self.next("0.25", code=1), ["far"])
+        self.assertNotIn("FAILING", self.output)
+        (self.outside / "quick").touch()
+        self.assertEqual(self.next(code=1), ["far"])
+        self.assertIn("FAILING UNTIL IT PASSES: e2e:far", self.output)
+
     def test_a_failing_job_that_is_long_or_needs_other_tools_is_only_named(self):
         self.append("tests/gate/durations.toml", "e2e.far = 181")
         self.module("far", BROKEN)
         self.break_module("tooled")
-        (self.outside / "cache/skein/tests/history/e2e:far").unlink(missing_ok=True)
+        # The gate has just timed it, since its module changed.
+        (self.outside / "cache/skein/tests/history/e2e:far").unlink()
         self.next("10", code=1)
         for arguments in ((), ("core:first",)):
             self.assertEqual(self.ran(*arguments), [])
@@ -79,6 +89,7 @@ class Next(miniature.Case):
     def test_bad_arguments_are_refused(self):
         for arguments, named in ((["--next", "soon"], "'soon'"), (["--next", "0"], "'0'"), (["--next", "5", "e2e"], "e2e"), (["--agian"], "--agian")):
             self.assertIn(named, self.call("./tests/run", *arguments, code=2))
+        self.assertIn("a recording is lost", self.call("./tests/run", code=2, UPDATE="1"))
 
 
 if __name__ == "__main__":

@@ -68,9 +68,7 @@ class PowerCuts(unittest.TestCase):
         return names
 
     def test_both_files_keep_every_commit(self):
-        built = said(ROOT / "testnet/cargo", "test", "--locked", "--no-run", "--package=skein-blockdev", timeout=1800)[1]
-        self.assertIn("Executable", built)
-        program = Path(re.search(r"Executable .*\((.*)\)", built)[1]).resolve()
+        program = Path(sh(sys.executable, ROOT / "tests/gate/build.py", "skein_blockdev", timeout=3000).strip())
         work = Path(self.enterContext(tempfile.TemporaryDirectory()))
         disks, acks, sizes = [work / "a", work / "b"], set(), []
         for disk in disks:

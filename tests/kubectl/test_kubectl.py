@@ -685,7 +685,7 @@ class Kubectl:
         self.refused("the server doesn't have a resource type", "get", f"widgets.{group}", node="n1")
 
 
-@unittest.skipUnless(os.environ.get("SKEIN_LONG"), "part of `long`; the other modules of the gate use this version")
+@unittest.skipUnless(os.environ.get("SKEIN_LONG"), "part of `long`; the other modules use this version")
 class Kubectl133(Kubectl, unittest.TestCase):
     binary, namespace = "kubectl", "old"
 

@@ -30,6 +30,7 @@ pub const SCENARIOS: &[(&str, DockerScenario)] = &[
     ("faulty_registries_do_not_block_other_images", faulty_registries_do_not_block_other_images),
     ("a_foreign_architecture_is_named", a_foreign_architecture_is_named),
     ("only_pulled_images_are_removed", only_pulled_images_are_removed),
+    ("removal_spares_an_image_that_was_kept", removal_spares_an_image_that_was_kept),
 ];
 
 type TestPod<'a> = Pod<'a, DockerDriver>;
@@ -323,4 +324,31 @@ fn only_pulled_images_are_removed(driver: &mut DockerDriver) {
     let mut left = Vec::from_iter(left.map(|names| familiar(&names).to_owned()));
     left.sort();
     assert_eq!(left, ["owners:1", IMAGE]);
+}
+
+fn removal_spares_an_image_that_was_kept(driver: &mut DockerDriver) {
+    const KEPT: &str = "kept.skein.invalid/image";
+    let registry = Registry::start("kept");
+    let socket = host::socket(&driver.dir);
+    let mut pod = Pod::new(driver, "kept");
+    pull(&mut pod, &registry.image(), false, None).expect("an image");
+    pod.remove();
+    // With another directory the image counts as the administrator's. This leaves no pause image, as after an upgrade.
+    let elsewhere = driver.dir.join("elsewhere");
+    driver.block_on(remove_leftovers(&socket, &elsewhere)).expect("no mounts");
+    let id = host::with_docker(&socket, async |docker| {
+        let id = docker.inspect_image(&registry.image()).await.expect("an image").id.expect("an ID");
+        let kept = TagImageOptionsBuilder::default().repo(KEPT).tag("1").build();
+        docker.tag_image(&id, Some(kept)).await.expect("a tag");
+        docker.remove_image(&registry.image(), None::<RemoveImageOptions>, None).await.expect("one tag less");
+        id
+    });
+    let id = id.expect("the daemon answers");
+
+    driver.block_on(remove_leftovers(&socket, &elsewhere)).expect("no mounts");
+    let checked = host::with_docker(&socket, async |docker| {
+        assert!(docker.inspect_image(&format!("{KEPT}:1")).await.is_err(), "the tag is left");
+        docker.remove_image(&id, None::<RemoveImageOptions>, None).await.expect("the image is still there");
+    });
+    checked.expect("the daemon answers");
 }

@@ -39,8 +39,13 @@ pub async fn import_pause(engine: &Engine, client: &Client) -> Result<(), Error>
     let _lock = engine.pause_import.lock().await;
     match inspect(engine, client, &pause()).await? {
         Some(_) => Ok(()),
-        None => client.import(&pause(), pause_archive()?).await,
+        None => import_pause_now(client).await,
     }
+}
+
+/// Imports the pause image, whether or not the daemon has it.
+pub async fn import_pause_now(client: &Client) -> Result<(), Error> {
+    client.import(&pause(), pause_archive()?).await
 }
 
 fn pause_archive() -> Result<Vec<u8>, Error> {

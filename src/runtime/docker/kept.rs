@@ -43,13 +43,17 @@ pub async fn sync_tags(engine: &Engine, client: &Client, listed: &[ImageSummary]
     }
 }
 
-/// Removes all the tags, for a node that is being removed.
+/// Removes all the tags, for a node that is being removed. A tag that cannot be moved stays, and with it its image.
 pub async fn remove_tags(client: &Client) {
     let listed = client.images().await.unwrap_or_default();
-    for name in Changes::of(&BTreeSet::new(), &listed).stale {
-        // As in `release`, if the pause image is here.
-        client.tag(&images::pause(), name).await.ok();
-        client.remove_image(name).await.ok();
+    let names = Changes::of(&BTreeSet::new(), &listed).stale;
+    // This version's pause image is missing if no pod has needed it since an upgrade.
+    let has_pause = listed.iter().any(|image| image.repo_tags.contains(&images::pause()));
+    if !names.is_empty() && !has_pause {
+        images::import_pause_now(client).await.ok();
+    }
+    for name in names {
+        remove_by_moving(client, name).await.ok();
     }
 }
 
@@ -77,10 +81,14 @@ impl<'a> Changes<'a> {
     }
 }
 
-/// Removes a tag but not its image, which may be the administrator's. Docker deletes an image with its last tag, and
-/// refuses while a container uses it. It does neither when the tag moves, so the tag is removed from the pause image.
 async fn release(engine: &Engine, client: &Client, name: &str) -> Result<(), Error> {
     images::import_pause(engine, client).await?;
+    remove_by_moving(client, name).await
+}
+
+/// Removes a tag but not its image, which may be the administrator's. Docker deletes an image with its last tag, and
+/// refuses while a container uses it. It does neither when the tag moves, so the tag is removed from the pause image.
+async fn remove_by_moving(client: &Client, name: &str) -> Result<(), Error> {
     client.tag(&images::pause(), name).await?;
     client.remove_image(name).await
 }

@@ -66,13 +66,13 @@ WORKSPACE = {
     "src/word/lib.rs": """
         pub const WORD: &str = "one";
         #[test]
-        fn word_is_in_the_file() { assert!(std::fs::read_to_string("../../docs/words.md").unwrap().contains(WORD)) }
+        fn word_is_in_the_file() { assert!(std::fs::read_to_string("../../docs/words.txt").unwrap().contains(WORD)) }
         #[test]
         #[ignore = "it takes a day"]
         fn slow() {}
     """,
-    "docs/words.md": "one two",
-    "docs/guide.md": "",
+    "docs/words.txt": "one two",
+    "docs/guide.txt": "",
 }
 
 

@@ -31,7 +31,7 @@ class Build(miniature.Case):
     def test_a_second_clone_and_a_commit_of_docs_compile_nothing(self):
         self.assertEqual(self.built(), ("one", True))
         self.assertEqual(self.built(self.clone()), ("one", False))
-        self.write("docs/words.md", "one two three")
+        self.write("docs/words.txt", "one two three")
         self.commit()
         self.assertEqual(self.built(), ("one", False))
 
@@ -104,12 +104,12 @@ class Build(miniature.Case):
         self.commit()
         self.ran()
         self.assertIn("1  it takes a day (unit:skein_word)", self.output)
-        self.write("docs/guide.md", "new")
+        self.write("docs/guide.txt", "new")
         self.commit()
         self.assertEqual(self.ran(root=self.clone()), [])
         self.assertNotIn("== unit", self.output)
 
-        self.write("docs/words.md", "two")
+        self.write("docs/words.txt", "two")
         self.assertEqual(self.ran(code=1), [])
         self.assertIn("FAILED: unit:skein_word", self.output)
         self.edit("one", "two")

@@ -34,12 +34,12 @@ class Memory(miniature.Case):
         self.assertCountEqual(self.ran(), BOTH)
 
     def test_each_kind_of_input_runs_its_jobs_again(self):
-        self.module("first", 'import test_shared; pathlib.Path("docs/words.md").read_text()')
+        self.module("first", 'import test_shared; pathlib.Path("docs/words.txt").read_text()')
         self.write("tests/e2e/test_shared.py", "")
         self.ran()
         for path, expected in {
-            "tests/e2e/test_second.py": ["second"], "tests/e2e/test_shared.py": ["first"], "docs/words.md": ["first"],
-            "tests/lib/commands.py": BOTH, "testnet/lib.sh": BOTH, "docs/guide.md": [],
+            "tests/e2e/test_second.py": ["second"], "tests/e2e/test_shared.py": ["first"], "docs/words.txt": ["first"],
+            "tests/lib/commands.py": BOTH, "testnet/lib.sh": BOTH, "docs/guide.txt": [],
         }.items():
             self.append(path, "# edited")
             self.assertCountEqual(self.ran(), expected, path)

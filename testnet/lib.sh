@@ -86,6 +86,7 @@ prepare() {
   install "gcc" gcc libc6-dev
   [ -e "$run" ] || remove_leftovers
   "$here/build"
+  command -v "$agent" >/dev/null || die "there is no agent at $agent: correct SKEIN_AGENT, or unset SKEIN_NO_BUILD"
   "$here/tools"
 
   mkdir -p "$run"
@@ -220,6 +221,8 @@ start_agent() {
     [[ $("$agent" up --help) != *--witness* ]] || command+=(--witness)
   fi
   [ ! -e "$dir/config.yaml" ] || command+=(--config "$dir/config.yaml")
+  # wait_for_agent would take the id of an earlier agent for this one's.
+  rm -f "$dir/agent.pid"
   # The shell becomes the agent, so its id is the agent's. The agent finds its address itself.
   setsid bash -c 'echo $$ >"$0"; exec "$@"' "$dir/agent.pid" nsenter --net="/run/netns/$(ns "$1")" \
     env -i PATH="$PATH" HOME=/root SKEIN_CONFIG=/dev/null SKEIN_KUBELET_DIR="$dir/kubelet" RUST_LOG="${RUST_LOG:-info}" ${RUST_BACKTRACE:+RUST_BACKTRACE=$RUST_BACKTRACE} \

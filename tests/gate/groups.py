@@ -38,23 +38,19 @@ TIMED_UNIT_TESTS = {
     "skein_images": ["old_absent_and_silent_members_cost_one_short_wait"],
     "skein_mesh": ["a_restarted_peer_is_gone_by_reset_and_back_within_two_seconds", "silent_peer_is_gone_without_reset_and_redialed"],
 }
-# The simulator's tests that take several seconds each, and are left to `full`.
+# The simulator's modules and tests that take several seconds each, and are left to `full`.
 SLOW_SIM_TESTS = """
-    an_idle_cluster_writes_nothing backlog_for_full_disk_is_bounded_and_eventually_saved backlogged_leader_keeps_sending_heartbeats
-    bindings_beyond_a_mebibyte_survive_a_new_leader_a_new_voter_a_restart_and_a_recovery checkpoint_follows_a_drain_and_a_failover
-    cluster_recovers_quickly_after_full_power_loss conditional_writes_are_linearizable dead_host_at_a_site_takes_only_its_own_pods_along
-    each_attempt_is_refused_and_named_in_an_event every_invariant_catches_its_planted_bug
-    every_kind_rolls_back_after_a_crash_a_missed_deadline_or_turning_unready group_reaches_one_verdict_whenever_a_host_fails
-    groups_end_and_give_up_writes_only_by_the_rule heal_creates_no_extra_pod_and_stops_no_wanted_pod
-    hostile_worker_changes_only_what_it_is_granted invariants_hold_for_thirty_nodes_at_ten_sites
-    key_rotation_loses_no_secret_under_partitions_and_power_loss leader_partitioned_while_creating_pods_causes_no_duplicates
-    leaders_site_without_uplink_keeps_its_pods_and_heals manual_rollback_with_the_data_takes_all_members_back
-    migration_is_undone_with_its_version_and_does_not_hold_up_the_old_one new_workloads_do_not_wait_for_returning_nodes
-    outage_is_no_failure_of_the_new_version pods_of_dead_host_are_replaced_quickly rollback_survives_an_outage runs_are_deterministic
-    site_of_workers_without_uplink_keeps_its_pods_and_heals site_without_uplink_keeps_its_pods_and_heals
-    there_are_never_two_holders_of_a_lease worker_rumour_marks_no_member_lost_among_twenty writes_are_given_up_only_by_the_rule
-    short_runs_do_not_add_up_to_a_watch_period watch_misses_nothing_under_leader_changes_and_stalls undo_at_any_moment
-    no_write_is_acknowledged_by_a_superseded_volume update_gives_up_on_a_checkpoint_that_is_never_taken for_any_broken_link
+    budgets:: busy:: disks:: guard::forging:: power:: single_node:: sites:: steady:: volumes::rollbacks::groups::
+    volumes::rollbacks::together:: volumes::traffic::
+    a_pod_with_300_secrets_runs_on_a_worker_and_blocks_nothing checkpoint_follows_a_drain_and_a_failover
+    conditional_writes_are_linearizable each_attempt_is_refused_and_named_in_an_event every_invariant_catches_its_planted_bug
+    every_kind_rolls_back_after_a_crash_a_missed_deadline_or_turning_unready heal_creates_no_extra_pod_and_stops_no_wanted_pod
+    hostile_worker_changes_only_what_it_is_granted key_rotation_loses_no_secret_under_partitions_and_power_loss
+    leader_partitioned_while_creating_pods_causes_no_duplicates new_workloads_do_not_wait_for_returning_nodes
+    outage_is_no_failure_of_the_new_version rollback_survives_an_outage runs_are_deterministic there_are_never_two_holders_of_a_lease
+    undo_at_any_moment_returns_to_the_old_data update_gives_up_on_a_checkpoint_that_is_never_taken
+    watch_misses_nothing_under_leader_changes_and_stalls write_of_both_sides_is_reported_if_the_partition_heals_right_after_it
+    writes_are_given_up_only_by_the_rule
 """.split()
 # With this, `check_bound` prints a missed bound on real time instead of failing.
 WITHOUT_BOUNDS = {"SKEIN_NO_BOUNDS": "1"}
@@ -292,7 +288,8 @@ def select(names: list[str], seed: int = DRAWN_SEED) -> list[Job]:
             raise ValueError(f"no such group: {name}" + "".join(f"\n{what}: {' '.join(it)}" for what, it in known.items()))
         found = [replace(job, group=group, seed=seed if has_new_seed(job) else None) for job in groups[group] if only in ("", job.name)]
         if not found:
-            raise ValueError(f"no such job: {name} ({group} has: {' '.join(job.name for job in groups[group])})")
+            names_in_group = " ".join(job.name for job in groups[group])
+            raise ValueError(f"no such job: {name}. A new test file needs a line in tests/gate/groups.py.\n{group} has: {names_in_group}")
         jobs |= {str(job): job for job in found}
     return list(jobs.values())
 

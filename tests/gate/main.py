@@ -30,6 +30,8 @@ def main(arguments: list[str]) -> int:
         print(error, file=sys.stderr)
         return settings.USAGE_ERROR
     if options.list:
+        signal.signal(signal.SIGPIPE, signal.SIG_DFL)
+        optional = [job for job in optional if not options.next or plan.seconds_with_builds(job) < 60 * options.next]
         print(*required, *(job if options.next else f"{job} (while the budget lasts)" for job in optional), sep="\n")
         return 0
     announce(required + optional)
@@ -45,7 +47,7 @@ def main(arguments: list[str]) -> int:
             deadline = started + 60 * (options.next or BUDGET_MINUTES)
             results += runner.run_until(optional, deadline, confirms_failures=bool(options.next))
     except KeyboardInterrupt:
-        print("Interrupted. The next run skips the jobs that have passed.", file=sys.stderr)
+        print("Interrupted, and cleaning up. The next run skips the jobs that have passed.", file=sys.stderr)
         return 130
     results = runner.builds() + results
     is_gate = not options.names and not options.next
@@ -66,6 +68,8 @@ def parse(arguments: list[str]) -> argparse.Namespace:
     parser.add_argument("--again", action="store_true")
     parser.add_argument("--next", type=minutes, metavar="MINUTES")
     options = parser.parse_intermixed_args(arguments)
+    if options.names == ["gate"]:
+        options.names = []
     if options.next and options.names:
         parser.error(f"--next chooses its jobs itself, so leave out {' '.join(options.names)}")
     return options
@@ -88,8 +92,8 @@ def choose(options: argparse.Namespace) -> tuple[list[Job], list[Job]]:
 
 
 def announce(jobs: list[Job]) -> None:
-    print(f"{len(jobs)} jobs. Each that runs prints its output when it ends.", flush=True)
-    if untracked := plan.git("ls-files", "--others", "--exclude-standard").splitlines():
+    print(f"Jobs: {len(jobs)}. Builds and jobs print their output when they end, and may first wait for another run.", flush=True)
+    if untracked := plan.untracked_files():
         print("These files are tested, but not added to git:", *untracked, flush=True)
     if any(job.seed == groups.DRAWN_SEED for job in jobs):
         print(f"New seeds: SKEIN_LONG_SEED={groups.DRAWN_SEED}", flush=True)

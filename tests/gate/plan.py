@@ -4,9 +4,11 @@ import hashlib
 import os
 import subprocess
 import tomllib
+from collections.abc import Container
 from pathlib import Path
 
 import areas
+import build
 import groups
 import inputs
 import records
@@ -45,12 +47,17 @@ def gate() -> tuple[list[Job], list[Job]]:
 
 
 def changed_files() -> list[str]:
-    """Compares with the most similar tree that has passed the gate here. If none has, the last commit and later edits count."""
+    """Compares with the most similar tree that has passed the gate here. If none has, the last commit and all that is not pushed count."""
     present = inputs.digests().items()
     differences = [sorted({path for path, _ in present ^ passed.items()}) for passed in records.passed_trees()]
     if differences:
         return min(differences, key=len)
-    return git("diff", "--name-only", "--no-renames", "HEAD~").splitlines()
+    base = git("merge-base", "HEAD~", "@{upstream}").strip() or "HEAD~"
+    return git("diff", "--name-only", "--no-renames", base).splitlines() + untracked_files()
+
+
+def untracked_files() -> list[str]:
+    return git("ls-files", "--others", "--exclude-standard").splitlines()
 
 
 def longest_ago() -> list[Job]:
@@ -76,11 +83,16 @@ def seconds(job: Job) -> float:
     return listed.get(job.name, listed.get("default", DURATIONS["default"]["default"])) if measured is None else measured
 
 
-def build_seconds(build: Job) -> float:
+def seconds_with_builds(job: Job, built: Container[tuple[str, ...]] = ()) -> float:
+    """Adds the builds that a job needs, except those whose commands are in `built`."""
+    return seconds(job) + sum(build_seconds(it) for it in map(build.program, job.builds) if it.command not in built)
+
+
+def build_seconds(program: Job) -> float:
     """Estimates a build's time. All but the packages are kept, so only their first build counts."""
-    if build.name in groups.PACKAGES.values():
+    if program.name in groups.PACKAGES.values():
         return 0 if os.environ.get("SKEIN_DIST") else DURATIONS["build"]["package"]
-    if build.name == groups.AGENT or records.history(build).judged_at:
+    if program.name == groups.AGENT or records.history(program).judged_at:
         return 0
     return DURATIONS["build"]["default"]
 

@@ -33,6 +33,8 @@ def summarize(results: list[Result], seconds: float, failing: list[Job]) -> None
     remembered = sum(it.remembered for it in tests)
     skipped = sum(len(it.skipped) for it in tests)
     left_out = sum(bool(it.left_out) for it in tests)
+    if remembered:
+        print("With --again, remembered tests run too.")
     print(f"Not run: {remembered} tests remembered as passed on the same inputs, {skipped} tests skipped, {left_out} jobs left out")
     print(f"{sum(it.passed for it in tests)} passed, {sum(it.failed for it in results)} failed")
 
@@ -49,7 +51,8 @@ def print_times(results: list[Result], seconds: float) -> None:
         for result in sorted((it for it in results if it.job.group == group), key=lambda it: -it.cpu_seconds):
             print(f"{result.cpu_seconds:8.0f}{result.seconds:8.0f}    {result.job}")
     print(f"{by_group.total():8.0f}{seconds:8.0f}  the whole run")
-    print("\nSlowest tests, by wall time:")
+    if by_test:
+        print("\nSlowest tests, by wall time:")
     for test, took in by_test.most_common(SLOWEST_TESTS):
         print(f"{took:6.0f} s  {test}")
 

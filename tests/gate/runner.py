@@ -74,14 +74,12 @@ class Runner:
             return [future.result() for future in started]
 
     def run_if_it_fits(self, job: Job, stop_at: float, confirms_failures: bool) -> Result:
-        unbuilt = [it for it in map(build.program, job.builds) if it.command not in self.built]
-        needed = plan.seconds(job) + sum(map(plan.build_seconds, unbuilt))
-        if time.monotonic() + needed > stop_at:
+        if time.monotonic() + plan.seconds_with_builds(job, self.built) > stop_at:
             return out_of_time(job)
         if obstacle := find_obstacle(job):
             return Result(job, left_out=obstacle)
         if not self.prepare(job, stop_at):
-            return Result(job, left_out="its build failed or ran out of time")
+            return out_of_time(job) if time.monotonic() >= stop_at else Result(job, left_out="its build failed")
         has_failed_before = records.history(job).has_failed
         first = self.run_one(job, stop_at)
         if not first.failed:

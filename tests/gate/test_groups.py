@@ -93,7 +93,10 @@ class Groups(unittest.TestCase):
     def test_the_simulator_has_the_tests_that_jobs_select(self):
         jobs = [job for job in GATE + LONG if job.target == "sim"]
         source = source_of(jobs[0])
-        self.assert_none((it for it in arguments(jobs) if it[0] != "-" and it not in source), "no test has these names")
+        names = [it for it in arguments(jobs) if it[0] != "-"]
+        self.assert_none((it for it in names if not it.endswith("::") and it not in source), "no test has these names")
+        modules = {it: "tests/sim/" + it.removesuffix("::").replace("::", "/") for it in names if it.endswith("::")}
+        self.assert_none((name for name, path in modules.items() if not files(f"{path}.rs", path)), "no module has these names")
 
     def test_the_gate_restores_rolls_back_backs_up_and_promotes(self):
         for name, test in DATA_TESTS.items():

@@ -112,6 +112,13 @@ class Areas(miniature.Case):
         self.commit()
         self.assertCountEqual(self.ran(), [*BOTH, "near"])
 
+    def test_with_an_empty_cache_all_that_is_not_pushed_is_the_change(self):
+        self.root = self.clone()
+        for path in ("src/word/lib.rs", "docs/guide.txt"):
+            self.append(path, "// edited")
+            self.commit()
+        self.assertCountEqual(self.ran(), [*BOTH, "near"])
+
     def test_the_budget_leaves_out_only_the_area_and_names_it(self):
         self.ran("e2e:near")
         self.append("src/word/lib.rs", "// edited")

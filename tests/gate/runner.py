@@ -21,14 +21,13 @@ import records
 import retries
 import settings
 import slots
+import verdicts
 from job import ROOT, Job, Lane, Result, run, stopping
 from report import show
 
 COMPUTE_JOBS = 2
 # A job that is stopped needs up to this long to exit and to have its testnet taken down.
 CLEANUP_SECONDS = 45
-# A job that was stopped is taken to need this much more than it had.
-STOPPED_JOB_FACTOR = 1.5
 # The job of `long` that writes most writes 20 GiB.
 MIN_FREE_BYTES = 25 << 30
 
@@ -86,16 +85,16 @@ class Runner:
             return first
         if not confirms_failures:
             # Otherwise a later gate could pass by having no time for it.
-            record_failure(first, is_failing=True, joins_gate=True)
+            verdicts.record_failure(first, is_failing=True, joins_gate=True)
             return first
-        record_failure(first, is_failing=has_failed_before)
+        verdicts.record_failure(first, is_failing=has_failed_before)
         if has_failed_before:
             return first
         second = self.run_one(replace(job, lane=Lane.ALONE), stop_at, "second try: ")
         if second.left_out:
             return first
         if second.failed:
-            record_failure(replace(second, output=[*first.output, "== second try", *second.output]), is_failing=True)
+            verdicts.record_failure(replace(second, output=[*first.output, "== second try", *second.output]), is_failing=True)
         return retries.combine(first, second)
 
     def prepare(self, job: Job, stop_at: float) -> bool:
@@ -128,7 +127,7 @@ class Runner:
             # Another run may have had this job while this one waited.
             result = self.recall(job, key) or show(self.execute(job, stop_at), prefix)
         if not result.remembered:
-            record(key, result)
+            verdicts.record(key, result)
         return result
 
     def recall(self, job: Job, key: str) -> Result | None:
@@ -162,42 +161,6 @@ class Runner:
             return first
         # The whole job runs again, since the tests of a module build on each other.
         return retries.combine(first, self.run_one(replace(first.job, lane=Lane.ALONE), prefix="second try: "))
-
-
-def record(key: str, result: Result) -> None:
-    job = result.job
-    if result.left_out:
-        if not stopping.is_set():
-            records.update_history(job, seconds=max(plan.seconds(job), result.seconds * STOPPED_JOB_FACTOR))
-    elif result.failed:
-        records.forget_pass(key)
-    # A binary outside the run's copy, such as SKEIN_AGENT, may have been replaced meanwhile.
-    elif result.passed and inputs.key(job) == key:
-        records.save_pass(key, result)
-        if is_verdict(job, records.history(job)):
-            records.reset_history(job, result.seconds)
-        else:
-            records.update_history(job, seconds=result.seconds)
-
-
-def is_verdict(job: Job, history: records.History) -> bool:
-    """Returns whether a pass of this job has judged all that its last failure did, or else all that `full` does."""
-    if not history.has_failed:
-        return groups.has_bounds(job)
-    return job.seed == history.seed and (groups.has_bounds(job) or not history.had_bounds)
-
-
-def record_failure(result: Result, is_failing: bool, joins_gate: bool = False) -> None:
-    job = result.job
-    before = records.history(job)
-    records.save_log(job, result.output)
-    # A job that fails early may need far longer to pass.
-    records.update_history(job, seconds=max(plan.seconds(job), result.seconds))
-    records.update_history(
-        job, judged_at=time.time(), is_owed=False, has_failed=True, is_failing=is_failing,
-        joins_gate=is_failing and (joins_gate or before.joins_gate or plan.may_join_gate(job)),
-        had_bounds=before.had_bounds or groups.has_bounds(job), seed=job.seed, failed_tests=list(dict.fromkeys(result.failed_tests)),
-    )
 
 
 def out_of_time(job: Job) -> Result:

@@ -5,6 +5,7 @@ import os
 import subprocess
 import tomllib
 from collections.abc import Container
+from dataclasses import replace
 from pathlib import Path
 
 import areas
@@ -13,7 +14,7 @@ import groups
 import inputs
 import records
 import settings
-from job import Job
+from job import Job, Lane
 
 # The longest job that joins the gate after a failure.
 MAX_JOINING_SECONDS = 180
@@ -40,10 +41,16 @@ def failing() -> list[Job]:
 
 def gate() -> tuple[list[Job], list[Job]]:
     """Returns the jobs that the gate must run, and in order those that it runs while its budget lasts."""
-    joined = [job for job in failing() if records.history(job).joins_gate]
-    required = groups.select(groups.GATE) + [job if records.history(job).had_bounds else groups.without_bounds(job) for job in joined]
+    required = groups.select(groups.GATE) + [as_it_failed(job) for job in failing() if records.history(job).joins_gate]
     names = set(map(str, required))
     return required, [groups.without_bounds(job) for job in areas.jobs(changed_files()) if str(job) not in names]
+
+
+def as_it_failed(job: Job) -> Job:
+    """A job that failed with its bounds on real time keeps them. It then runs alone, since the gate's builds would break them."""
+    if not records.history(job).had_bounds:
+        return groups.without_bounds(job)
+    return replace(job, lane=Lane.ALONE) if job.lane is Lane.REAL_TIME else job
 
 
 def changed_files() -> list[str]:

@@ -32,6 +32,7 @@ pub mod sidecars;
 pub mod snapshot;
 pub mod source;
 pub mod stakes;
+pub mod stale;
 pub mod target;
 #[cfg(test)]
 mod tests;

@@ -1,10 +1,14 @@
 //! The keys by which a Compose project knows its objects.
 
-use super::fates::{DERIVED, Fates, IDENTITY};
+use super::fates::{DERIVED, Fates, IDENTITY, ORIGINAL_ONLY, OUT_OF_REACH};
 
 declare! {
     /// The Namespace annotation with the project's exact name. A copy gets its own.
     COMPOSE_PROJECT = "skein.dev/compose-project": IDENTITY,
+    /// The annotation of an adopted project's Namespace: the node on whose Docker it ran, and its containers' names, as JSON.
+    COMPOSE_GUARD = "skein.dev/compose-guard": ORIGINAL_ONLY,
+    /// A Node's annotation with the containers outside the cluster that could write to projects' host paths, as JSON.
+    OTHER_WRITERS = "skein.dev/other-writers": OUT_OF_REACH,
     /// The label of one service's objects and pods.
     COMPOSE_SERVICE = "skein.dev/compose-service": IDENTITY,
     /// The workload's annotation that maps its containers' names to their services' exact names, as a JSON object.

@@ -5,6 +5,10 @@ use super::fates::OUT_OF_REACH;
 declare! {
     /// The cluster and node that own a container. Also the annotation of a worker's log of grants with its name.
     NODE = "skein.dev/node": OUT_OF_REACH,
+    /// The adopted Compose project for which a container, never started, holds a name.
+    GUARD = "skein.dev/guard": OUT_OF_REACH,
+    /// The node whose agent looks after such a container. It is empty on a machine that is no node.
+    GUARD_NODE = "skein.dev/guard-node": OUT_OF_REACH,
     /// `container` or `sandbox`.
     TYPE = "skein.dev/type": OUT_OF_REACH,
     /// The number of a container's or sandbox's attempt.

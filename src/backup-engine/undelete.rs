@@ -151,7 +151,7 @@ impl Undelete<'_> {
         let Keeper { original, volume, .. } = keeper;
         let record = self.survey.original_of(kept).map(|item| &item.claim).or(self.survey.claim_of(kept));
         let mut manifest = record.context("its node has not listed it")?.manifest(&original.namespace, &original.name);
-        manifest["spec"] = staging::kept_claim(volume)["spec"].take();
+        manifest["spec"] = staging::kept_spec(volume);
         let name = Metadata::of_object(volume).name();
         // Once the original is bound, the handle means nothing, and no repeat could do this.
         keep_replaced(self.cluster, &[original], self.live, self.reporter)?;

@@ -78,6 +78,11 @@ impl ClaimRecord {
         self.labels.contains_key(keys::REPLACED)
     }
 
+    /// Returns the id of the restore or undelete that has made such a claim.
+    pub fn replaced_by(&self) -> Option<&str> {
+        self.labels.get(keys::REPLACED_BY).map(String::as_str)
+    }
+
     /// Returns whether the claim stands for a path of a Compose project.
     pub fn is_path(&self) -> bool {
         self.annotations.contains_key(keys::COMPOSE_PATH)

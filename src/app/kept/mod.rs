@@ -45,6 +45,8 @@ pub struct Kept {
     pub bytes: Option<u64>,
     /// When it was set aside.
     pub since: Option<Wall>,
+    /// For a replaced volume, the id of the restore or undelete that set it aside. Released builds record none.
+    pub replaced_by: Option<String>,
     /// For a replica, the time of the last sync that changed it.
     pub synced: Option<Wall>,
     /// The seconds until it is erased, if it expires.

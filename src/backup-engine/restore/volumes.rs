@@ -7,7 +7,7 @@ use hyper::Method;
 use serde_json::{Value, json};
 
 use skein_backup_policy::restore::{Item, Objects, Plan, Replaced, Transfer, pods_using, staging, volume_of};
-use skein_base::ids::Revision;
+use skein_base::ids::{Revision, Uid};
 use skein_deploy::compose::import::Placement;
 use skein_object::typed::{Claim, Metadata, Reference, Volume};
 use skein_object::{Key, keys, kinds};
@@ -170,11 +170,12 @@ pub fn keep_replaced(cluster: &Cluster, claims: &[&Key], live: &Objects, reporte
     if claims.is_empty() {
         return Ok(());
     }
+    let command = Uid::random(rand::random());
     for (key, volume) in &cluster.list(&[&kinds::PERSISTENT_VOLUME], "")? {
         let (former, kept) = (staging::holder(volume), staging::kept_key(volume));
         let policy = Metadata::of_object(volume).annotation(keys::REPLACED);
         let Some(policy) = policy.filter(|_| claims.contains(&&former)) else { continue };
-        let place = match cluster.create(&kept, &staging::kept_claim(volume)) {
+        let place = match cluster.create(&kept, &staging::kept_claim(volume, command)) {
             Ok(()) => {
                 cluster.patch(key, &staging::reserve(&kept, policy))?;
                 KeptPlace::Claim(kept.name)

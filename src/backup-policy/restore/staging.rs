@@ -71,19 +71,25 @@ pub fn kept_key(volume: &Value) -> Key {
     Key { name: names::replaced_claim(&holder.name, claim_ref(volume).uid()), ..holder }
 }
 
-/// Returns that claim.
-pub fn kept_claim(volume: &Value) -> Value {
-    let (key, spec) = (kept_key(volume), Volume::of(volume).spec());
+/// Returns that claim. All claims that one restore or undelete sets aside have the same `command`.
+pub fn kept_claim(volume: &Value, command: Uid) -> Value {
+    let key = kept_key(volume);
     let annotations = json!({keys::BACKUP: "false"});
-    let labels = json!({keys::REPLACED: "true"});
+    let labels = json!({keys::REPLACED: "true", keys::REPLACED_BY: command.to_string()});
     json!({
         "apiVersion": "v1", "kind": "PersistentVolumeClaim",
         "metadata": {"name": key.name, "namespace": key.namespace, "labels": labels, "annotations": annotations},
-        "spec": {
-            "accessModes": Verbatim::of(volume).spec().access_modes(),
-            "storageClassName": spec.storage_class_name().unwrap_or_default(),
-            "resources": {"requests": spec.capacity().json()}, "volumeMode": spec.volume_mode(),
-            "volumeName": Metadata::of_object(volume).name(),
-        },
+        "spec": kept_spec(volume),
+    })
+}
+
+/// Returns the spec of a claim for a replaced volume.
+pub fn kept_spec(volume: &Value) -> Value {
+    let spec = Volume::of(volume).spec();
+    json!({
+        "accessModes": Verbatim::of(volume).spec().access_modes(),
+        "storageClassName": spec.storage_class_name().unwrap_or_default(),
+        "resources": {"requests": spec.capacity().json()}, "volumeMode": spec.volume_mode(),
+        "volumeName": Metadata::of_object(volume).name(),
     })
 }

@@ -6,8 +6,8 @@ use skein_app::kept::{Form, Kept, names};
 
 /// Names the other replaced volumes and host paths of the app of `kept`, if there are any.
 ///
-/// Nothing records which restore has replaced a piece. So for each other place this names the piece that was set aside
-/// nearest in time, and gives the times.
+/// Volumes record the command that has replaced them. Host paths and the volumes of released builds do not, so for
+/// each such place this names the piece that was set aside nearest in time, and gives the times.
 pub fn warning_of_mix(kept: &Kept, all: &[Kept]) -> Option<String> {
     let own = place(kept)?;
     // A host path is known only by its namespace.
@@ -15,9 +15,13 @@ pub fn warning_of_mix(kept: &Kept, all: &[Kept]) -> Option<String> {
         other.namespace == kept.namespace
             && (other.release == kept.release || other.release.is_none() || kept.release.is_none())
     };
+    let may_belong = |other: &&Kept| {
+        let commands = other.replaced_by.as_ref().zip(kept.replaced_by.as_ref());
+        commands.is_none_or(|(theirs, ours)| theirs == ours)
+    };
     let distance = |other: &Kept| other.since.zip(kept.since).map(|(a, b)| a.max(b).since(a.min(b)));
     let mut nearest = BTreeMap::new();
-    for other in all.iter().filter(is_of_app) {
+    for other in all.iter().filter(is_of_app).filter(may_belong) {
         let Some(place) = place(other).filter(|it| *it != own) else { continue };
         let best = nearest.entry(place).or_insert(other);
         if distance(other) < distance(best) {

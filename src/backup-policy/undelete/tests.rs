@@ -207,3 +207,22 @@ fn swapping_one_piece_back_names_the_apps_others() {
     let named = all.each_ref().map(|kept| warning.contains(&kept.handle()));
     assert_eq!(named, [true, false, false, false, false, true, true], "{warning}");
 }
+
+#[test]
+fn a_volume_that_another_command_set_aside_is_no_companion() {
+    let replaced = |name, claim, since, command: &str| Kept {
+        form: Form::ReplacedClaim,
+        replaced_by: Some(command.into()),
+        ..deleted(name, claim, since)
+    };
+    let all = [
+        replaced("pvc-a", "files-replaced-0000000a", 100, "first restore"),
+        replaced("pvc-b", "db-replaced-0000000b", 101, "second restore"),
+        replaced("pvc-c", "db-replaced-0000000c", 102, "undelete"),
+        replaced("pvc-d", "db-replaced-0000000d", 90, "first restore"),
+    ];
+    let warning = warning_of_mix(&all[0], &all).unwrap();
+    assert_eq!(all.each_ref().map(|kept| warning.contains(&kept.handle())), [true, false, false, true], "{warning}");
+    // Its companion has gone back already.
+    assert_eq!(warning_of_mix(&all[0], &all[..3]), None);
+}

@@ -40,6 +40,8 @@ declare! {
     /// The annotation of a PersistentVolume whose claim is being replaced. It holds the volume's own reclaim policy.
     /// Also the label of the claim that keeps it.
     REPLACED = "skein.dev/replaced": Fates::left_out("it kept the data that a restore had replaced"),
+    /// The label of such a claim with an id that all claims share which one command has set aside.
+    REPLACED_BY = "skein.dev/replaced-by": Fates::left_out("it kept the data that a restore had replaced"),
     /// The annotation of a made-up PersistentVolume with the saved directory that it stands for. It never reaches a
     /// cluster.
     DIRECTORY = "skein.dev/directory": OUT_OF_REACH,

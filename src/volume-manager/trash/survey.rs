@@ -88,6 +88,7 @@ impl Item {
             title,
             bytes: self.bytes,
             since: self.since.map(Wall::from_secs),
+            replaced_by: self.claim.replaced_by().map(str::to_owned),
             synced: self.synced.map(Wall::from_secs),
             seconds_left: self.seconds_left,
             is_acknowledged: self.acknowledged,

@@ -172,7 +172,7 @@ impl Planned {
             changes: summary::changes(plan, &source.images.lines(), &source.selection.left_out),
             losses: plan.losses(live, source.time),
             risks: plan.warnings.clone(),
-            remarks: source.warnings(),
+            remarks: [source.warnings(), plan.remarks.clone()].concat(),
             caveat: plan.caveat(),
             purged: room::losses(&nodes.0, plan, source, live),
         }

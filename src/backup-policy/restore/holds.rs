@@ -11,7 +11,7 @@ use serde_json::{Value, json};
 use skein_base::ids::{Revision, Uid};
 use skein_base::time::Wall;
 use skein_object::fit::{MEMBER_ROLE, WORKER_ROLE};
-use skein_object::typed::{Lease, Metadata, Pod};
+use skein_object::typed::{Lease, Metadata, Pod, has_rollouts};
 use skein_object::{Key, keys, kinds};
 use skein_state::store::{Entry, Snapshot};
 use skein_update_policy::annotation;
@@ -37,7 +37,7 @@ pub struct Hold {
     record: Record,
 }
 
-/// What is known of the version that a workload is restored with.
+/// The version that a workload is restored with.
 pub(super) struct Restored<'a> {
     pub item: &'a Item,
     /// Its saved pods.
@@ -144,6 +144,21 @@ pub(super) fn has_held_record(live: &Objects, workload: &Key) -> bool {
     records(live, workload).any(|(_, record)| record.images.is_pinned && record.phase() == Phase::Idle)
 }
 
+/// Names the workloads that the backup lacks, although their records know claims that it restores.
+pub(super) fn of_unsaved_workloads(steps: &[Step], backup: &Objects, live: &Objects) -> BTreeSet<String> {
+    let restored = steps.iter().filter(|step| step.transfer.is_some()).filter_map(|step| live.get(&step.item.key));
+    let replaced = Vec::from_iter(restored.filter_map(|claim| Metadata::of_object(claim).uid().parse::<Uid>().ok()));
+    let saved = BTreeSet::from_iter(backup.keys().filter(|key| has_rollouts(key.kind)).map(Key::to_string));
+    let unsaved = |(key, lease): (&Key, &Value)| {
+        Record::workload(key)?;
+        let record = Record::read(&Entry::of(key.clone(), Revision(0), lease))?;
+        let workload = Lease::of(lease).spec().holder_identity()?;
+        let loses_data = record.data.iter().any(|uid| replaced.contains(uid));
+        (loses_data && !saved.contains(workload)).then(|| workload.to_owned())
+    };
+    live.iter().filter_map(unsaved).collect()
+}
+
 /// Lists the records of a workload, and of deleted ones with its name.
 fn records<'a>(live: &'a Objects, workload: &Key) -> impl Iterator<Item = (&'a Key, Record)> + use<'a> {
     let holder = workload.to_string();
@@ -161,7 +176,7 @@ fn keeps_data(record: &Record, steps: &[Step], live: &Objects) -> bool {
 }
 
 /// Lists the restored claims that an update of `item` would take checkpoints of: its own, or else its databases'.
-fn restored_data(item: &Item, steps: &[Step], backup: &Objects) -> Vec<Key> {
+pub(super) fn restored_data(item: &Item, steps: &[Step], backup: &Objects) -> Vec<Key> {
     let own = restored_claims(item, steps);
     if !own.is_empty() || data_policy(item).is_none() {
         return own;

@@ -64,6 +64,8 @@ pub struct Plan {
     pub holds: Vec<Hold>,
     /// The ways in which code may meet the data of another version, or data may be lost. The user has to accept them.
     pub warnings: Vec<String>,
+    /// The workloads that may start another image on the restored data. They need no answer: the backup has that data.
+    pub remarks: Vec<String>,
 }
 
 const WORKLOAD_RANK: u8 = 4;
@@ -127,7 +129,8 @@ pub fn plan(
         warnings.extend(neighbours::newcomer_warnings(&steps, live));
     }
     let holds = versions::holds(&steps, backup, live);
-    let mut plan = Plan { stopped: claims.stopped_pods(&steps)?, holds, warnings, ..Plan::default() };
+    let remarks = versions::unheld(&steps, &holds, backup, live);
+    let mut plan = Plan { stopped: claims.stopped_pods(&steps)?, holds, warnings, remarks, ..Plan::default() };
     for next in 0..=LAST_RANK {
         plan.steps.extend(steps.extract_if(.., |step| rank(&step.item.key) == next));
     }

@@ -20,7 +20,7 @@ use skein_update_policy::rollback::{
     self, History, Phase, Policy, REVISION_HASH, Record, Revision, UPDATE_BLOCKED, loss, template_of,
 };
 
-use super::holds::{Hold, Restored, has_held_record};
+use super::holds::{self, Hold, Restored, has_held_record};
 use super::references::Workload;
 use super::{Action, Objects, Plan, Step};
 
@@ -175,6 +175,28 @@ pub fn unheld_in_new_cluster(backup: &Objects) -> Option<String> {
 /// Lists the workloads that `steps` create, and that stay held to the images that wrote their data.
 pub fn holds(steps: &[Step], backup: &Objects, live: &Objects) -> Vec<Hold> {
     steps.iter().filter_map(|step| hold(step, steps, backup, live)).collect()
+}
+
+/// Describes each workload that rolls back with restored data, but whose images the backup does not know, because it
+/// was stopped or deleted at the time.
+pub fn unheld(steps: &[Step], holds: &[Hold], backup: &Objects, live: &Objects) -> Vec<String> {
+    let was_stopped = |Step { item, .. }: &&Step| {
+        let Some(saved) = Version::of(backup, &item.source) else { return false };
+        let has_tag = Pod::of(&saved.template).spec().containers().any(|it| !saved.is_fixed(it, &|_| false));
+        saved.pods.is_empty()
+            && has_tag
+            && holds.iter().all(|hold| hold.workload != item.key)
+            && !holds::restored_data(item, steps, backup).is_empty()
+    };
+    let workloads = steps.iter().filter(|step| has_rollouts(step.item.key.kind));
+    let stopped = workloads.filter(was_stopped).map(|step| step.item.key.to_string());
+    let describe = |workload| {
+        format!(
+            "{workload} did not run at the time of the backup, so the image that wrote its data is unknown. The image \
+             that has its name now will start on that data without a checkpoint. If that damages it, restore again"
+        )
+    };
+    stopped.chain(holds::of_unsaved_workloads(steps, backup, live)).map(describe).collect()
 }
 
 fn hold(Step { item, action, .. }: &Step, steps: &[Step], backup: &Objects, live: &Objects) -> Option<Hold> {

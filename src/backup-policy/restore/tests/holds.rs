@@ -158,3 +158,23 @@ fn a_restored_database_holds_the_workloads_that_depend_on_it() {
         assert_eq!(held.and_then(|it| it.images.pin()).as_deref(), depends.then_some(ROUTINE));
     }
 }
+
+#[test]
+fn a_workload_that_was_stopped_or_down_in_the_backup_gets_a_remark() {
+    let remarks = |backup: &Objects, live: &Objects| planned(&request("ns/shop", None), backup, live).unwrap().remarks;
+    let is_said = |remarks: Vec<String>| matches!(&remarks[..], [one] if one.starts_with("statefulsets.apps/shop/db did not run at the time"));
+    assert_eq!(remarks(&running(), NOTHING), [""; 0]);
+
+    let mut backup = running();
+    backup.retain(|key, _| *key.kind != kinds::POD);
+    assert!(is_said(remarks(&backup, NOTHING)));
+
+    backup.retain(|key, _| *key.kind != kinds::STATEFUL_SET && *key.kind != kinds::CONTROLLER_REVISION);
+    let mut record = Record::default();
+    record.data = vec![Uid([7; 16])];
+    let mut live = down(&record);
+    live.extend(backup.clone());
+    assert_eq!(remarks(&backup, &live), [""; 0]);
+    at(&mut live, &kinds::PERSISTENT_VOLUME_CLAIM, "data-db-0")["metadata"]["uid"] = Uid([7; 16]).to_string().into();
+    assert!(is_said(remarks(&backup, &live)));
+}

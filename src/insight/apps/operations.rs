@@ -7,17 +7,18 @@ use skein_app::parts::Parts;
 use skein_app::{Scope, service_name};
 use skein_backup_policy::restore::staging;
 use skein_object::{Key, Selector, keys, kinds};
-use skein_state::storage::{Claim, Volume};
+use skein_state::storage::{Claim, Volume, replicas};
 use skein_state::store::{Entry, Snapshot};
+use skein_update_policy::checkpoint::replicas::is_only_on_primary;
 use skein_update_policy::rollback::loss::{self, WayBack};
-use skein_update_policy::rollback::{History, Phase, Record, UnixTime};
+use skein_update_policy::rollback::{Checkpoints, History, Phase, Record, UnixTime};
 
 use super::answer::in_progress;
 use crate::{Finding, ObjectRef};
 
 /// An operation that has to end before the app survives the loss of a node.
 pub(super) struct Operation {
-    /// What is going on.
+    /// The finding that describes it.
     pub cause: Finding,
     /// Whether it keeps pods from starting, so that a simulation would blame the wrong thing.
     pub holds_pods: bool,
@@ -46,12 +47,24 @@ fn update(scope: &Scope<'_>, parts: &Parts<'_>, lease: &Entry) -> Option<Operati
         Phase::Reverting => format!("{name} is being rolled back with its data, and would wait for a lost node."),
         Phase::Watching if record.question().is_some() => format!("An update of {name} waits for your decision."),
         Phase::Watching if record.is_unproven || is_mere_restart(scope, workload, &record) => return None,
+        Phase::Watching if has_uncopied(scope.snapshot, saved) => format!(
+            "An update of {name} is in its watch period, and a replica has yet to get its checkpoint. After a failover \
+             now, it could not be undone with its data."
+        ),
         Phase::Watching => format!(
             "An update of {name} is in its watch period. If it failed just as a node is lost, it could wait for your \
              decision."
         ),
     };
     Some(Operation { cause: in_progress(&workload.key, summary), holds_pods: record.is_stopped() })
+}
+
+/// Returns whether a volume that could fail over would leave its checkpoint behind.
+fn has_uncopied(view: &Snapshot, saved: &Checkpoints) -> bool {
+    saved.bindings(view).iter().any(|binding| {
+        let claim = binding.claim.and_then(|uid| Claim::by_uid(view, uid));
+        claim.is_some_and(|it| !replicas::known(&it).is_empty()) && is_only_on_primary(binding, &saved.id)
+    })
 }
 
 /// Returns whether the watched version is the good one again, so that a rollback would change nothing.

@@ -31,6 +31,12 @@ pub fn holds(binding: &VolumeBinding, key: CheckpointKey, node: &str) -> bool {
         .is_some_and(|it| it.numbered(key.serial).is_some_and(|it| it.holders.iter().any(|it| it == node)))
 }
 
+/// Returns whether only the primary is known to have the checkpoint of the update `id`.
+pub fn is_only_on_primary(binding: &VolumeBinding, id: &str) -> bool {
+    let checkpoint = Record::of(binding).and_then(|record| record.into_checkpoint(id));
+    checkpoint.is_some_and(|it| it.is_restorable(binding) && it.holders.iter().all(|node| *node == binding.primary))
+}
+
 /// Returns the time for which a move, and so its pod, waits until the target has a checkpoint.
 pub fn max_move_wait(binding: &VolumeBinding, key: CheckpointKey) -> Duration {
     let phase = Record::of(binding).and_then(|record| Some(record.numbered(key.serial)?.phase));

@@ -11,6 +11,8 @@ use skein_state::storage::conversion::{self, Stage};
 use skein_state::storage::damage::{self, Cause};
 use skein_state::storage::replicas::{self, LINK_FAILED, Synchrony};
 use skein_state::store::UNREACHABLE;
+use skein_update_policy::checkpoint;
+use skein_update_policy::checkpoint::primary::{self, CheckpointKey};
 use skein_update_policy::rollback::{self, Checkpoints, Failure, Record, SavedClaim, Transition, UnixTime};
 
 use cluster::{Cluster, NOW, key, template};
@@ -224,6 +226,19 @@ fn an_update_counts_only_while_a_lost_node_could_strand_it() {
     check(&cluster, "yes", &[], "");
     record(&mut cluster, &steps[2..], from_other);
     check(&cluster, "yes", &[], "");
+}
+
+#[test]
+fn a_watched_update_says_while_a_failover_would_lose_its_checkpoint() {
+    let mut cluster = Cluster::protected();
+    let steps = watched(&cluster);
+    record(&mut cluster, &steps, |record| record.good = "earlier".into());
+    cluster.commit(checkpoint::request(&cluster.binding("data"), "a", checkpoint::Step::Take, NOW));
+    let key = CheckpointKey { generation: cluster.binding("data").generation, serial: NOW.millis() / 1_000 };
+    cluster.commit(primary::answer(&cluster.binding("data"), key, &primary::Answer::Taken, NOW));
+    check(&cluster, "not now", &["InProgress"], "it could not be undone with its data");
+    cluster.commit(primary::answer(&cluster.binding("data"), key, &primary::Answer::Copied("n2".into()), NOW));
+    check(&cluster, "not now", &["InProgress"], "it could wait for your decision");
 }
 
 /// Returns a template that fits only a node with 4 CPUs, after leaving n2 and n3 with one.

@@ -308,7 +308,10 @@ impl Update<'_> {
         goals: &[Awaited],
     ) -> anyhow::Result<Duration> {
         let fault = match &now.blocked {
-            Some(why) if self.created.is_some() => Some((format!("is not started. {why}"), NEW_BLOCKED_TIMEOUT)),
+            Some(why) if self.created.is_some() => {
+                let state = if now.ready > 0 { "runs its previous version" } else { "is not started" };
+                Some((format!("{state}. {why}"), NEW_BLOCKED_TIMEOUT))
+            }
             Some(why) if now.phase == Phase::Watching && now.wanted == now.running => {
                 Some((format!("has an update that waits for you. {why}"), BLOCKED_TIMEOUT))
             }

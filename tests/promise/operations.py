@@ -121,8 +121,19 @@ class Bad(Operation):
             self.user.investigate()
             self.has_failed("the automatic rollback")
             self.trial.tally.rollbacks_by_hand += 1
-            self.user.agent("rollback", APP, "--with-data", "--yes")
+            result = self.user.agent("rollback", APP, "--with-data", "--yes")
+            if "no copy of its checkpoint" in result.text:
+                self.repair_by_hand()
         self.user.up("--yes")
+
+    def repair_by_hand(self):
+        """Starts the good version on the migrated data, as the commands advise, and undoes the migration."""
+        self.trial.tally.lost_checkpoints += 1
+        self.trial.refute_yes("the update cannot be undone")
+        self.user.up("--yes")
+        self.user.agent("rollback", APP, "--retry", "--yes")
+        wait_for(lambda: self.client.is_served(3), PATIENCE, every=1)
+        self.user.agent("compose", "exec", "-T", "web", "sh", "-c", workload.REMOVE_MARKS)
 
 
 class Backup(Operation):

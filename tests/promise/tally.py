@@ -33,6 +33,8 @@ class Tally:
     noes: int = 0
     # Bad updates that a fault has left to the user's decision.
     rollbacks_by_hand: int = 0
+    # Those of them that could not be undone, since the volume had failed over without its checkpoint.
+    lost_checkpoints: int = 0
     damages: int = 0
     healed_damages: int = 0
     # The seconds without a write after each true yes.

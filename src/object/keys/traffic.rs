@@ -25,6 +25,11 @@ declare! {
     ALLOW_SHARED_IP = "skein.dev/allow-shared-ip": SETTING,
     /// Service annotation that keeps it on the nodes' own addresses although the cluster has a LAN range.
     NODE_ADDRESSES = "skein.dev/node-addresses": SETTING,
+    /// The annotation of a Service with published Compose ports: a JSON object that says, by a port's name, whether it
+    /// answers on IPv6. The setting [`IPV6_PORTS`] decides for the others.
+    IPV6 = "skein.dev/ipv6": SETTING,
+    /// The cluster's setting that says which ports answer on IPv6.
+    IPV6_PORTS = "skein.dev/ipv6-ports": SETTING,
     /// Service annotation that passes client addresses to its pods with the PROXY protocol.
     PROXY_PROTOCOL = "skein.dev/proxy-protocol": SETTING,
     /// Service label that enables scale to zero. Its value is the idle time, such as `10m`.

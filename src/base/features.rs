@@ -17,7 +17,7 @@
 //! | 8 | [`Feature::RemovalDigests`] to [`Feature::JoinProofs`] |
 //! | 9 | [`Feature::Kubernetes137`], [`Feature::Updates`], [`Feature::DeferredSandboxes`] |
 //! | 10 | [`Feature::Grants`], [`Feature::ConditionalWrites`], [`Feature::Relocation`] |
-//! | 11 | [`Feature::ReplicaImages`], [`Feature::SigningTokens`], [`Feature::SavedBlocks`]; records of deleted projects and of kept data, which older builds ignore |
+//! | 11 | [`Feature::ReplicaImages`], [`Feature::SigningTokens`], [`Feature::SavedBlocks`], [`Feature::EndedLogs`]; records of deleted projects and of kept data, which older builds ignore |
 //!
 //! Level 10 is released (0.3.0, commit 8bae825e), so nothing may be added to it: a new format takes level 11.
 
@@ -80,6 +80,8 @@ pub enum Feature {
     SigningTokens,
     /// Synchronous replicas that save the blocks which a comparison overwrites.
     SavedBlocks,
+    /// Nodes that answer for the logs of their ended containers. An older one closes the call.
+    EndedLogs,
 }
 
 impl Feature {
@@ -98,7 +100,7 @@ impl Feature {
             | Self::JoinProofs => 8,
             Self::Kubernetes137 | Self::Updates | Self::DeferredSandboxes => 9,
             Self::Grants | Self::ConditionalWrites | Self::Relocation => 10,
-            Self::ReplicaImages | Self::SigningTokens | Self::SavedBlocks => 11,
+            Self::ReplicaImages | Self::SigningTokens | Self::SavedBlocks | Self::EndedLogs => 11,
         }
     }
 

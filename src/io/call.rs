@@ -10,7 +10,7 @@ use tokio::io::{AsyncRead, AsyncWrite};
 use skein_base::transport::Protocol;
 
 use crate::stats::Page;
-use crate::{LogOptions, PodFilter, Session};
+use crate::{EndedLogsRequest, LogOptions, PodFilter, Session};
 
 /// A bidirectional byte stream. It can be downcast, for streams that take data without copying it.
 pub trait Duplex: AsyncRead + AsyncWrite + Send + Unpin + std::any::Any {}
@@ -69,6 +69,8 @@ pub enum Call {
         /// The part of the log to read.
         options: LogOptions,
     },
+    /// The logs of containers that have ended, in the frames of `Log`. A build below feature level 11 closes the stream.
+    EndedLogs(EndedLogsRequest),
     /// An exec, attach or port-forward session. Frames in both directions have a length prefix (four bytes,
     /// big-endian), and their first byte is the frame's kind. The remote agent sends its first frame once the session
     /// has started, an empty output frame if necessary.

@@ -26,7 +26,7 @@ mod when_woken;
 
 pub use call::{Call, Calls, Duplex, LINK_FIRST_BYTE, Stream, VolumeOp};
 pub use framing::Framing;
-pub use logs::{LogOptions, LogStream, Logs};
+pub use logs::{EndedLog, EndedLogs, EndedLogsRequest, LogOptions, LogStream, Logs};
 pub use session::{
     Frame, MAX_CHUNK_BYTES, Session, SessionChannel, SessionEnd, Sessions, Streams, channel, session_pair,
 };

@@ -19,7 +19,7 @@ use skein_image_tasks::peers;
 use skein_image_transfer::Images;
 use skein_io::shares::Shares;
 use skein_io::task::Tasks;
-use skein_io::{Call, Containers, Session, Stream, VolumeOp};
+use skein_io::{Call, Containers, EndedLogsRequest, Session, Stream, VolumeOp};
 use skein_node_handle::Handle;
 use skein_pki::cluster_ca::CaProvider;
 use skein_pki::node_certs;
@@ -167,6 +167,13 @@ impl CallServer {
                     logs::serve(&*inner.containers, &container, options, stream).await
                 });
             }
+            Call::EndedLogs(request) => {
+                let (EndedLogsRequest::List { namespace } | EndedLogsRequest::Read { namespace, .. }) = &request;
+                let name = self.0.handle.snapshot().by_uid(*namespace).map(|found| found.key.name.clone());
+                self.spawn_with(self.0.log_permits.try_acquire(&name.unwrap_or_default()), async move {
+                    logs::send(inner.containers.ended("", request).await, stream).await
+                });
+            }
             Call::Session(session) => {
                 let (Session::Exec { container, .. }
                 | Session::Attach { container, .. }
@@ -294,7 +301,7 @@ fn forbidden(view: &skein_state::store::Snapshot, worker: &str, call: &Call) -> 
             None
         }
         Call::Volume { .. } => Some("write or delete copies of volumes that are not its own"),
-        Call::Log { .. } => Some("read logs on other nodes"),
+        Call::Log { .. } | Call::EndedLogs(_) => Some("read logs on other nodes"),
         Call::Session(_) => Some("enter containers on other nodes"),
         Call::Usage | Call::RecentUsage { .. } | Call::Scrape(_) => Some("ask what other nodes use"),
         Call::Ui => None,
@@ -323,6 +330,7 @@ mod tests {
         let log = Call::Log { container: "c".into(), options: Default::default() };
         for call in [
             log,
+            Call::EndedLogs(EndedLogsRequest::List { namespace: skein_base::ids::Uid([0; 16]) }),
             Call::Upgrade,
             Call::Usage,
             Call::RecentUsage { pods: None },

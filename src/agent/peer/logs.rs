@@ -12,7 +12,7 @@ use futures_util::{StreamExt as _, stream};
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::time::timeout;
 
-use skein_io::{Call, Containers, Framing, LogOptions, LogStream, Logs, Stream};
+use skein_io::{Call, Containers, EndedLogsRequest, Framing, LogOptions, LogStream, Logs, Stream};
 
 use super::cluster_containers::ClusterContainers;
 
@@ -29,7 +29,20 @@ impl Logs for ClusterContainers {
         if node == self.node {
             return self.local.open(node, container, options);
         }
-        let call = self.calls.call(node, Call::Log { container: container.to_owned(), options });
+        self.call_for_log(node, Call::Log { container: container.to_owned(), options })
+    }
+
+    fn ended(&self, node: &str, request: EndedLogsRequest) -> BoxFuture<'static, Result<LogStream, String>> {
+        if node == self.node {
+            return self.local.ended(node, request);
+        }
+        self.call_for_log(node, Call::EndedLogs(request))
+    }
+}
+
+impl ClusterContainers {
+    fn call_for_log(&self, node: &str, call: Call) -> BoxFuture<'static, Result<LogStream, String>> {
+        let call = self.calls.call(node, call);
         let node = node.to_owned();
         Box::pin(async move {
             let opened = timeout(OPEN_TIMEOUT, async { receive(call.await?).await }).await;
@@ -77,8 +90,16 @@ fn invalid_length(length: usize) -> io::Error {
 ///
 /// # Errors
 /// Returns any I/O error on the stream.
-pub async fn serve(local: &dyn Containers, container: &str, options: LogOptions, mut stream: Stream) -> io::Result<()> {
-    let mut log = match local.open("", container, options).await {
+pub async fn serve(local: &dyn Containers, container: &str, options: LogOptions, stream: Stream) -> io::Result<()> {
+    send(local.open("", container, options).await, stream).await
+}
+
+/// Streams a log, or the reason that it could not be opened.
+///
+/// # Errors
+/// Returns any I/O error on the stream.
+pub async fn send(opened: Result<LogStream, String>, mut stream: Stream) -> io::Result<()> {
+    let mut log = match opened {
         Ok(log) => log,
         Err(error) => return write(&mut stream, ERROR, error.as_bytes()).await,
     };

@@ -31,4 +31,6 @@ declare! {
     MESSAGE_FROM_LOG = "skein.dev/message-from-log": OUT_OF_REACH,
     /// The termination message path, on a container.
     TERMINATION_MESSAGE_PATH = "skein.dev/termination-message-path": OUT_OF_REACH,
+    /// The label of a Docker container with the workload that its log belongs to, as a JSON object.
+    LOG_OWNER = "skein.dev/log-owner": OUT_OF_REACH,
 }

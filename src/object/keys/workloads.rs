@@ -41,4 +41,6 @@ declare! {
     DAEMON_FAILURES = "skein.dev/daemon-failures": OUT_OF_REACH,
     /// Label that sets the level for namespaces that do not enforce one themselves.
     DEFAULT_POD_SECURITY = "skein.dev/default-pod-security": SETTING,
+    /// The annotation with the uids of the deleted workloads whose logs this one has taken over, comma-separated.
+    REPLACES = "skein.dev/replaces": STATE,
 }

@@ -17,7 +17,7 @@
 //! | 8 | [`Feature::RemovalDigests`] to [`Feature::JoinProofs`] |
 //! | 9 | [`Feature::Kubernetes137`], [`Feature::Updates`], [`Feature::DeferredSandboxes`] |
 //! | 10 | [`Feature::Grants`], [`Feature::ConditionalWrites`], [`Feature::Relocation`] |
-//! | 11 | [`Feature::ReplicaImages`], [`Feature::SigningTokens`], [`Feature::SavedBlocks`], [`Feature::EndedLogs`]; records of deleted projects and of kept data, which older builds ignore |
+//! | 11 | [`Feature::ReplicaImages`], [`Feature::SigningTokens`], [`Feature::SavedBlocks`], [`Feature::EndedLogs`], [`Feature::OtherWriters`]; records of deleted projects and of kept data, which older builds ignore |
 //!
 //! Level 10 is released (0.3.0, commit 8bae825e), so nothing may be added to it: a new format takes level 11.
 
@@ -82,6 +82,8 @@ pub enum Feature {
     SavedBlocks,
     /// Nodes that answer for the logs of their ended containers. An older one closes the call.
     EndedLogs,
+    /// Reports of containers outside the cluster that can write to host paths. An older leader refuses a worker's.
+    OtherWriters,
 }
 
 impl Feature {
@@ -100,7 +102,7 @@ impl Feature {
             | Self::JoinProofs => 8,
             Self::Kubernetes137 | Self::Updates | Self::DeferredSandboxes => 9,
             Self::Grants | Self::ConditionalWrites | Self::Relocation => 10,
-            Self::ReplicaImages | Self::SigningTokens | Self::SavedBlocks | Self::EndedLogs => 11,
+            Self::ReplicaImages | Self::SigningTokens | Self::SavedBlocks | Self::EndedLogs | Self::OtherWriters => 11,
         }
     }
 

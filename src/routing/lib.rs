@@ -14,6 +14,7 @@
 //!
 //! - [`skein_gateway`]: Ingresses and the Gateway API.
 //! - [`policy`]: NetworkPolicies. [`machine`]: host ports and LAN addresses.
+//! - [`published`]: the ports of Compose projects.
 //! - [`networks`]: names by network, and ClusterIPs that forward every port.
 //! - [`status`] (leader only): load balancer [`addresses`], statuses and scale-to-zero ([`sleep`]).
 //! - [`standby`]: pods whose agent is unreachable. [`writers`] and [`fence`]: fencing of pods whose volume has failed
@@ -47,6 +48,7 @@ pub mod policy;
 pub mod port_claims;
 mod project;
 pub mod public_nodes;
+pub mod published;
 pub mod router;
 pub mod routes;
 pub mod sleep;

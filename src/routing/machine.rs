@@ -117,7 +117,7 @@ fn addresses_elsewhere(reader: &Reader, own: &str) -> BTreeSet<Ipv4Addr> {
     away.filter_map(|it| it.value["status"]["loadBalancer"]["ingress"][0]["ip"].as_str()?.parse().ok()).collect()
 }
 
-fn host_ports(entry: &Entry) -> Option<Vec<(Listen, Arc<Backends>)>> {
+pub(crate) fn host_ports(entry: &Entry) -> Option<Vec<(Listen, Arc<Backends>)>> {
     // Few pods have a host port, and parsing is a hundred times slower than this search.
     entry.mentions("\"hostPort\"").then_some(())?;
     let pod: Pod = entry.typed()?;

@@ -18,6 +18,8 @@ use super::settings;
 
 /// The capability to answer fencing queries and accept reverse tunnels.
 pub const FENCING: &str = "fencing";
+/// The capability to show the pods behind a published port their clients' addresses.
+pub const CLIENT_ADDRESSES: &str = "client-addresses";
 
 const EXCLUDED: &str = "node.kubernetes.io/exclude-from-external-load-balancers";
 
@@ -117,6 +119,12 @@ impl Member {
     pub fn cannot_open(&self, listen: Listen) -> bool {
         self.annotation(keys::CLOSED_PORTS).is_some_and(|all| all.split(',').any(|closed| closed == listen.to_string()))
     }
+}
+
+/// Returns whether a node with this value of [`keys::DATA_PATH`] lacks [`CLIENT_ADDRESSES`]. One that has not reported
+/// yet is not judged.
+pub fn hides_clients(capabilities: Option<&str>) -> bool {
+    capabilities.is_some_and(|all| all.split(',').all(|it| it != CLIENT_ADDRESSES))
 }
 
 /// Returns whether a Node serves only what is published. A value that is not understood restricts it too.

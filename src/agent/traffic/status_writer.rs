@@ -90,7 +90,9 @@ impl StatusWriter {
                 let closed: Vec<_> =
                     errors.closed.iter().take(MAX_CLOSED_PORTS).map(|(listen, _)| listen.to_string()).collect();
                 let transports = if tunnel { "trunks,packets" } else { "trunks" };
-                let capabilities = (keys::DATA_PATH, format!("{transports},{}", members::FENCING));
+                let mut capabilities = vec![transports, members::FENCING];
+                capabilities.extend((!errors.hides_clients).then_some(members::CLIENT_ADDRESSES));
+                let capabilities = (keys::DATA_PATH, capabilities.join(","));
                 let ranges = skein_topology::settings::ranges_at_level(&self.lan_addresses, level);
                 let mut notes = [error_events(node, &errors), refusals(&self.handle.snapshot(), &errors)].concat();
                 if ranges != self.lan_addresses {

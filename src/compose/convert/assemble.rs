@@ -85,6 +85,7 @@ fn workloads<'a>(cx: &mut Context<'a>, storage: Storage<'a>, conversion: &mut Co
         pods.push(pod);
     }
     let uses_host = placement::place(cx, &storage, &mut pods)?;
+    pods.iter().try_for_each(|pod| network::warn_if_hidden(cx, pod))?;
     pods.iter_mut().for_each(|pod| values::extract(cx, pod));
     values::remove_unmounted(cx, &pods);
     conversion.claims = storage.claims.clone();

@@ -60,6 +60,8 @@ pub struct Target {
     pub seed: Option<u128>,
     /// The addresses of the setting `lan-addresses`. `None` if they are not known.
     pub lan_range: Option<Vec<Ipv4Addr>>,
+    /// The nodes whose pods do not see the addresses of a published port's clients.
+    pub hiding_clients: Vec<String>,
     /// The earlier decisions of `agent protect`.
     pub protection: Protection,
     /// The host paths that `agent protect` now turns into claims, as the file writes them.

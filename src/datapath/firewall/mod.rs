@@ -6,6 +6,7 @@
 
 #![allow(clippy::disallowed_methods, clippy::disallowed_types)]
 
+mod carrier;
 mod conntrack;
 pub mod firewalld;
 mod generation;
@@ -22,6 +23,7 @@ use tokio::process::Command;
 
 use skein_topology::listen::Listen;
 
+pub use carrier::Carrier;
 pub use generation::generation;
 pub use table::{Config, DnatTarget, Rules, stand_in};
 

@@ -10,6 +10,8 @@ use serde::{Deserialize, Serialize};
 use skein_routing::policy::{AllowRule, BlockedServices, Policy};
 use skein_topology::listen::Listen;
 
+use super::carrier::Carrier;
+
 /// The interfaces and address ranges of one node.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Config {
@@ -96,6 +98,7 @@ pub(super) fn script(config: &Config, rules: &Rules) -> String {
             .map(|(n, (listen, target))| chain(&format!("place{n}"), dnat_rules(*listen, target))),
     );
     parts.extend(all_port_targets(config, rules).map(|(address, pods)| all_ports_chain(*address, pods)));
+    parts.extend(rules.policy.published.is_some().then(|| chain("clients", Carrier::rules())));
     if !rules.fixed.is_empty() {
         parts.push(chain("no-pods", [refusal(config), "drop".into()]));
     }
@@ -135,6 +138,9 @@ fn snat_rules(Config { bridge, link, tunnel, pods, own_pods, services, .. }: &Co
         ),
     ];
     lines.extend(hairpin);
+    if rules.policy.published.is_some() {
+        lines.push(format!("ip saddr {} ip daddr {own_pods} goto clients", Carrier::beside(*pods, *services).range()));
+    }
     lines
 }
 

@@ -23,7 +23,7 @@ use skein_topology::listen::Listen;
 
 use crate::dns;
 use crate::firewall::Firewall;
-use crate::proxy::{Exit, GatewayStats, Proxy};
+use crate::proxy::{Caller, Exit, GatewayStats, Proxy};
 use crate::tunnel::{Lines, TunnelConns};
 
 use super::dialer::NodeDialer;
@@ -293,7 +293,9 @@ impl Process {
             return self.session.fencer.serve(Arc::clone(&self.session), from, stream, retired);
         }
         if *call != Call::Packets {
-            return self.exit.serve_from(self.dialer.tunnel_conns.name_of(from).as_deref(), call, stream);
+            let name = self.dialer.tunnel_conns.name_of(from);
+            let is_trusted = self.session.trusted.borrow().contains(&from);
+            return self.exit.serve_from(Caller { name: name.as_deref(), is_trusted }, call, stream);
         }
         let (Some(resources), Some(node)) = (resources.upgrade(), self.dialer.tunnel_conns.name_of(from)) else {
             return;

@@ -180,7 +180,7 @@ pub(super) fn no_endpoint() -> io::Error {
 async fn attempt(pick: Pick, identity: Ipv4Addr, shared: &Shared) -> (Pick, io::Result<Server>) {
     let server = match shared.remote_node(&pick) {
         Some(node) => call(shared, node, Protocol::Tcp, identity, pick.address).await.map(Server::Remote),
-        None => shared.access.tcp(identity, pick.address).await.inspect(prepare).map(Server::Local),
+        None => shared.access.tcp(identity.into(), pick.address).await.inspect(prepare).map(Server::Local),
     };
     (pick, server)
 }

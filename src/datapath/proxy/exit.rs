@@ -16,7 +16,7 @@ use skein_base::transport::Protocol;
 use skein_io::{Call, Stream};
 use skein_routing::policy::GATEWAY;
 
-use super::access::Access;
+use super::access::{Access, Caller, Origin};
 use super::datagrams::{self, IdleTimer};
 use super::dial::{DIALLED, FORBIDDEN};
 use super::relay::reset;
@@ -60,18 +60,18 @@ impl Exit {
 
     /// Serves a call from an unknown node; see [`Exit::serve_from`].
     pub fn serve(&self, call: &Call, stream: Stream) {
-        self.serve_from(None, call, stream);
+        self.serve_from(Caller::default(), call, stream);
     }
 
     /// Serves a call from the node `caller` in its own task. If the call cannot be served, or is not a traffic call,
     /// the stream is dropped, which signals the failure to the caller.
-    pub fn serve_from(&self, caller: Option<&str>, call: &Call, stream: Stream) {
+    pub fn serve_from(&self, caller: Caller<'_>, call: &Call, stream: Stream) {
         let inner = Arc::clone(&self.0);
         let (protocol, client, address) = match *call {
             // Older agents do not identify the client.
-            Call::Tcp(address) => (Protocol::Tcp, Ipv4Addr::UNSPECIFIED, address),
-            Call::Udp(address) => (Protocol::Udp, Ipv4Addr::UNSPECIFIED, address),
-            Call::For { client, protocol, to } => (protocol, inner.access.verified_client(caller, client), to),
+            Call::Tcp(address) => (Protocol::Tcp, Origin::from(Ipv4Addr::UNSPECIFIED), address),
+            Call::Udp(address) => (Protocol::Udp, Origin::from(Ipv4Addr::UNSPECIFIED), address),
+            Call::For { client, protocol, to } => (protocol, inner.access.origin(caller, client, protocol, to), to),
             _ => return,
         };
         if !inner.config.own_pods.contains(address.ip()) {
@@ -89,7 +89,7 @@ impl Exit {
         let tasks = inner.tasks.clone();
         tasks.spawn(async move {
             let served = match protocol {
-                _ if inner.access.check(protocol, client, address).is_err() => forbid(stream).await,
+                _ if inner.access.check(protocol, client.identity, address).is_err() => forbid(stream).await,
                 Protocol::Tcp => inner.tcp(client, address, stream).await,
                 Protocol::Udp => inner.udp(client, address, stream).await,
             };
@@ -113,8 +113,9 @@ impl Exit {
 }
 
 impl Inner {
-    async fn tcp(&self, client: Ipv4Addr, address: SocketAddrV4, mut stream: Stream) -> io::Result<()> {
-        let mut pod = self.with_timeout(self.access.tcp(client, address)).await?;
+    async fn tcp(&self, origin: Origin, address: SocketAddrV4, mut stream: Stream) -> io::Result<()> {
+        let mut pod = self.with_timeout(self.access.tcp(origin, address)).await?;
+        let client = origin.identity;
         prepare(&pod);
         self.with_timeout(send_dialled(&mut stream)).await?;
         // Recheck the policy on route changes: a gateway would keep sending new requests over its pooled connection.
@@ -130,8 +131,8 @@ impl Inner {
         Ok(())
     }
 
-    async fn udp(&self, client: Ipv4Addr, address: SocketAddrV4, mut stream: Stream) -> io::Result<()> {
-        let pod = self.with_timeout(self.access.udp(client, address)).await?;
+    async fn udp(&self, origin: Origin, address: SocketAddrV4, mut stream: Stream) -> io::Result<()> {
+        let pod = self.with_timeout(self.access.udp(origin, address)).await?;
         self.with_timeout(send_dialled(&mut stream)).await?;
         tokio::select! {
             ended = forward_datagrams(&pod, stream, self.config.udp_idle) => ended,
@@ -213,7 +214,7 @@ mod tests {
         let exit = Exit::with_access(Config { pods, own_pods, ..Config::default() }, Arc::new(access));
         let (mut ours, theirs) = tokio::io::duplex(64);
         exit.serve_from(
-            Some("n2"),
+            Caller { name: Some("n2"), is_trusted: false },
             &Call::For { client: client.into(), protocol: Protocol::Tcp, to },
             Box::new(theirs),
         );

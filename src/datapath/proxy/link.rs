@@ -98,11 +98,17 @@ impl Links {
 
     /// Treats all of `range` as local addresses.
     pub(super) async fn route_local(&self, range: Ipv4Net, index: u32) -> io::Result<()> {
+        self.route_local_at(range, index, 0).await
+    }
+
+    /// Like [`Links::route_local`]. Routes for one range coexist if they differ in `metric`.
+    pub(super) async fn route_local_at(&self, range: Ipv4Net, index: u32, metric: u32) -> io::Result<()> {
         let route = RouteMessageBuilder::<Ipv4Addr>::new()
             .destination_prefix(range.network(), range.prefix_len())
             .kind(RouteType::Local)
             .scope(RouteScope::Host)
             .table_id(LOCAL_TABLE)
+            .priority(metric)
             .output_interface(index);
         self.handle.route().add(route.build()).replace().execute().await.map_err(error)
     }

@@ -52,6 +52,7 @@ mod threads;
 mod tunnel;
 mod udp;
 
+pub use access::Caller;
 pub use arp::Lan;
 pub use exit::Exit;
 pub use http::{AddressRules, CERTIFICATE_EXPIRY, GatewayStats, fuzz_response};

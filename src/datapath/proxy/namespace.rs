@@ -18,7 +18,7 @@ use tokio::sync::{mpsc, oneshot};
 
 use skein_io::iptables::{self, FirewallError};
 
-use crate::firewall::{self, redirect};
+use crate::firewall::{self, Carrier, redirect};
 
 use super::link::Links;
 
@@ -149,6 +149,14 @@ impl Namespace {
             Ipv4Net::new(firewall::stand_in(pods.network()), pods.prefix_len()).ok().filter(|_| pods.prefix_len() >= 8);
         let range = range.ok_or_else(|| io::Error::other(format!("the range {pods} is wider than a /8")))?;
         host.route_local(range, host.up(&self.config.link).await?).await
+    }
+
+    /// Makes the host treat the [`Carrier`] as local for as long as the link exists.
+    pub(super) async fn route_carrier(&self) -> io::Result<()> {
+        let host = Links::connect()?;
+        let index = host.up(&self.config.link).await?;
+        // Agents that share a machine each keep a route of their own.
+        host.route_local_at(Carrier::beside(self.config.pods, self.config.service_range).range(), index, index).await
     }
 
     /// Returns the range of virtual addresses.

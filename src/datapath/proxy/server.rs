@@ -35,7 +35,7 @@ use super::exit::Exit;
 use super::host_ports::HostPorts;
 use super::namespace::Namespace;
 use super::shared::{Config, Shared, lock};
-use super::sockets::{SharedFd, Sockets, is_own};
+use super::sockets::{SharedFd, Sockets, is_own, own_addresses};
 use super::{links, tcp, udp};
 
 /// Interval at which the host's firewall is checked and repaired.
@@ -67,6 +67,9 @@ pub struct ApplyErrors {
     /// The ports that are unavailable because the agent or a host program has them, once they are known.
     #[serde(default)]
     pub host_listeners: Option<Ports>,
+    /// Whether the pods behind a published port see the bridge's address instead of their clients'.
+    #[serde(default)]
+    pub hides_clients: bool,
 }
 
 /// The service proxy. Listens and forwards connections as the routes specify.
@@ -80,6 +83,8 @@ pub struct Proxy {
     checked_generation: Option<u32>,
     blocker: ServiceBlocker,
     has_stand_ins: bool,
+    /// Whether the [`firewall::Carrier`] could be routed, once a published port has needed it.
+    has_carrier: Option<bool>,
     has_firewall: Arc<AtomicBool>,
     open: BTreeMap<Listen, OpenListener>,
     /// Ports that failed to open, with the attempt count and the error.
@@ -116,6 +121,7 @@ impl Proxy {
             checked_generation: None,
             blocker: ServiceBlocker::default(),
             has_stand_ins: false,
+            has_carrier: None,
             has_firewall: Arc::default(),
             open: BTreeMap::new(),
             failing: BTreeMap::new(),
@@ -133,6 +139,7 @@ impl Proxy {
             shared_fd.inspect_err(|error| tracing::warn!(%error, "failed to route stand-in addresses; pods will not see the calling pod's address")).is_ok();
         // Clients arrive before the table is written. Until then the predecessor's table applies.
         self.shared.access.use_stand_ins.store(has_stand_ins, Ordering::Relaxed);
+        self.shared.access.use_carrier.store(true, Ordering::Relaxed);
         self.has_firewall.store(true, Ordering::Relaxed);
         Self { firewall: Some(firewall), sockets, has_stand_ins, ..self }
     }
@@ -181,6 +188,8 @@ impl Proxy {
     pub async fn run(mut self, shutdown: CancellationToken) {
         let mut next_check = Instant::now() + FIREWALL_CHECK_INTERVAL;
         let mut next_scan = Instant::now() + skein_io::poll::delay(SCAN_INTERVAL);
+        // Other nodes' calls are served from now on, and the scan takes a while.
+        self.prepare_carrier().await;
         // A predecessor writes the file until now.
         self.host_ports = self.shared.config.ports_file.clone().map(HostPorts::load);
         self.scan().await;
@@ -260,7 +269,23 @@ impl Proxy {
             [&recent.refused, &recent.slow, &recent.handshakes].map(|it| it.current());
         let too_slow = Some(slow.keys().cloned().collect());
         refused.extend(slow);
-        ApplyErrors { closed, firewall, refused, too_slow, handshakes, host_listeners }
+        let hides_clients = !self.shared.access.use_carrier.load(Ordering::Relaxed);
+        ApplyErrors { closed, firewall, refused, too_slow, handshakes, host_listeners, hides_clients }
+    }
+
+    /// Prepares the host for dials on behalf of outside clients, if the cluster has published ports.
+    async fn prepare_carrier(&mut self) {
+        if self.firewall.is_none() || self.routes.borrow().policy.published.is_none() {
+            return;
+        }
+        if self.has_carrier != Some(true) {
+            let routed = self.namespace.route_carrier().await;
+            if let (Err(error), None) = (&routed, self.has_carrier) {
+                tracing::warn!(%error, "failed to add a local route; published ports will not see their clients' addresses");
+            }
+            self.has_carrier = Some(routed.is_ok());
+        }
+        self.shared.access.own_addresses.store(Arc::new(own_addresses().collect()));
     }
 
     async fn housekeeping(&mut self) {
@@ -288,6 +313,7 @@ impl Proxy {
     /// Applies `routes`. Unwanted listeners are closed first, since a new one may need their port.
     async fn apply(&mut self, routes: Arc<Routes>) {
         self.shared.update_targets(&routes);
+        self.prepare_carrier().await;
         let redirected = Listen::Virtual { protocol: Protocol::Tcp, address: self.namespace.redirected() };
         let refused = self.refused_ports(&routes).await;
         let wanted: BTreeSet<_> =
@@ -346,6 +372,7 @@ impl Proxy {
         *lock(&self.shared.in_kernel) =
             outcome.is_ok().then(|| self.open.keys().filter(suits_kernel).copied().collect());
         self.shared.access.use_stand_ins.store(self.has_stand_ins && outcome.is_ok(), Ordering::Relaxed);
+        self.shared.access.use_carrier.store(self.has_carrier != Some(false) && outcome.is_ok(), Ordering::Relaxed);
         outcome
     }
 

@@ -74,9 +74,12 @@ impl Sockets {
 
 /// Returns whether `address` belongs to this host. Binding is no test, since a host may allow non-local binds.
 pub(super) fn is_own(address: Ipv4Addr) -> bool {
-    let mut all =
-        nix::ifaddrs::getifaddrs().into_iter().flatten().filter_map(|link| Some(link.address?.as_sockaddr_in()?.ip()));
-    address.is_loopback() || all.any(|own| own == address)
+    address.is_loopback() || own_addresses().any(|own| own == address)
+}
+
+/// Lists the addresses of the host's interfaces.
+pub(super) fn own_addresses() -> impl Iterator<Item = Ipv4Addr> {
+    nix::ifaddrs::getifaddrs().into_iter().flatten().filter_map(|link| Some(link.address?.as_sockaddr_in()?.ip()))
 }
 
 pub(super) fn bind(protocol: Protocol, address: SocketAddrV4) -> io::Result<OwnedFd> {

@@ -121,7 +121,7 @@ impl Listener {
             if self.shared.remote_node(&pick).is_some() {
                 return self.start_remote((client, identity), datagram, pick, tried, permit);
             }
-            match self.shared.access.udp(identity, pick.address).await {
+            match self.shared.access.udp(identity.into(), pick.address).await {
                 Ok(server) if is_sent(&server.send(datagram).await) => {
                     return self.start_local(client, server, pick, permit);
                 }

@@ -7,7 +7,8 @@ use serde_json::Value;
 use skein_client::Client;
 use skein_compose::Project;
 use skein_compose::convert::{Node, Target};
-use skein_object::typed;
+use skein_object::{keys, typed};
+use skein_topology::members::hides_clients;
 use skein_topology::pool::Pool;
 use skein_topology::settings::{self, Setting};
 
@@ -59,6 +60,8 @@ impl Survey {
         claims.chain(&self.snapshot.workloads).for_each(|object| target.observe(object));
         let pool = self.setting(Setting::LanAddresses).map(|ranges| ranges.parse::<Pool>().unwrap_or_default());
         target.lan_range = pool.map(|pool| pool.iter().collect());
+        let hides = |node: &&Value| hides_clients(typed::Node::of(node).metadata().annotation(keys::DATA_PATH));
+        target.hiding_clients = self.nodes.iter().filter(hides).map(|node| objects::name(node).to_owned()).collect();
         target.protection = floating::recall(&self.contents);
         target.seed = Some(rand::random());
         target.observe_salts(&self.contents);

@@ -19,6 +19,7 @@ use skein_state::store::Entry;
 use skein_topology::members::{self, Member};
 use skein_topology::pod_address::PodRanges;
 
+use crate::published;
 use crate::slices::named_port;
 
 use super::{AllowRule, GATEWAY, PodRules, Policy, RemoteIngress, Seal, Span, contains};
@@ -34,12 +35,18 @@ impl Policy {
             let has_pods = || reader.pods_on(node).iter().any(|pod| pod.key.namespace == namespace.entry.key.name);
             drill::is_scratch(&namespace.entry) && (namespace.annotation(keys::DRILL_NODE) == Some(node) || has_pods())
         });
-        if policies.is_empty() && scratch.is_empty() {
+        let is_guarded = !policies.is_empty() || !scratch.is_empty();
+        if !is_guarded && reader.labelled(&kinds::SERVICE, keys::COMPOSE_SERVICE).is_empty() {
             return Self::default();
         }
         let local_pods = reader.pods_on(node);
         let local_pods: Vec<_> =
             local_pods.iter().filter_map(|pod| Peer::of(pod)).filter(|pod| own.contains(&pod.address)).collect();
+        let entries = Vec::from_iter(local_pods.iter().filter_map(|pod| Some((pod.address, pod.entry?))));
+        let published = published::targets(reader, &entries);
+        if !is_guarded {
+            return Self { published, ..Self::default() };
+        }
         let mut pods: BTreeMap<_, _> = local_pods.iter().map(|pod| (pod.address, PodRules::default())).collect();
         let mut builder = Builder::new(reader, dns);
         for policy in &policies {
@@ -80,7 +87,7 @@ impl Policy {
         let peers = std::mem::take(&mut builder.peers);
         let remote =
             if local_pods.is_empty() { RemoteIngress::default() } else { builder.remote_ingress(&policies, own) };
-        Self { guarded: Some(own), pods, peers, remote, sealed }
+        Self { guarded: Some(own), pods, peers, remote, sealed, published }
     }
 }
 

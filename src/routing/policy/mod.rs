@@ -19,6 +19,8 @@ use serde::{Deserialize, Serialize};
 
 use skein_base::transport::Protocol;
 
+use crate::published::Targets;
+
 pub use blocked_services::{BlockedServices, ServiceBlocker};
 pub use isolation::{Admission, Isolation};
 pub use skein_backup_policy::drill::SEALED_METRIC;
@@ -44,6 +46,10 @@ pub struct Policy {
     /// The scratch namespaces of the drills on this node, by name.
     #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
     pub sealed: BTreeMap<String, Seal>,
+    /// The ports of local pods that see their clients' addresses, or `None` while the cluster publishes none. They are
+    /// part of the policy so that a pod admits no client before they are known.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub published: Option<Targets>,
 }
 
 /// The scratch namespace of a [drill](skein_backup_policy::drill). Its pods reach each other and DNS, and not even their node.
@@ -105,7 +111,13 @@ impl Policy {
             peers: self.peers.clone(),
             remote: RemoteIngress::default(),
             sealed: self.sealed.clone(),
+            published: self.published.clone(),
         }
+    }
+
+    /// Returns whether a published port leads to `to`, a port of a local pod.
+    pub fn is_published(&self, protocol: Protocol, to: SocketAddrV4) -> bool {
+        self.published.as_ref().is_some_and(|targets| targets.contains(&(protocol, to)))
     }
 
     /// Returns the scratch namespace of a local pod, with its name.

@@ -9,6 +9,7 @@
 
 mod addresses;
 mod attachment;
+mod clients;
 mod conflicts;
 mod floating;
 mod host_ports;
@@ -29,6 +30,7 @@ use super::value::items;
 use crate::diagnostic::Error;
 use attachment::Attachment;
 
+pub(super) use clients::warn_if_hidden;
 pub use conflicts::check_ports;
 
 /// Maximum number of a service's networks, aliases, links, extra hosts and resolver options together. Most of them

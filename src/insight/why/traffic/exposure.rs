@@ -9,10 +9,12 @@ use skein_app::join_names;
 use skein_app::quorum::lacks_leader;
 use skein_object::cause::Cause;
 use skein_object::text;
-use skein_object::typed::{Condition, Service, ServiceStatus};
+use skein_object::typed::{Condition, Metadata, Service, ServiceStatus};
 use skein_object::{Key, keys, kinds};
 use skein_routing::addresses::ON_NODES;
+use skein_routing::published::is_published;
 use skein_state::store::Entry;
+use skein_topology::members::hides_clients;
 
 use crate::finding::Finding;
 use crate::why::support;
@@ -114,6 +116,31 @@ pub fn node_ports(context: &Context<'_>, key: &Key, spec: &ServiceSpec) -> Optio
     let taken = closed.iter().filter(|(port, _)| ports.contains(port));
     let lines: Vec<_> = taken.map(|(port, node)| format!("{port} is taken on node {node}")).collect();
     (!lines.is_empty()).then(|| host_port_taken(key, &join_names(&lines), false).hop(NODE_PORT_HOP))
+}
+
+/// Reports the nodes on which the `pods` behind a published port do not see their clients' addresses.
+pub fn client_addresses(context: &Context<'_>, service: &Entry, pods: &[&Arc<Entry>]) -> Option<Finding> {
+    let name = service.labels.get(keys::COMPOSE_SERVICE)?;
+    // The Service on the floating address repeats the ports of another.
+    if service.labels.contains_key(keys::FLOATING) || !is_published(&service.value()) {
+        return None;
+    }
+    let hides = |name: &&str| {
+        let node = context.scope.get(&Key::cluster(&kinds::NODE, *name)).found();
+        node.is_some_and(|node| hides_clients(Metadata::of_object(&node.value()).annotation(keys::DATA_PATH)))
+    };
+    let nodes: BTreeSet<&str> = pods.iter().filter_map(|pod| pod.node.as_deref()).collect();
+    let nodes = Vec::from_iter(nodes.into_iter().filter(hides));
+    let command = support::ask_why(&Key::cluster(&kinds::NODE, *nodes.first()?));
+    let summary = format!(
+        "Service {name} of project {} may not see its clients' addresses on {}, so its allow lists will not hold.",
+        service.key.namespace,
+        join_names(&nodes)
+    );
+    let finding = Finding::warning("ClientAddressHidden", &service.key, summary).evidence(
+        "Clients appear under a private address on a node with an older agent or without a working firewall.",
+    );
+    Some(finding.command(command).hop(NODE_HOP))
 }
 
 /// Reports the nodes on which a traffic policy of `Local` leaves clients without a pod.

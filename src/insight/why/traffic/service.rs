@@ -86,6 +86,7 @@ fn by_pods(context: &Context<'_>, service: &Entry, spec: &ServiceSpec, labels: &
     let limit = if context.is_full() { usize::MAX } else { MAX_SAMPLES };
     let (ready, unready): (Vec<_>, Vec<_>) = pods.iter().copied().take(limit).partition(is_ready);
     let (mut findings, lines) = check_ports(context, service, spec, if ready.is_empty() { &unready } else { &ready });
+    findings.extend(exposure::client_addresses(context, service, &pods));
     if !context.is_full() {
         return findings;
     }

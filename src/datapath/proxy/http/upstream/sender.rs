@@ -274,7 +274,7 @@ async fn connect_direct(
         return Ok(PooledConn::new(conn, key, None, false, Some(pool)));
     }
     let limit = demands.preference.and_then(|preference| preference.dial_timeout).unwrap_or(shared.config.dial_timeout);
-    let stream = timeout(limit, shared.access.tcp(client.identity, key.0)).await?.inspect(prepare)?;
+    let stream = timeout(limit, shared.access.tcp(client.identity.into(), key.0)).await?.inspect(prepare)?;
     Ok(PooledConn::new(open(shared, Box::new(stream), &key).await?, key, None, true, Some(pool)))
 }
 

@@ -3,9 +3,11 @@
 import collections
 import os
 import random
+import re
 import shutil
 import tempfile
 import time
+from datetime import datetime
 from pathlib import Path
 
 import damage
@@ -28,8 +30,6 @@ SECONDS_AFTER_NO = 30
 OPERATION_SECONDS = 45
 # The margin of an announced loss, for a sync that was under way.
 LOSS_MARGIN_SECONDS = 5
-# The most that a replica of the asynchronous default lags, with that margin.
-REPLICA_LAG_SECONDS = 35
 
 
 class Stuck(Exception):
@@ -136,10 +136,15 @@ class Trial:
         if answer.loss_seconds and self.excuses_announced_loss:
             self.excuses.append(Excuse("the announced loss", moment - answer.loss_seconds - LOSS_MARGIN_SECONDS, time.time()))
         if fault.is_loss_of_node and not self.survives(answer, moment, running) and step.is_impatient:
-            has_failed_over = self.user.agent("failover", APP, "--yes", "--timeout", "60s").is_ok
-            if has_failed_over and not answer.is_yes:
-                self.excuses.append(Excuse("a failover by hand", self.began - REPLICA_LAG_SECONDS, moment + LOSS_MARGIN_SECONDS))
+            self.fail_over_by_hand(answer, moment)
         fault.end()
+
+    def fail_over_by_hand(self, answer, moment):
+        """After a no, excuses the writes that the command has said it gives up, even if it then times out."""
+        text = self.user.agent("failover", APP, "--yes", "--timeout", "60s").text
+        announced = [datetime.fromisoformat(it).timestamp() for it in re.findall(r"as it was at ([\dT:-]+Z)", text)]
+        if announced and not answer.is_yes:
+            self.excuses.append(Excuse("a failover by hand", min(announced) - LOSS_MARGIN_SECONDS, moment + LOSS_MARGIN_SECONDS))
 
     def answer_at_cue(self, step, running):
         """Waits for the moment of the fault, and returns what `agent apps` says then."""

@@ -26,4 +26,5 @@ mod service_account_tokens;
 mod stateful_sets;
 mod store;
 mod taint_eviction;
+mod volume_failovers;
 mod volumes;

@@ -72,7 +72,7 @@ impl Fitness {
     }
 
     /// Returns the fitness of a node whose clients may also be answered by a holder that it cannot hear. One round of
-    /// announcements would not do: that holder announces too, and replies whenever a client asks anew.
+    /// announcements would not do: that holder announces too, and replies whenever a client asks again.
     ///
     /// At most one side of a partition may insist, or the clients would alternate. A node without its agent therefore
     /// never does, since it would not learn that its side has lost the leader.

@@ -163,7 +163,7 @@ fn clients_leave_a_cut_off_holder_once_its_pod_has_failed_over() {
     segment.run(300);
     assert_eq!((segment.holders(), segment.target), (vec![0, 1], Some(1)));
 
-    // A client asks anew, and believes the reply of the node that is cut off.
+    // A client asks again, and believes the reply of the node that is cut off.
     segment.run(60_000);
     segment.target = Some(0);
     segment.run(300);

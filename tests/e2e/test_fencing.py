@@ -212,7 +212,7 @@ class Story(unittest.TestCase):
         testnet("cut", "n2/n1,n3")
         eventually("apart-0 on n3", lambda: ready("apart-0") == "n3", 90)
         self.new_pod_answers(ways, 10)
-        # Both sides reply to a client that asks anew, and it may believe either.
+        # Both sides reply to a client that asks again, and it may believe either.
         for ip, *_ in ways:
             [neighbour] = json.loads(sh("ip", "-j", "neighbour", "show", ip))
             sh("ip", "neighbour", "replace", ip, "dev", neighbour["dev"], "lladdr", card, "nud", "reachable")

@@ -11,7 +11,7 @@ use skein_state::storage::VolumeBinding;
 use super::updated::entry;
 use crate::cluster::{local_client, path};
 
-/// What this node knows of a volume's primary.
+/// A volume's primary and generation, as this node has them.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Known {
     pub primary: String,

@@ -57,7 +57,7 @@ impl Ledger {
         }
         self.stored.volumes.retain(|saved| saved.volume != read.volume);
         self.stored.volumes.push(read);
-        // Created anew, so that a symbolic link in its place leads nowhere.
+        // It is a new file, so that a symbolic link in its place leads nowhere.
         let draft = self.file.with_extension("new");
         ignore_not_found(fs::remove_file(&draft))?;
         let mut file = File::create_new(&draft)?;

@@ -64,6 +64,7 @@ impl Run<'_> {
                 }
             }
         }
+        floating::keep_address(&mut wanted, &self.survey.contents, &self.target);
         Wanted { objects: wanted, kept }
     }
 

@@ -1,12 +1,13 @@
-//! Keeps a project's floating address the same, also through `down`.
+//! Keeps a project's floating address the same, also through `down` and when a service is renamed.
 
+use std::collections::BTreeSet;
 use std::net::Ipv4Addr;
 use std::time::Duration;
 
 use anyhow::ensure;
 use serde_json::{Value, json};
 
-use skein_compose::convert::Protection;
+use skein_compose::convert::{Protection, Target};
 use skein_object::keys;
 use skein_object::typed::{Condition, Metadata, Object, Service};
 
@@ -51,6 +52,36 @@ pub async fn remember(namespace: &Namespace<'_>, contents: &[Value]) -> anyhow::
 pub(super) fn current(contents: &[Value]) -> Protection {
     let recalled = recall(contents);
     Protection { address: floating(contents).find_map(address).or(recalled.address), ..recalled }
+}
+
+/// Has the `wanted` Services ask for their present address when a port goes from one Service to another. For a moment,
+/// or as long as an orphan stays, both have the port, and one that asked for none would get another address.
+pub(super) fn keep_address(wanted: &mut [Value], contents: &[Value], target: &Target) {
+    let present = Vec::from_iter(floating(contents));
+    let is_kept =
+        |old: &Value| wanted.iter().any(|new| objects::is_same(old, new) && ports(old).is_subset(&ports(new)));
+    let frees_port = present.iter().any(|old| !is_kept(old));
+    for service in wanted.iter_mut().filter(|it| is_floating(it) && !asks(it)) {
+        let own = present.iter().copied().find(|old| objects::is_same(old, service));
+        let changes_ports = own.is_none_or(|old| ports(old) != ports(service));
+        // One that asks goes on asking, since it may still be waiting for the port.
+        if !(frees_port && changes_ports || own.is_some_and(asks)) {
+            continue;
+        }
+        let predecessors = present.iter().copied().filter(|old| !ports(old).is_disjoint(&ports(service)));
+        let kept = own.into_iter().chain(predecessors).chain(present.iter().copied()).find_map(address);
+        if let Some(kept) = kept.filter(|it| target.may_assign(*it)) {
+            service["spec"]["loadBalancerIP"] = kept.to_string().into();
+        }
+    }
+}
+
+fn asks(service: &Value) -> bool {
+    !Balanced::of(service).spec().requested().is_empty()
+}
+
+fn ports(service: &Value) -> BTreeSet<(Option<u64>, &str)> {
+    Service::of(service).spec().ports().map(|it| (it.port(), it.protocol())).collect()
 }
 
 /// Whether a Service has an address, or asks for it.

@@ -23,10 +23,11 @@ const MAX_CONNECTIONS: usize = 64;
 /// The `User-Agent` of a source's jobs in the audit log. Other jobs have that of the web UI.
 const USER_AGENT: &str = "skein-sync";
 /// The paths to which a POST changes nothing.
-const QUERIES: [&str; 4] = [
+const QUERIES: [&str; 5] = [
     "/apis/authentication.k8s.io/v1/selfsubjectreviews",
     "/apis/authorization.k8s.io/v1/selfsubjectaccessreviews",
     "/apis/authorization.k8s.io/v1/selfsubjectrulesreviews",
+    "/skein.dev/preflight",
     "/skein.dev/resolve",
 ];
 /// The path at which a plan asks for the digests of a claim's files, and an apply writes them.

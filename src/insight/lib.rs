@@ -12,6 +12,7 @@ pub mod naming;
 pub mod notify;
 pub mod only_copies;
 mod origin;
+pub mod preflight;
 pub mod reference;
 mod replica_images;
 pub mod rollback;

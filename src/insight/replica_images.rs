@@ -103,7 +103,7 @@ fn is_pushed(scope: &Scope<'_>, image: &str) -> bool {
 }
 
 /// Goes by the names in a Node's status. `None` if they have the image.
-fn from_list(scope: &Scope<'_>, node: &str, image: &str) -> Option<Evidence> {
+pub fn from_list(scope: &Scope<'_>, node: &str, image: &str) -> Option<Evidence> {
     let object = scope.snapshot.get(&Key::cluster(&kinds::NODE, node)).map(|node| node.value()).unwrap_or_default();
     judge_list(Node::of(&object), image)
 }

@@ -89,7 +89,7 @@ fn misfit(view: &mut View, pod: &Pod, node: &str) -> Option<Reason> {
 }
 
 /// Returns an entry for a placed pod, with a name and a uid that no real one has.
-fn stand_in(pod: &Pod, index: usize) -> Option<Entry> {
+pub(super) fn stand_in(pod: &Pod, index: usize) -> Option<Entry> {
     let key = Key::new(&kinds::POD, pod.metadata.namespace.as_deref()?, format!("dry-run:{index}"));
     let mut object = serde_json::to_value(pod).ok()?;
     object["metadata"]["uid"] = Uid::derived(&[key.name.as_bytes()]).to_string().into();

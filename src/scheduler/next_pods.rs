@@ -121,7 +121,7 @@ fn next(cluster: &Snapshot, source: &Entry) -> Option<Pod> {
 }
 
 /// Gives a pod the requests, ports and priority that the API server would. Webhooks are not asked.
-fn admit(cluster: &Snapshot, namespace: &str, pod: &mut Value) {
+pub(super) fn admit(cluster: &Snapshot, namespace: &str, pod: &mut Value) {
     defaults::apply(&kinds::POD, pod);
     for range in cluster.list(&kinds::LIMIT_RANGE, Some(namespace)).filter_map(|it| it.typed()) {
         limits::apply_defaults(&range, pod);

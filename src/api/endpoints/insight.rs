@@ -1,4 +1,4 @@
-//! `/skein.dev/why` and `/skein.dev/rollback`: explanations within the rights of the user who asks.
+//! `/skein.dev/why`, `/rollback` and `/preflight`: explanations within the rights of the user who asks.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -13,7 +13,7 @@ use skein_auth::authorization::Attributes;
 use skein_auth::trust::{TrustState, User};
 use skein_insight::naming::Name;
 use skein_insight::rollback::{Progress, history_kind, propose};
-use skein_insight::{reference, why};
+use skein_insight::{preflight, reference, why};
 use skein_io::task;
 use skein_object::{Key, Kind};
 use skein_state::store::Snapshot;
@@ -121,6 +121,19 @@ pub(crate) async fn resolve(api: &Api, call: Call) -> Result<Response<Body>, Sta
         let named = name.resolve(scope, &crds.catalog).map_err(|error| Status::bad_request(error.to_string()))?;
         to_value(named).map_err(Status::internal)
     };
+    answer(api, &call.identity, Box::new(question)).await
+}
+
+/// Answers the [`preflight::Question`] in the request's body. Writes nothing.
+///
+/// # Errors
+/// 400 for a malformed question, 429 while other questions take too long.
+pub(crate) async fn preflight(api: &Api, call: Call) -> Result<Response<Body>, Status> {
+    let bytes = body::read(&call.head.headers, call.body).await?;
+    let asked: preflight::Question =
+        serde_json::from_slice(&bytes).map_err(|error| Status::bad_request(error.to_string()))?;
+    let question =
+        move |scope: &Scope<'_>, _: &User| to_value(preflight::answer(scope, &asked)).map_err(Status::internal);
     answer(api, &call.identity, Box::new(question)).await
 }
 

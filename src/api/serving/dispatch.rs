@@ -179,7 +179,10 @@ impl Api {
             Route::Recover if call.head.method == Method::POST => self.recover(&call.params).await,
             Route::TestNotification if call.head.method == Method::POST => notifier::test(self).await,
             Route::Resolve if call.head.method == Method::POST => insight::resolve(self, call).await,
-            Route::Resolve | Route::Recover | Route::TestNotification => Err(Status::method_not_allowed()),
+            Route::Preflight if call.head.method == Method::POST => insight::preflight(self, call).await,
+            Route::Resolve | Route::Preflight | Route::Recover | Route::TestNotification => {
+                Err(Status::method_not_allowed())
+            }
             _ if call.head.method != Method::GET => Err(Status::method_not_allowed()),
             Route::Health(name) => health::serve(self, name, call.head.uri.path(), &call.params),
             Route::Partitions => Ok(respond::value(&serde_json::json!({"partitions": *self.handle.partitions()}))),

@@ -94,6 +94,7 @@ impl RequestInfo {
                 | Route::Partitions
                 | Route::Why
                 | Route::Rollback
+                | Route::Preflight
                 | Route::WhatIf
                 | Route::Apps
                 | Route::AppPlan

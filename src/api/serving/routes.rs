@@ -35,6 +35,8 @@ pub enum Route {
     Why,
     /// `/skein.dev/rollback`: the progress of a workload's update, or the plan of a manual rollback.
     Rollback,
+    /// `/skein.dev/preflight`: whether the new containers of Compose services could start.
+    Preflight,
     /// `/skein.dev/what-if`: predicts the effects of a scenario.
     WhatIf,
     /// `/skein.dev/apps`: the apps, and whether they are safe.
@@ -106,6 +108,7 @@ impl Route {
             Self::UiLogin
                 | Self::Why
                 | Self::Rollback
+                | Self::Preflight
                 | Self::WhatIf
                 | Self::Apps
                 | Self::AppPlan
@@ -165,6 +168,7 @@ pub fn parse(path: &str) -> Option<Route> {
         ["skein.dev", "apps", "plan"] => Some(Route::AppPlan),
         ["skein.dev", "why"] => Some(Route::Why),
         ["skein.dev", "rollback"] => Some(Route::Rollback),
+        ["skein.dev", "preflight"] => Some(Route::Preflight),
         ["skein.dev", "what-if"] => Some(Route::WhatIf),
         [".well-known", "openid-configuration"] => Some(Route::OpenIdConfiguration),
         ["openid", "v1", "jwks"] => Some(Route::OpenIdKeys),

@@ -13,7 +13,7 @@ use skein_deploy::compose::selection::Selection;
 use skein_deploy::compose::snapshot::Snapshot;
 use skein_deploy::compose::target::Survey;
 use skein_deploy::compose::wait::{self, Goal};
-use skein_deploy::compose::{objects, pushed, remember, report, sidecars, source, updates};
+use skein_deploy::compose::{objects, preflight, pushed, remember, report, sidecars, source, updates};
 use skein_object::text::quote;
 
 use super::args::{Down, Pull, Restart, Start, Stop};
@@ -92,6 +92,7 @@ pub async fn run_restart(namespace: &Namespace<'_>, project: Option<&Project>, a
         losses.extend(updates::loss_of_restart(namespace, workload).await?);
     }
     crate::prompt::consent(Operation::ComposeRestart, &losses, args.yes)?;
+    preflight::restart(namespace, &snapshot, &workloads).await?;
     for workload in &workloads {
         restart(namespace, workload).await?;
         report::progress(&format!("{} restarted", objects::title(workload)));

@@ -20,6 +20,7 @@ mod networks;
 pub mod objects;
 pub mod one_off;
 pub mod plan;
+pub mod preflight;
 pub mod pull;
 pub mod pushed;
 pub mod record;

@@ -8,6 +8,7 @@ use serde_json::{Value, json};
 
 use skein_compose::Project;
 use skein_compose::convert::{Conversion, Converted, Target, names};
+use skein_insight::preflight;
 use skein_object::keys;
 use skein_object::text::{count, printable, string};
 use skein_object::typed::{self, Claim, ContainerStatus, Metadata, Node, Pod};
@@ -23,8 +24,6 @@ use super::updates::rolls_back;
 use super::wait::{self, Verdict};
 use super::{held, record, report};
 
-/// A command that no image has, so that none of the image's code runs.
-const NO_COMMAND: &str = "/skein-compose-pull";
 /// The annotation of a claim with the node on which its volume was created.
 const SELECTED_NODE: &str = "volume.kubernetes.io/selected-node";
 
@@ -204,26 +203,8 @@ fn can_pull(survey: &Survey, node: &str) -> bool {
 
 fn puller(namespace: &str, image: &str, node: Option<&str>, policy: &str) -> Value {
     let name = format!("pull-{}", names::digest(format!("{image} {node:?} {}", std::process::id()).as_bytes(), 10));
-    let security = json!({
-        "runAsNonRoot": true, "runAsUser": 65534, "allowPrivilegeEscalation": false,
-        "capabilities": {"drop": ["ALL"]}, "seccompProfile": {"type": "RuntimeDefault"},
-    });
-    let mut pod = json!({
-        "apiVersion": "v1", "kind": "Pod",
-        "metadata": {"name": name, "namespace": namespace, "labels": {keys::COMPOSE_PULL: "true"}},
-        "spec": {
-            "restartPolicy": "Never", "terminationGracePeriodSeconds": 1, "automountServiceAccountToken": false,
-            "containers": [{
-                "name": "pull", "image": image, "imagePullPolicy": policy, "command": [NO_COMMAND],
-                "securityContext": security,
-            }],
-        },
-    });
-    // Only a container that has started reports its image's ID. Docker's init starts, and then finds no command.
-    pod["metadata"]["annotations"][keys::CONTAINERS] = r#"{"pull":{"init":true}}"#.into();
-    if let Some(node) = node {
-        pod["spec"]["nodeName"] = node.into();
-    }
+    let mut pod = preflight::puller(namespace, image, node, policy);
+    pod["metadata"]["name"] = name.into();
     pod
 }
 

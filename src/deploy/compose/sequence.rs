@@ -1,8 +1,8 @@
 //! The steps of every `up`, whether a command, the browser or a git source starts it.
 //!
 //! ```text
-//! convert, check -> images -> changes, losses -> consent -> begin -> fill claims, apply -> commit -> wait -> tidy
-//!                                                           ^ the first write to the project
+//! convert, check -> images -> changes, preflight, losses -> consent -> pull -> begin -> fill claims, apply -> commit
+//!   -> wait -> tidy                                                            ^ the first write to the project
 //! ```
 
 use serde_json::Value;
@@ -19,7 +19,7 @@ use super::one_off::OneOff;
 use super::stakes::{self, Stake};
 use super::up::Run;
 use super::updates::Update;
-use super::{data, remember};
+use super::{data, preflight, remember};
 
 /// What a run deploys.
 pub enum Subject<'a> {
@@ -111,11 +111,14 @@ impl Run<'_> {
             Subject::OneOff(one_off) => (None, Some(one_off)),
         };
         let mut changes = self.changes(&claims, &wanted, one_off).await?;
+        let images = preflight::up(&self.namespace, &self.survey.snapshot, &changes.plan).await?;
         stakes::warn_of_deleted(self, &changes.plan).await;
         let stakes = stakes::find(self, &wanted, &changes, files.as_ref().map(|it| &it.origin));
         let proposal = Proposal { run: self, claims: &claims, wanted: &wanted, changes: &changes, stakes };
         let Some(consent) = frontend.propose(proposal).await? else { return Ok(None) };
 
+        // A job may create no pod before its plan is accepted.
+        images.fetch(&self.namespace).await?;
         self.begin(&changes, &consent).await?;
         // A job is resumed from these files, or they exist nowhere else. A command that fails leaves the former ones.
         let (early, late) = match &files {

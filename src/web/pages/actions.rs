@@ -16,7 +16,7 @@ use skein_update_policy::rollback::template_of;
 use skein_update_policy::views::is_written;
 
 use super::context::Fields;
-use super::{apps, backups, drain, editor, joining, rollbacks, trash, updates, workloads};
+use super::{apps, backups, drain, editor, joining, preflight, rollbacks, trash, updates, workloads};
 use crate::backend::{Failure, Undo, object_path};
 use crate::consent::{self, Dialog};
 use crate::viewer::Viewer;
@@ -134,6 +134,7 @@ async fn restart(viewer: &Viewer, key: &Key, accepted: &str) -> Result<String, F
     if let Some(warning) = warning.filter(|it| it.applies_to(&loss::restarted(template_of(&object), &time))) {
         consent::to_undo(Operation::ComposeRestart, &format!("Restart {name} anyway?"), &warning, accepted)?;
     }
+    preflight::check_restart(viewer, &object).await?;
     let patch = json!({"spec": {"template": {"metadata": {"annotations": {RESTARTED_AT: time}}}}});
     viewer.request(Method::PATCH, &object_path(key), Some(&patch)).await?;
     Ok(format!("{name} is restarting."))

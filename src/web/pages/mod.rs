@@ -21,6 +21,7 @@ mod partitions;
 mod parts;
 mod pod_state;
 mod pods;
+mod preflight;
 mod rollbacks;
 mod routes;
 mod source;

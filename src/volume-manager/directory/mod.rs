@@ -18,6 +18,7 @@
 
 mod client;
 mod entries;
+mod handback;
 mod place;
 pub(crate) mod replaced;
 mod server;
@@ -34,6 +35,7 @@ use serde::{Deserialize, Serialize};
 use skein_backup_policy::backups::directories::{Directory, PodMount};
 
 pub use client::Connection;
+pub use handback::{Depth, Destination, Room};
 pub use swap::{has_data, restore_offline};
 
 /// The start of the line with which a client of the volume socket asks for a node's directories. Its name follows.

@@ -74,6 +74,14 @@ impl Opened {
         }
     }
 
+    /// Opens a path that the machine's administrator has chosen, and that may be missing. Its parent has to exist.
+    pub fn chosen(path: &Path) -> io::Result<Self> {
+        let (parent, name) = path.parent().zip(path.file_name()).ok_or(ErrorKind::InvalidInput)?;
+        let parent = open(&parent.join("."))?;
+        let itself = ignore_not_found(open(&fd_path(&parent).join(name)))?;
+        Ok(Self { parent: Some((parent, name.to_owned())), itself, shown: path.to_owned(), _mount: None })
+    }
+
     /// Mounts a share for as long as the value lives.
     pub fn share(mut share: NfsShare) -> io::Result<Self> {
         // A hard mount would hang when the server vanishes.

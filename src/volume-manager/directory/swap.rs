@@ -62,6 +62,11 @@ impl Opened {
         staged.inspect_err(|_| drop(self.discard()))
     }
 
+    /// Returns the directory with the staged data, which is valid while this value lives.
+    pub(super) fn staged(&self) -> io::Result<PathBuf> {
+        Ok(self.staging()?.join(COMPLETE))
+    }
+
     /// Deletes the staged data, unless it has begun to move into a mount point.
     pub fn discard(&self) -> io::Result<()> {
         if let (None, Some(itself)) = (self.renamable()?, &self.itself)

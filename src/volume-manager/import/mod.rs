@@ -22,4 +22,4 @@ pub use offline::restore;
 pub use pack::{Member, Packer, pack};
 pub(crate) use server::Chunks;
 pub use server::{DONE, LocalFirst, READY};
-pub(crate) use unpack::unpack;
+pub(crate) use unpack::{XATTR_PREFIXES, unpack};

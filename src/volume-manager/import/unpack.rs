@@ -33,7 +33,7 @@ const SPACE_CHECK_BYTES: u64 = 256 << 10;
 /// The devices that an archive may hold: overlayfs's whiteout, and null, zero, full, random and urandom.
 const HARMLESS_DEVICES: [(u32, u32); 6] = [(0, 0), (1, 3), (1, 5), (1, 7), (1, 8), (1, 9)];
 /// The extended attributes that a container can set by itself. Others are left out.
-pub(super) const XATTR_PREFIXES: [&[u8]; 3] = [b"user.", b"system.posix_acl_", b"security.capability"];
+pub(crate) const XATTR_PREFIXES: [&[u8]; 3] = [b"user.", b"system.posix_acl_", b"security.capability"];
 
 /// Unpacks `archive` into `dir` and flushes it to disk. `limit` is the most bytes that it may take there. With
 /// the directory of the node's `volumes`, their trash is purged to make room.

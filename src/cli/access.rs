@@ -99,6 +99,7 @@ pub fn remove(dir: &Path, node: String, lost: bool, yes: bool) -> anyhow::Result
 /// Removes this machine from its cluster and waits until its agent has deleted its identity.
 pub fn leave(dir: &Path, yes: bool) -> anyhow::Result<()> {
     if let Ok(identity) = node_dir::identity(dir) {
+        crate::prompt::mention_eject();
         only_copies::consent(dir, &identity.name, yes)?;
     }
     // Ask first, because a removed agent has no state left. Older builds do not support this request.

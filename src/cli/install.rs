@@ -118,6 +118,9 @@ pub fn uninstall(config: Config, force: bool, delete_volumes: bool, yes: bool) -
         "--volumes names {}, which may hold more than volumes: delete it manually",
         volumes.display()
     );
+    if config.data.join(IDENTITY).exists() {
+        prompt::mention_eject();
+    }
     prompt::consent(Operation::Uninstall, &losses(&config, delete_volumes), yes)?;
     if has_systemd() && systemctl(&["cat", UNIT]).is_ok() {
         systemctl(&["disable", "--now", UNIT])?;

@@ -128,6 +128,8 @@ enum Command {
         settings: Settings,
     },
     /// Remove the agent from this machine, with its pods, network and state
+    ///
+    /// To go on running a Compose project on Docker, with its present data, run `agent compose eject` first.
     Uninstall {
         /// Also delete the data in volumes
         #[arg(long)]
@@ -348,6 +350,8 @@ enum Command {
         data_dir: DataDirArgs,
     },
     /// Remove this machine from its cluster; drain it first
+    ///
+    /// To keep a Compose project on this machine's Docker, with its present data, run `agent compose eject` first.
     Leave {
         /// Do not ask
         #[arg(short, long)]

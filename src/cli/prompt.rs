@@ -31,6 +31,14 @@ pub fn show(losses: &[Loss]) {
     losses.iter().for_each(|loss| eprintln!("warning: {}", printable(&loss.to_string())));
 }
 
+/// Names the way back to Docker, before a command after which this machine can no longer take it.
+pub fn mention_eject() {
+    eprintln!(
+        "note: Docker does not have what Compose projects have written to volumes in the cluster. To run one on this \
+         machine's Docker with its present data, run `agent compose eject` in its folder first"
+    );
+}
+
 fn audience(yes: bool) -> Audience {
     match (io::stdin().is_terminal(), io::stderr().is_terminal()) {
         _ if yes => Audience::Agreed,

@@ -103,7 +103,8 @@ mod tests {
         use Operation::*;
         for operation in Operation::ALL {
             let expected = match operation {
-                Rollback
+                Eject
+                | Rollback
                 | Restore
                 | RestoreDespiteWarnings
                 | RestoreRemotely

@@ -110,6 +110,17 @@ operations! {
         question: GO_AHEAD,
         unattended: GoesOn,
     }
+    /// Hands a Compose project back to Docker.
+    Eject {
+        commands: &["compose eject"],
+        actions: &[],
+        gives_up: "the cluster's copies of the volumes; the containers' logs and files outside volumes; an old container \
+                   of Docker's that Compose cannot use",
+        way_back: "`compose up --adopt`, or `volume undelete APP` while the copies are in the trash; none for the rest",
+        asks: Always,
+        question: GO_AHEAD,
+        unattended: NEEDS_YES,
+    }
     /// Restarts workloads.
     ComposeRestart {
         commands: &["compose restart"],

@@ -1,0 +1,182 @@
+//! Everything that an `eject` decides before it changes anything.
+
+use std::path::{Path, PathBuf};
+
+use indicatif::BinaryBytes;
+
+use skein_app::loss::Loss;
+use skein_base::time::Wall;
+use skein_compose::Project;
+use skein_compose::convert::Origin;
+use skein_deploy::compose::{floating, objects, report};
+use skein_deploy::trash::undelete_command;
+use skein_object::text::printable;
+use skein_object::typed::Metadata;
+use skein_volume_manager::directory::Destination;
+
+use super::claims::{self, Home, Piece, User, Volume};
+use super::data::Copy;
+use super::files::{self, File, Loaded};
+use super::images::{self, Image};
+use super::{Context, KEPT_DAYS, checks, docker};
+use crate::compose::adopt::containers::{self, Container};
+
+/// The plan of an `eject`.
+pub struct Plan {
+    /// The project as Docker Compose will see it.
+    pub project: Project,
+    /// The files from the browser.
+    pub files: Vec<File>,
+    pub images: Vec<Image>,
+    /// The paths that claims stand for.
+    pub folders: Vec<PathBuf>,
+    /// The volumes that Docker does not have yet.
+    pub new_volumes: Vec<String>,
+    /// The old containers that Compose could not use as they are.
+    pub outdated: Vec<Container>,
+    /// Whether Docker has started the project since the cluster got its volumes.
+    has_run_since: bool,
+    pieces: Vec<Piece>,
+    /// The size of each piece.
+    sizes: Vec<u64>,
+    /// Docker's directory of volumes.
+    volumes_dir: PathBuf,
+}
+
+impl Plan {
+    /// Makes the plan. Fails if it could not be carried out.
+    pub async fn new(cx: &Context<'_>) -> anyhow::Result<Self> {
+        let Loaded { project, conversion, files } = files::load(cx).await?;
+        checks::cluster(cx, &cx.survey, &project).await?;
+        let volumes_dir = docker::volumes_dir(cx).await?;
+        let old = containers::find(&cx.docker, &project.name).await?;
+        let pieces = claims::pieces(cx, &project, &conversion, &old)?;
+        let images = images::find(cx, &project, &conversion).await?;
+        let path = |origin| if let Origin::Path(path) = origin { Some(path) } else { None };
+        let folders = conversion.claims.into_iter().filter_map(|claim| path(claim.origin)).collect();
+        let mut plan = Self {
+            project,
+            files,
+            images,
+            folders,
+            new_volumes: Vec::new(),
+            outdated: Vec::new(),
+            has_run_since: has_run_since(cx, &old),
+            pieces,
+            sizes: Vec::new(),
+            volumes_dir,
+        };
+        let mut new_volumes = Vec::new();
+        for Volume { name, .. } in plan.volumes() {
+            new_volumes.extend(docker::volume(cx, name).await?.is_none().then(|| name.clone()));
+        }
+        plan.new_volumes = new_volumes;
+        plan.outdated = docker::outdated(cx, &plan, old).await?;
+        let copies = plan.copies(cx).await?;
+        checks::docker(cx, &plan, &copies).await?;
+        plan.sizes = cx.copier.check_room(&copies).await?;
+        Ok(plan)
+    }
+
+    /// Lists the Docker volumes that get data.
+    pub fn volumes(&self) -> impl Iterator<Item = &Volume> {
+        self.pieces.iter().filter_map(|piece| if let Home::Volume(volume) = &piece.home { Some(volume) } else { None })
+    }
+
+    /// Returns the place of each piece, as Docker has it now or will have it.
+    pub async fn copies(&self, cx: &Context<'_>) -> anyhow::Result<Vec<Copy>> {
+        let mut copies = Vec::new();
+        for Piece { title, volume, home } in &self.pieces {
+            let (path, file) = match home {
+                Home::Path(path, file) => (path.clone(), file.clone()),
+                Home::Volume(Volume { name, .. }) => {
+                    let present = docker::directory(cx, name).await?;
+                    (present.unwrap_or_else(|| self.volumes_dir.join(name).join("_data")), None)
+                }
+            };
+            let destination = Destination { path: checks::real(&path), file };
+            copies.push(Copy { title: title.clone(), volume: volume.clone(), destination });
+        }
+        Ok(copies)
+    }
+
+    /// Prints the steps, and warns of what Docker will not do as the cluster did.
+    pub fn print(&self, cx: &Context<'_>) {
+        let services = cx.survey.snapshot.services();
+        let mut lines = Vec::from_iter((!services.is_empty()).then(|| format!("stop {}", services.join(", "))));
+        for (Piece { title, home, .. }, bytes) in self.pieces.iter().zip(&self.sizes) {
+            let (place, is_there) = match home {
+                Home::Path(path, _) => (path.display().to_string(), path.exists()),
+                Home::Volume(Volume { name, user, .. }) => {
+                    let unused = if *user == User::Nobody { ", which the files do not mount" } else { "" };
+                    (format!("the Docker volume {name}{unused}"), !self.new_volumes.contains(name))
+                }
+            };
+            let aside = if is_there { ", and set its old data aside" } else { "" };
+            lines.push(format!("copy {title} ({}) to {place}{aside}", BinaryBytes(*bytes)));
+        }
+        lines.extend(
+            self.files.iter().map(|it| format!("write {} as it was entered in the browser", it.path.display())),
+        );
+        lines.extend(self.images.iter().filter_map(Image::describe));
+        lines.push("remove the project from the cluster".into());
+        println!("Hands project {} back to the Docker of {}:", printable(&self.project.name), cx.node);
+        lines.iter().for_each(|line| println!("  {}", printable(line)));
+        self.warn(cx);
+    }
+
+    fn warn(&self, cx: &Context<'_>) {
+        self.images.iter().filter_map(Image::warning).for_each(|warning| report::warn(&warning));
+        let is_filled = |path: &Path| self.folders.iter().any(|folder| path.starts_with(folder));
+        for path in self.project.relative_binds.iter().filter(|path| !path.exists() && !is_filled(path)) {
+            report::warn(&format!("{path:?} does not exist here, so Docker will mount an empty folder"));
+        }
+        if floating::recall(&cx.survey.contents).floats {
+            report::warn("the floating address goes: clients and port forwards have to use this machine's address");
+        }
+        if cx.survey.contents.iter().any(|it| objects::kind(it) == objects::INGRESS.1) {
+            report::warn("the cluster's gateway stops serving the project's host names");
+        }
+        for (key, _) in self.project.view().networks().iter().filter(|(_, network)| network.external()) {
+            report::warn(&format!("the apps that stay in the cluster are no longer on its network {key:?}"));
+        }
+        let is_unnamed = |service: &str| self.project.view().service(service).hostname().is_empty();
+        if !self.pieces.is_empty() && self.project.view().services().keys().any(is_unnamed) {
+            report::note(
+                "a container that Compose creates gets a new host name: set `hostname` if its data depends on that",
+            );
+        }
+    }
+
+    /// Lists what the plan gives up.
+    pub fn losses(&self, cx: &Context<'_>) -> Vec<Loss> {
+        let mut losses = Vec::new();
+        if !self.pieces.is_empty() {
+            let undelete = undelete_command(&cx.namespace.project);
+            let way_back = format!("`{undelete}` within {KEPT_DAYS} days, or less if a disk fills");
+            losses.push(Loss::reversible(
+                "the cluster's copies of the volumes, which are no longer replicated or backed up",
+                way_back,
+            ));
+        }
+        if !cx.survey.snapshot.pods.is_empty() {
+            losses
+                .push(Loss::permanent("the services' logs, and the files that they wrote outside volumes and folders"));
+        }
+        if self.has_run_since && !self.pieces.is_empty() {
+            let note = "Docker has run the project since, so its data may be the newer. It is set aside.";
+            losses.push(Loss::permanent("what Docker's containers wrote after the cluster got the volumes").note(note));
+        }
+        if !self.outdated.is_empty() {
+            let names = Vec::from_iter(self.outdated.iter().map(Container::name)).join(", ");
+            losses.push(Loss::permanent(format!("Docker's old containers {names}, but not their volumes")));
+        }
+        losses
+    }
+}
+
+fn has_run_since(cx: &Context<'_>, containers: &[Container]) -> bool {
+    let created = cx.claims().filter_map(|claim| Metadata::of_object(claim).creation_timestamp()).min();
+    let mut starts = containers.iter().filter_map(|it| it.view().state().started_at().parse::<jiff::Timestamp>().ok());
+    created.is_some_and(|created| starts.any(|start| Wall::from_secs(start.as_second()) > created))
+}

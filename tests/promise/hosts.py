@@ -1,9 +1,11 @@
 """The machines of a testnet, and their power. Each one's data directory is an ext4 that loses what was not synced when its plug is pulled."""
 
+import fcntl
 import hashlib
 import os
 import shutil
 import signal
+import struct
 import time
 from pathlib import Path
 
@@ -16,6 +18,9 @@ from waiting import for_each, require, wait_for
 
 DISK_SIZE = "3G"
 IMAGES = RUN / "images.tar"
+# From linux/loop.h: two requests, the size of `loop_info64`, and the position of `lo_offset` in it.
+LOOP_SET_STATUS64, LOOP_GET_STATUS64 = 0x4C04, 0x4C05
+LOOP_INFO_BYTES, LO_OFFSET = 232, 24
 
 
 def data(node):
@@ -141,6 +146,17 @@ def mount_disk(node):
     sh("losetup", "--detach", device)
 
 
+def disconnect_disk(node):
+    """Keeps the stopped file system from writing to the image. Another mount namespace may hold it until after the next boot."""
+    device = os.open(sh("findmnt", "-no", "SOURCE", data(node)).strip(), os.O_RDWR)
+    info = bytearray(LOOP_INFO_BYTES)
+    fcntl.ioctl(device, LOOP_GET_STATUS64, info)
+    # A device that starts at the end of its file has no blocks.
+    struct.pack_into("Q", info, LO_OFFSET, (RUN / node / "disk.img").stat().st_size)
+    fcntl.ioctl(device, LOOP_SET_STATUS64, info)
+    os.close(device)
+
+
 def load_images(node):
     require(f"the Docker engine of {node}", lambda: docker("version", node=node), 120)
     docker("load", "-q", "-i", IMAGES, node=node, timeout=400)
@@ -155,6 +171,7 @@ def dismantle(node):
         return not found
 
     wait_for(is_empty, 30, every=0.1)
+    disconnect_disk(node)
     for path in Path("/run/skein-traffic").glob(f"{network(node).stat().st_ino}-*"):
         path.unlink()
     sh("ip", "-n", f"{NAME}-lab", "link", "del", port(node))

@@ -48,6 +48,8 @@ pub const AUDIT_LOG_MIB: u32 = 10;
 pub const MIN_FREE_MEMORY: &str = "100Mi";
 /// The default time for pods to stop at machine shutdown. Some systems give a unit only 45 s in total.
 pub const SHUTDOWN_GRACE_SECS: u32 = 30;
+/// The default size of the logs of removed containers on one node.
+pub const ENDED_LOGS: &str = "100M";
 /// The default volume replication rate in bytes per second: a sixth of a gigabit link.
 pub const COPY_BANDWIDTH: &str = "20Mi";
 /// The kubelet directory that CSI drivers' manifests refer to.
@@ -215,6 +217,9 @@ pub struct Settings {
     /// Directory for the container logs that log shippers read, or off [default: /var/log, once a pod mounts it]
     #[arg(long, env = "SKEIN_POD_LOG_DIR", value_name = "DIR")]
     pub pod_log_dir: Option<PathBuf>,
+    /// Disk space for the logs of removed containers; 0 to keep none [default: 100M]
+    #[arg(long, env = "SKEIN_ENDED_LOGS", value_name = "SIZE")]
+    pub ended_logs: Option<String>,
     /// Let a cloud controller manager handle new nodes and load balancers
     #[arg(long, env = "SKEIN_CLOUD_PROVIDER", value_name = "external")]
     pub cloud_provider: Option<String>,
@@ -318,6 +323,8 @@ pub struct Config {
     pub pod_log_dir: Option<PathBuf>,
     /// Whether that directory was named, so that the copies do not wait for a pod that mounts it.
     pub always_copy_logs: bool,
+    /// The bytes that the logs of removed containers may take.
+    pub ended_logs: u64,
     /// The issuer whose ID tokens the API accepts.
     pub oidc: Option<Provider>,
     /// The CAs that verify that issuer; `None` for the host's.
@@ -425,6 +432,7 @@ impl Settings {
             acme: self.acme.or(fallback.acme),
             access_log: self.access_log.or(fallback.access_log),
             pod_log_dir: self.pod_log_dir.or(fallback.pod_log_dir),
+            ended_logs: self.ended_logs.or(fallback.ended_logs),
             cloud_provider: self.cloud_provider.or(fallback.cloud_provider),
             oidc_issuer_url: self.oidc_issuer_url.or(fallback.oidc_issuer_url),
             oidc_client_id: self.oidc_client_id.or(fallback.oidc_client_id),
@@ -487,6 +495,7 @@ impl Settings {
             lan_addresses: self.lan_addresses.unwrap_or_default().join(","),
             acme: self.acme.map(|server| if server == "letsencrypt" { LETS_ENCRYPT.into() } else { server }),
             access_log: self.access_log,
+            ended_logs: size("ended-logs", self.ended_logs.as_deref().unwrap_or(ENDED_LOGS))?,
             always_copy_logs: self.pod_log_dir.is_some(),
             pod_log_dir: Some(self.pod_log_dir.unwrap_or_else(|| "/var/log".into())).filter(|dir| dir != "off"),
             log_json: false,

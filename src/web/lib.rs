@@ -18,6 +18,7 @@
 mod auth;
 mod backend;
 mod consent;
+mod ended_logs;
 #[cfg(test)]
 mod fixture;
 mod http;

@@ -17,10 +17,12 @@ use skein_app::App;
 use skein_base::ids::Uid;
 use skein_base::order::Order as _;
 use skein_object::selector::Selector;
+use skein_object::typed::Pod;
 use skein_object::{Key, kinds};
 use skein_state::store::{Entry, Snapshot};
 
 use super::backend::{Backend, Failure, field, object_path};
+use super::ended_logs::EarlierLogs;
 use super::log_lines::LineSplitter;
 use super::streams::Events;
 use super::viewer::Viewer;
@@ -81,10 +83,43 @@ impl LogView {
                 sleep(BATCH_INTERVAL).await;
             }
         };
+        let earlier = self.earlier(&sender);
+        let earlier = async {
+            if let Some(earlier) = earlier {
+                earlier.send().await;
+            }
+            std::future::pending::<()>().await;
+        };
         tokio::select! {
             () = forward => {}
+            () = earlier => {}
             failure = self.follow_pods(&sender, &events) => events.send(json!({"error": failure.message})).await,
         }
+    }
+
+    /// Prepares to read the logs of the containers that have ended.
+    fn earlier(&self, lines: &mpsc::Sender<Value>) -> Option<EarlierLogs> {
+        let (namespace, workloads) = match &self.subject {
+            _ if self.is_previous => return None,
+            Subject::Object(key) => (&key.namespace, vec![self.viewer.get(key).ok()?.uid]),
+            Subject::App(app) => {
+                (&app.namespace, self.viewer.with_scope(|scope| app.workloads(scope).iter().map(|it| it.uid).collect()))
+            }
+        };
+        Some(EarlierLogs {
+            backend: Arc::clone(self.viewer.backend()),
+            caller: self.viewer.caller().clone(),
+            namespace: namespace.clone(),
+            workloads,
+            pods: self.pods().ok()?,
+            search: self.search.clone(),
+            budget: self.budget(),
+            lines: lines.clone(),
+        })
+    }
+
+    fn budget(&self) -> usize {
+        if self.search.is_empty() { TAIL_LINES } else { SEARCH_LINES }
     }
 
     /// Keeps one follower running for each container, until the object or the right to read it is gone.
@@ -148,7 +183,7 @@ impl LogView {
         let value = pod.value();
         let lists = ["containers", "initContainers", "ephemeralContainers"].map(|list| value["spec"][list].as_array());
         let names: Vec<&str> = lists.into_iter().flatten().flatten().filter_map(|it| it["name"].as_str()).collect();
-        let budget = if self.search.is_empty() { TAIL_LINES } else { SEARCH_LINES };
+        let tail = tail_of(pod, pods, self.budget());
         let follower = |container: &&str| Follower {
             backend: Arc::clone(self.viewer.backend()),
             caller: self.viewer.caller().clone(),
@@ -157,12 +192,18 @@ impl LogView {
             source: if names.len() == 1 { pod.key.name.clone() } else { format!("{}/{container}", pod.key.name) },
             search: self.search.clone(),
             is_previous: self.is_previous,
-            tail: budget / (pods * names.len()).clamp(1, MAX_CONTAINERS),
+            tail,
             last: None,
             lines: lines.clone(),
         };
         names.iter().take(MAX_CONTAINERS).map(follower).map(Follower::run).collect()
     }
+}
+
+/// Returns how many past lines are read of each container of a pod, if `pods` share `budget`.
+pub fn tail_of(pod: &Entry, pods: usize, budget: usize) -> usize {
+    let containers = Pod::of(&pod.value()).spec().all_containers().count();
+    budget / (pods * containers).clamp(1, MAX_CONTAINERS)
 }
 
 /// Returns the pods that a workload, a Service or a CronJob stands for.

@@ -8,6 +8,7 @@ from pathlib import Path
 
 sys.path.insert(0, str(Path(__file__).resolve().parents[1] / "lib"))
 from commands import eventually
+from compose_lab import Project, web_image
 from releases import LEVEL, released, using
 from site_checks import Incidents
 from sites import wait_for_ready
@@ -94,6 +95,30 @@ class MixedBuilds(unittest.TestCase):
     def test_5_at_the_slow_pace(self):
         on("n3", AGENT, "pace", "slow")
         self.assert_stable(150)
+
+    @unittest.skipIf(LEVEL < 10, "an older release has no `compose logs` to compare")
+    def test_6_logs_outlive_their_container_on_upgraded_nodes(self):
+        # This comes last, since it upgrades n1.
+        web_image()
+        text = "services: {web: {image: 'web:1', entrypoint: [sh, -c, 'echo hello; sleep 1000'], stop_signal: SIGKILL, x-skein: {node: %s}}}"
+        new, old = Project("new", text % "n2", node="n3"), Project("old", text % "n1", node="n3")
+
+        def shows(project, count):
+            eventually(f"{count} lines of {project.name}", lambda: project("logs", "--no-log-prefix") == "hello\n" * count)
+
+        for project in (new, old):
+            project("up", "-d")
+            shows(project, 1)
+            project("restart")
+        shows(new, 2)
+        shows(old, 1)
+        new.node = "n1"
+        shows(new, 1)
+        # The container that the release has started has no label with its owner.
+        builds["n1"] = AGENT
+        restart("n1")
+        old("restart")
+        shows(old, 2)
 
 
 if __name__ == "__main__":

@@ -94,6 +94,7 @@ pub(crate) fn wipe(dir: &Path, message: &str) -> anyhow::Result<()> {
         std::fs::File::open(dir.join(REMOVAL_FILE))?.sync_all()?;
         std::fs::File::open(dir)?.sync_all()?;
         ignore_not_found(std::fs::remove_dir_all(dir.join("log")))?;
+        ignore_not_found(std::fs::remove_dir_all(dir.join(skein_runtime::docker::ARCHIVE_DIR)))?;
         ignore_not_found(std::fs::remove_file(admin_kubeconfig::volatile_path(dir)))?;
         for entry in std::fs::read_dir(dir)? {
             let entry = entry?;

@@ -9,6 +9,7 @@
 mod addresses;
 mod clients;
 mod event_loop;
+mod log_owners;
 mod peers;
 mod pods;
 mod startup;

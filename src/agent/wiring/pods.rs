@@ -13,9 +13,11 @@ use skein_image_transfer::{Blobs, Images};
 use skein_io::{Calls, Containers};
 use skein_kubelet::action::Observation;
 use skein_node_handle::Handle;
+use skein_runtime::docker::ArchiveLimits;
 use skein_runtime::{Docker, NoopRuntime, Runtime};
 use skein_volume_manager::{Mounter, VolumeManager};
 
+use super::log_owners::StateOwners;
 use super::startup::{Shared, StartupContext};
 use super::traffic::Traffic;
 use crate::bootstrap::component_config;
@@ -54,6 +56,10 @@ impl StartupContext<'_> {
         docker.set_registry_files(component_config::registry_files(self.config));
         let config = component_config::volumes_config(self.config);
         docker.enable_device_plugins(&config.kubelet);
+        let limits =
+            ArchiveLimits { max_bytes: self.config.ended_logs, min_free_disk: self.config.kubelet.min_free_disk };
+        let owners = StateOwners::new(handle.clone(), &self.config.node_name);
+        self.until_shutdown(docker.archive_logs(limits, Arc::new(owners)));
         self.tasks.spawn(Arc::clone(&docker).run());
         self.tasks.spawn(Arc::clone(&docker).report_gauges());
         if let Some(dir) = &self.config.pod_log_dir {

@@ -187,6 +187,7 @@ impl Api {
             Route::Health(name) => health::serve(self, name, call.head.uri.path(), &call.params),
             Route::Partitions => Ok(respond::value(&serde_json::json!({"partitions": *self.handle.partitions()}))),
             Route::Trash(namespace) => Ok(crate::endpoints::trash::serve(self, &namespace).await),
+            Route::EndedLogs(namespace) => crate::endpoints::ended_logs::serve(self, &namespace, &call.params).await,
             Route::Apps => crate::endpoints::apps::list(self, &call.identity, &call.params).await,
             Route::AppPlan => crate::endpoints::apps::plan(self, &call.identity, &call.params).await,
             Route::Rollback => insight::rollback(self, &call.identity, &call.params).await,

@@ -69,6 +69,13 @@ impl RequestInfo {
                 namespace: namespace.clone(),
                 ..Self::on("", "v1", "persistentvolumeclaims")
             },
+            // Without a name, only the right to read the logs of all pods matches.
+            Some(Route::EndedLogs(namespace)) => Self {
+                verb: "get".to_owned(),
+                subresource: "log".to_owned(),
+                namespace: namespace.clone(),
+                ..Self::on("", "v1", "pods")
+            },
             Some(Route::Bindings(namespace)) => Self {
                 verb: object_verb(method).to_owned(),
                 namespace: namespace.clone(),

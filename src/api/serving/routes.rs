@@ -49,6 +49,8 @@ pub enum Route {
     Files(Key),
     /// `/skein.dev/trash/NAMESPACE`: the deleted volumes of a namespace, and the fates of its claims.
     Trash(String),
+    /// `/skein.dev/logs/NAMESPACE`: the logs of a namespace's ended containers.
+    EndedLogs(String),
     /// `/skein.dev/images`: the catalog of pushed images.
     Images,
     /// `/skein.dev/images/blobs`: receives a layer of a pushed image.
@@ -160,6 +162,7 @@ pub fn parse(path: &str) -> Option<Route> {
             Some(Route::Files(Key::new(&kinds::PERSISTENT_VOLUME_CLAIM, *namespace, *claim)))
         }
         ["skein.dev", "trash", namespace] => Some(Route::Trash((*namespace).to_owned())),
+        ["skein.dev", "logs", namespace] => Some(Route::EndedLogs((*namespace).to_owned())),
         ["skein.dev", "images"] => Some(Route::Images),
         ["skein.dev", "images", "blobs"] => Some(Route::ImageBlob),
         ["skein.dev", "partitions"] => Some(Route::Partitions),

@@ -38,7 +38,8 @@ pub async fn log(api: &Api, key: &Key, params: &Params, now: Wall) -> Result<Res
     Ok(respond::with_type(StatusCode::OK, "text/plain", Body::from_stream(stream)))
 }
 
-fn options(pod: &str, params: &Params, now: Wall) -> Result<LogOptions, Status> {
+/// Reads and validates the parameters of a request for the log of `pod`.
+pub(crate) fn options(pod: &str, params: &Params, now: Wall) -> Result<LogOptions, Status> {
     let unsigned = |n: Option<i64>| n.and_then(|n| u64::try_from(n).ok());
     let (tail, limit) = (params.number("tailLines")?, params.number("limitBytes")?);
     let seconds = params.number("sinceSeconds")?;

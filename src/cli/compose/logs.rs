@@ -1,5 +1,7 @@
 //! `agent compose logs`, and the logs of an attached `up`.
 
+mod earlier;
+
 use std::cell::RefCell;
 use std::collections::BTreeMap;
 use std::io::{self, Write as _};
@@ -46,7 +48,7 @@ pub struct View {
     pub colour: bool,
     /// Whether lines show their time.
     pub timestamps: bool,
-    /// The number of earlier lines of each container.
+    /// The number of earlier lines of each replica.
     pub tail: Option<u64>,
     /// The time of the first line.
     pub since: Option<Timestamp>,
@@ -54,6 +56,8 @@ pub struct View {
     pub until: Option<Timestamp>,
     /// The IDs of containers whose earlier lines are not shown.
     pub skip_past: Vec<String>,
+    /// The IDs of ended containers whose logs have been printed.
+    pub printed: Vec<String>,
 }
 
 /// The log of one run of a container.
@@ -61,7 +65,20 @@ struct Source {
     id: String,
     path: String,
     prefix: String,
+    /// The position of its service in the view, and the number of its replica.
+    replica: (usize, usize),
     is_running: bool,
+    /// Whether its pod has been replaced.
+    is_outdated: bool,
+}
+
+/// The logs of one replica.
+#[derive(Default)]
+struct History {
+    /// Those of ended containers, oldest first.
+    earlier: Vec<Source>,
+    /// That of the container that the replica has now.
+    present: Option<Source>,
 }
 
 /// The progress in one log.
@@ -90,30 +107,50 @@ pub async fn run(
         tail: parse_tail(&args.tail)?,
         since: args.since.as_deref().map(parse_time).transpose()?,
         until: args.until.as_deref().map(parse_time).transpose()?,
-        skip_past: Vec::new(),
+        ..View::default()
     };
+    let histories = view.histories(namespace, &snapshot).await;
+    let Some(failed) = print(namespace, &view, &histories, !args.follow).await else { return Ok(()) };
     if args.follow {
+        let earlier = histories.iter().flat_map(|history| &history.earlier);
+        let view = View { printed: earlier.map(|source| source.id.clone()).collect(), ..view };
         let is_over = || view.until.is_some_and(|until| until < Timestamp::now());
         return follow(namespace, &view, &mut |snapshot| is_over() || have_ended(snapshot, &view.services)).await;
     }
-    print(namespace, &view, &snapshot).await
-}
-
-/// Prints the logs as they are, one container after the other.
-async fn print(namespace: &Namespace<'_>, view: &View, snapshot: &Snapshot) -> anyhow::Result<()> {
-    let mut failed = 0;
-    for source in view.sources(snapshot) {
-        match view.copy(namespace, &source, false, &mut None).await {
-            Err(error) if is_broken_pipe(&error) => return Ok(()),
-            Err(error) => {
-                report::warn(&format!("failed to read a log: {error:#}"));
-                failed += 1;
-            }
-            Ok(()) => {}
-        }
-    }
     ensure!(failed == 0, "{failed} of the logs could not be read");
     Ok(())
+}
+
+/// Prints the logs as they are, one replica after the other. Returns how many could not be read, or `None` if standard
+/// output is closed.
+async fn print(namespace: &Namespace<'_>, view: &View, histories: &[History], with_present: bool) -> Option<usize> {
+    let mut failed = 0;
+    for history in histories {
+        let present = history.present.iter().filter(|_| with_present).map(|source| (source, view.tail));
+        for (source, tail) in view.share_tail(namespace, history).await.into_iter().chain(present) {
+            match view.copy(namespace, source, tail, false, &mut None).await {
+                Err(error) if is_broken_pipe(&error) => return None,
+                Err(error) => {
+                    report::warn(&format!("failed to read a log: {error:#}"));
+                    failed += 1;
+                }
+                Ok(()) => {}
+            }
+        }
+    }
+    Some(failed)
+}
+
+/// Counts the lines of a log, up to `limit`. A log that cannot be read has none, and is reported when it is printed.
+async fn count_lines(namespace: &Namespace<'_>, source: &Source, limit: u64) -> u64 {
+    let path = format!("{}&tailLines={limit}", source.path);
+    let opened = namespace.client.open(Method::GET, &path, JSON, client::full(bytes::Bytes::new())).await;
+    let Ok(mut body) = opened.map(hyper::Response::into_body) else { return 0 };
+    let mut count = 0;
+    while let Some(Ok(frame)) = body.frame().await {
+        count += frame.data_ref().map_or(0, |data| data.split(|&byte| byte == b'\n').count() as u64 - 1);
+    }
+    count.min(limit)
 }
 
 /// Whether none of `services` runs or is going to.
@@ -169,33 +206,89 @@ pub async fn follow(
     }
 }
 
+/// Strips the runtime's prefix from a container's ID.
+fn bare_id(id: &str) -> &str {
+    id.rsplit('/').next().unwrap_or(id)
+}
+
 fn is_broken_pipe(error: &anyhow::Error) -> bool {
     error.downcast_ref::<io::Error>().is_some_and(|error| error.kind() == io::ErrorKind::BrokenPipe)
 }
 
 impl View {
     fn sources(&self, snapshot: &Snapshot) -> Vec<Source> {
-        let width = self.services.iter().map(|service| service.len() + 2).max().unwrap_or_default();
         let source = |container: Container<'_>| {
             let id = if container.is_running() { Some(container.status.container_id()) } else { container.exited_id() };
-            let position = self.services.iter().position(|service| *service == container.service)?;
-            let name = format!("{:width$}  | ", printable(&container.name()));
-            let prefix = match COLOURS[position % COLOURS.len()] {
-                _ if !self.prefix => String::new(),
-                colour if self.colour => format!("\x1b[{colour}m{name}\x1b[0m"),
-                _ => name,
-            };
+            let id = bare_id(id.filter(|id| !id.is_empty())?);
             let (pod, name) = (objects::path(container.pod), container.spec.name());
             let path = format!("{pod}/log?container={name}&timestamps=true");
-            Some(Source {
-                id: id.filter(|id| !id.is_empty())?.to_owned(),
-                path,
-                prefix,
-                is_running: container.is_running(),
-            })
+            let is_current = |workload| snapshot.is_current(container.pod, workload);
+            let is_outdated = !snapshot.workloads.iter().any(is_current);
+            let source = self.source(&container.service, container.index, id, path)?;
+            Some(Source { is_running: container.is_running(), is_outdated, ..source })
         };
-        let containers = snapshot.containers_of(&self.services).into_iter();
-        containers.filter(|it| self.index.is_none_or(|index| index == it.index)).filter_map(source).collect()
+        let sources = snapshot.containers_of(&self.services).into_iter().filter_map(source);
+        sources.filter(|source| self.shows(source) && !self.printed.contains(&source.id)).collect()
+    }
+
+    fn source(&self, service: &str, index: usize, id: &str, path: String) -> Option<Source> {
+        let width = self.services.iter().map(|service| service.len() + 2).max().unwrap_or_default();
+        let position = self.services.iter().position(|it| it == service)?;
+        let name = format!("{:width$}  | ", printable(&format!("{service}-{index}")));
+        let prefix = match COLOURS[position % COLOURS.len()] {
+            _ if !self.prefix => String::new(),
+            colour if self.colour => format!("\x1b[{colour}m{name}\x1b[0m"),
+            _ => name,
+        };
+        Some(Source {
+            id: id.to_owned(),
+            path,
+            prefix,
+            replica: (position, index),
+            is_running: false,
+            is_outdated: false,
+        })
+    }
+
+    fn shows(&self, source: &Source) -> bool {
+        self.index.is_none_or(|index| index == source.replica.1)
+    }
+
+    /// Finds the present and the earlier logs of each replica.
+    async fn histories(&self, namespace: &Namespace<'_>, snapshot: &Snapshot) -> Vec<History> {
+        let present = View { services: self.services.clone(), ..View::default() }.sources(snapshot);
+        // The log of a pod that has been replaced goes before its successor's, even while the pod still exists.
+        let shown = present.iter().filter(|source| source.is_running || !source.is_outdated);
+        let shown = Vec::from_iter(shown.map(|source| source.id.as_str()));
+        let earlier = earlier::list(namespace, snapshot, &shown).await;
+        let mut histories = BTreeMap::<_, History>::new();
+        for source in self.sources(snapshot).into_iter().filter(|source| earlier.iter().all(|it| it.id != source.id)) {
+            let history = histories.entry(source.replica).or_default();
+            history.earlier.extend(history.present.replace(source));
+        }
+        let earlier = earlier.into_iter().filter_map(|it| self.source(&it.service, it.index, &it.id, it.path));
+        for source in earlier.filter(|source| self.shows(source)) {
+            histories.entry(source.replica).or_default().earlier.push(source);
+        }
+        histories.into_values().collect()
+    }
+
+    /// Returns the earlier logs that `--tail` reaches back to, each with its number of lines.
+    async fn share_tail<'a>(&self, namespace: &Namespace<'_>, history: &'a History) -> Vec<(&'a Source, Option<u64>)> {
+        let Some(mut left) = self.tail else { return history.earlier.iter().map(|source| (source, None)).collect() };
+        if let Some(present) = history.present.as_ref().filter(|_| left > 0 && !history.earlier.is_empty()) {
+            left -= count_lines(namespace, present, left).await;
+        }
+        let mut shares = Vec::new();
+        for source in history.earlier.iter().rev() {
+            if left == 0 {
+                break;
+            }
+            shares.push((source, Some(left)));
+            left -= count_lines(namespace, source, left).await;
+        }
+        shares.reverse();
+        shares
     }
 
     /// Follows one log from its cursor until the stream ends. Returns whether standard output is still open.
@@ -206,7 +299,9 @@ impl View {
         cursors: &RefCell<BTreeMap<String, Cursor>>,
     ) -> bool {
         let mut last = cursors.borrow().get(&source.id).and_then(|cursor| cursor.last);
-        let result = self.copy(namespace, &source, true, &mut last).await;
+        let is_skipped = self.skip_past.iter().any(|id| bare_id(id) == source.id);
+        let tail = if is_skipped { Some(0) } else { self.tail };
+        let result = self.copy(namespace, &source, tail, true, &mut last).await;
         cursors.borrow_mut().insert(source.id, Cursor { last, is_taken: !source.is_running });
         !result.is_err_and(|error| is_broken_pipe(&error))
     }
@@ -216,10 +311,10 @@ impl View {
         &self,
         namespace: &Namespace<'_>,
         source: &Source,
+        tail: Option<u64>,
         follow: bool,
         last: &mut Option<Timestamp>,
     ) -> anyhow::Result<()> {
-        let tail = if self.skip_past.contains(&source.id) { Some(0) } else { self.tail };
         let tail = tail.filter(|_| last.is_none()).map(|lines| format!("&tailLines={lines}")).unwrap_or_default();
         let since = last.or(self.since).map(|time| format!("&sinceTime={time:.0}")).unwrap_or_default();
         let path = format!("{}&follow={follow}{tail}{since}", source.path);

@@ -24,6 +24,9 @@ const REMOVAL_TIMEOUT: Duration = Duration::from_secs(60);
 /// The time after which a pod that is slow to go is checked for being on a lost node.
 const NODE_CHECK_AFTER: Duration = Duration::from_secs(3);
 
+/// The number of earlier Jobs whose logs a Job keeps.
+const MAX_REPLACED_JOBS: usize = 20;
+
 /// The labels that the server adds to the pods of a Job, and that tie them to its UID.
 const JOB_LABELS: [&str; 4] =
     ["controller-uid", "job-name", "batch.kubernetes.io/controller-uid", "batch.kubernetes.io/job-name"];
@@ -106,7 +109,18 @@ pub async fn resume(namespace: &Namespace<'_>, workload: &Value, replicas: Optio
 /// Deletes an object, waits for its pods to go, and creates its successor.
 pub async fn replace(namespace: &Namespace<'_>, old: &Value, new: &Value) -> anyhow::Result<()> {
     vacate(namespace, old).await?;
-    namespace.apply(new).await.map(drop)
+    succeed(namespace, old, new).await
+}
+
+/// Creates the successor of an object that is gone. A Job takes over the logs of the earlier ones.
+pub async fn succeed(namespace: &Namespace<'_>, old: &Value, new: &Value) -> anyhow::Result<()> {
+    let created = namespace.apply(new).await?;
+    if objects::kind(old) != "Job" {
+        return Ok(());
+    }
+    let earlier = objects::annotation(old, keys::REPLACES).into_iter().flat_map(|uids| uids.split(','));
+    let uids = Vec::from_iter([objects::uid(old)].into_iter().chain(earlier).take(MAX_REPLACED_JOBS));
+    namespace.patch(&created, &json!({"metadata": {"annotations": {keys::REPLACES: uids.join(",")}}})).await
 }
 
 /// Deletes an object that gets a successor, and waits until it and its pods are gone.
@@ -130,7 +144,7 @@ fn fresh_job(job: &Value) -> Value {
             fields.retain(|key, _| !keys.contains(&key.as_str()));
         }
     };
-    remove("/metadata/annotations", &[keys::COMPOSE_STOPPED]);
+    remove("/metadata/annotations", &[keys::COMPOSE_STOPPED, keys::REPLACES]);
     remove("/spec", &["selector", "suspend"]);
     remove("/spec/template/metadata/labels", &JOB_LABELS);
     fresh

@@ -250,8 +250,8 @@ impl Step<'_> {
     async fn apply(&self, namespace: &Namespace<'_>, is_vacated: bool) -> anyhow::Result<()> {
         let stopped = self.existing.filter(|existing| objects::is_stopped(existing));
         match (self.action, self.existing) {
-            (Action::Replace, _) if is_vacated && objects::is_workload(self.wanted) => {
-                namespace.apply(self.wanted).await?;
+            (Action::Replace, Some(existing)) if is_vacated && objects::is_workload(self.wanted) => {
+                lifecycle::succeed(namespace, existing, self.wanted).await?;
             }
             (Action::Replace, Some(existing)) => lifecycle::replace(namespace, existing, self.wanted).await?,
             (Action::Keep, Some(existing)) if stopped.is_some() => lifecycle::restart(namespace, existing).await?,

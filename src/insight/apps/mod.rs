@@ -4,6 +4,7 @@ mod answer;
 mod backups;
 mod claims;
 mod held_images;
+pub mod log_owners;
 mod operations;
 mod replica;
 mod running;

@@ -7,6 +7,7 @@ use std::time::Duration;
 use bollard::models::{ContainerCreateBody, ContainerInspectResponse, Mount, MountBindOptions};
 
 use skein_kubelet::action::{ContainerSpec, Exit, PodEvent, PodRef, labels};
+use skein_object::keys;
 
 use super::allocation::assignment_of;
 use super::client::{Client, label_of};
@@ -136,6 +137,8 @@ impl Engine {
         self.limit_read_only(client, pod, &spec, &mut mounts)?;
         let (mounts, binds) = self.relabel(pod, &spec, mounts);
         let mut body = body::container(&self.config.node, pod, &spec, &inherited.sandbox, mounts);
+        // Also if it is empty, since Docker takes every label that is not set from the image.
+        body.labels.get_or_insert_default().insert(keys::LOG_OWNER.into(), self.log_owner_label(pod.uid));
         body.image = Some(images::source(self, client, &spec).await?);
         let host = body.host_config.get_or_insert_default();
         host.binds = Some(binds).filter(|binds| !binds.is_empty());
@@ -248,7 +251,7 @@ impl Engine {
     /// Removes a container and untracks it, so that its disappearance does not trigger a listing.
     pub(super) async fn remove(&self, client: &Client, pod: &PodRef, id: &str) -> Result<(), Error> {
         self.with_pod(pod.uid, |pod_state| pod_state.tracked.remove(id));
-        match client.remove(id).await {
+        match self.remove_keeping_log(client, pod.uid, id).await {
             Err(error) if podman::has_dependents(&error) => {
                 client.rename(id, &format!("{}{id}", podman::RETIRED)).await
             }

@@ -12,7 +12,9 @@ use skein_base::time::Wall;
 use skein_io::metrics::{Histogram, Metrics};
 use skein_io::stats::RuntimeMetrics;
 use skein_kubelet::action::{PodRef, ProbeId, ProbeKind, labels};
+use skein_object::keys;
 
+use super::archive::LogOwner;
 use super::client::{holds_network, image_of, label_of};
 use super::counters::Cgroup;
 use super::{Engine, lock, wall};
@@ -36,6 +38,8 @@ pub struct Container {
     pub cgroup: Option<Cgroup>,
     /// The daemon's log file.
     pub log: Option<PathBuf>,
+    /// The owner of the log, by the container's label.
+    pub owner: Option<LogOwner>,
 }
 
 impl Container {
@@ -51,6 +55,7 @@ impl Container {
             network_pid: pid.filter(|_| holds_network(found)),
             cgroup: pid.and_then(|pid| Cgroup::of(&id, pid)),
             log: found.log_path.as_ref().filter(|path| path.starts_with('/')).map(PathBuf::from),
+            owner: label_of(found, keys::LOG_OWNER).and_then(|json| serde_json::from_str(json).ok()),
             id,
         })
     }
@@ -102,6 +107,16 @@ impl Inventory {
         let containers = self.pods.get(&pod)?.containers.values().map(|record| &record.container);
         let owner = containers.filter(|c| !c.is_sandbox() && c.network_pid.is_some()).max_by_key(|c| c.started);
         owner.map(|container| container.id.clone())
+    }
+
+    /// Returns one container.
+    pub fn get(&self, pod: Uid, id: &str) -> Option<Arc<Container>> {
+        Some(Arc::clone(&self.pods.get(&pod)?.containers.get(id)?.container))
+    }
+
+    /// Lists the containers that do not run.
+    pub fn exited(&self) -> Vec<Arc<Container>> {
+        self.records().filter(|record| !record.is_running).map(|record| Arc::clone(&record.container)).collect()
     }
 
     /// Records that a container has exited.
@@ -229,6 +244,7 @@ pub fn example(id: &str, attempt: u32) -> Container {
         network_pid: None,
         cgroup: None,
         log: Some(format!("/docker/{id}/{id}-json.log").into()),
+        owner: None,
     }
 }
 

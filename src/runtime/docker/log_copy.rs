@@ -111,15 +111,10 @@ impl LogCopy {
     /// Returns whether there was anything to copy. Leaves an incomplete entry for the next call.
     fn copy_batch(&mut self) -> io::Result<bool> {
         let Some((file, position)) = &self.reading else { return Ok(false) };
-        let waiting = file.metadata()?.len().saturating_sub(*position);
-        let mut bytes = vec![0; usize::try_from(waiting).unwrap_or(usize::MAX).min(BATCH_BYTES)];
-        file.read_exact_at(&mut bytes, *position)?;
-        let (text, used) = convert(&bytes, &mut self.copied_until);
+        let (text, used) = convert_at(file, *position, &mut self.copied_until)?;
         if !text.is_empty() {
             self.append(&text)?;
         }
-        // A power cut can leave garbage, after which entries are found again by trying each position.
-        let used = if used == 0 && bytes.len() == BATCH_BYTES { next_entry(&bytes) } else { used };
         self.reading.iter_mut().for_each(|(_, position)| *position += used as u64);
         Ok(used > 0)
     }
@@ -144,6 +139,18 @@ impl LogCopy {
         let file = Dir::open_ambient_dir(&self.dir, ambient_authority())?.open_with(&self.name, &options)?.into_std();
         if file.metadata()?.is_file() { Ok(file) } else { Err(ErrorKind::InvalidInput.into()) }
     }
+}
+
+/// Formats a batch of the entries at `position` that are later than `copied_until`. Returns how many bytes it took,
+/// which is 0 at the end of the file.
+pub fn convert_at(file: &File, position: u64, copied_until: &mut Option<Timestamp>) -> io::Result<(Vec<u8>, usize)> {
+    let waiting = file.metadata()?.len().saturating_sub(position);
+    let mut bytes = vec![0; usize::try_from(waiting).unwrap_or(usize::MAX).min(BATCH_BYTES)];
+    file.read_exact_at(&mut bytes, position)?;
+    let (text, used) = convert(&bytes, copied_until);
+    // A power cut can leave garbage, after which entries are found again by trying each position.
+    let used = if used == 0 && bytes.len() == BATCH_BYTES { next_entry(&bytes) } else { used };
+    Ok((text, used))
 }
 
 /// Splits off the first entry's message, if it is complete and its two lengths agree.

@@ -11,6 +11,7 @@ pub mod local;
 
 mod ahead;
 mod allocation;
+mod archive;
 mod atomic_writer;
 mod body;
 mod cgroup;
@@ -72,6 +73,7 @@ mod volumes;
 mod watch;
 mod worker;
 
+pub use archive::{DIR as ARCHIVE_DIR, Limits as ArchiveLimits, LogOwner, LogOwners, Standing};
 pub use cleanup::{remove_all, remove_containers, remove_leftovers};
 pub use host_paths::{overlaps, remember_node};
 pub use images::normalize as normalize_image;
@@ -96,7 +98,9 @@ use skein_base::time::Wall;
 use skein_image_transfer::Images;
 use skein_io::stats::{Detail, NodeStats, RuntimeMetrics};
 use skein_io::task::{self, Tasks};
-use skein_io::{LogOptions, LogStream, Logs, Meters, PodFilter, Session, SessionChannel, Sessions, Usage};
+use skein_io::{
+    EndedLogsRequest, LogOptions, LogStream, Logs, Meters, PodFilter, Session, SessionChannel, Sessions, Usage,
+};
 use skein_kubelet::action::{Action, Observation, PodEvent, PodRef};
 use skein_kubelet::gauges::HostAction;
 
@@ -181,6 +185,7 @@ impl Docker {
             mounter: OnceLock::new(),
             device_plugins: OnceLock::new(),
             traffic: OnceLock::new(),
+            archive: OnceLock::new(),
             freeze_lock: Arc::default(),
             start_lock: RwLock::default(),
             freezes: AtomicU32::new(0),
@@ -234,6 +239,13 @@ impl Docker {
         self.engine.shutdown.run_until_cancelled(log_links::run(Arc::clone(&self.engine), logs, is_read)).await;
     }
 
+    /// Keeps the logs of the containers that are removed from now on. The future deletes those whose owners are gone,
+    /// and never ends.
+    pub fn archive_logs(&self, limits: ArchiveLimits, owners: Arc<dyn LogOwners>) -> BoxFuture<'static, ()> {
+        let archive = self.engine.archive.get_or_init(|| Arc::new(archive::Archive::new(&self.engine, limits, owners)));
+        Box::pin(Arc::clone(archive).sweep())
+    }
+
     /// Watches the daemon until the shutdown token is cancelled. Pods keep running afterwards.
     pub async fn run(self: Arc<Self>) {
         self.engine.thaw_leftovers().await;
@@ -268,6 +280,10 @@ impl Runtime for Docker {
 impl Logs for Docker {
     fn open(&self, _node: &str, container: &str, options: LogOptions) -> BoxFuture<'static, Result<LogStream, String>> {
         logs::open(self.engine.clone(), container.to_owned(), options)
+    }
+
+    fn ended(&self, _node: &str, request: EndedLogsRequest) -> BoxFuture<'static, Result<LogStream, String>> {
+        Box::pin(archive::answer(self.engine.clone(), request))
     }
 }
 
@@ -337,6 +353,7 @@ struct Engine {
     mounter: OnceLock<Arc<dyn Mounts>>,
     device_plugins: OnceLock<Arc<device_plugins::Registry>>,
     traffic: OnceLock<Arc<dyn Traffic>>,
+    archive: OnceLock<Arc<archive::Archive>>,
     /// Write-locked while containers are frozen; read-locked by operations that must not overlap a freeze.
     freeze_lock: Arc<RwLock<()>>,
     /// Held for reading while a container with persistent volumes starts.

@@ -225,7 +225,8 @@ impl Engine {
         self.unpin(pod).await?;
         for group in [containers, sandboxes] {
             let ids = group.iter().filter_map(|c| c.id.as_deref());
-            join_all(ids.map(|id| client.remove(id))).await.into_iter().collect::<Result<Vec<_>, _>>()?;
+            let removals = ids.map(|id| self.remove_keeping_log(&client, pod.uid, id));
+            join_all(removals).await.into_iter().collect::<Result<Vec<_>, _>>()?;
         }
         self.network.unplug(pod.uid).await?;
         parent_cgroup::remove_of_pod(pod.uid).await;

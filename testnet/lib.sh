@@ -204,7 +204,7 @@ start_docker() {
   echo '{}' >"$dir/docker.json"
   nsenter --net="/run/netns/$(ns "$1")" setsid "${engine[@]}" dockerd --config-file "$dir/docker.json" --data-root "$dir/docker" \
     --exec-root "$dir/docker-exec" --pidfile "$dir/docker.pid" -H "unix://$dir/docker.sock" --live-restore \
-    --userland-proxy=false --insecure-registry "10.200.$(subnet).253/32" >>"$dir/docker.log" 2>&1 </dev/null &
+    --userland-proxy="${SKEIN_USERLAND_PROXY:-false}" --insecure-registry "10.200.$(subnet).253/32" >>"$dir/docker.log" 2>&1 </dev/null &
   disown
 }
 

@@ -3,6 +3,7 @@
 //! An [`App`] is found within a user's [`Scope`], and a [`Plan`] says what an [`Action`] on it would do.
 
 pub mod at_stake;
+pub mod border;
 pub mod candidates;
 pub mod displaced_image;
 pub mod kept;

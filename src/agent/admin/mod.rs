@@ -1,6 +1,7 @@
 //! Administration: the admin socket, join tokens, restores, history, upgrades, removal and cleanup.
 
 pub mod admin_socket;
+pub(crate) mod border;
 pub mod cleanup;
 pub(crate) mod deleted_projects;
 pub mod history;

@@ -10,6 +10,7 @@ mod image_updates;
 mod locks;
 mod notes;
 mod other;
+mod other_writers;
 mod outage;
 mod shared_cause;
 pub mod sources;
@@ -59,7 +60,8 @@ pub fn explain(scope: &Scope<'_>, key: &Key) -> Option<Report> {
     findings.extend(scope.get(key).found().into_iter().flat_map(|entry| image_updates::explain(scope, entry)));
     let unseeded = scope.get(key).found().and_then(|entry| workloads::seeds::explain(scope, entry));
     let locks = scope.get(key).found().into_iter().flat_map(|entry| locks::explain(scope, entry));
-    for found in locks.chain(unseeded).chain(storage::kept::explain(scope, key)) {
+    let writers = scope.get(key).found().into_iter().flat_map(|entry| other_writers::explain(scope, entry));
+    for found in locks.chain(writers).chain(unseeded).chain(storage::kept::explain(scope, key)) {
         findings.retain(|finding| *finding != found && !(finding.cause == "Healthy" && finding.object == found.object));
         findings.push(found);
     }
@@ -121,6 +123,7 @@ pub fn all_problems(scope: &Scope<'_>, namespace: Option<&str>) -> Vec<Finding> 
         traffic::problems,
         image_updates::problems,
         locks::problems,
+        other_writers::problems,
         sources::problems,
         other::problems,
     ];

@@ -26,7 +26,7 @@ use super::ForwardedWrite;
 
 /// The annotations that a worker may set on its Node. It may only remove those in [`CLUSTER_ANNOTATIONS`], which
 /// configure the whole cluster.
-const WORKER_ANNOTATIONS: [&str; 11] = [
+const WORKER_ANNOTATIONS: [&str; 12] = [
     keys::MESH_ADDRESS,
     keys::ADVERTISE,
     keys::IPV6_ADDRESS,
@@ -36,6 +36,7 @@ const WORKER_ANNOTATIONS: [&str; 11] = [
     keys::CLOSED_PORTS,
     keys::HOST_LISTENERS,
     keys::REPLICA_IMAGES,
+    keys::OTHER_WRITERS,
     keys::VOLUME_CAPACITY,
     keys::LAN,
 ];

@@ -7,6 +7,7 @@ use skein_base::order::Order as _;
 
 use super::client::Client;
 use super::error::Error;
+use super::local::{LocalDocker, guard};
 use super::pulled::PulledImages;
 use super::sandbox::is_sandbox;
 use super::{Config, body, host_paths, images, kept, log_links, mounts, parent_cgroup, remove_bridge};
@@ -23,12 +24,18 @@ pub async fn remove_all(config: &Config, force: bool) -> Result<(), String> {
     remove_leftovers(&config.socket, &config.dir).await
 }
 
-/// Removes what outlives a node's pods: their mounts, log links and slices and, if Docker responds, the images pulled for them.
+/// Removes what outlives a node's pods: their mounts, log links and slices and, if Docker responds, the images pulled for them
+/// and the guards of adopted projects.
 ///
 /// # Errors
 /// Returns a one-line message if something is still mounted.
 pub async fn remove_leftovers(socket: &Path, dir: &Path) -> Result<(), String> {
     log_links::remove_all(dir);
+    let docker = LocalDocker::at(socket);
+    for project in guard::projects(&docker, None).await.unwrap_or_default() {
+        let lifted = guard::lift(&docker, &project).await;
+        lifted.map_err(|error| format!("failed to let Docker start project {project:?} again: {error}"))?;
+    }
     if let Ok(client) = Client::connect(socket).await {
         kept::remove_tags(&client).await;
         let pulled = PulledImages::of(dir);

@@ -4,10 +4,14 @@
 //! renamed before it starts.
 
 use skein_kubelet::action::{PodEvent, PodRef, labels};
+use skein_object::keys;
 
 use super::client::{Client, label_of};
 use super::error::Error;
 use super::{Engine, body};
+
+/// Maximum number of times that a name is taken from the [guard](super::local::guard) of the pod's own project.
+const MAX_TAKEOVERS: usize = 3;
 
 impl Engine {
     /// Gives the holder of `name` its first name back, if it is of the same namespace. Any other container is left alone.
@@ -36,9 +40,26 @@ impl Engine {
 
     /// Renames the container `id`. A name that is taken is no reason to keep a service down, as after a failover.
     pub(super) async fn assign_name(&self, client: &Client, pod: &PodRef, id: &str, name: &str) {
-        if let Err(error) = client.rename(id, name).await {
+        let mut renamed = client.rename(id, name).await;
+        // The guard takes a free name back at once, so this may have to be repeated.
+        for _ in 0..MAX_TAKEOVERS {
+            if renamed.is_ok() || !remove_guard(client, pod, name).await {
+                break;
+            }
+            renamed = client.rename(id, name).await;
+        }
+        if let Err(error) = renamed {
             let message = format!("the container runs without its name {name:?}: {error}");
             self.report(pod, PodEvent::Warning { reason: "ContainerNameTaken", message }).await;
         }
     }
+}
+
+/// Removes the container that only holds `name` for the pod's project. Returns whether there was one.
+async fn remove_guard(client: &Client, pod: &PodRef, name: &str) -> bool {
+    let Ok(holder) = client.inspect(name).await else { return false };
+    let is_guard = label_of(&holder, keys::GUARD).is_some()
+        && label_of(&holder, labels::POD_NAMESPACE) == Some(&pod.namespace)
+        && !super::container::is_running(&holder);
+    is_guard && client.remove(holder.id.as_deref().unwrap_or(name)).await.is_ok()
 }

@@ -3,6 +3,8 @@
 //! It returns Docker's JSON untyped, since a command reads few fields and meets any version of Docker or Podman.
 
 mod endpoint;
+pub mod guard;
+pub mod others;
 
 use std::io::{self, Error};
 use std::path::Path;

@@ -1,0 +1,198 @@
+//! The border with Docker: the guard of an adopted project, and other containers that can write to a project's folders.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::path::Path;
+
+use serde::{Deserialize, Serialize};
+
+use skein_object::kinds::{CONFIG_MAP, DAEMON_SET, DEPLOYMENT, JOB, NAMESPACE, NODE, POD};
+use skein_object::typed::{Data, Metadata, Pod, PodVolume};
+use skein_object::{Key, keys};
+use skein_state::storage;
+use skein_state::store::{Change, Entry, Snapshot};
+
+use crate::place::Place;
+use crate::project::{HOST_PATHS, RECORD, Remembered};
+
+/// The entry of a project's record that lists the [`Writer::id`]s which are no longer reported, as a JSON object's keys.
+pub const ACKNOWLEDGED: &str = "acknowledged";
+/// Maximum number of writers that a node reports, so that the report fits into a worker's write.
+const MAX_WRITERS: usize = 24;
+/// Length limit of each text in a report.
+const MAX_TEXT_CHARS: usize = 200;
+
+/// The value of [`keys::COMPOSE_GUARD`].
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(default)]
+pub struct Guard {
+    /// The node whose Docker ran the project.
+    pub node: String,
+    /// The names that Docker Compose gives to its containers.
+    pub names: BTreeSet<String>,
+}
+
+/// A container outside the cluster that could write to a project's folder.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(default)]
+pub struct Writer {
+    /// The project's namespace.
+    pub namespace: String,
+    /// The host path that the project writes to.
+    pub path: String,
+    /// The container's name.
+    pub container: String,
+    /// What the container has in common with its successors, such as its image.
+    pub identity: String,
+    /// Whether it ran when the node last looked.
+    pub is_running: bool,
+}
+
+/// What one node has to do at the border.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub struct Duties {
+    /// The projects that were adopted from its Docker and are in the cluster, with their [`Guard::names`].
+    pub guards: BTreeMap<String, BTreeSet<String>>,
+    /// The host paths that its pods can write to, by project.
+    pub folders: BTreeSet<Folder>,
+    /// Its report, without the writers that no longer belong there.
+    pub reported: Vec<Writer>,
+}
+
+/// A host path that a project's pod can write to.
+#[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub struct Folder {
+    /// The project's namespace.
+    pub namespace: String,
+    /// The project's exact name.
+    pub project: String,
+    /// The path.
+    pub path: String,
+}
+
+impl Duties {
+    /// Reads the duties of `node`.
+    pub fn of(view: &Snapshot, node: &str) -> Self {
+        let guarded = view.list(&NAMESPACE, None).filter(|it| it.mentions(keys::COMPOSE_GUARD));
+        let guards = guarded.filter_map(|namespace| {
+            let guard: Guard = serde_json::from_str(&annotation(namespace, keys::COMPOSE_GUARD)?).ok()?;
+            let is_due = guard.node == node && has_services(view, &namespace.key.name);
+            Some((annotation(namespace, keys::COMPOSE_PROJECT)?, guard.names)).filter(|_| is_due)
+        });
+        let pods = view.on_node(node).filter(|it| *it.key.kind == POD && is_service(it) && it.mentions("hostPath"));
+        let folders = pods.flat_map(|pod| folders(view, pod));
+        let reported = view.get(&Key::cluster(&NODE, node)).map(|it| open_writers(view, it)).unwrap_or_default();
+        Self { guards: guards.collect(), folders: folders.collect(), reported }
+    }
+
+    /// Whether nothing that happens on Docker matters.
+    pub fn is_empty(&self) -> bool {
+        self.guards.is_empty() && self.folders.is_empty() && !self.reported.iter().any(|it| it.is_running)
+    }
+}
+
+impl Writer {
+    /// Describes a running container that can write to `folder`.
+    pub fn new(folder: &Folder, container: &str, identity: &str) -> Self {
+        let short = |text: &str| text.chars().take(MAX_TEXT_CHARS).collect();
+        Self {
+            namespace: folder.namespace.clone(),
+            path: short(&folder.path),
+            container: short(container),
+            identity: short(identity),
+            is_running: true,
+        }
+    }
+
+    /// Returns the key under which it is acknowledged.
+    pub fn id(&self) -> String {
+        format!("{} {}", self.identity, self.path)
+    }
+}
+
+/// Lists the writers that a Node reports.
+pub fn writers(node: &serde_json::Value) -> Vec<Writer> {
+    let report = Metadata::of_object(node).annotation(keys::OTHER_WRITERS);
+    let mut all: Vec<Writer> = report.and_then(|it| serde_json::from_str(it).ok()).unwrap_or_default();
+    all.truncate(MAX_WRITERS);
+    all
+}
+
+/// Lists those of them that nobody has acknowledged.
+pub fn open_writers(view: &Snapshot, node: &Entry) -> Vec<Writer> {
+    let mut all = if node.mentions(keys::OTHER_WRITERS) { writers(&node.value()) } else { Vec::new() };
+    all.retain(|writer| is_open(view, &node.key.name, writer));
+    all
+}
+
+/// Returns the change that adds the `running` writers to the report of `node`; `None` if it is current. A writer stays
+/// when it has ended, since it may have done its damage.
+pub fn report(view: &Snapshot, node: &str, running: &[Writer]) -> Option<Change> {
+    let entry = view.get(&Key::cluster(&NODE, node))?;
+    let mut all = open_writers(view, entry);
+    for writer in &mut all {
+        writer.is_running = false;
+    }
+    for writer in running.iter().filter(|it| is_open(view, node, it)) {
+        match all.iter_mut().find(|it| it.namespace == writer.namespace && it.id() == writer.id()) {
+            Some(known) => known.clone_from(writer),
+            None => all.push(writer.clone()),
+        }
+    }
+    all.truncate(MAX_WRITERS);
+    let mut object = entry.value();
+    if all == writers(&object) {
+        return None;
+    }
+    let annotations = &mut object["metadata"]["annotations"];
+    if all.is_empty() {
+        annotations.as_object_mut()?.remove(keys::OTHER_WRITERS);
+    } else {
+        annotations[keys::OTHER_WRITERS] = serde_json::to_string(&all).ok()?.into();
+    }
+    Some(storage::update(entry, object))
+}
+
+/// Whether two paths of one machine have files in common.
+pub fn overlap(one: &Path, other: &Path) -> bool {
+    one.starts_with(other) || other.starts_with(one)
+}
+
+/// Whether a writer is not acknowledged, and its project has to do with `node`. A worker could name any other.
+fn is_open(view: &Snapshot, node: &str, writer: &Writer) -> bool {
+    let record = view.get(&Key::new(&CONFIG_MAP, &writer.namespace, RECORD)).map(|it| it.value()).unwrap_or_default();
+    let read = |entry: &str| -> serde_json::Map<String, serde_json::Value> {
+        Data::of(&record).data().get(entry).and_then(|it| serde_json::from_str(it).ok()).unwrap_or_default()
+    };
+    let is_here = view.has_pods_on(node, &writer.namespace)
+        || read(HOST_PATHS).values().any(|service| Remembered::of(service).node() == node);
+    is_here && !read(ACKNOWLEDGED).contains_key(&writer.id())
+}
+
+/// Whether a project has workloads, stopped or not, or pods that are still ending.
+fn has_services(view: &Snapshot, namespace: &str) -> bool {
+    let kinds = [&DEPLOYMENT, &DAEMON_SET, &JOB, &POD];
+    kinds.into_iter().any(|kind| view.list(kind, Some(namespace)).any(|it| is_service(it)))
+}
+
+fn is_service(entry: &Entry) -> bool {
+    entry.labels.contains_key(keys::COMPOSE_SERVICE) && !(*entry.key.kind == POD && entry.is_finished())
+}
+
+fn folders(view: &Snapshot, pod: &Entry) -> Vec<Folder> {
+    let namespace = &pod.key.namespace;
+    let marked = view.get(&Key::cluster(&NAMESPACE, namespace)).and_then(|it| annotation(it, keys::COMPOSE_PROJECT));
+    let project = marked.unwrap_or_else(|| namespace.clone());
+    let object = pod.value();
+    let spec = Pod::of(&object).spec();
+    let is_written = |volume: &PodVolume<'_>| {
+        let mut mounts = spec.init_containers().chain(spec.containers()).flat_map(|it| it.volume_mounts());
+        mounts.any(|mount| mount.name() == volume.name() && !mount.read_only())
+    };
+    let places = spec.volumes().filter(is_written).filter_map(Place::of_pod_volume);
+    let paths = places.filter_map(|place| place.host_path().map(str::to_owned));
+    paths.map(|path| Folder { namespace: namespace.clone(), project: project.clone(), path }).collect()
+}
+
+fn annotation(entry: &Entry, key: &str) -> Option<String> {
+    Metadata::of_object(&entry.value()).annotation(key).map(str::to_owned)
+}

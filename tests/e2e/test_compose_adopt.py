@@ -64,8 +64,8 @@ def run_old(project, *options):
            *(f"--label=com.docker.compose.{key}={value}" for key, value in labels.items()), *options, "old:1")
 
 
-def old_state(project):
-    return docker("inspect", "-f", "{{.State.Running}} {{.HostConfig.RestartPolicy.Name}}", f"{project}-db-1").strip()
+def old_state(project, suffix=""):
+    return docker("inspect", "-f", "{{.State.Running}} {{.HostConfig.RestartPolicy.Name}}", f"{project}-db-1{suffix}").strip()
 
 
 def inside(project, script, service="db"):
@@ -111,7 +111,7 @@ class Story(unittest.TestCase):
         listing = f"{LIST}; {LIST.replace('/data', '/outer/copy')}"
         before, volumes = docker("exec", "shop-db-1", "sh", "-c", listing), docker("volume", "ls", "-q").split()
         text = self.succeeds(compose("shop", "up", "-d", "--adopt"))
-        self.assertEqual((inside("shop", listing), old_state("shop")), (before, "false no"))
+        self.assertEqual((inside("shop", listing), old_state("shop", "-moved-to-skein")), (before, "false no"))
         self.assertIn("old:1", on("n1", AGENT, "image", "ls"))
         self.assertLessEqual(set(volumes), set(docker("volume", "ls", "-q").split()))
 

@@ -41,6 +41,7 @@ pub const HARMLESS_COMMANDS: &[&str] = &[
     "access revoke",
     "access rotate",
     "access turn",
+    "compose acknowledge",
     "install",
     "join",
     "notify off",

@@ -89,6 +89,8 @@ pub enum Command {
     Pull(Pull),
     /// Build images on this machine's Docker and push them to the cluster
     Build(Build),
+    /// End the findings about other Docker containers that can write to the project's folders
+    Acknowledge,
     /// Print the certificate of the cluster's CA, which signs for the project's private host names
     Ca,
     /// Print the project with its files merged and its variables resolved
@@ -115,6 +117,9 @@ pub struct Up {
     /// Take the project over from this machine's Docker, with the data of its volumes
     #[arg(long, conflicts_with = "services")]
     pub adopt: bool,
+    /// Adopt this project of Docker's too, as when they share a network; if one fails, all go back
+    #[arg(long, value_name = "PROJECT", requires = "adopt")]
+    pub with: Vec<String>,
     /// Build images even if they exist
     #[arg(long, conflicts_with = "no_build")]
     pub build: bool,

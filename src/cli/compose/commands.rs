@@ -5,6 +5,7 @@ use serde_json::Value;
 
 use skein_app::loss::Operation;
 use skein_compose::Project;
+use skein_compose::convert::Target;
 use skein_deploy::compose::down::{self, Removal};
 use skein_deploy::compose::lifecycle::{await_removal, restart, seconds, stop};
 use skein_deploy::compose::namespace::Namespace;
@@ -13,9 +14,9 @@ use skein_deploy::compose::selection::Selection;
 use skein_deploy::compose::snapshot::Snapshot;
 use skein_deploy::compose::target::Survey;
 use skein_deploy::compose::wait::{self, Goal};
-use skein_deploy::compose::{objects, preflight, pushed, remember, report, sidecars, source, updates};
-use skein_object::text::quote;
+use skein_deploy::compose::{objects, preflight, remember, report, sidecars, source, updates};
 
+use super::adopt::{guard, pins};
 use super::args::{Down, Pull, Restart, Start, Stop};
 use super::session::{Session, local_node};
 
@@ -32,8 +33,13 @@ pub async fn run_down(
         );
     }
     let survey = Survey::read(namespace).await?;
+    let target = Target { local_node: local_node(&survey.nodes, &session.data_dir), ..Target::default() };
+    let docker = session.docker(&target);
     if survey.namespace.is_none() {
         report::progress(&format!("project {:?} has nothing to remove", namespace.project));
+        if !session.dry_run {
+            guard::lift_after_down(namespace, &docker).await?;
+        }
         return Ok(());
     }
     remember::warn_of_source(&survey.contents);
@@ -51,7 +57,8 @@ pub async fn run_down(
         removal.show();
         return Ok(());
     }
-    removal.apply(&crate::prompt::consent(removal.operation(), &removal.losses(), args.yes)?).await
+    removal.apply(&crate::prompt::consent(removal.operation(), &removal.losses(), args.yes)?).await?;
+    guard::lift_after_down(namespace, &docker).await
 }
 
 /// Runs `stop`.
@@ -137,14 +144,11 @@ pub async fn run_pull(session: &Session, args: &Pull) -> anyhow::Result<()> {
     services.retain(|name| !args.ignore_buildable || project.view().service(name).build().is_none());
     let namespace = Namespace::new(&session.client, &project.name);
     let survey = Survey::read(&namespace).await?;
-    let conversion =
-        selection.convert(&survey.target(&selection.project, local_node(&survey.nodes, &session.data_dir)))?;
-    for image in selection.services.iter().filter_map(|it| conversion.services.get(it)).map(|it| &it.image) {
-        if pushed::find(&session.client, image).await?.id().is_some() {
-            let remedy = format!("agent image rm {}", quote(image));
-            report::warn(&format!("{image} was pushed to the cluster; it follows its registry after `{remedy}`"));
-        }
+    let target = survey.target(&selection.project, local_node(&survey.nodes, &session.data_dir));
+    let conversion = selection.convert(&target)?;
+    let is_lenient = args.ignore_pull_failures;
+    if args.policy.as_deref() == Some("missing") {
+        return pull::images(&namespace, &survey, &selection, &conversion, "IfNotPresent", is_lenient).await;
     }
-    let policy = if args.policy.as_deref() == Some("missing") { "IfNotPresent" } else { "Always" };
-    pull::images(&namespace, &survey, &selection, &conversion, policy, args.ignore_pull_failures).await
+    pins::pull(&namespace, &session.docker(&target), &survey, &selection, &conversion, is_lenient).await
 }

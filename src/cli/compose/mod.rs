@@ -90,6 +90,7 @@ async fn dispatch_by_name(session: &Session, command: &Command) -> anyhow::Resul
         Command::Cp(args) => cp::run(namespace, project, args).await?,
         Command::Ps(args) => ps::run(namespace, project, args).await?,
         Command::Logs(args) => logs::run(namespace, project, args, session.colour).await?,
+        Command::Acknowledge => adopt::guard::acknowledge(namespace).await?,
         Command::Ca => ca::run(namespace).await?,
         Command::Restart(args) => commands::run_restart(namespace, project, args).await?,
         Command::Stop(args) => commands::run_stop(namespace, project, args).await?,

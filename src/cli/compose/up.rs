@@ -2,11 +2,13 @@
 
 use std::time::{Duration, Instant};
 
-use anyhow::{bail, ensure};
+use anyhow::{Context as _, bail, ensure};
+use futures_util::future::join_all;
 use serde_json::Value;
 
 use skein_app::loss::{Consent, Operation};
 use skein_compose::convert::Conversion;
+use skein_compose::load::Options;
 use skein_compose::remembered::Origin;
 use skein_deploy::compose::changes::Changes;
 use skein_deploy::compose::edits::Edits;
@@ -23,8 +25,9 @@ use skein_deploy::compose::{down, lifecycle, plan, pull, remember, report};
 use skein_pki::node_dir;
 use skein_runtime::docker::local::LocalDocker;
 
-use super::adopt::{self, Adoption};
-use super::args::{Build, Up};
+use super::adopt::group::Group;
+use super::adopt::{self, Adoption, Site, neighbours, pins};
+use super::args::{Build, Up, Wait};
 use super::attach::{self, Interrupts};
 use super::build::{self, Policy};
 use super::session::{Session, local_node};
@@ -39,10 +42,57 @@ const ADOPTION_TIMEOUT: Duration = Duration::from_secs(300);
 
 /// Runs `up`, and returns its exit code.
 pub async fn run(session: &Session, args: &Up) -> anyhow::Result<u8> {
-    let mut run = start(session, args).await?;
+    if args.with.is_empty() {
+        up(session, &session.options, args, None).await
+    } else {
+        up_together(session, args).await
+    }
+}
+
+/// Adopts the project and those of `--with`.
+async fn up_together(session: &Session, args: &Up) -> anyhow::Result<u8> {
+    ensure!(!is_attached(args), "--with needs -d or --wait, since it starts several projects");
+    let first = start(session, args).await?;
+    let docker = session.docker(&first.target);
+    let mut names = vec![first.namespace.project.clone()];
+    let mut all = vec![session.options.clone()];
+    for name in &args.with {
+        if !names.contains(name) {
+            all.push(neighbours::options(&docker, name, &session.options).await?);
+            names.push(name.clone());
+        }
+    }
+    let group = &Group::new(names);
+    let wait = Wait { wait: args.wait.wait, wait_timeout: args.wait.wait_timeout };
+    let others = &Up { adopt: true, detach: true, wait, timeout: args.timeout, yes: args.yes, ..Up::default() };
+    let adopt = async |(index, options): (usize, &Options)| {
+        let name = &group.projects[index];
+        let adopted = async {
+            if !session.dry_run {
+                group.await_turn(index).await?;
+            }
+            report::progress(&format!("project {name}:"));
+            Box::pin(up(session, options, if index == 0 { args } else { others }, Some(group))).await
+        };
+        adopted.await.inspect_err(|_| group.fail(name)).with_context(|| format!("project {name:?}"))
+    };
+    if session.dry_run {
+        for project in all.iter().enumerate() {
+            adopt(project).await?;
+        }
+        return Ok(0);
+    }
+    let mut outcomes = join_all(all.iter().enumerate().map(adopt)).await;
+    outcomes.swap(0, group.culprit().unwrap_or_default());
+    outcomes.into_iter().find(Result::is_err).unwrap_or(Ok(0))
+}
+
+async fn up(session: &Session, options: &Options, args: &Up, group: Option<&Group>) -> anyhow::Result<u8> {
+    let mut run = start_from(session, options, args).await?;
     remember::warn_of_source(&run.survey.contents);
-    let mut command = Command::new(session, args, &mut run).await?;
-    let applied = run.up(Subject::Project { origin: Origin::Cli, options: &session.options }, &mut command).await?;
+    let alone = Group::new(vec![run.namespace.project.clone()]);
+    let mut command = Command::new(session, args, &mut run, group.unwrap_or(&alone)).await?;
+    let applied = run.up(Subject::Project { origin: Origin::Cli, options }, &mut command).await?;
     if let Some(conversion) = applied.filter(|_| !is_attached(args)) {
         summarize(&run, &conversion).await;
     }
@@ -53,7 +103,8 @@ pub async fn run(session: &Session, args: &Up) -> anyhow::Result<u8> {
 pub async fn prepare(session: &Session, args: &Up, one_off: &mut OneOff) -> anyhow::Result<()> {
     let mut run = start(session, args).await?;
     one_off.select(&mut run.selection);
-    let mut command = Command::new(session, args, &mut run).await?;
+    let alone = Group::new(vec![run.namespace.project.clone()]);
+    let mut command = Command::new(session, args, &mut run, &alone).await?;
     run.up(Subject::OneOff(one_off), &mut command).await.map(drop)
 }
 
@@ -63,15 +114,17 @@ struct Command<'a> {
     args: &'a Up,
     docker: LocalDocker,
     adoption: Adoption,
+    group: &'a Group,
     exit_code: u8,
 }
 
 impl<'a> Command<'a> {
-    async fn new(session: &'a Session, args: &'a Up, run: &mut Run<'_>) -> anyhow::Result<Self> {
+    async fn new(session: &'a Session, args: &'a Up, run: &mut Run<'_>, group: &'a Group) -> anyhow::Result<Self> {
         let docker = session.docker(&run.target);
         let project = &mut run.selection.project;
         let adoption = adopt::inspect(&session.client, &docker, project, &run.survey.contents, args.adopt).await?;
-        Ok(Self { session, args, docker, adoption, exit_code: 0 })
+        adoption.warn_of_neighbours(&docker, group).await?;
+        Ok(Self { session, args, docker, adoption, group, exit_code: 0 })
     }
 }
 
@@ -107,11 +160,10 @@ impl Frontend for Command<'_> {
         apply: impl AsyncFnOnce() -> anyhow::Result<()>,
     ) -> anyhow::Result<()> {
         let timeout = lifecycle::seconds(self.args.wait.wait_timeout).or(Some(ADOPTION_TIMEOUT));
-        let up = async |must_wait: bool| {
-            apply().await?;
-            if must_wait { await_goal(run, Goal::Healthy, timeout).await } else { Ok(()) }
-        };
-        self.adoption.run(claims.client, &self.docker, claims.conversion, up, async || undo(run, self.args).await).await
+        let wait = async || await_goal(run, Goal::Healthy, timeout).await;
+        let node = run.target.local_node.as_deref();
+        let site = Site { namespace: &run.namespace, docker: &self.docker, node, group: self.group };
+        self.adoption.run(&site, claims.conversion, apply, wait, async || undo(run, self.args).await).await
     }
 
     async fn wait(&mut self, run: &Run<'_>, conversion: &Conversion, updates: &mut [Update<'_>]) -> anyhow::Result<()> {
@@ -133,7 +185,11 @@ async fn summarize(run: &Run<'_>, conversion: &Conversion) {
 
 /// Loads the files and reads the cluster.
 pub async fn start<'a>(session: &'a Session, args: &Up) -> anyhow::Result<Run<'a>> {
-    let selection = Selection::load(&session.options, &args.services, args.no_deps)?;
+    start_from(session, &session.options, args).await
+}
+
+async fn start_from<'a>(session: &'a Session, options: &Options, args: &Up) -> anyhow::Result<Run<'a>> {
+    let selection = Selection::load(options, &args.services, args.no_deps)?;
     report::warnings(&selection.project.warnings);
     ensure!(!selection.services.is_empty(), "no service selected: the files have none, or all need a --profile");
     let scaled = args.scale.iter().map(|(service, _)| service);
@@ -175,9 +231,10 @@ async fn provide_images(
     if !pulled.is_empty() || services.iter().any(|service| spec(service).build().is_some()) {
         plan::check(&run.namespace, &run.survey, &conversion.objects).await?;
     }
+    let docker = session.docker(&run.target);
     if !pulled.is_empty() {
         let selection = Selection { project: project.clone(), services: pulled };
-        pull::images(&run.namespace, &run.survey, &selection, conversion, "Always", false).await?;
+        pins::pull(&run.namespace, &docker, &run.survey, &selection, conversion, false).await?;
         run.survey = Survey::read(&run.namespace).await?;
         pull::mark_outdated(&run.survey, &mut run.target);
     }
@@ -186,7 +243,6 @@ async fn provide_images(
         (_, true) => Policy::Never,
         _ => Policy::Missing,
     };
-    let docker = session.docker(&run.target);
     let ids = build::images(run.namespace.client, &docker, project, services, policy).await?;
     pull::mark_outdated_without_pods(run, conversion).await?;
     run.follow_pushed_images(conversion).await?;

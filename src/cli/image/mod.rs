@@ -1,6 +1,6 @@
 //! `agent image`: pushes images to the cluster, and lists and removes them.
 
-mod catalog;
+pub mod catalog;
 pub mod origin;
 mod upload;
 

@@ -1,4 +1,4 @@
-//! The claims that `up --adopt` has copied from Docker, which every later `up` has to heed.
+//! The claims and host names that `up --adopt` has taken from Docker, which every later `up` has to heed.
 
 use anyhow::bail;
 use serde_json::{Value, json};
@@ -8,10 +8,36 @@ use skein_compose::model::{Mount, Service};
 use skein_object::keys;
 
 use super::import::has_volume;
-use super::objects;
+use super::{objects, record, source};
 
 /// The start of the [`keys::IMPORT`] annotation of an adopted claim.
 pub const ADOPTED: &str = "Docker volume";
+
+/// The entry of a project's record that maps its services to the host names that their containers had on Docker.
+pub const HOSTNAMES: &str = "hostnames";
+
+/// Gives the services the host names that the record among `contents` has for them.
+pub fn add_adopted_hostnames(project: &mut Project, contents: &[Value]) {
+    add_hostnames(project, &record::read(contents, HOSTNAMES));
+}
+
+/// Gives the services their [`HOSTNAMES`], unless the files have come to decide otherwise.
+pub fn add_hostnames(project: &mut Project, hostnames: &Value) {
+    for (service, name) in source::entries(hostnames).filter(|(_, name)| name.is_string()) {
+        let spec = project.model["services"].get_mut(service).filter(|spec| spec.is_object());
+        if let Some(spec) = spec.filter(|spec| can_keep_hostname(Service::of(spec))) {
+            spec["hostname"] = name.clone();
+        }
+    }
+}
+
+/// Whether a service has one container, whose host name Docker would make up.
+pub fn can_keep_hostname(spec: Service<'_>) -> bool {
+    let is_one = |count: &Value| count.is_null() || *count == 1 || *count == "1";
+    let is_single = is_one(spec.scale()) && is_one(spec.deploy().replicas()) && spec.deploy().mode() != "global";
+    let has_own_network = spec.network_mode() != "host" && !spec.network_mode().contains(':');
+    spec.hostname().is_empty() && is_single && has_own_network
+}
 
 /// Keeps mounting the anonymous volumes that were adopted, also those that only an image declares.
 pub fn add_adopted_volumes(project: &mut Project, claims: &[Value]) {

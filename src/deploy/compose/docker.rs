@@ -14,6 +14,13 @@ skein_object::views! {
         "Names" => names: List<'a, &'a str>,
         "Labels" => labels: StringMap<'a>,
         "Mounts" => mounts: List<'a, MountPoint<'a>>,
+        "HostConfig" => host_config: HostConfig<'a>,
+        "NetworkSettings" => network_settings: NetworkSettings<'a>,
+    }
+
+    /// The networks of a container.
+    pub struct NetworkSettings {
+        "Networks" => networks: Entries<'a, &'a Value>,
     }
 
     /// An inspected container.
@@ -32,6 +39,7 @@ skein_object::views! {
         "Running" => running: bool,
         "StartedAt" => started_at: &'a str,
         "FinishedAt" => finished_at: &'a str,
+        "FinishedAt" => finished: Option<Wall>,
         "Health" => health: Health<'a>,
     }
 
@@ -42,6 +50,7 @@ skein_object::views! {
 
     /// The settings of a container or an image that do not depend on the host.
     pub struct Config {
+        "Hostname" => hostname: &'a str,
         "User" => user: &'a Value,
         "Cmd" => cmd: &'a Value,
         "Entrypoint" => entrypoint: &'a Value,
@@ -51,6 +60,7 @@ skein_object::views! {
 
     /// The settings of a container that depend on the host.
     pub struct HostConfig {
+        "NetworkMode" => network_mode: &'a str,
         "AutoRemove" => auto_remove: bool,
         "RestartPolicy" => restart_policy: RestartPolicy<'a>,
         "PortBindings" => port_bindings: Entries<'a, List<'a, PortBinding<'a>>>,

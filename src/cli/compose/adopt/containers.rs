@@ -11,15 +11,13 @@ use tokio::time::{Instant, sleep};
 
 use skein_compose::model::Service;
 use skein_deploy::compose::docker::{Image, Inspected, Listed};
-use skein_kubelet::action::labels;
 use skein_object::text::{items, quote, string};
-use skein_runtime::docker::local::{LocalDocker, escape};
+use skein_runtime::docker::local::others::{self, NUMBER, SERVICE};
+use skein_runtime::docker::local::{LocalDocker, escape, guard};
 
-/// Compose's label with the project's name.
-pub const PROJECT: &str = "com.docker.compose.project";
-const SERVICE: &str = "com.docker.compose.service";
+pub use skein_runtime::docker::local::others::PROJECT;
+
 const ONE_OFF: &str = "com.docker.compose.oneoff";
-const NUMBER: &str = "com.docker.compose.container-number";
 
 /// Time for which a start is retried, since the cluster may still hold a published port.
 const START_TIMEOUT: Duration = Duration::from_secs(20);
@@ -59,14 +57,14 @@ pub async fn find(docker: &LocalDocker, project: &str) -> io::Result<Vec<Contain
     Ok(found)
 }
 
-/// Whether an agent has created a listed container. An image that was committed from a pod passes on the pod's labels,
-/// but not its name.
+/// Whether an agent has created a listed container.
 pub fn is_of_pod(listed: Listed<'_>) -> bool {
-    let has_uid =
-        |name: &str| listed.labels().get(labels::POD_UID).is_some_and(|uid| name.contains(&format!("_{uid}_")));
-    let is_agents = |name: &str| name.starts_with("/k8s_") && has_uid(name) || name.starts_with("/skein_seed_");
-    let is_chosen = |name: &str| listed.labels().get(labels::CHOSEN_NAME) == Some(name.trim_start_matches('/'));
-    listed.labels().get(labels::NODE).is_some() && listed.names().any(|name| is_agents(name) || is_chosen(name))
+    others::Listed::of(listed.json()).is_of_pod()
+}
+
+/// Returns the name of a listed container.
+pub fn name(listed: Listed<'_>) -> &str {
+    others::Listed::of(listed.json()).name()
 }
 
 impl Container {
@@ -80,6 +78,11 @@ impl Container {
 
     pub fn name(&self) -> &str {
         self.view().name().trim_start_matches('/')
+    }
+
+    /// Returns the name that it has without the guard.
+    pub fn original_name(&self) -> &str {
+        self.name().trim_end_matches(guard::SUFFIX)
     }
 
     pub fn service(&self) -> &str {
@@ -98,7 +101,12 @@ impl Container {
     }
 
     fn rank(&self) -> (bool, u32) {
-        (!self.is_running(), self.view().config().labels().get(NUMBER).unwrap_or_default().parse().unwrap_or_default())
+        (!self.is_running(), self.number())
+    }
+
+    /// Returns the replica's number.
+    pub fn number(&self) -> u32 {
+        self.view().config().labels().get(NUMBER).unwrap_or_default().parse().unwrap_or_default()
     }
 
     /// Returns the restart policy, as `docker update` takes it, if it starts a stopped container at boot.
@@ -183,16 +191,19 @@ pub fn restore_commands(stages: &[Vec<Container>], services: &Value) -> Vec<Stri
         let declared = string(Service::of(&services[container.service()]).restart());
         let is_lost = was_stopped && (declared == "always" || declared.starts_with("on-failure"));
         if let Some(policy) = container.boot_policy().or(is_lost.then(|| declared.to_owned())) {
-            commands.push(format!("docker update --restart {} {}", quote(&policy), quote(container.name())));
+            commands.push(format!("docker update --restart {} {}", quote(&policy), quote(container.original_name())));
         }
     }
-    let names: Vec<String> = all().filter(|it| was_stopped || it.is_running()).map(|it| quote(it.name())).collect();
+    let names: Vec<String> =
+        all().filter(|it| was_stopped || it.is_running()).map(|it| quote(it.original_name())).collect();
     commands.extend((!names.is_empty()).then(|| format!("docker start {}", names.join(" "))));
     commands
 }
 
 #[cfg(test)]
 mod tests {
+    use skein_kubelet::action::labels;
+
     use super::*;
 
     #[test]

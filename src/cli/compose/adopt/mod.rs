@@ -1,7 +1,7 @@
 //! The data side of `up`: fills new claims, and with `--adopt` takes a project over from the caller's Docker.
 //!
 //! ```text
-//! check -> push the images -> stop the containers -> copy -> up and wait
+//! check -> push the images -> stop the containers -> copy -> up, guard and wait
 //!                             on failure: down, delete the copies, start the containers again
 //! ```
 //!
@@ -9,11 +9,17 @@
 
 pub mod containers;
 mod drift;
+pub mod group;
+pub mod guard;
+mod hostnames;
+pub mod neighbours;
+pub mod pins;
 mod plan;
 mod stack;
 mod survey;
 mod volumes;
 
+use std::collections::BTreeSet;
 use std::time::Duration;
 
 use anyhow::{anyhow, bail, ensure};
@@ -26,7 +32,8 @@ use skein_compose::Project;
 use skein_compose::convert::{Conversion, Remembered};
 use skein_compose::model::Service;
 use skein_deploy::compose::import::{Claims, say};
-use skein_deploy::compose::{adopted, objects, pushed, source};
+use skein_deploy::compose::namespace::Namespace;
+use skein_deploy::compose::{adopted, objects, pushed, record, source};
 use skein_io::task;
 use skein_object::text::quote;
 use skein_object::typed::ObjectList;
@@ -34,12 +41,15 @@ use skein_runtime::docker::local::{LocalDocker, escape};
 
 use super::build;
 use containers::Container;
+use group::Group;
 use plan::Copy;
 use survey::Image;
 use volumes::Reader;
 
 /// Timeout for removing the project from the cluster after a failure. The old containers wait for it.
 const DOWN_TIMEOUT: Duration = Duration::from_secs(120);
+/// Timeout for withdrawing the guard from the cluster after that.
+const LIFT_TIMEOUT: Duration = Duration::from_secs(20);
 
 /// The project as it exists on the caller's Docker. It is empty without `--adopt`.
 #[derive(Default)]
@@ -53,9 +63,22 @@ pub struct Adoption {
     /// The containers of the enabled services. Each group depends only on earlier ones.
     stages: Vec<Vec<Container>>,
     images: Vec<Image>,
+    /// The container names that the guard holds.
+    names: BTreeSet<String>,
+    /// The services' host names, unless those of an earlier adoption stay.
+    hostnames: Option<Value>,
 }
 
-/// Looks at the project on the caller's Docker, and adds to `project` the volumes and images that it has to keep.
+/// The surroundings of an adoption.
+pub struct Site<'a> {
+    pub namespace: &'a Namespace<'a>,
+    pub docker: &'a LocalDocker,
+    /// This machine's node.
+    pub node: Option<&'a str>,
+    pub group: &'a Group,
+}
+
+/// Looks at the project on the caller's Docker, and adds to `project` the volumes, images and host names that it has to keep.
 /// `contents` are the objects in its namespace.
 pub async fn inspect(
     client: &Client,
@@ -67,6 +90,7 @@ pub async fn inspect(
     let claims: Vec<_> = contents.iter().filter(|it| objects::kind(it) == objects::CLAIM.1).cloned().collect();
     adopted::add_adopted_volumes(project, &claims);
     if !is_wanted {
+        adopted::add_adopted_hostnames(project, contents);
         return survey::check_unadopted(docker, project, &claims).await.map(|()| Adoption::default());
     }
     stack::check_removed(project, &stack::tasks(docker, &project.name).await?)?;
@@ -87,10 +111,13 @@ pub async fn inspect(
             images.push(survey::image(client, docker, project, container).await?);
         }
     }
+    let hostnames = hostnames::find(project, &found, contents);
+    adopted::add_hostnames(project, &hostnames.clone().unwrap_or_else(|| record::read(contents, adopted::HOSTNAMES)));
+    let names = guard::names(project, &found);
     let of_stage = |stage: &Vec<&str>| found.iter().filter(|it| stage.contains(&it.service())).cloned().collect();
     let stages = build::order::stages(project.view().services()).iter().map(of_stage).collect();
     let services = project.view().services().json().clone();
-    Ok(Adoption { is_wanted, is_stack, project: project.name.clone(), services, stages, images })
+    Ok(Adoption { is_wanted, is_stack, project: project.name.clone(), services, stages, images, names, hostnames })
 }
 
 /// Returns the containers of the enabled services, after checking that they can be adopted.
@@ -116,6 +143,15 @@ async fn find_containers(docker: &LocalDocker, project: &Project, volumes: &[Val
 }
 
 impl Adoption {
+    /// Warns of the containers that lose the project's, unless their projects are in `group`.
+    pub async fn warn_of_neighbours(&self, docker: &LocalDocker, group: &Group) -> anyhow::Result<()> {
+        if self.is_wanted {
+            let others = Vec::from_iter(group.projects.iter().filter(|it| **it != self.project).cloned());
+            neighbours::warn(docker, &self.stages.concat(), &others).await?;
+        }
+        Ok(())
+    }
+
     /// Fails if a service would look for its host paths on another machine, unless the files choose that node.
     pub fn check_nodes(&self, project: &Project, host_paths: &Value, local_node: Option<&str>) -> anyhow::Result<()> {
         for (service, spec) in source::entries(&self.services) {
@@ -137,44 +173,58 @@ impl Adoption {
         Ok(())
     }
 
-    /// Fills the new claims and calls `up`, whose argument says whether it has to wait until the project is ready. If an
-    /// adoption fails, `down` has to remove the project's pods.
+    /// Fills the new claims and calls `apply`. An adoption then calls `wait`, which returns once the project is ready.
+    /// If it fails, `down` has to remove the project's pods.
     pub async fn run(
         &self,
-        client: &Client,
-        docker: &LocalDocker,
+        site: &Site<'_>,
         conversion: &Conversion,
-        up: impl AsyncFnOnce(bool) -> anyhow::Result<()>,
+        apply: impl AsyncFnOnce() -> anyhow::Result<()>,
+        wait: impl AsyncFnOnce() -> anyhow::Result<()>,
         down: impl AsyncFnOnce() -> anyhow::Result<()>,
     ) -> anyhow::Result<()> {
+        let Site { namespace, docker, group, .. } = *site;
+        let client = namespace.client;
         let (claims, reader) = (Claims { client, conversion }, Reader::new(docker, &conversion.namespace));
         let mut copies = plan::directories(&claims).await?;
         if !self.is_wanted {
             plan::execute(&claims, &reader, &copies, &[]).await?;
-            return up(false).await;
+            return apply().await;
         }
-        let is_deployed = self.prepare(&claims, docker, &mut copies).await?;
+        let is_deployed = self.prepare(&claims, site, &mut copies).await?;
+        group.prepared().await?;
+        let take_over = async |stopped: Vec<Container>| {
+            plan::execute(&claims, &reader, &copies, &stopped).await?;
+            self.start(site, &stopped, apply).await?;
+            wait().await?;
+            group.healthy().await
+        };
         let mut interrupts = Interrupts::listen()?;
         // A stop is not interrupted: Docker would finish it after the rollback.
         let outcome = match self.stop(docker).await {
             Err(error) => Err(error),
             Ok(stopped) => tokio::select! {
-                done = async { plan::execute(&claims, &reader, &copies, &stopped).await?; up(true).await } => done,
+                done = take_over(stopped) => done,
+                failure = group.failure() => failure,
                 () = interrupts.next() => Err(anyhow!("interrupted")),
             },
         };
+        if outcome.is_err() {
+            group.fail(&self.project);
+        }
         reader.close().await;
         match &outcome {
             Ok(()) => self.print_way_back("adopted. Docker keeps the stopped containers and their volumes"),
             Err(_) if is_deployed => {}
-            Err(error) => self.roll_back(&claims, docker, &copies, error, down).await,
+            Err(error) => self.roll_back(&claims, site, &copies, error, down).await,
         }
         interrupts.release();
         outcome
     }
 
     /// Does everything that can fail while the containers still run. Returns whether the project is in the cluster.
-    async fn prepare(&self, claims: &Claims<'_>, docker: &LocalDocker, copies: &mut Vec<Copy>) -> anyhow::Result<bool> {
+    async fn prepare(&self, claims: &Claims<'_>, site: &Site<'_>, copies: &mut Vec<Copy>) -> anyhow::Result<bool> {
+        let docker = site.docker;
         let (containers, namespace) = (self.stages.concat(), &claims.conversion.namespace);
         let pods = claims.client.get(&format!("/api/v1/namespaces/{namespace}/pods")).await?;
         let is_deployed = ObjectList::of(&pods).items().any(|pod| !pod.metadata().is_terminating());
@@ -188,20 +238,53 @@ impl Adoption {
         for copy in copies {
             claims.place(&copy.claim).await?;
         }
-        self.push_images(claims.client, docker).await.map(|()| is_deployed)
+        self.push_images(site.namespace, docker).await?;
+        if let Some(hostnames) = &self.hostnames {
+            record::write(site.namespace, adopted::HOSTNAMES, hostnames).await?;
+        }
+        Ok(is_deployed)
     }
 
-    async fn push_images(&self, client: &Client, docker: &LocalDocker) -> anyhow::Result<()> {
+    /// Applies the project, and keeps Docker from starting it too. The agent does that only for a project with services.
+    async fn start(
+        &self,
+        site: &Site<'_>,
+        stopped: &[Container],
+        apply: impl AsyncFnOnce() -> anyhow::Result<()>,
+    ) -> anyhow::Result<()> {
+        let Site { namespace, docker, node, .. } = *site;
+        let node = match node {
+            Some(node) => guard::announce(namespace, node, &self.names).await?.then_some(node),
+            None => None,
+        };
+        self.check_still_stopped(docker, stopped).await?;
+        apply().await?;
+        guard::raise(namespace, docker, node, &self.names).await;
+        self.check_still_stopped(docker, stopped).await
+    }
+
+    /// Fails if a container has run since the project was `stopped`, since the copies may lack its writes.
+    async fn check_still_stopped(&self, docker: &LocalDocker, stopped: &[Container]) -> anyhow::Result<()> {
+        let is_unchanged = |now: &Container| {
+            let started_at = now.view().state().started_at();
+            stopped.iter().any(|it| it.id() == now.id() && it.view().state().started_at() == started_at)
+        };
+        let mut found = containers::find(docker, &self.project).await?;
+        found.retain(|it| self.names.contains(it.original_name()) && !is_unchanged(it));
+        found.first().map_or(Ok(()), |it| bail!("something has started the container {} again", it.original_name()))
+    }
+
+    async fn push_images(&self, namespace: &Namespace<'_>, docker: &LocalDocker) -> anyhow::Result<()> {
         // A name with a digest can only mean the image that ran.
         for Image { name, untagged } in self.images.iter().filter(|image| !image.name.contains('@')) {
             if let Some((id, (repository, tag))) = untagged.as_ref().zip(name.rsplit_once(':')) {
                 let path = format!("/images/{id}/tag?repo={}&tag={tag}", escape(repository));
                 docker.send(Method::POST, &path, &Value::Null).await?;
             }
-            build::push(client, docker, name).await?;
+            pins::push(namespace, docker, name).await?;
         }
         if !self.images.is_empty() {
-            say("the cluster keeps the images that ran; after `agent image rm NAME` a name follows its registry again");
+            say("the cluster keeps the images that ran, until `agent compose pull` gets their registries' newest");
         }
         Ok(())
     }
@@ -225,7 +308,7 @@ impl Adoption {
     async fn roll_back(
         &self,
         claims: &Claims<'_>,
-        docker: &LocalDocker,
+        site: &Site<'_>,
         copies: &[Copy],
         error: &anyhow::Error,
         down: impl AsyncFnOnce() -> anyhow::Result<()>,
@@ -242,7 +325,12 @@ impl Adoption {
         if let Err(why) = tokio::time::timeout(DOWN_TIMEOUT, removed).await.unwrap_or_else(|late| Err(late.into())) {
             say(&format!("warning: pods may be left in the cluster; run `agent compose down`: {why:#}"));
         }
-        let failures = containers::restore(docker, &self.stages).await;
+        let mut failures = Vec::new();
+        // The cluster may be out of reach, and the old containers have to start all the same.
+        if !matches!(tokio::time::timeout(LIFT_TIMEOUT, guard::lift(site.namespace, site.docker)).await, Ok(Ok(()))) {
+            failures.extend(guard::lift_here(site.docker, &self.project).await.err());
+        }
+        failures.extend(containers::restore(site.docker, &self.stages).await);
         failures.iter().for_each(|failure| say(&format!("warning: {failure:#}")));
         if failures.is_empty() && self.stages.iter().flatten().any(Container::is_running) {
             say("the old containers are as they were before");

@@ -21,7 +21,7 @@ use super::{stack, volumes};
 use crate::image::origin;
 
 /// The longest that an `up` without `--adopt` waits for a Docker that it may not need.
-const GLANCE_TIMEOUT: Duration = Duration::from_secs(3);
+pub(super) const GLANCE_TIMEOUT: Duration = Duration::from_secs(3);
 
 /// An image that ran.
 #[derive(Debug, PartialEq, Eq)]

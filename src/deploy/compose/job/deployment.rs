@@ -123,6 +123,7 @@ async fn start<'a>(cx: &Context<'a>, rendered: &Rendered<'_>, replaced: Vec<Stri
     }
     let claims = Vec::from_iter(data::claims(&run.survey.contents).cloned());
     adopted::add_adopted_volumes(&mut run.selection.project, &claims);
+    adopted::add_adopted_hostnames(&mut run.selection.project, &run.survey.contents);
     adopted::check_complete(&run.selection.project, &claims)?;
     Ok(run)
 }

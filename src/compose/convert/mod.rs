@@ -36,8 +36,8 @@ pub use network::check_ports;
 pub use settings::default_replication;
 #[cfg(test)]
 pub(crate) use settings::is_setting;
-pub use storage::host::shown as shown_path;
-pub use storage::{Remembered, RememberedPath, volume_claim};
+pub use storage::host::{absolute as absolute_path, shown as shown_path};
+pub use storage::{FileSource, Remembered, RememberedPath, is_config_target, volume_claim};
 pub use target::{Node, Protection, Secrecy, Target};
 pub use values::exposure_remedy;
 pub use yaml::to_yaml;

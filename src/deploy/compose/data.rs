@@ -1,8 +1,9 @@
-//! Finds the changes after which a service would look for its data in an empty place.
+//! Finds the changes after which a service would look for its data in another place.
 
-use std::collections::BTreeSet;
-use std::path::Path;
+use std::collections::BTreeMap;
+use std::path::{Path, PathBuf};
 
+use serde::{Deserialize, Serialize};
 use serde_json::{Value, json};
 
 use skein_app::place::may_be_backed_up;
@@ -13,25 +14,41 @@ use skein_object::typed::{Metadata, Pod};
 
 use super::objects::{self, CLAIM};
 use super::target::Survey;
-use super::{record, source};
+use super::{record, source, stale};
 
 /// One container's mount of a place that lasts.
-#[derive(PartialEq, Eq)]
-struct Mount {
-    container: String,
-    target: String,
-    place: Place,
-    is_read_only: bool,
+#[derive(Clone, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "camelCase")]
+pub(super) struct Mount {
+    pub container: String,
+    pub target: String,
+    pub place: Place,
+    pub is_read_only: bool,
 }
 
-#[derive(PartialEq, Eq)]
-enum Place {
+#[derive(Clone, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "camelCase")]
+pub(super) enum Place {
     /// A claim, and a path in it.
     Claim(String, String),
     /// A node or an NFS server, and a path there.
     Host(String, String),
     /// A ConfigMap or a Secret.
     Files,
+}
+
+/// The state after an `up`.
+pub(super) struct Outcome<'a> {
+    /// The workloads.
+    pub workloads: Vec<&'a Value>,
+    /// The containers of all services in the files. Those that no workload has stay down, and keep their data.
+    pub defined: Vec<String>,
+    /// The claims that the files define for those.
+    pub claims: Vec<String>,
+    /// The paths whose data is first copied into their claims.
+    pub copied: Vec<PathBuf>,
+    /// Whether it may be the return from a failed commit, which must not wait for consent.
+    pub may_be_return: bool,
 }
 
 impl Mount {
@@ -84,10 +101,25 @@ pub fn unused<'a>(contents: &'a [Value], after: &[&Value]) -> Vec<&'a Value> {
     claims(contents).filter(is_unused).collect()
 }
 
-/// Returns a sentence for each place whose data is left behind when the objects become those of `after`.
-pub fn losses(survey: &Survey, after: &[&Value]) -> BTreeSet<String> {
-    let (old, new) = (earlier_mounts(survey), Vec::from_iter(after.iter().copied().flat_map(mounts)));
-    let (running, wanted) = (containers(&Vec::from_iter(&survey.snapshot.workloads)), containers(after));
+/// Lists the mounts of `outcome` that their services did not have.
+pub(super) fn added(survey: &Survey, outcome: &Outcome<'_>) -> Vec<Mount> {
+    let old = earlier_mounts(survey, outcome);
+    let is_new = |now: &Mount| old.iter().all(|was| was.container != now.container || was.place != now.place);
+    outcome.workloads.iter().copied().flat_map(mounts).filter(is_new).collect()
+}
+
+/// Returns a sentence for each place whose data is left behind, with its name if it is a claim.
+pub(super) fn losses(survey: &Survey, outcome: &Outcome<'_>) -> BTreeMap<String, Option<String>> {
+    let after = &outcome.workloads;
+    let old = earlier_mounts(survey, outcome);
+    let new = Vec::from_iter(after.iter().copied().flat_map(mounts));
+    let running = containers(&Vec::from_iter(&survey.snapshot.workloads));
+    let wanted = containers(after);
+    let stays_down = |container: &str| outcome.defined.iter().any(|it| it == container && !wanted.contains(it));
+    let is_copied = |it: &Mount| match &it.place {
+        Place::Host(_, path) => outcome.copied.iter().any(|root| Path::new(path).starts_with(root)),
+        _ => false,
+    };
     let exists = |name: &str| claims(&survey.contents).any(|it| objects::name(it) == name);
     let is_fresh = |it: &&Mount| match &it.place {
         Place::Claim(name, _) => !exists(name),
@@ -102,39 +134,49 @@ pub fn losses(survey: &Survey, after: &[&Value]) -> BTreeSet<String> {
             now.target
         )
     };
-    let mut found = BTreeSet::new();
-    for was in old.iter().filter(|it| !it.is_read_only && it.place != Place::Files) {
+    let mut found = BTreeMap::new();
+    let written = old.iter().filter(|it| !it.is_read_only && it.place != Place::Files);
+    for was in written.filter(|it| !stays_down(&it.container) && !is_copied(it)) {
+        let claim = was.claim().map(str::to_owned);
         let (stays, is_left) = (wanted.contains(&was.container), new.iter().all(|it| it.place != was.place));
         let is_heir =
             |it: &&Mount| if stays { it.container == was.container } else { !running.contains(&it.container) };
         let now = new.iter().filter(is_heir).find(|it| it.target == was.target);
         match now.or_else(|| new.iter().filter(is_heir).find(|it| is_left && is_fresh(it))) {
-            _ if is_undone(survey, was, now) => {}
+            _ if outcome.may_be_return && is_undone(survey, was, now) => {}
+            // A place that has data already may have older data. A new service may have nothing to do with the old one.
             Some(now)
                 if now.place != was.place
-                    && (is_fresh(&now) || now.claim().is_some() && now.claim() == was.claim()) =>
+                    && (stays || is_fresh(&now) || now.claim().is_some() && now.claim() == was.claim()) =>
             {
-                found.insert(sentence(now, &was.shown()));
+                found.insert(sentence(now, &was.shown()), claim);
             }
             None if stays && is_left => {
                 let (service, target, left) = (&was.container, &was.target, was.shown());
-                found.insert(format!(
-                    "service {service:?} gets no volume at {target:?}, while the data so far stays in {left}"
-                ));
+                let text =
+                    format!("service {service:?} gets no volume at {target:?}, while the data so far stays in {left}");
+                found.insert(text, claim);
             }
             _ => {}
         }
     }
     for claim in unused(&survey.contents, after) {
         let (name, owner) = (objects::name(claim), image_owner(claim));
+        let is_resting = owner.is_some_and(stays_down)
+            || outcome.claims.iter().any(|it| it == name)
+            || old.iter().any(|it| it.claim() == Some(name) && stays_down(&it.container));
+        if is_resting {
+            continue;
+        }
         let targets = objects::json_annotation(claim, keys::COMPOSE_TARGETS);
         let takes_its_place = |it: &&Mount| match (owner, targets.as_array()) {
             (Some(owner), _) => anonymous_name(owner, &it.target) == name,
             (None, Some(targets)) => targets.iter().any(|target| *target == it.target),
             (None, None) => true,
         };
-        found
-            .extend(new.iter().filter(is_fresh).find(takes_its_place).map(|it| sentence(it, &format!("claim {name}"))));
+        if let Some(now) = new.iter().filter(is_fresh).find(takes_its_place) {
+            found.insert(sentence(now, &format!("claim {name}")), Some(name.to_owned()));
+        }
         // Only a node knows the volumes of an image, so any new service may be the old one.
         let is_new = |it: &&String| {
             !running.contains(it) && claims(&survey.contents).all(|claim| image_owner(claim) != Some(it))
@@ -142,9 +184,9 @@ pub fn losses(survey: &Survey, after: &[&Value]) -> BTreeSet<String> {
         if let Some((owner, heir)) =
             owner.filter(|it| !wanted.iter().any(|name| name == it)).zip(wanted.iter().find(is_new))
         {
-            found.insert(format!(
-                "the new service {heir:?} starts without the data of {owner:?}, which stays in claim {name}"
-            ));
+            let text =
+                format!("the new service {heir:?} starts without the data of {owner:?}, which stays in claim {name}");
+            found.insert(text, Some(name.to_owned()));
         }
     }
     found
@@ -166,22 +208,38 @@ fn is_undone(survey: &Survey, was: &Mount, now: Option<&Mount>) -> bool {
         && revisions.any(|it| has(objects::template(it.get("data").unwrap_or(it)), now))
 }
 
-/// Lists the mounts of the workloads, and the host paths of the services that are down.
-fn earlier_mounts(survey: &Survey) -> Vec<Mount> {
+/// Lists the mounts of the workloads, and the last ones of the services that are down.
+fn earlier_mounts(survey: &Survey, outcome: &Outcome<'_>) -> Vec<Mount> {
     let mut all = Vec::from_iter(survey.snapshot.workloads.iter().flat_map(mounts));
     let (known, running) = (record::read(&survey.contents, record::HOST_PATHS), survey.snapshot.services());
+    let present = containers(&Vec::from_iter(&survey.snapshot.workloads));
+    let mut last = stale::mounts::recall(&survey.contents);
+    last.retain(|it| outcome.defined.contains(&it.container) && !present.contains(&it.container));
     for (service, entry) in source::entries(&known).filter(|(service, _)| !running.contains(service)) {
+        let container = container_of(service);
+        // Earlier releases record only host paths.
+        if last.iter().any(|it| it.container == container) {
+            continue;
+        }
         all.extend(Remembered::of(entry).mounts().iter().map(|(target, it)| Mount {
-            container: names::dns_label(service, names::MAX_SERVICE_BYTES),
+            container: container.clone(),
             target: target.into(),
             place: Place::Host(Remembered::of(entry).node().into(), it.path().unwrap_or_default().into()),
             is_read_only: false,
         }));
     }
+    last.retain(|it| it.claim().is_none_or(|name| claims(&survey.contents).any(|claim| objects::name(claim) == name)));
+    all.extend(last);
     all
 }
 
-fn mounts(workload: &Value) -> Vec<Mount> {
+/// Returns the name of a service's container.
+pub(super) fn container_of(service: &str) -> String {
+    names::dns_label(service, names::MAX_SERVICE_BYTES)
+}
+
+/// Lists the mounts of a workload.
+pub(super) fn mounts(workload: &Value) -> Vec<Mount> {
     mounts_of(objects::template(workload), workload)
 }
 
@@ -212,7 +270,8 @@ fn mounts_of(pod: &Value, workload: &Value) -> Vec<Mount> {
     all
 }
 
-fn containers(workloads: &[&Value]) -> Vec<String> {
+/// Lists the names of the containers that run services.
+pub(super) fn containers(workloads: &[&Value]) -> Vec<String> {
     workloads.iter().copied().flat_map(objects::members).map(|member| member.0.name().to_owned()).collect()
 }
 

@@ -21,7 +21,8 @@ use super::snapshot::Snapshot;
 use super::target::Survey;
 use super::views::Discovery;
 use super::{
-    deleted, floating, lifecycle, one_off, plan, pull, record, remember, report, sidecars, source, updates, values,
+    deleted, floating, lifecycle, one_off, plan, pull, record, remember, report, sidecars, source, stale, updates,
+    values,
 };
 use crate::trash;
 
@@ -175,6 +176,7 @@ impl<'a> Removal<'a> {
         if let Err(error) = &recorded {
             report::warn(&format!("failed to set the project's files and address aside for an undelete: {error:#}"));
         }
+        stale::mounts::remember(namespace, survey, doomed).await;
         if flags.services.is_empty() {
             one_off::remove(namespace, None).await?;
         }

@@ -23,6 +23,11 @@ pub const PULLED: &str = "pulled";
 /// The entry with a [`skein_compose::convert::Protection`].
 pub const PROTECTION: &str = "protection";
 
+/// The entry with the folders that claims were filled from.
+pub const ORIGINALS: &str = "originals";
+/// The entry with the mounts that services had when they were taken down.
+pub const LAST_MOUNTS: &str = "last-mounts";
+
 /// Finds the record among the objects of a namespace.
 pub fn find(contents: &[Value]) -> Option<&Value> {
     contents.iter().find(|object| objects::kind(object) == "ConfigMap" && objects::name(object) == NAME)

@@ -19,7 +19,7 @@ use super::one_off::OneOff;
 use super::stakes::{self, Stake};
 use super::up::Run;
 use super::updates::Update;
-use super::{data, preflight, remember};
+use super::{data, preflight, remember, stale};
 
 /// What a run deploys.
 pub enum Subject<'a> {
@@ -113,7 +113,8 @@ impl Run<'_> {
         let mut changes = self.changes(&claims, &wanted, one_off).await?;
         let images = preflight::up(&self.namespace, &self.survey.snapshot, &changes.plan).await?;
         stakes::warn_of_deleted(self, &changes.plan).await;
-        let stakes = stakes::find(self, &wanted, &changes, files.as_ref().map(|it| &it.origin));
+        let mut stakes = stakes::find(self, &wanted, &changes, files.as_ref().map(|it| &it.origin));
+        stakes.extend(stakes::find_stale(self, &wanted, &changes.plan).await?);
         let proposal = Proposal { run: self, claims: &claims, wanted: &wanted, changes: &changes, stakes };
         let Some(consent) = frontend.propose(proposal).await? else { return Ok(None) };
 
@@ -129,6 +130,7 @@ impl Run<'_> {
             remember::store(self, files).await?;
         }
         frontend.start(self, &claims, &changes, async || self.apply(&changes.plan, &host_paths).await).await?;
+        stale::mark(self, &conversion).await;
         self.commit(&changes).await?;
         if let Some(files) = late {
             remember::store(self, files).await?;

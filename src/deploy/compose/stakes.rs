@@ -4,13 +4,18 @@ use serde_json::Value;
 
 use skein_app::loss::Loss;
 use skein_backup_policy::deletion::Left;
+use skein_compose::convert::absolute_path;
 use skein_compose::remembered::Origin;
 use skein_git_policy::data;
 use skein_git_policy::job::Concern;
+use skein_object::keys;
 
 use super::changes::{Changes, Wanted};
+use super::data::Outcome;
+use super::import::has_volume;
 use super::objects::{self, CLAIM};
-use super::plan::Plan;
+use super::plan::{Action, Plan};
+use super::stale::{self, StaleMount};
 use super::up::Run;
 use super::updates::Update;
 use super::{remember, report};
@@ -28,10 +33,19 @@ pub enum Stake {
     },
     /// The use of data that stays where it is, with a clause about it.
     LeftBehind(String),
+    /// The same, for a claim that stands for a path.
+    LeftInClaim {
+        /// The clause.
+        clause: String,
+        /// The path, as the file writes it.
+        path: String,
+    },
     /// The values of variables, with a clause that names them.
     Values(String),
     /// The files and the variables that were entered in the browser.
     BrowserFiles,
+    /// The use of the data that an app has written since a folder was copied.
+    Stale(StaleMount),
 }
 
 impl Stake {
@@ -40,6 +54,12 @@ impl Stake {
         match self {
             Self::Writes { loss, .. } => loss.clone(),
             Self::LeftBehind(clause) => data::left_behind_loss(clause),
+            Self::LeftInClaim { clause, path } => data::left_behind_loss(clause).note(format!(
+                "{} The app has not been writing to {path:?}, so a copy of that lacks its data; `agent compose cp` \
+                 copies the data itself.",
+                data::sentence(clause)
+            )),
+            Self::Stale(mount) => mount.loss(),
             Self::Values(clause) => Loss::permanent("the values of variables").note(data::sentence(clause)),
             Self::BrowserFiles => remember::loss(),
         }
@@ -52,7 +72,9 @@ impl Stake {
                 "service {:?} leaves an image that is still watched, which gives up the writes since its update",
                 services.join(", ")
             )),
-            Self::LeftBehind(clause) => Concern::LosesData(clause.clone()),
+            Self::LeftBehind(clause) | Self::LeftInClaim { clause, .. } | Self::Stale(StaleMount { clause, .. }) => {
+                Concern::LosesData(clause.clone())
+            }
             Self::Values(clause) => Concern::LosesValues(clause.clone()),
             Self::BrowserFiles => Concern::LosesData(
                 "this discards the file and the variables that were entered in the browser, which only \
@@ -65,7 +87,8 @@ impl Stake {
 
 /// Adds `stake` in its place, after those that leave data behind.
 pub(super) fn insert_left_behind(stakes: &mut Vec<Stake>, clause: String) {
-    let index = stakes.partition_point(|it| matches!(it, Stake::Writes { .. } | Stake::LeftBehind(_)));
+    let index = stakes
+        .partition_point(|it| matches!(it, Stake::Writes { .. } | Stake::LeftBehind(_) | Stake::LeftInClaim { .. }));
     stakes.insert(index, Stake::LeftBehind(clause));
 }
 
@@ -73,18 +96,57 @@ pub(super) fn insert_left_behind(stakes: &mut Vec<Stake>, clause: String) {
 pub(super) fn find(run: &Run<'_>, wanted: &Wanted<'_>, changes: &Changes<'_>, origin: Option<&Origin>) -> Vec<Stake> {
     let writes = |it: &Update<'_>| Some(Stake::Writes { services: it.services.clone(), loss: it.loss.clone()? });
     let mut stakes = Vec::from_iter(changes.updates.iter().filter_map(writes));
-    let Some(origin) = origin else { return stakes };
-    // The claims of services that are not named, or whose pods stay, would look abandoned.
-    if run.flags.services.is_empty() && !run.flags.no_recreate && !run.flags.adopt {
-        stakes.extend(super::data::losses(&run.survey, &wanted.after()).into_iter().map(Stake::LeftBehind));
+    let outcome = outcome(run, wanted, &changes.plan);
+    for (clause, claim) in super::data::losses(&run.survey, &outcome) {
+        let stored = super::data::claims(&run.survey.contents).find(|it| Some(objects::name(it)) == claim.as_deref());
+        stakes.push(match stored.and_then(|it| objects::annotation(it, keys::COMPOSE_PATH)) {
+            Some(path) => Stake::LeftInClaim { clause, path: path.to_owned() },
+            None => Stake::LeftBehind(clause),
+        });
     }
-    if let Origin::Source(_) = origin {
+    if let Some(Origin::Source(_)) = origin {
         stakes.extend(remember::lost_variables(run, run.flags.is_takeover).map(Stake::Values));
     }
-    if *origin != Origin::Browser && remember::is_from_browser(&run.survey.contents) {
+    if origin.is_some_and(|it| *it != Origin::Browser) && remember::is_from_browser(&run.survey.contents) {
         stakes.push(Stake::BrowserFiles);
     }
     stakes
+}
+
+/// Lists the new mounts of old copies, which come after the stakes of [`find`].
+///
+/// # Errors
+/// Fails if the server is unreachable.
+pub(super) async fn find_stale(run: &Run<'_>, wanted: &Wanted<'_>, plan: &Plan<'_>) -> anyhow::Result<Vec<Stake>> {
+    let outcome = outcome(run, wanted, plan);
+    let mut found = stale::mounted(run, &super::data::added(&run.survey, &outcome)).await?;
+    found.extend(outcome.copied.iter().filter_map(|path| stale::copied(path)));
+    Ok(found.into_iter().map(Stake::Stale).collect())
+}
+
+/// Describes the project once `plan` is applied, which may be only a part of what the files say.
+fn outcome<'a>(run: &'a Run<'_>, wanted: &Wanted<'_>, plan: &Plan<'a>) -> Outcome<'a> {
+    let applied = plan.steps.iter().filter(|it| it.action != Action::Keep).map(|it| it.wanted);
+    let mut workloads = Vec::from_iter(applied.filter(|it| objects::is_workload(it)));
+    for present in &run.survey.snapshot.workloads {
+        if !workloads.iter().chain(&plan.obsolete).any(|it| objects::is_same(it, present)) {
+            workloads.push(present);
+        }
+    }
+    let is_filled =
+        |name: &str| super::data::claims(&run.survey.contents).any(|it| objects::name(it) == name && has_volume(it));
+    let project = &run.selection.project;
+    let unfilled = wanted.objects.iter().filter(|it| !is_filled(objects::name(it)));
+    let copied = unfilled.filter_map(|it| objects::annotation(it, keys::COMPOSE_PATH));
+    // Only the whole project has the claims of the services that are not named.
+    let whole = (!run.flags.services.is_empty()).then(|| run.selection.convert_all(&run.target).ok()).flatten();
+    Outcome {
+        workloads,
+        defined: project.all_services().map(|(name, _)| super::data::container_of(name)).collect(),
+        claims: whole.into_iter().flat_map(|it| it.claims).map(|it| it.name).collect(),
+        copied: copied.map(|path| absolute_path(project, path)).collect(),
+        may_be_return: run.target.is_from_git,
+    }
 }
 
 /// Warns if a volume that `plan` starts has deleted data in the trash.
@@ -110,8 +172,6 @@ fn is_replaced(left: &Left, contents: &[Value], created: &[&Value]) -> bool {
 
 #[cfg(test)]
 mod tests {
-    use skein_object::keys;
-
     use serde_json::json;
 
     use super::*;

@@ -95,7 +95,6 @@ impl<'a> Run<'a> {
         report::warnings(&conversion.warnings);
         self.note_issuer(&conversion);
         writers::check_current(&conversion, &self.survey.contents)?;
-        writers::warn_of_stale(&conversion, &self.survey.contents);
         let host_paths = self.target.remember(&self.selection.project, &conversion);
         Ok((conversion, host_paths))
     }

@@ -7,13 +7,12 @@ use anyhow::{Context as _, bail};
 use hyper::Method;
 use serde_json::Value;
 
-use skein_app::project::Remembered;
 use skein_compose::convert::{Bind, Conversion};
 use skein_object::text::quote;
 use skein_object::typed::{ObjectList, Pod};
 
 use super::import::{Claims, has_volume, say};
-use super::{objects, record, report};
+use super::objects;
 
 /// Timeout for the pods to end.
 const STOP_TIMEOUT: Duration = Duration::from_secs(600);
@@ -67,24 +66,6 @@ pub fn check_current(conversion: &Conversion, contents: &[Value]) -> anyhow::Res
         }
     }
     Ok(())
-}
-
-/// Warns if a service that is stopped or down last used a host path and now gets an earlier copy of it, as after the
-/// restore of a backup from before that copy.
-pub fn warn_of_stale(conversion: &Conversion, contents: &[Value]) {
-    let remembered = record::read(contents, record::HOST_PATHS);
-    for bind in conversion.binds.iter().filter(|bind| !bind.is_only_read) {
-        let (Some(claim), Bind { service, path, .. }) = (&bind.claim, bind) else { continue };
-        let mut earlier = Remembered::of(&remembered[service]).mounts().iter().filter_map(|(_, it)| it.path());
-        let is_copy =
-            |it: &Value| objects::kind(it) == objects::CLAIM.1 && objects::name(it) == claim && has_volume(it);
-        if earlier.any(|it| Path::new(it) == path) && contents.iter().any(is_copy) {
-            report::warn(&format!(
-                "service {service:?} last used {path:?}, and now gets the earlier copy in claim {claim}; what it wrote \
-                 since that copy stays in the directory"
-            ));
-        }
-    }
 }
 
 fn listed(list: &Value) -> &[Value] {

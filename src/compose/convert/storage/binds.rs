@@ -22,6 +22,7 @@ use crate::convert::value::is_set;
 use crate::diagnostic::Error;
 use crate::files::FileKind;
 use crate::model::Settings;
+use crate::project::Project;
 
 /// The directories that well-known images only read, so that a mount there is configuration even without `:ro`.
 const CONFIG_TARGETS: &str = "/docker-entrypoint-initdb.d /docker-entrypoint.d /etc/alertmanager /etc/caddy \
@@ -49,7 +50,7 @@ pub fn resolve(cx: &mut Context<'_>, mounts: &mut [Mount<'_>], claims: &mut Clai
             imports.extend(to_claim(cx, mount, &path, root, &roots[root], claims)?);
         } else if let Some(bundle) = bundle {
             let stored = stored.entry(path.clone()).or_insert_with(|| {
-                let (object, stored) = bundle.store(cx, &object_name(cx, &path), bundle.is_private());
+                let (object, stored) = bundle.store(cx, &object_name(cx.project, &path), bundle.is_private());
                 cx.objects.push(object);
                 stored
             });
@@ -198,7 +199,12 @@ fn check_exists(cx: &Context<'_>, mount: &Mount<'_>, travels: bool) -> Result<()
 
 /// Whether a mount is read-only, or is where well-known images only read.
 pub fn is_only_read(mount: &Mount<'_>) -> bool {
-    mount.read_only || CONFIG_TARGETS.split_whitespace().any(|config| Path::new(&mount.target).starts_with(config))
+    mount.read_only || is_config_target(&mount.target)
+}
+
+/// Whether well-known images only read at this path of a container.
+pub fn is_config_target(target: &str) -> bool {
+    CONFIG_TARGETS.split_whitespace().any(|config| Path::new(target).starts_with(config))
 }
 
 /// Returns the files at `path` if they are configuration rather than data.
@@ -229,15 +235,16 @@ fn root_of<'p>(cx: &Context<'_>, roots: &Roots, path: &'p Path) -> Option<&'p Pa
     existing.or_else(|| above().filter(|root| !roots[*root].is_null()).last()).or_else(|| above().last())
 }
 
-fn object_name(cx: &Context<'_>, path: &Path) -> String {
-    let shown = shown(cx.project, path);
+/// Returns the name of the object that stands for `path`.
+pub fn object_name(project: &Project, path: &Path) -> String {
+    let shown = shown(project, path);
     with_digest(&dns_label(&shown, MAX_LABEL_BYTES), &shown, MAX_LABEL_BYTES)
 }
 
 /// Returns the name of the claim for `root`, and whether it holds a file. A file's claim has a name of its own, so a
 /// file that was missing at first does not stay an empty directory.
 fn claim_name(cx: &Context<'_>, root: &Path) -> (String, bool) {
-    let name = object_name(cx, root);
+    let name = object_name(cx.project, root);
     let of_file = with_digest(&dns_label(&file_name(root), MAX_LABEL_BYTES), &name, MAX_LABEL_BYTES);
     let is_file = match cx.files.metadata(root) {
         Ok(metadata) => metadata.kind == FileKind::File,

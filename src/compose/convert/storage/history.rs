@@ -99,7 +99,7 @@ fn portable(project: &Project, path: &Path) -> String {
 }
 
 /// Lists the paths with data that a service mounts, each after its place in the container.
-fn declared_paths(project: &Project, service: Service<'_>) -> Vec<(String, PathBuf)> {
+pub(super) fn declared_paths(project: &Project, service: Service<'_>) -> Vec<(String, PathBuf)> {
     let declared = |mount: Mount<'_>| {
         let source = Some(mount.source()).filter(|source| !source.is_empty())?;
         let device = project.view().volume(source).driver_opts().device();

@@ -28,13 +28,19 @@ disk, or start Docker on it.
   agent compose eject     puts the present data back here, for Docker
 ";
 
+const EXPLANATION_IF_ONLY_READ: &str = "\
+It was copied into a volume, and the app reads that copy. Go on editing here, and
+then run `agent compose up -d` or `agent compose restart`, which send your edits.
+A reload inside the container does not see them before that.
+";
+
 /// The place of the live data.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Note {
     /// The project's name.
     pub project: String,
-    /// The claim's name.
-    pub claim: String,
+    /// The claim's name, unless the app only reads it, so that the original misses no writes.
+    pub claim: Option<String>,
 }
 
 /// Returns the path of the note for `original`.
@@ -50,8 +56,8 @@ pub fn read(original: &Path) -> Option<Note> {
     // Opening a pipe would block.
     fs::symlink_metadata(&path).ok().filter(fs::Metadata::is_file)?;
     let text = String::from_utf8(Disk.read(&path, MAX_BYTES).ok()?).ok().filter(|text| text.starts_with(HEADING))?;
-    let field = |label: &str| text.lines().find_map(|line| line.strip_prefix(label)).unwrap_or_default().to_owned();
-    Some(Note { project: field(PROJECT), claim: field(CLAIM) })
+    let field = |label: &str| text.lines().find_map(|line| line.strip_prefix(label)).map(str::to_owned);
+    Some(Note { project: field(PROJECT).unwrap_or_default(), claim: field(CLAIM) })
 }
 
 /// Puts a note beside `original`, in the place of an earlier one.
@@ -61,7 +67,10 @@ pub fn read(original: &Path) -> Option<Note> {
 pub fn write(original: &Path, note: &Note) -> io::Result<()> {
     remove(original)?;
     let Note { project, claim } = note;
-    let text = format!("{HEADING}\n\n{EXPLANATION}\n{PROJECT}{project}\n{CLAIM}{claim}\n");
+    let text = match claim {
+        Some(claim) => format!("{HEADING}\n\n{EXPLANATION}\n{PROJECT}{project}\n{CLAIM}{claim}\n"),
+        None => format!("{HEADING}\n\n{EXPLANATION_IF_ONLY_READ}\n{PROJECT}{project}\n"),
+    };
     fs::File::create_new(path(original))?.write_all(text.as_bytes())
 }
 

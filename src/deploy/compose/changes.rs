@@ -172,6 +172,10 @@ impl Run<'_> {
             report_foreign(claim, step.wanted);
         }
         let mut restarted = Vec::from_iter(edits.iter().flat_map(Edits::services).filter(|_| !flags.no_recreate));
+        // Only a command sends files without changing the templates.
+        if !flags.no_recreate && !self.target.is_from_git {
+            restarted.extend(edits::changed_services(&steps));
+        }
         for step in &mut steps {
             let Some(existing) = step.existing.filter(|existing| objects::is_workload(existing)) else { continue };
             if flags.no_recreate && matches!(step.action, Action::Recreate | Action::Replace) {

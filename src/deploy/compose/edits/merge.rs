@@ -1,6 +1,7 @@
 //! The three-way comparison of a file: as it was last sent, as it is here, and as it is in the claim.
 
 use super::baseline::Version;
+use super::database::is_authored;
 
 /// A file that has changed on the caller's machine.
 pub struct Change {
@@ -11,8 +12,10 @@ pub struct Change {
     /// Its digest in the claim.
     pub remote: Option<String>,
     pub is_too_large: bool,
-    /// Whether it is not text, and lies where a service may write.
+    /// Whether it is a database's or not text, and lies where a service may write.
     pub may_be_data: bool,
+    /// Whether it is known to be a database's, and lies there.
+    pub is_database: bool,
     /// Whether `--overwrite` names it.
     pub is_forced: bool,
 }
@@ -26,16 +29,22 @@ pub enum Verdict {
     TooLarge,
     /// It is sent only with `--overwrite`, for this reason.
     Held(&'static str),
+    /// It may be a stale part of a database, so nothing suggests sending it.
+    Withheld,
 }
 
 /// Decides on the changes of one claim. `is_live` says that the app has changed any file that was sent.
 ///
-/// The files of a database fit only each other, so one that is held keeps all others back.
+/// The files of a database fit only each other, so one that is held keeps all others back. Text files beside it may be
+/// its locks and manifests.
 pub fn decide(changes: &[Change], is_live: bool) -> Vec<Verdict> {
     let is_held = |it: &Change| !matches!(judge(it, is_live), Verdict::Send | Verdict::Present);
     let has_stale_data = changes.iter().any(|it| it.may_be_data && is_held(it));
     let decide = |change: &Change| match judge(change, is_live) {
-        Verdict::Send if has_stale_data && !change.is_forced => Verdict::Held("data in its directory has changed too"),
+        Verdict::Present => Verdict::Present,
+        verdict if change.is_forced => verdict,
+        _ if has_stale_data && !is_authored(&change.name) => Verdict::Withheld,
+        Verdict::Send if has_stale_data => Verdict::Held("data in its directory has changed too"),
         verdict => verdict,
     };
     changes.iter().map(decide).collect()
@@ -68,7 +77,16 @@ mod tests {
     fn edit(sent: Option<&str>, remote: Option<&str>) -> Change {
         let version = |digest: &str| Version { digest: digest.into(), ..Version::default() };
         let (name, sent, local, remote) = (String::new(), sent.map(version), version("mine"), remote.map(Into::into));
-        Change { name, sent, local, remote, is_too_large: false, may_be_data: false, is_forced: false }
+        Change {
+            name,
+            sent,
+            local,
+            remote,
+            is_too_large: false,
+            may_be_data: false,
+            is_database: false,
+            is_forced: false,
+        }
     }
 
     #[test]
@@ -83,7 +101,8 @@ mod tests {
 
     #[test]
     fn a_stale_database_file_holds_back_its_whole_directory() {
-        let changes = [Change { may_be_data: true, ..edit(Some("old"), Some("old")) }, edit(None, None)];
-        assert!(decide(&changes, false).iter().all(|it| matches!(it, Verdict::Held(_))));
+        let settings = Change { name: "app.conf".into(), ..edit(None, None) };
+        let changes = [Change { may_be_data: true, ..edit(Some("old"), Some("old")) }, edit(None, None), settings];
+        assert!(matches!(decide(&changes, false)[..], [Verdict::Withheld, Verdict::Withheld, Verdict::Held(_)]));
     }
 }

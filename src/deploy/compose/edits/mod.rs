@@ -3,10 +3,14 @@
 //! Invariants:
 //! * *Only what has changed here is sent*, so the stale original of a data directory never reaches the live data.
 //! * *Nothing that the app wrote is lost*: its version is replaced only on request, and then stays under another name.
+//! * *No message suggests sending a file of a database*, and a running one gets none even on request.
 
 mod baseline;
+mod bundles;
+mod database;
 mod merge;
 mod remote;
+pub mod restart;
 
 use std::collections::BTreeSet;
 use std::fs;
@@ -25,8 +29,10 @@ use super::import::{Claims, directory, has_volume};
 use super::source::Disk;
 use super::{objects, report};
 use baseline::{Baseline, Version};
+use database::Databases;
 use merge::{Change, Verdict};
 
+pub(super) use bundles::changed_services;
 pub use remote::Remote;
 
 /// The most files of one claim that are named for the same reason.
@@ -75,6 +81,7 @@ pub async fn find<'a>(
             }
             _ => {}
         }
+        edits.check_forced(contents)?;
         all.push(edits);
     }
     ensure!(forced.is_empty(), "--overwrite takes files in a path that is a claim, not {:?}", Vec::from_iter(&forced));
@@ -131,6 +138,21 @@ impl Edits<'_> {
         baseline.save(self.claims, self.claim).await
     }
 
+    /// Fails if `--overwrite` would write into a database that is running.
+    fn check_forced(&self, contents: &[Value]) -> anyhow::Result<()> {
+        for change in self.unsent().filter(|it| it.is_forced && it.is_database) {
+            let users = Vec::from_iter(self.binds(&change.name).map(|bind| bind.service.clone()));
+            let mut workloads = contents.iter().filter(|it| objects::is_workload(it));
+            ensure!(
+                !workloads.any(|it| !objects::is_idle(it) && objects::runs_any(it, &users)),
+                "--overwrite {:?} would damage the running database of {}",
+                self.shown(&change.name),
+                users.join(", ")
+            );
+        }
+        Ok(())
+    }
+
     /// Compares the path with the claim, and takes its files out of `forced`.
     async fn compare(&mut self, stored: Option<Baseline>, forced: &mut BTreeSet<PathBuf>) -> anyhow::Result<()> {
         let local = Baseline::scan(self.source, &stored.as_ref().map(|it| it.skipped.clone()).unwrap_or_default())?;
@@ -138,15 +160,16 @@ impl Edits<'_> {
         self.note("edits are not sent from what is unreadable or has too many files", local.skipped.iter());
         self.settle(&mut baseline).await?;
         self.mark_deleted(&mut baseline);
-        let mut changes = Vec::from_iter(local.files.iter().filter_map(|file| self.change(file, &baseline, forced)));
+        let databases = Databases::among(local.files.keys());
+        let changes = local.files.iter().filter_map(|file| self.change(file, &baseline, &databases, forced));
+        let mut changes = Vec::from_iter(changes);
         if !changes.is_empty() || stored.is_none() {
             let names = Vec::from_iter(BTreeSet::from_iter(baseline.files.keys().chain(local.files.keys()).cloned()));
             let remote = Remote::open(self.claims, self.claim).await?.digests(&names).await?;
             let differing = baseline.files.iter().filter(|(name, it)| remote.get(*name) != Some(&it.digest));
             let mut differing = differing.map(|(name, _)| name);
             if stored.is_none() {
-                let text = "these differ from the claim, which may be newer, and only `up --overwrite FILE` sends one";
-                self.note(text, differing.clone());
+                self.note("these differ from the claim, which may be newer, and are not sent", differing.clone());
             }
             changes.iter_mut().for_each(|change| change.remote = remote.get(&change.name).cloned());
             let verdicts = merge::decide(&changes, differing.next().is_some());
@@ -181,7 +204,13 @@ impl Edits<'_> {
         self.note("`up` deletes no data, so the claim keeps what is gone here", deleted.into_iter());
     }
 
-    fn change(&self, file: (&String, &Version), baseline: &Baseline, forced: &mut BTreeSet<PathBuf>) -> Option<Change> {
+    fn change(
+        &self,
+        file: (&String, &Version),
+        baseline: &Baseline,
+        databases: &Databases<'_>,
+        forced: &mut BTreeSet<PathBuf>,
+    ) -> Option<Change> {
         let ((name, local), path) = (file, self.path(file.0));
         let is_forced = !forced.is_empty() && path.canonicalize().is_ok_and(|path| forced.remove(&path));
         let sent = baseline.files.get(name).cloned();
@@ -191,14 +220,17 @@ impl Edits<'_> {
         .then(|| {
             let contents = Disk.read(&path, MAX_FILE_BYTES as usize).ok();
             let is_text = contents.as_ref().is_some_and(|bytes| !bytes.contains(&0));
-            let may_be_data = !is_text && self.binds(name).any(|bind| !bind.is_only_read);
+            let is_writable = self.binds(name).any(|bind| !bind.is_only_read);
+            let is_database = is_writable && databases.own(name, is_text);
+            let may_be_data = is_database || is_writable && !is_text;
             let (name, local, is_too_large) = (name.clone(), local.clone(), contents.is_none());
-            Change { name, sent, local, remote: None, is_too_large, may_be_data, is_forced }
+            Change { name, sent, local, remote: None, is_too_large, may_be_data, is_database, is_forced }
         })
     }
 
     fn accept(&mut self, changes: Vec<Change>, verdicts: &[Verdict], baseline: &mut Baseline) {
         let mut held = Vec::new();
+        let mut withheld = Vec::new();
         for (change, &verdict) in changes.into_iter().zip(verdicts) {
             let shown = self.shown(&change.name);
             match verdict {
@@ -206,6 +238,7 @@ impl Edits<'_> {
                     "{shown} is not sent, since {reason}; `up --overwrite {}` sends it and keeps the app's version",
                     quote(&shown)
                 )),
+                Verdict::Withheld => withheld.push(change.name),
                 Verdict::TooLarge => {
                     held.push(format!("{shown} is not sent, since it has over {} MiB", MAX_FILE_BYTES >> 20));
                 }
@@ -215,6 +248,14 @@ impl Edits<'_> {
                     self.accepted.push(change);
                 }
             }
+        }
+        if let Some(names) = self.list(withheld.iter()) {
+            report::warn(&format!(
+                "{} is not the app's data, which is in claim {}. These files have changed here, and are not sent since \
+                 they may belong to a database: {names}",
+                shown_path(self.project, self.source),
+                self.claim
+            ));
         }
         held.iter().take(MAX_NAMED).for_each(|line| report::warn(line));
         if held.len() > MAX_NAMED {
@@ -253,11 +294,15 @@ impl Edits<'_> {
         shown_path(self.project, &self.path(name))
     }
 
-    fn note<'n>(&self, text: &str, mut names: impl Iterator<Item = &'n String>) {
-        let named = Vec::from_iter(names.by_ref().take(MAX_NAMED).map(|name| self.shown(name)));
-        if !named.is_empty() {
-            let more = if names.next().is_some() { " and more" } else { "" };
-            report::note(&format!("{text}: {}{more}", named.join(", ")));
+    fn note<'n>(&self, text: &str, names: impl Iterator<Item = &'n String>) {
+        if let Some(names) = self.list(names) {
+            report::note(&format!("{text}: {names}"));
         }
+    }
+
+    fn list<'n>(&self, mut names: impl Iterator<Item = &'n String>) -> Option<String> {
+        let named = Vec::from_iter(names.by_ref().take(MAX_NAMED).map(|name| self.shown(name)));
+        let more = if names.next().is_some() { " and more" } else { "" };
+        (!named.is_empty()).then(|| format!("{}{more}", named.join(", ")))
     }
 }

@@ -150,7 +150,8 @@ class Protect(Case):
 
     def test_paths_that_others_may_use_stay_and_no_edit_is_deployed(self):
         text = BASE + """
-          app: {<<: *idle, environment: {A: a}, volumes: [./own:/own, ./media:/m, ./run:/r, ./shared:/s, ./link:/l, ./file:/f, ../out:/o]}
+          app: {<<: *idle, volumes: [./media:/m, ./run:/r, ./shared:/s, ./link:/l, ./file:/f, ../out:/o]}
+          free: {<<: *idle, environment: {C: c}, volumes: [./own:/own]}
           other: {<<: *idle, environment: {B: b}}
         """
         app = self.project("mixed", text, files={"own/a": "a", "run/a": "", "shared/in/a": "", "real/a": "", "file": ""})
@@ -158,15 +159,15 @@ class Protect(Case):
         (app.dir / "link").symlink_to("real")
         app("up", "-d")
         self.project("neighbour", BASE + "  app: {<<: *idle, volumes: ['../mixed/shared/in:/s:ro']}")("up", "-d")
-        app.edit("A: a", "A: edited")
+        app.edit("C: c", "C: edited")
         self.assertIn("do not run as the files say", protect(app, "--yes", code=1))
         self.assertEqual(modes("mixed"), {})
-        app.edit("A: edited", "A: a")
+        app.edit("C: edited", "C: c")
         app.edit("B: b", "B: edited")
         said = protect(app, "--yes")
         self.assertCountEqual(re.findall(r"(\S+) stays a host path", said), ["./media", "./run", "./shared", "./link", "./file", "../out"])
         self.assertIn("survives the loss of a node: no", said)
-        self.assertEqual(list(modes("mixed").values()), [("1", None, None)], "a pinned service gains nothing from waiting")
+        self.assertEqual(list(modes("mixed").values()), [("1", "sync", None)])
         self.assertEqual(shell(app, "other", "echo $B"), "b")
         self.assertNotIn(str(app.dir / "own"), json.dumps(get("replicasets", "-n", "mixed")), "no rollback returns to the stale original")
 
@@ -276,7 +277,8 @@ class Up(Case):
         self.assertIn("./config/mine sent (dry run)", app("up", "--dry-run"))
         self.assertEqual(shell(app, "app", "cat /c/mine"), "0")
         said = app("up", "-d")
-        self.assertCountEqual(re.findall(r"(\S+) is not sent", said), ["./config/both", "./data/db-wal", "./data/meta"])
+        self.assertCountEqual(re.findall(r"(\S+) is not sent", said), ["./config/both"])
+        self.assertIn("may belong to a database: ./data/db-wal, ./data/meta", said)
         self.assertIn("deployment/app restarted", said)
         self.assertCountEqual(shell(app, "app", "grep -r . /c /d /l").splitlines(), [
             "/c/mine:1", "/c/theirs:app", "/c/both:app", "/c/gone:0", "/c/sub dir/né w:1", "/d/db:app", "/d/meta:0", "/l/new:1"])

@@ -2,6 +2,7 @@
 //!
 //! The files are converted with and without the copies, and only the difference is applied. No other edit is deployed.
 
+use std::collections::BTreeSet;
 use std::path::Path;
 use std::time::Duration;
 
@@ -18,7 +19,7 @@ use skein_deploy::compose::plan::{self, Action, Plan};
 use skein_deploy::compose::source::{self, Disk};
 use skein_deploy::compose::up::Run;
 use skein_deploy::compose::wait::{self, Goal};
-use skein_deploy::compose::{lifecycle, objects, record, updates, writers};
+use skein_deploy::compose::{lifecycle, objects, record, stale, updates, writers};
 use skein_io::safe_fs;
 use skein_io::task;
 use skein_object::replication::PREFIX;
@@ -30,6 +31,7 @@ use super::super::args::Up;
 use super::super::session::Session;
 use super::super::up;
 use super::binds::{self, Root};
+use super::gain::Outlook;
 
 /// The time that the services get to start on their copies.
 const START_TIMEOUT: Duration = Duration::from_secs(600);
@@ -55,8 +57,17 @@ impl<'a> Migration<'a> {
         adopt::inspect(&session.client, &docker, &mut run.selection.project, &run.survey.contents, false).await?;
         run.keep_unchanged().await?;
         let before = run.selection.convert(&run.target)?;
-        let roots = binds::judge(namespace, &docker, &run.selection.project, &before, &node).await;
-        run.target.paths_to_copy = roots.iter().filter(|it| it.verdict.is_ok()).map(|it| it.shown.clone()).collect();
+        let mut roots = binds::judge(namespace, &docker, &run.selection.project, &before, &node).await;
+        run.target.paths_to_copy = accepted(&roots);
+        let at_best = run.selection.convert(&run.target)?;
+        let outlook =
+            Outlook { project: &run.selection.project, conversion: &at_best, survey: &run.survey, node: &node };
+        for root in roots.iter_mut().filter(|it| it.verdict.is_ok()) {
+            if let Some(obstacle) = outlook.obstacle(root) {
+                root.verdict = Err(anyhow!("a volume would buy no failover, since {obstacle}"));
+            }
+        }
+        run.target.paths_to_copy = accepted(&roots);
         let mut conversion = run.selection.convert(&run.target)?;
         conversion.imports.retain(|import| !before.imports.contains(import));
         for root in roots.iter().filter(|it| it.verdict.is_ok()) {
@@ -102,8 +113,8 @@ impl<'a> Migration<'a> {
         }
         if self.has_work() {
             effects.push(format!("These services start again: {}.", self.services().join(", ")));
-            let cost = "The originals stay, but no longer get the app's writes. The app sees your edits there after \
-                        `agent compose up`.";
+            let cost = "The originals stay, but no longer get the app's writes; a note beside each says so. The app sees \
+                        your edits there after `agent compose up` or `restart`, but not after a reload.";
             plan.warnings.push(cost.into());
         }
         if self.conversion.objects.iter().any(updates::rolls_back) {
@@ -133,6 +144,7 @@ impl<'a> Migration<'a> {
                 .with_context(|| format!("{error:#}; the services stay stopped until `agent compose up`"))?;
             return Err(error.context("the services are back on their host paths"));
         }
+        stale::mark(&self.run, &self.conversion).await;
         let host_paths = target.remember(&selection.project, &self.conversion);
         self.run.apply(&plan, &host_paths).await.context("the copies are complete: run `agent compose up`")?;
         // A signal's handler is never removed.
@@ -202,6 +214,10 @@ impl<'a> Migration<'a> {
     fn services(&self) -> Vec<String> {
         self.conversion.objects.iter().flat_map(objects::members).map(|member| member.1).collect()
     }
+}
+
+fn accepted(roots: &[Root]) -> BTreeSet<String> {
+    roots.iter().filter(|it| it.verdict.is_ok()).map(|it| it.shown.clone()).collect()
 }
 
 async fn is_deployed_from_here(session: &Session, namespace: &Namespace<'_>) -> anyhow::Result<bool> {

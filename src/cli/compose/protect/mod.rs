@@ -6,6 +6,7 @@
 
 mod binds;
 mod copy;
+mod gain;
 mod lines;
 
 use std::path::PathBuf;

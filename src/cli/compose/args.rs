@@ -10,7 +10,7 @@ pub struct Args {
     /// The flags that choose the project.
     #[command(flatten)]
     pub project: ProjectArgs,
-    /// Show what `up` or `down` would change, and change nothing
+    /// Show what `up`, `down` or `eject` would change, and change nothing
     #[arg(long, global = true)]
     pub dry_run: bool,
     /// When to colour the prefixes of logs
@@ -67,6 +67,11 @@ pub enum Command {
     Up(Up),
     /// Remove the project's services; their data stays unless you pass -v
     Down(Down),
+    /// Hand the project back to this machine's Docker, with its present data and images
+    ///
+    /// Shows a plan, stops the services, sets Docker's old data aside, and puts verified copies in its place. Then
+    /// `docker compose up -d` starts the project. It can be interrupted and repeated.
+    Eject(super::eject::Eject),
     /// List the project's containers
     Ps(Ps),
     /// Show the output of the project's containers

@@ -10,6 +10,7 @@ mod ca;
 mod commands;
 mod config;
 mod cp;
+mod eject;
 mod exec;
 mod logs;
 mod ls;
@@ -67,11 +68,13 @@ fn connect(args: &Args, options: Options, settings_file: Option<PathBuf>) -> any
 }
 
 async fn dispatch(session: &Session, command: &Command) -> anyhow::Result<u8> {
-    let is_harmless = matches!(command, Command::Up(_) | Command::Down(_) | Command::Ps(_) | Command::Logs(_));
-    ensure!(!session.dry_run || is_harmless, "--dry-run works only with up and down");
+    let is_harmless =
+        matches!(command, Command::Up(_) | Command::Down(_) | Command::Eject(_) | Command::Ps(_) | Command::Logs(_));
+    ensure!(!session.dry_run || is_harmless, "--dry-run works only with up, down and eject");
     match command {
         Command::Up(args) => up::run(session, args).await,
         Command::Run(args) => run::run(session, args).await,
+        Command::Eject(args) => Box::pin(eject::run(session, args)).await.map(|()| 0),
         Command::Ls(args) => ls::run(&session.client, args).await.map(|()| 0),
         Command::Pull(args) => commands::run_pull(session, args).await.map(|()| 0),
         Command::Build(args) => up::build(session, args).await.map(|()| 0),
@@ -97,6 +100,7 @@ async fn dispatch_by_name(session: &Session, command: &Command) -> anyhow::Resul
         Command::Start(args) => commands::run_start(namespace, project, args).await?,
         Command::Up(_)
         | Command::Run(_)
+        | Command::Eject(_)
         | Command::Ls(_)
         | Command::Pull(_)
         | Command::Build(_)

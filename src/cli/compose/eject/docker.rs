@@ -17,13 +17,13 @@ use skein_deploy::compose::report;
 use skein_object::text::{quote, string};
 use skein_object::typed::Entries;
 use skein_runtime::docker::local::escape;
+use skein_runtime::docker::local::others::{NUMBER, SERVICE};
 
 use super::Context;
 use super::claims::User;
 use super::plan::Plan;
 use crate::compose::adopt::containers::{self, Container, PROJECT};
 
-const NUMBER: &str = "com.docker.compose.container-number";
 /// Compose ignores a container without this label, and recreates one with a wrong value.
 const CONFIG_HASH: &str = "com.docker.compose.config-hash";
 const PLACEHOLDER_HASH: &str = "ejected";
@@ -218,7 +218,7 @@ async fn create_placeholder(
     let Slot { service, number } = slot;
     let labels = json!({
         PROJECT: plan.project.name,
-        "com.docker.compose.service": service,
+        SERVICE: service,
         "com.docker.compose.oneoff": "False",
         CONFIG_HASH: PLACEHOLDER_HASH,
         NUMBER: number.to_string(),

@@ -4,12 +4,14 @@ use std::path::{Path, PathBuf};
 
 use indicatif::BinaryBytes;
 
+use skein_app::border::Guard;
 use skein_app::loss::Loss;
 use skein_base::time::Wall;
 use skein_compose::Project;
 use skein_compose::convert::Origin;
 use skein_deploy::compose::{floating, objects, report};
 use skein_deploy::trash::undelete_command;
+use skein_object::keys;
 use skein_object::text::printable;
 use skein_object::typed::Metadata;
 use skein_volume_manager::directory::Destination;
@@ -131,6 +133,13 @@ impl Plan {
         for path in self.project.relative_binds.iter().filter(|path| !path.exists() && !is_filled(path)) {
             report::warn(&format!("{path:?} does not exist here, so Docker will mount an empty folder"));
         }
+        let guard = cx.survey.namespace.as_ref().and_then(|it| objects::annotation(it, keys::COMPOSE_GUARD));
+        let guard = guard.and_then(|it| serde_json::from_str::<Guard>(it).ok());
+        if let Some(Guard { node, .. }) = guard.filter(|it| it.node != cx.node) {
+            report::warn(&format!(
+                "the Docker of {node} keeps the project's old data, and can start on it again: remove it there"
+            ));
+        }
         if floating::recall(&cx.survey.contents).floats {
             report::warn("the floating address goes: clients and port forwards have to use this machine's address");
         }
@@ -168,7 +177,7 @@ impl Plan {
             losses.push(Loss::permanent("what Docker's containers wrote after the cluster got the volumes").note(note));
         }
         if !self.outdated.is_empty() {
-            let names = Vec::from_iter(self.outdated.iter().map(Container::name)).join(", ");
+            let names = Vec::from_iter(self.outdated.iter().map(Container::original_name)).join(", ");
             losses.push(Loss::permanent(format!("Docker's old containers {names}, but not their volumes")));
         }
         losses

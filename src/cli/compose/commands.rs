@@ -14,7 +14,7 @@ use skein_deploy::compose::selection::Selection;
 use skein_deploy::compose::snapshot::Snapshot;
 use skein_deploy::compose::target::Survey;
 use skein_deploy::compose::wait::{self, Goal};
-use skein_deploy::compose::{objects, preflight, remember, report, sidecars, source, updates};
+use skein_deploy::compose::{edits, objects, preflight, remember, report, sidecars, source, updates};
 
 use super::adopt::{guard, pins};
 use super::args::{Down, Pull, Restart, Start, Stop};
@@ -72,21 +72,36 @@ pub async fn run_stop(namespace: &Namespace<'_>, project: Option<&Project>, args
 }
 
 /// Runs `start`.
-pub async fn run_start(namespace: &Namespace<'_>, project: Option<&Project>, args: &Start) -> anyhow::Result<()> {
+pub async fn run_start(
+    session: &Session,
+    namespace: &Namespace<'_>,
+    project: Option<&Project>,
+    args: &Start,
+) -> anyhow::Result<()> {
     let snapshot = Snapshot::read(namespace).await?;
     let services = snapshot.select(&args.services, project)?;
+    let mut workloads = Vec::new();
     for workload in start_order(namespace, &snapshot, &services)? {
         let has_exited = snapshot.containers(workload).iter().any(|container| container.has_exited());
         if objects::is_stopped(workload) || has_exited && !updates::is_unsettled(namespace, workload).await {
-            restart(namespace, workload).await?;
+            workloads.push(workload);
         }
+    }
+    edits::restart::send(namespace, &session.options, project, &workloads).await?;
+    for workload in workloads {
+        restart(namespace, workload).await?;
     }
     let goals = wait::goals(project, &services, if args.wait.wait { Goal::Healthy } else { Goal::Started });
     wait::until(namespace, &goals, seconds(args.wait.wait_timeout)).await
 }
 
 /// Runs `restart`.
-pub async fn run_restart(namespace: &Namespace<'_>, project: Option<&Project>, args: &Restart) -> anyhow::Result<()> {
+pub async fn run_restart(
+    session: &Session,
+    namespace: &Namespace<'_>,
+    project: Option<&Project>,
+    args: &Restart,
+) -> anyhow::Result<()> {
     let snapshot = Snapshot::read(namespace).await?;
     let mut services = snapshot.select(&args.stop.services, project)?;
     if let Some(project) = project.filter(|_| !args.no_deps) {
@@ -100,6 +115,7 @@ pub async fn run_restart(namespace: &Namespace<'_>, project: Option<&Project>, a
     }
     crate::prompt::consent(Operation::ComposeRestart, &losses, args.yes)?;
     preflight::restart(namespace, &snapshot, &workloads).await?;
+    edits::restart::send(namespace, &session.options, project, &workloads).await?;
     for workload in &workloads {
         restart(namespace, workload).await?;
         report::progress(&format!("{} restarted", objects::title(workload)));

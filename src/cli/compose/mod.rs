@@ -95,9 +95,9 @@ async fn dispatch_by_name(session: &Session, command: &Command) -> anyhow::Resul
         Command::Logs(args) => logs::run(namespace, project, args, session.colour).await?,
         Command::Acknowledge => adopt::guard::acknowledge(namespace).await?,
         Command::Ca => ca::run(namespace).await?,
-        Command::Restart(args) => commands::run_restart(namespace, project, args).await?,
+        Command::Restart(args) => commands::run_restart(session, namespace, project, args).await?,
         Command::Stop(args) => commands::run_stop(namespace, project, args).await?,
-        Command::Start(args) => commands::run_start(namespace, project, args).await?,
+        Command::Start(args) => commands::run_start(session, namespace, project, args).await?,
         Command::Up(_)
         | Command::Run(_)
         | Command::Eject(_)

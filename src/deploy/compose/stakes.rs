@@ -152,7 +152,8 @@ fn outcome<'a>(run: &'a Run<'_>, wanted: &Wanted<'_>, plan: &Plan<'a>) -> Outcom
 /// Warns if a volume that `plan` starts has deleted data in the trash.
 pub(super) async fn warn_of_deleted(run: &Run<'_>, plan: &Plan<'_>) {
     let created = Vec::from_iter(plan.steps.iter().filter(|it| it.existing.is_none()).map(|it| it.wanted));
-    if !created.iter().any(|it| objects::kind(it) == CLAIM.1 || objects::is_workload(it)) {
+    // An adoption brings Docker's data, which is newer than the copies that an `eject` has left in the trash.
+    if run.flags.adopt || !created.iter().any(|it| objects::kind(it) == CLAIM.1 || objects::is_workload(it)) {
         return;
     }
     // The data is safe either way, so a failure must not stop the project from starting.

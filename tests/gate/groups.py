@@ -196,6 +196,7 @@ ALWAYS_RUN = "core:power"
 @functools.cache
 def long_parts(seed: int) -> dict[str, list[Job]]:
     return {
+        "eject": modules("eject", lane=Lane.ALONE),
         "apps": modules("apps evidence protect members pairing move replica_images app_names compose_docker first_week first_week_home", lane=Lane.ALONE),
         "git": modules("git git_access git_compose git_fleet git_manifests git_remotes git_secrets ui_editor stale", lane=Lane.ALONE),
         "month": modules("preflight month", lane=Lane.ALONE),

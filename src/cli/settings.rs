@@ -20,7 +20,7 @@ pub enum Command {
     /// lan-addresses, acme and cloud-provider take the same values as the flags of `agent up`. trusted-proxies takes
     /// addresses, ranges and pods:NAMESPACE, separated by commas; default-certificate a Secret as NAMESPACE/NAME;
     /// compression, image-prefetch and grant-all on or off; cert-manager-issuers NAME=acme or NAME=cluster, separated by
-    /// commas.
+    /// commas. ipv6-ports takes new, all or off: all also opens older published ports and the gateway on IPv6.
     Set {
         /// The setting's name
         #[arg(value_parser = setting())]
@@ -72,6 +72,13 @@ pub fn run(agent: &Agent, command: &Command) -> anyhow::Result<()> {
         }
     })?;
     println!("{} is {}", setting.name(), if value.is_empty() { "unset" } else { &value });
+    if setting == Setting::Ipv6Ports && value == "all" {
+        eprintln!(
+            "note: published ports and the gateway now answer on IPv6, where a host behind NAT may be public. The \
+             clients of a published port appear as addresses from 240.0.0.0/4. A port that a file binds to 0.0.0.0 \
+             closes again with its project's next `agent compose up`, if the last one was by an older release."
+        );
+    }
     Ok(())
 }
 

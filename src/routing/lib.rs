@@ -14,7 +14,7 @@
 //!
 //! - [`skein_gateway`]: Ingresses and the Gateway API.
 //! - [`policy`]: NetworkPolicies. [`machine`]: host ports and LAN addresses.
-//! - [`published`]: the ports of Compose projects.
+//! - [`published`]: the ports of Compose projects. [`ipv6`]: the ports that also answer there.
 //! - [`networks`]: names by network, and ClusterIPs that forward every port.
 //! - [`status`] (leader only): load balancer [`addresses`], statuses and scale-to-zero ([`sleep`]).
 //! - [`standby`]: pods whose agent is unreachable. [`writers`] and [`fence`]: fencing of pods whose volume has failed
@@ -38,6 +38,7 @@ mod endpoints;
 pub mod fence;
 pub mod grants;
 pub mod host_listeners;
+pub mod ipv6;
 pub mod kube_dns;
 pub mod lan;
 pub mod lookup;

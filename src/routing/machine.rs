@@ -22,6 +22,7 @@ use skein_topology::pool::Pool;
 use skein_topology::roles::LEADER;
 
 use super::fence::Freshness;
+use super::ipv6;
 use super::lan::Fitness;
 use super::port_claims::{self, PortClaim};
 use super::routes::{Backends, Routes};
@@ -63,6 +64,12 @@ pub struct Machine {
     /// Whether this node forwards only what is published.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub is_public: bool,
+    /// Which ports answer on IPv6.
+    #[serde(default)]
+    pub ipv6: ipv6::Scope,
+    /// The nodes whose pods do not see the addresses of a published port's clients.
+    #[serde(default, skip_serializing_if = "BTreeSet::is_empty")]
+    pub hiding_clients: BTreeSet<String>,
 }
 
 impl Machine {
@@ -83,6 +90,12 @@ impl Machine {
             claims: port_claims::on_node(reader, node),
             pool: if me.is_some_and(|me| me.excluded) { Pool::default() } else { pool },
             is_public: publish::is_restricted(reader, node),
+            ipv6: ipv6::Scope::of(reader),
+            hiding_clients: members
+                .iter()
+                .filter(|member| members::hides_clients(member.annotation(keys::DATA_PATH).or(Some(""))))
+                .map(|member| member.name.clone())
+                .collect(),
             visible_nodes: members.iter().filter(|member| member.is_reachable).count(),
             outranks_lost_neighbour: peers.clone().any(is_lost_neighbour)
                 && reader.get(&kinds::LEASE, NODE_LEASES, LEADER).is_some(),

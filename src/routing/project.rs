@@ -15,6 +15,7 @@ use skein_topology::listen::{Endpoint, Listen};
 
 use super::addresses;
 use super::config::Config;
+use super::ipv6::Choice;
 use super::routes::{Backends, Name};
 
 /// Kubernetes' default for `sessionAffinityConfig.clientIP.timeoutSeconds`: three hours.
@@ -98,7 +99,8 @@ impl View<'_> {
     fn outside(&self, port: &ServicePort, inside: Listen) -> Vec<(Listen, Arc<Backends>)> {
         let (protocol, at) = inside.parts();
         let local = is_local(self.spec.external_traffic_policy.as_ref());
-        let backends = || Backends { inside: local.then_some(inside), ..self.backends(port, protocol, local) };
+        let ipv6 = Choice::of(self.service, port);
+        let backends = || Backends { inside: local.then_some(inside), ipv6, ..self.backends(port, protocol, local) };
         let outer = |text: &String| Some(Listen::outside(protocol, Some(self.routable(text)?), at.port()));
         let node_port = port_number(port.node_port).map(|port| Listen::Node { protocol, port });
         let open = node_port.into_iter().chain(self.spec.external_ips.iter().flatten().filter_map(outer));
@@ -120,11 +122,9 @@ impl View<'_> {
         };
         let ranges = self.spec.load_balancer_source_ranges.as_ref().filter(|ranges| !ranges.is_empty());
         let sources = || ranges.map(|ranges| ranges.iter().filter_map(|range| range.trim().parse().ok()).collect());
-        listeners.extend(
-            balanced
-                .into_iter()
-                .map(|listen| (listen, Arc::new(Backends { sources: sources(), on_nodes, ..backends() }))),
-        );
+        let ipv6_sources = || ranges.into_iter().flatten().filter_map(|range| range.trim().parse().ok()).collect();
+        let restricted = || Backends { sources: sources(), ipv6_sources: ipv6_sources(), on_nodes, ..backends() };
+        listeners.extend(balanced.into_iter().map(|listen| (listen, Arc::new(restricted()))));
         listeners
     }
 

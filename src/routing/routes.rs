@@ -5,12 +5,13 @@ use std::net::Ipv4Addr;
 use std::sync::Arc;
 
 use imbl::OrdMap;
-use ipnet::Ipv4Net;
+use ipnet::{Ipv4Net, Ipv6Net};
 use serde::{Deserialize, Serialize};
 
 use skein_gateway::GatewayConfig;
 use skein_topology::listen::{Endpoint, Listen};
 
+use super::ipv6::Choice;
 use super::machine::Machine;
 use super::networks::Networks;
 use super::policy::Policy;
@@ -88,6 +89,12 @@ pub struct Backends {
     pub inside: Option<Listen>,
     /// Allowed clients from `loadBalancerSourceRanges`. `None` allows all.
     pub sources: Option<Vec<Ipv4Net>>,
+    /// The allowed IPv6 clients, if `sources` restricts any.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub ipv6_sources: Vec<Ipv6Net>,
+    /// Whether a port on all of a node's addresses answers on IPv6.
+    #[serde(default)]
+    pub ipv6: Choice,
     /// Whether to pass the client's address to pods with the PROXY protocol.
     pub proxy_protocol: bool,
     /// Whether the Service scales to zero, in which case clients wait for its pods to start.

@@ -51,11 +51,13 @@ pub enum Setting {
     GrantAll,
     /// The built-in issuer for each issuer of cert-manager, as in `letsencrypt=acme,shop/ca=cluster`.
     CertManagerIssuers,
+    /// Which ports answer on IPv6: `new`, `all` or `off`.
+    Ipv6Ports,
 }
 
 impl Setting {
     /// All settings.
-    pub const ALL: [Self; 9] = [
+    pub const ALL: [Self; 10] = [
         Self::LanAddresses,
         Self::Acme,
         Self::CloudProvider,
@@ -65,6 +67,7 @@ impl Setting {
         Self::ImagePrefetch,
         Self::GrantAll,
         Self::CertManagerIssuers,
+        Self::Ipv6Ports,
     ];
     /// The settings that are also flags of `agent up`.
     const FLAGS: [Self; 3] = [Self::LanAddresses, Self::Acme, Self::CloudProvider];
@@ -81,6 +84,7 @@ impl Setting {
             Self::ImagePrefetch => keys::IMAGE_PREFETCH,
             Self::GrantAll => keys::GRANT_ALL,
             Self::CertManagerIssuers => keys::CERT_MANAGER_ISSUERS,
+            Self::Ipv6Ports => keys::IPV6_PORTS,
         }
     }
 
@@ -110,6 +114,8 @@ impl Setting {
             Self::ImagePrefetch | Self::GrantAll if matches!(value, "on" | "true") => Ok("on"),
             Self::Compression | Self::ImagePrefetch | Self::GrantAll if matches!(value, "off" | "false") => Ok("off"),
             Self::Compression | Self::ImagePrefetch | Self::GrantAll => Err("expected on or off"),
+            Self::Ipv6Ports if matches!(value, "new" | "all" | "off") => Ok(value),
+            Self::Ipv6Ports => Err("expected new, all or off"),
         };
         checked.map(str::to_owned).map_err(invalid)
     }

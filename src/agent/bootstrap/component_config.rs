@@ -162,6 +162,7 @@ fn proxy_config(config: &Config, boot: &BootState) -> proxy::Config {
         exits,
         drain: DRAIN_TIMEOUT,
         reserved: vec![config.api_port, config.mesh_port],
+        allows_ipv6: config.allows_ipv6,
         node: config.node_name.clone(),
         pods: config.pods,
         own_pods: boot.identity.pod_range,

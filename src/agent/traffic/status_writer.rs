@@ -168,7 +168,10 @@ fn error_events(node: &Entry, errors: &ApplyErrors) -> Vec<Note> {
     let closed = errors.closed.iter().take(MAX_CLOSED_PORTS);
     let closed =
         closed.map(|(listen, why)| warning(node, "PortUnavailable", format!("failed to open {listen}: {why}")));
-    closed.chain(errors.firewall.clone().map(|why| warning(node, "FirewallFailed", why))).collect()
+    let on_ipv6 = errors.closed_on_ipv6.iter().take(MAX_CLOSED_PORTS);
+    let on_ipv6 = on_ipv6
+        .map(|(listen, why)| warning(node, "Ipv6PortUnavailable", format!("failed to open {listen} on IPv6: {why}")));
+    closed.chain(on_ipv6).chain(errors.firewall.clone().map(|why| warning(node, "FirewallFailed", why))).collect()
 }
 
 /// Returns an Event for each route whose backend or `auth-url` the data path has refused to dial or failed to start TLS

@@ -124,6 +124,11 @@ impl<'a> Command<'a> {
         let project = &mut run.selection.project;
         let adoption = adopt::inspect(&session.client, &docker, project, &run.survey.contents, args.adopt).await?;
         adoption.warn_of_neighbours(&docker, group).await?;
+        if let Some(ports) = run.target.ipv6.as_mut().filter(|_| args.adopt) {
+            for container in adopt::containers::find(&docker, &project.name).await? {
+                skein_deploy::compose::ipv6::adopt(ports, container.view());
+            }
+        }
         Ok(Self { session, args, docker, adoption, group, exit_code: 0 })
     }
 }

@@ -32,7 +32,7 @@ mod yaml;
 
 pub use assemble::convert;
 pub use conversion::{Bind, Claim, Conversion, Converted, Import, Origin, WorkloadKind};
-pub use network::check_ports;
+pub use network::{Ipv6Ports, check_ports};
 pub use settings::default_replication;
 #[cfg(test)]
 pub(crate) use settings::is_setting;

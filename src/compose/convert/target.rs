@@ -13,6 +13,7 @@ use skein_object::keys;
 use skein_object::typed::{Claim, Data, Object, Workload};
 
 use super::names::{SALT, digest};
+use super::network::Ipv6Ports;
 use super::value::{entries, text};
 
 /// The place where a project is to run. The default is a laptop that knows nothing about the cluster.
@@ -62,6 +63,8 @@ pub struct Target {
     pub lan_range: Option<Vec<Ipv4Addr>>,
     /// The nodes whose pods do not see the addresses of a published port's clients.
     pub hiding_clients: Vec<String>,
+    /// The state of the published ports on IPv6. If it is not known, none is opened there.
+    pub ipv6: Option<Ipv6Ports>,
     /// The earlier decisions of `agent protect`.
     pub protection: Protection,
     /// The host paths that `agent protect` now turns into claims, as the file writes them.

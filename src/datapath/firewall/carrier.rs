@@ -4,15 +4,17 @@
 //! into the socket's priority. The table joins the two again. Replies thus return to a local address, which needs
 //! neither policy routing nor the packet mark, for which VPNs and other firewalls compete. If the table is missing, the
 //! pod sees the reserved address, which is in no allow list.
+//!
+//! The next /8 holds the addresses under which IPv6 clients appear. They need no translation.
 
-use std::net::Ipv4Addr;
+use std::net::{Ipv4Addr, Ipv6Addr};
 
 use ipnet::Ipv4Net;
 
 /// The upper half of the priority, which `tc` reads as the handle of a queueing discipline.
 const HANDLE: i32 = 0x534b;
 
-/// The /8 from which the proxy dials on behalf of clients outside the cluster.
+/// The /7 from which the proxy dials on behalf of clients outside the cluster.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Carrier(u8);
 
@@ -25,13 +27,27 @@ impl Carrier {
 
     /// Returns the range, which the host must treat as local.
     pub fn range(self) -> Ipv4Net {
+        Ipv4Net::new_assert(Ipv4Addr::new(self.0, 0, 0, 0), 7)
+    }
+
+    /// Returns the part of the range that the table translates.
+    pub(super) fn translated(self) -> Ipv4Net {
         Ipv4Net::new_assert(Ipv4Addr::new(self.0, 0, 0, 0), 8)
     }
 
-    /// Returns the address and the priority of a socket that is to appear as `client`.
-    pub fn encode(self, client: Ipv4Addr) -> (Ipv4Addr, i32) {
-        let [a, b, c, d] = client.octets();
-        (Ipv4Addr::new(self.0, b, c, d), HANDLE << 16 | i32::from(a))
+    /// Returns the address under which an IPv6 client appears. Apps store it, so it must be the same on every node and
+    /// in every release.
+    pub fn stand_in(self, client: Ipv6Addr) -> Ipv4Addr {
+        let [b, c, d, ..] = *blake3::hash(&client.octets()).as_bytes();
+        Ipv4Addr::new(self.0 + 1, b, c, d)
+    }
+
+    /// Returns the address of a socket that is to appear as `client`, and its priority if it needs one.
+    pub fn encode(self, client: Ipv4Addr) -> (Ipv4Addr, Option<i32>) {
+        match client.octets() {
+            [a, ..] if a == self.0 + 1 => (client, None),
+            [a, b, c, d] => (Ipv4Addr::new(self.0, b, c, d), Some((HANDLE << 16) | i32::from(a))),
+        }
     }
 
     /// Returns the rules that restore the client's address: one for each first byte, since nft cannot combine two

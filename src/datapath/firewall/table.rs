@@ -59,6 +59,8 @@ pub struct Rules {
     pub fenced: BTreeSet<Ipv4Addr>,
     /// Whether other machines reach the cluster only through this node's listeners.
     pub is_public: bool,
+    /// The ports that answer on IPv6.
+    pub ipv6: BTreeSet<Listen>,
 }
 
 /// The DNAT destinations of a listener: pods, or one of the proxy's sockets.
@@ -103,6 +105,7 @@ pub(super) fn script(config: &Config, rules: &Rules) -> String {
         parts.push(chain("no-pods", [refusal(config), "drop".into()]));
     }
     parts.extend(config.mesh_port.map(|port| chain("mesh", mesh(config, rules, port))));
+    parts.extend(ipv6_from_pods(config, rules));
     parts.extend(policy_chains(config, rules));
     parts.extend(seal(config, rules));
     parts.extend(fence(config, rules));
@@ -139,7 +142,10 @@ fn snat_rules(Config { bridge, link, tunnel, pods, own_pods, services, .. }: &Co
     ];
     lines.extend(hairpin);
     if rules.policy.published.is_some() {
-        lines.push(format!("ip saddr {} ip daddr {own_pods} goto clients", Carrier::beside(*pods, *services).range()));
+        lines.push(format!(
+            "ip saddr {} ip daddr {own_pods} goto clients",
+            Carrier::beside(*pods, *services).translated()
+        ));
     }
     lines
 }
@@ -225,6 +231,14 @@ fn mesh(Config { bridge, tunnel, .. }: &Config, rules: &Rules, port: u16) -> Vec
         vec!["type filter hook prerouting priority -150".into(), format!("{from_pods} fib daddr type local drop")];
     lines.extend(set(&rules.nodes).map(|nodes| format!("{from_pods} ip daddr {nodes} drop")));
     lines
+}
+
+/// Blocks pods from the ports on IPv6. From a link-local address, a pod would pass for an outsider and escape its policies.
+fn ipv6_from_pods(Config { bridge, .. }: &Config, rules: &Rules) -> Option<String> {
+    let ports = rules.ipv6.iter().map(|listen| listen.parts());
+    let ports = set(ports.map(|(protocol, at)| format!("{} . {}", protocol.number(), at.port())))?;
+    let drop = format!("meta nfproto ipv6 iifname \"{bridge}\" meta l4proto . th dport {ports} drop");
+    Some(chain("ipv6-from-pods", ["type filter hook input priority -1".into(), drop]))
 }
 
 /// Drops what another machine routes into the cluster, or sends from an address that this host routes to pods.

@@ -52,6 +52,9 @@ pub(super) enum HandoverReply {
         elections: BTreeMap<Ipv4Addr, AddressElection>,
         #[serde(default)]
         fence: Fence,
+        /// The ports on IPv6, whose sockets come last, since an older successor does not read them.
+        #[serde(default)]
+        ipv6: Vec<Listen>,
     },
 }
 
@@ -64,9 +67,9 @@ impl HostResources {
                 Ok(Ok(HandoverReply::Refused)) => {
                     return Err(io::Error::other(NamespaceError::RangeTaken(setup.namespace.service_range)));
                 }
-                Ok(Ok(HandoverReply::Granted { tunnel, listeners, elections, fence })) => {
+                Ok(Ok(HandoverReply::Granted { tunnel, listeners, elections, fence, ipv6 })) => {
                     return Ok((
-                        Self::inherit(setup, &other, tunnel, listeners, Lan::of(elections), fence).await?,
+                        Self::inherit(setup, &other, tunnel, [listeners, ipv6], Lan::of(elections), fence).await?,
                         Some(other),
                     ));
                 }
@@ -84,7 +87,7 @@ impl HostResources {
         setup: &Setup,
         other: &UnixStream,
         has_tunnel: bool,
-        listeners: Vec<Listen>,
+        listeners: [Vec<Listen>; 2],
         lan: Lan,
         fence: Fence,
     ) -> io::Result<Self> {
@@ -92,15 +95,18 @@ impl HostResources {
         let namespace =
             Namespace::enter(setup.namespace.clone(), receive_file(other).await?).await.map_err(io::Error::other)?;
         let tunnel = open_tunnel(setup, if has_tunnel { Some(receive_file(other).await?) } else { None }).await;
-        let mut sockets = BTreeMap::new();
-        for listen in listeners {
-            sockets.insert(listen, receive_file(other).await?);
+        let mut sockets = [BTreeMap::new(), BTreeMap::new()];
+        for (of_family, listeners) in sockets.iter_mut().zip(listeners) {
+            for listen in listeners {
+                of_family.insert(listen, receive_file(other).await?);
+            }
         }
+        let [ipv4, ipv6] = sockets;
         Ok(Self {
             control,
             namespace,
             tunnel,
-            sockets: Arc::new(Sockets::inherit(sockets)),
+            sockets: Arc::new(Sockets::inherit(ipv4, ipv6)),
             lan,
             fencer: Arc::new(Fencer::new(fence)),
         })
@@ -111,8 +117,10 @@ impl HostResources {
         let sockets = self.sockets.all();
         let (tunnel, listeners) = (self.tunnel.is_some(), sockets.keys().copied().collect());
         let fence = self.fencer.state().clone();
-        send(&mut successor, &HandoverReply::Granted { tunnel, listeners, elections: self.lan.elections(), fence })
-            .await?;
+        let ipv6_sockets = self.sockets.all_ipv6();
+        let ipv6 = ipv6_sockets.keys().copied().collect();
+        let elections = self.lan.elections();
+        send(&mut successor, &HandoverReply::Granted { tunnel, listeners, elections, fence, ipv6 }).await?;
         send_file(&successor, &self.control).await?;
         send_file(&successor, &self.namespace.file().await?).await?;
         if let Some(tunnel) = &self.tunnel {
@@ -120,6 +128,12 @@ impl HostResources {
         }
         for socket in sockets.values() {
             send_file(&successor, socket).await?;
+        }
+        for socket in ipv6_sockets.values() {
+            // An older successor lets the buffer fill up, or has closed the connection after its byte.
+            if !matches!(timeout(HANDOVER_TIMEOUT, send_file(&successor, socket)).await, Ok(Ok(()))) {
+                break;
+            }
         }
         successor.read_u8().await.map(drop)
     }

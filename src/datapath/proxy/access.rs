@@ -2,7 +2,7 @@
 
 use std::collections::BTreeSet;
 use std::io;
-use std::net::{Ipv4Addr, SocketAddr, SocketAddrV4};
+use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr, SocketAddrV4, SocketAddrV6};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 
@@ -25,6 +25,22 @@ pub(super) struct Client {
     pub to: SocketAddrV4,
     /// The address by which policies identify the client.
     pub identity: Ipv4Addr,
+    /// The real addresses of an IPv6 client, for which `from` and `to` only stand in.
+    pub ipv6: Option<Ipv6Client>,
+}
+
+/// The two ends of an IPv6 client's connection.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub(super) struct Ipv6Client {
+    pub from: SocketAddrV6,
+    pub to: Ipv6Addr,
+}
+
+impl Client {
+    /// Returns the client's real address.
+    pub fn address(&self) -> IpAddr {
+        self.ipv6.map_or(IpAddr::V4(*self.from.ip()), |ipv6| IpAddr::V6(*ipv6.from.ip()))
+    }
 }
 
 /// The node that makes a call.
@@ -128,12 +144,32 @@ impl Access {
     }
 
     /// Identifies the client of a connection from `from` to `to`.
-    pub fn client(&self, from: SocketAddrV4, to: SocketAddrV4) -> Client {
+    pub fn client(&self, from: SocketAddr, to: SocketAddr) -> Client {
+        if let (SocketAddr::V6(from), SocketAddr::V6(to)) = (from, to) {
+            return self.ipv6_client(from, to);
+        }
+        let (from, to) = (v4(from), v4(to));
         let address = *from.ip();
         let is_host = address.is_loopback()
             || [Some(*to.ip()), self.link, self.own_pods.hosts().next(), self.routes_rx.borrow().machine.address]
                 .contains(&Some(address));
-        Client { from, to, identity: if is_host { self.own_pods.network() } else { address } }
+        Client { from, to, identity: if is_host { self.own_pods.network() } else { address }, ipv6: None }
+    }
+
+    fn ipv6_client(&self, from: SocketAddrV6, to: SocketAddrV6) -> Client {
+        let stand_in = self.carrier().stand_in(*from.ip());
+        let is_host = from.ip().is_loopback() || from.ip() == to.ip();
+        let own = self.routes_rx.borrow().machine.address.unwrap_or(Ipv4Addr::UNSPECIFIED);
+        Client {
+            from: SocketAddrV4::new(stand_in, from.port()),
+            to: SocketAddrV4::new(own, to.port()),
+            identity: if is_host { self.own_pods.network() } else { stand_in },
+            ipv6: Some(Ipv6Client { from, to: *to.ip() }),
+        }
+    }
+
+    fn carrier(&self) -> Carrier {
+        Carrier::beside(self.pods, self.services.unwrap_or(self.pods))
     }
 
     pub fn check(&self, protocol: Protocol, identity: Ipv4Addr, to: SocketAddrV4) -> io::Result<()> {
@@ -153,8 +189,7 @@ impl Access {
         let is_shown = !is_special
             && self.use_carrier.load(Ordering::Relaxed)
             && self.routes_rx.borrow().policy.is_published(protocol, to);
-        let (address, priority) = Carrier::beside(self.pods, self.services?).encode(client);
-        is_shown.then_some((address, Some(priority)))
+        is_shown.then(|| self.carrier().encode(client))
     }
 
     pub async fn tcp(&self, origin: Origin, to: SocketAddrV4) -> io::Result<TcpStream> {
@@ -184,7 +219,7 @@ impl Access {
     }
 }
 
-/// Converts to an IPv4 socket address. All of the proxy's sockets are IPv4.
+/// Converts the address of an IPv4 socket.
 pub(super) fn v4(address: SocketAddr) -> SocketAddrV4 {
     match address {
         SocketAddr::V4(address) => address,

@@ -2,18 +2,18 @@
 
 use std::cell::RefCell;
 use std::io;
-use std::net::{Ipv4Addr, SocketAddrV4};
+use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr};
 use std::os::fd::AsRawFd;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 
-use nix::libc::{in_addr, in_pktinfo};
-use nix::sys::socket::{ControlMessage, ControlMessageOwned, MsgFlags, SockaddrIn, recvmsg, sendmsg};
+use nix::libc::{in_addr, in_pktinfo, in6_addr, in6_pktinfo};
+use nix::sys::socket::{ControlMessage, ControlMessageOwned, MsgFlags, SockaddrStorage, recvmsg, sendmsg};
 use tokio::io::{AsyncRead, AsyncReadExt, AsyncWrite, AsyncWriteExt, Interest};
 use tokio::net::UdpSocket;
 use tokio::time::sleep;
 
-use super::access::Client;
+use super::access::{Client, Ipv6Client};
 use super::target::now;
 
 /// Buffer size, larger than any UDP datagram.
@@ -25,27 +25,42 @@ thread_local! {
 }
 
 /// Receives a datagram on a listener. Returns the sender, the local address that it was sent to, and the payload.
-pub(super) fn accept(listener: &UdpSocket) -> io::Result<(SocketAddrV4, Ipv4Addr, Vec<u8>)> {
+pub(super) fn accept(listener: &UdpSocket) -> io::Result<(SocketAddr, IpAddr, Vec<u8>)> {
     BUFFER.with_borrow_mut(|buffer| {
-        let (mut space, mut control) = ([io::IoSliceMut::new(buffer)], nix::cmsg_space!(in_pktinfo));
-        let got = recvmsg::<SockaddrIn>(listener.as_raw_fd(), &mut space, Some(&mut control), MsgFlags::empty())?;
+        let (mut space, mut control) = ([io::IoSliceMut::new(buffer)], nix::cmsg_space!(in6_pktinfo));
+        let got = recvmsg::<SockaddrStorage>(listener.as_raw_fd(), &mut space, Some(&mut control), MsgFlags::empty())?;
         let to = match got.cmsgs()?.next() {
-            Some(ControlMessageOwned::Ipv4PacketInfo(info)) => u32::from_be(info.ipi_spec_dst.s_addr).into(),
-            _ => Ipv4Addr::UNSPECIFIED,
+            Some(ControlMessageOwned::Ipv4PacketInfo(info)) => {
+                IpAddr::V4(u32::from_be(info.ipi_spec_dst.s_addr).into())
+            }
+            Some(ControlMessageOwned::Ipv6PacketInfo(info)) => IpAddr::from(info.ipi6_addr.s6_addr),
+            _ => Ipv4Addr::UNSPECIFIED.into(),
         };
-        let (from, length) = (got.address.ok_or(io::ErrorKind::InvalidData)?, got.bytes);
-        Ok((from.into(), to, buffer[..length].to_vec()))
+        let sender = got.address.ok_or(io::ErrorKind::InvalidData)?;
+        let ipv4 = sender.as_sockaddr_in().map(|it| SocketAddr::V4((*it).into()));
+        let from = ipv4.or_else(|| sender.as_sockaddr_in6().map(|it| SocketAddr::V6((*it).into())));
+        let length = got.bytes;
+        Ok((from.ok_or(io::ErrorKind::InvalidData)?, to, buffer[..length].to_vec()))
     })
 }
 
 /// Replies to a client from the address that it sent to, since it accepts no other source.
 pub(super) async fn reply(listener: &UdpSocket, client: Client, datagram: &[u8]) {
-    let ipi_spec_dst = in_addr { s_addr: client.to.ip().to_bits().to_be() };
-    let (info, to) =
-        (in_pktinfo { ipi_ifindex: 0, ipi_spec_dst, ipi_addr: in_addr { s_addr: 0 } }, SockaddrIn::from(client.from));
-    let send = || {
-        let control = [ControlMessage::Ipv4PacketInfo(&info)];
-        Ok(sendmsg(listener.as_raw_fd(), &[io::IoSlice::new(datagram)], &control, MsgFlags::empty(), Some(&to))?)
+    let send_with = |source: ControlMessage<'_>, to: SocketAddr| -> io::Result<usize> {
+        let to = SockaddrStorage::from(to);
+        Ok(sendmsg(listener.as_raw_fd(), &[io::IoSlice::new(datagram)], &[source], MsgFlags::empty(), Some(&to))?)
+    };
+    let send = || match client.ipv6 {
+        None => {
+            let ipi_spec_dst = in_addr { s_addr: client.to.ip().to_bits().to_be() };
+            let info = in_pktinfo { ipi_ifindex: 0, ipi_spec_dst, ipi_addr: in_addr { s_addr: 0 } };
+            send_with(ControlMessage::Ipv4PacketInfo(&info), client.from.into())
+        }
+        Some(Ipv6Client { from, to }) => {
+            let source = if to.is_multicast() { Ipv6Addr::UNSPECIFIED } else { to };
+            let info = in6_pktinfo { ipi6_ifindex: 0, ipi6_addr: in6_addr { s6_addr: source.octets() } };
+            send_with(ControlMessage::Ipv6PacketInfo(&info), from.into())
+        }
     };
     // The client may have gone; that is not an error of the flow.
     listener.async_io(Interest::WRITABLE, send).await.ok();

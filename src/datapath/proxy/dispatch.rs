@@ -23,8 +23,15 @@ pub(super) enum Disposition {
 /// Returns the handling of `client` on `listen`, or `None` to reject it.
 pub(super) fn dispatch(shared: &Shared, listen: Listen, client: Client) -> Option<Disposition> {
     let (routes, own) = (shared.access.routes(), shared.config.own_pods);
+    // The socket closes a moment after the routes change.
+    if client.ipv6.is_some() && !routes.is_on_ipv6(listen) {
+        return None;
+    }
     if let Some(backends) = routes.backends(listen) {
-        let is_admitted = |ranges: &Vec<ipnet::Ipv4Net>| ranges.iter().any(|range| range.contains(&client.identity));
+        let is_admitted = |ranges: &Vec<ipnet::Ipv4Net>| match client.ipv6 {
+            Some(ipv6) => backends.ipv6_sources.iter().any(|range| range.contains(ipv6.from.ip())),
+            None => ranges.iter().any(|range| range.contains(&client.identity)),
+        };
         if client.identity != own.network() && !backends.sources.as_ref().is_none_or(is_admitted) {
             return None;
         }

@@ -31,6 +31,8 @@ const WRITE_RETRY_INTERVAL: Duration = Duration::from_secs(60);
 struct State {
     listeners: Ports,
     history: PortHistory,
+    /// The same on IPv6, where a program may have a port that is free on IPv4.
+    ipv6_history: PortHistory,
 }
 
 pub(super) struct HostPorts {
@@ -66,6 +68,19 @@ impl HostPorts {
         self.claims.iter().filter(|claim| self.state.history.is_refused(claim)).map(|claim| claim.listen).collect()
     }
 
+    /// Returns whether `listen` must stay closed on IPv6.
+    pub fn is_refused_on_ipv6(&self, listen: Listen) -> bool {
+        self.claims.iter().any(|claim| claim.listen == listen && self.state.ipv6_history.is_refused(claim))
+    }
+
+    /// Records that `listen` is open on IPv6, or else that another program has it there.
+    pub fn record_ipv6(&mut self, listen: Listen, is_open: bool) {
+        let record = if is_open { PortHistory::on_opened } else { PortHistory::on_taken };
+        for claim in self.claims.iter().filter(|claim| claim.listen == listen) {
+            record(&mut self.state.ipv6_history, claim);
+        }
+    }
+
     pub fn add_own(&mut self, socket: &impl AsFd) {
         self.own.extend(rustix::fs::fstat(socket).map(|stat| stat.st_ino));
     }
@@ -73,6 +88,7 @@ impl HostPorts {
     /// Takes the claims from `routes`, and returns whether they have changed.
     pub fn set_claims(&mut self, routes: &Routes) -> bool {
         self.state.history.retain(&routes.machine.claims);
+        self.state.ipv6_history.retain(&routes.machine.claims);
         std::mem::replace(&mut self.claims, routes.served_claims()) != self.claims
     }
 

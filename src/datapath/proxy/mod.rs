@@ -34,6 +34,7 @@ mod exit;
 mod flow;
 mod host_ports;
 mod http;
+mod ipv6;
 mod link;
 mod links;
 mod namespace;

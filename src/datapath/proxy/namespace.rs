@@ -25,7 +25,7 @@ use super::link::Links;
 /// Maximum number of jobs queued for the namespace's thread.
 const JOB_QUEUE_LEN: usize = 64;
 /// Accept backlog of each listener.
-const BACKLOG: i32 = 1_024;
+pub(super) const BACKLOG: i32 = 1_024;
 /// Name of the link inside the namespace, where it cannot conflict.
 const INSIDE: &str = "services";
 

@@ -3,6 +3,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::io;
 use std::net::{Ipv4Addr, Shutdown, SocketAddrV4};
+use std::os::fd::OwnedFd;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
@@ -33,6 +34,7 @@ use crate::firewall::{self, DnatTarget, Firewall, Rules};
 use super::access::{Access, v4};
 use super::exit::Exit;
 use super::host_ports::HostPorts;
+use super::ipv6::Ipv6Listeners;
 use super::namespace::Namespace;
 use super::shared::{Config, Shared, lock};
 use super::sockets::{SharedFd, Sockets, is_own, own_addresses};
@@ -53,6 +55,9 @@ const DEMAND_REPORT_INTERVAL: Duration = Duration::from_secs(1);
 pub struct ApplyErrors {
     /// Listeners that failed to open, with the error.
     pub closed: Vec<(Listen, String)>,
+    /// The same for ports that are open on IPv4, and failed to open on IPv6.
+    #[serde(default)]
+    pub closed_on_ipv6: Vec<(Listen, String)>,
     /// The error from applying the firewall rules, if any.
     pub firewall: Option<String>,
     /// Backends that the gateway refused to dial: one message per [`Rule::source`](skein_gateway::Rule).
@@ -89,6 +94,7 @@ pub struct Proxy {
     open: BTreeMap<Listen, OpenListener>,
     /// Ports that failed to open, with the attempt count and the error.
     failing: BTreeMap<Listen, (u32, String)>,
+    ipv6: Ipv6Listeners,
     host_ports: Option<HostPorts>,
     applied: watch::Sender<(Arc<Routes>, ApplyErrors)>,
     /// The pod addresses that the firewall must block (`fenced`), and those that it currently blocks (`blocked`).
@@ -125,6 +131,7 @@ impl Proxy {
             has_firewall: Arc::default(),
             open: BTreeMap::new(),
             failing: BTreeMap::new(),
+            ipv6: Ipv6Listeners::default(),
             host_ports: None,
             applied: watch::Sender::default(),
             fenced: watch::channel(BTreeSet::new()).1,
@@ -211,12 +218,12 @@ impl Proxy {
                     next_check = Instant::now() + FIREWALL_CHECK_INTERVAL;
                 }
                 () = sleep_until(next_scan), if self.host_ports.is_some() => {
-                    is_stale = self.scan().await || !self.failing.is_empty();
+                    is_stale = self.scan().await || !self.failing.is_empty() || self.ipv6.is_failing();
                     next_scan = Instant::now() + skein_io::poll::delay(SCAN_INTERVAL);
                 }
                 changed = self.routes.changed() => if changed.is_err() { break },
                 Ok(()) = self.fenced.changed() => {}
-                () = sleep(retry), if !self.failing.is_empty() => {}
+                () = sleep(retry), if !self.failing.is_empty() || self.ipv6.is_failing() => {}
                 () = self.shared.gateway.refusals.added.notified() => {}
             }
         }
@@ -232,6 +239,8 @@ impl Proxy {
     async fn scan(&mut self) -> bool {
         let Some(host_ports) = &mut self.host_ports else { return false };
         lock(&self.sockets.inherited).values().for_each(|socket| host_ports.add_own(socket));
+        lock(&self.sockets.inherited_ipv6).values().for_each(|socket| host_ports.add_own(socket));
+        lock(&self.sockets.open_ipv6).values().for_each(|socket| host_ports.add_own(socket));
         for (listen, socket) in lock(&self.sockets.open).iter() {
             if !matches!(listen, Listen::Virtual { .. }) {
                 host_ports.add_own(socket);
@@ -270,7 +279,8 @@ impl Proxy {
         let too_slow = Some(slow.keys().cloned().collect());
         refused.extend(slow);
         let hides_clients = !self.shared.access.use_carrier.load(Ordering::Relaxed);
-        ApplyErrors { closed, firewall, refused, too_slow, handshakes, host_listeners, hides_clients }
+        let closed_on_ipv6 = self.ipv6.closed();
+        ApplyErrors { closed, closed_on_ipv6, firewall, refused, too_slow, handshakes, host_listeners, hides_clients }
     }
 
     /// Prepares the host for dials on behalf of outside clients, if the cluster has published ports.
@@ -340,7 +350,10 @@ impl Proxy {
         if let Some(host_ports) = &mut self.host_ports {
             host_ports.record_open(|listen| self.open.contains_key(listen));
         }
-        let firewall = self.write_firewall(&routes).await.err();
+        let is_on_ipv6 = |listen: &Listen| self.shared.config.allows_ipv6 && routes.is_on_ipv6(*listen);
+        let ipv6: BTreeSet<_> = self.open.keys().copied().filter(is_on_ipv6).collect();
+        let firewall = self.write_firewall(&routes, ipv6.clone()).await.err();
+        self.ipv6.sync(&ipv6, &self.sockets, &self.shared, self.host_ports.as_mut()).await;
         let guard = if routes.machine.is_public { "The guard against routes from outside, " } else { "" };
         let firewall = firewall
             .map(|why| format!("{guard}NetworkPolicies and LAN addresses are not in force on this node: {why}"));
@@ -350,7 +363,7 @@ impl Proxy {
         self.applied.send_replace((routes, self.errors(&refused, firewall)));
     }
 
-    async fn write_firewall(&mut self, routes: &Arc<Routes>) -> Result<(), String> {
+    async fn write_firewall(&mut self, routes: &Arc<Routes>, ipv6: BTreeSet<Listen>) -> Result<(), String> {
         let dnat = self.open.iter().filter_map(|(listen, open)| self.dnat_rule(routes, *listen, open.bound)).collect();
         let blocked_services = self.blocked_services(routes).await;
         let fenced = self.fenced.borrow_and_update().clone();
@@ -359,8 +372,18 @@ impl Proxy {
         let (lan, policy) = (routes.lan().into_keys().collect(), Arc::new(routes.policy.local_only()));
         let (nodes, all_ports) = (routes.machine.addresses.clone(), routes.networks.forwards.clone());
         let (fixed, is_public) = (fixed_addresses(routes), routes.machine.is_public);
-        let rules =
-            Rules { dnat, all_ports, fixed, lan, nodes, policy, blocked_services, fenced: fenced.clone(), is_public };
+        let rules = Rules {
+            dnat,
+            all_ports,
+            fixed,
+            lan,
+            nodes,
+            policy,
+            blocked_services,
+            fenced: fenced.clone(),
+            is_public,
+            ipv6,
+        };
         let outcome = firewall.apply(rules).await;
         self.has_firewall.store(outcome.is_ok(), Ordering::Relaxed);
         if outcome.is_ok() && *self.blocked.borrow() != fenced {
@@ -433,16 +456,7 @@ impl Proxy {
         let own = routes.machine.address;
         let (socket, shared) = (self.sockets.bind(&self.namespace, listen, own).await?, Arc::clone(&self.shared));
         let bound = v4(SockRef::from(&socket).local_addr()?.as_socket().ok_or(io::ErrorKind::InvalidInput)?);
-        let (shared_fd, task): (SharedFd, _) = match listen.parts().0 {
-            Protocol::Tcp => {
-                let listener = Arc::new(skein_io::readiness::register(socket, Interest::READABLE)?);
-                (listener.clone(), tcp::spawn(listener, Some(listen).filter(|_| !redirected), shared))
-            }
-            Protocol::Udp => {
-                let socket = Arc::new(UdpSocket::from_std(socket.into())?);
-                (socket.clone(), udp::spawn(socket, listen, shared))
-            }
-        };
+        let (shared_fd, task) = spawn_listener(socket, listen, redirected, shared)?;
         lock(&self.sockets.open).insert(listen, shared_fd);
         Ok(OpenListener { bound, task })
     }
@@ -471,6 +485,7 @@ impl Proxy {
         while let Some(listen) = self.open.keys().next().copied() {
             self.close(listen).await;
         }
+        self.ipv6.stop(&self.sockets).await;
         self.shared.stopping.cancel();
         self.shared.tasks.close();
         let open = self.shared.tasks.len();
@@ -478,6 +493,25 @@ impl Proxy {
             tracing::info!(open, left = self.shared.tasks.len(), "drain timed out; aborting connections");
             self.shared.abort.cancel();
             self.shared.tasks.wait().await;
+        }
+    }
+}
+
+/// Starts to serve the clients of a bound socket.
+pub(super) fn spawn_listener(
+    socket: OwnedFd,
+    listen: Listen,
+    redirected: bool,
+    shared: Arc<Shared>,
+) -> io::Result<(SharedFd, JoinHandle<()>)> {
+    match listen.parts().0 {
+        Protocol::Tcp => {
+            let listener = Arc::new(skein_io::readiness::register(socket, Interest::READABLE)?);
+            Ok((listener.clone(), tcp::spawn(listener, Some(listen).filter(|_| !redirected), shared)))
+        }
+        Protocol::Udp => {
+            let socket = Arc::new(UdpSocket::from_std(socket.into())?);
+            Ok((socket.clone(), udp::spawn(socket, listen, shared)))
         }
     }
 }

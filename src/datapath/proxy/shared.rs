@@ -61,6 +61,9 @@ pub struct Config {
     pub reserved: Vec<u16>,
     /// The file that records who has had which port of the host. Without it, host programs are not watched.
     pub ports_file: Option<PathBuf>,
+    /// Whether ports may answer on IPv6.
+    #[serde(default)]
+    pub allows_ipv6: bool,
 }
 
 impl Default for Config {
@@ -81,6 +84,7 @@ impl Default for Config {
             access_log: None,
             reserved: Vec::new(),
             ports_file: None,
+            allows_ipv6: false,
         }
     }
 }

@@ -20,17 +20,25 @@ pub type SharedFd = Arc<dyn AsFd + Send + Sync>;
 pub struct Sockets {
     pub(super) open: Mutex<BTreeMap<Listen, SharedFd>>,
     pub(super) inherited: Mutex<BTreeMap<Listen, OwnedFd>>,
+    /// The same for the ports on IPv6.
+    pub(super) open_ipv6: Mutex<BTreeMap<Listen, SharedFd>>,
+    pub(super) inherited_ipv6: Mutex<BTreeMap<Listen, OwnedFd>>,
 }
 
 impl Sockets {
     /// Adopts a predecessor's sockets, which are used instead of binding new ones.
-    pub fn inherit(sockets: BTreeMap<Listen, OwnedFd>) -> Self {
-        Self { inherited: Mutex::new(sockets), ..Self::default() }
+    pub fn inherit(sockets: BTreeMap<Listen, OwnedFd>, ipv6: BTreeMap<Listen, OwnedFd>) -> Self {
+        Self { inherited: Mutex::new(sockets), inherited_ipv6: Mutex::new(ipv6), ..Self::default() }
     }
 
     /// Returns the open sockets.
     pub fn all(&self) -> BTreeMap<Listen, SharedFd> {
         lock(&self.open).clone()
+    }
+
+    /// Returns the open sockets on IPv6.
+    pub fn all_ipv6(&self) -> BTreeMap<Listen, SharedFd> {
+        lock(&self.open_ipv6).clone()
     }
 
     /// Binds `listen` permanently for a user other than the proxy.

@@ -2,7 +2,7 @@
 
 use std::fs::File;
 use std::io;
-use std::net::{SocketAddr, SocketAddrV4};
+use std::net::{IpAddr, Ipv6Addr, SocketAddr, SocketAddrV4};
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -17,7 +17,7 @@ use tokio::time::{sleep, timeout};
 use skein_base::transport::Protocol;
 use skein_topology::listen::Listen;
 
-use super::access::{Client, v4};
+use super::access::Client;
 use super::dial::{Server, call, dial, is_shortage};
 use super::dispatch::{Disposition, dispatch};
 use super::http;
@@ -51,13 +51,21 @@ async fn serve(listener: Arc<AsyncFd<File>>, listen: Option<Listen>, shared: Arc
             // Other accept(2) errors concern a single connection, which is already gone.
             Err(_) => continue,
         };
-        if shared.is_at_limit(from.ip()) {
+        if shared.is_at_limit(limited_as(from)) {
             TcpStream::from_std(stream).iter().for_each(reset);
             continue;
         }
         // At the limit, further clients wait in the kernel's backlog.
-        let Some(permit) = shared.connection(from.ip(), name).await else { return };
-        log_early_end(from, start(stream, v4(from), listen, permit, &shared));
+        let Some(permit) = shared.connection(limited_as(from), name).await else { return };
+        log_early_end(from, start(stream, from, listen, permit, &shared));
+    }
+}
+
+/// Returns the address that a client's connections count against. One IPv6 host can use its whole /64.
+fn limited_as(from: SocketAddr) -> IpAddr {
+    match from.ip() {
+        IpAddr::V6(address) => Ipv6Addr::from_bits(address.to_bits() & (u128::MAX << 64)).into(),
+        address @ IpAddr::V4(_) => address,
     }
 }
 
@@ -76,15 +84,15 @@ fn log_early_end(from: SocketAddr, outcome: io::Result<()>) {
 /// Spawns the task of a connection.
 fn start(
     stream: std::net::TcpStream,
-    from: SocketAddrV4,
+    from: SocketAddr,
     listen: Option<Listen>,
     permit: ConnectionPermit,
     shared: &Arc<Shared>,
 ) -> io::Result<()> {
     let to = match listen {
-        None => SockRef::from(&stream).original_dst_v4()?.as_socket_ipv4().ok_or(io::ErrorKind::InvalidInput)?,
-        Some(Listen::Node { .. }) => v4(stream.local_addr()?),
-        Some(listen) => listen.parts().1,
+        None => SockRef::from(&stream).original_dst_v4()?.as_socket().ok_or(io::ErrorKind::InvalidInput)?,
+        Some(Listen::Node { .. }) => stream.local_addr()?,
+        Some(listen) => listen.parts().1.into(),
     };
     let client = shared.access.client(from, to);
     let (disposition, inner) = (listen.and_then(|listen| dispatch(shared, listen, client)), Arc::clone(shared));
@@ -96,7 +104,7 @@ fn start(
             let serving = Box::pin(http::serve(stream, client, listen, tls, placement.index, &inner));
             tokio::select! {
                 biased;
-                served = serving => log_early_end(from.into(), served),
+                served = serving => log_early_end(from, served),
                 () = skein_io::when_woken(inner.abort.cancelled()) => {}
             }
             drop((permit, placement));
@@ -105,7 +113,7 @@ fn start(
     } else {
         let stream = TcpStream::from_std(stream)?;
         shared.tasks.spawn(async move {
-            log_early_end(from.into(), forward(stream, client, listen, disposition, &inner).await);
+            log_early_end(from, forward(stream, client, listen, disposition, &inner).await);
             drop(permit);
         });
     }

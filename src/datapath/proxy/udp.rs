@@ -1,7 +1,7 @@
 //! UDP proxying: one flow per client, which ends after an idle timeout.
 
 use std::collections::BTreeMap;
-use std::net::SocketAddrV4;
+use std::net::{SocketAddr, SocketAddrV4};
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -51,7 +51,7 @@ async fn serve(socket: Arc<UdpSocket>, listen: Listen, shared: Arc<Shared>) {
             }
             received = socket.async_io(Interest::READABLE, || datagrams::accept(&socket)) => match received {
                 Ok((from, to, datagram)) => {
-                    let client = listener.shared.access.client(from, SocketAddrV4::new(to, listen.parts().1.port()));
+                    let client = listener.shared.access.client(from, SocketAddr::new(to, listen.parts().1.port()));
                     listener.forward(client, &datagram, Vec::new()).await;
                 }
                 Err(error) => {

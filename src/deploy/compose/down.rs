@@ -188,6 +188,11 @@ impl<'a> Removal<'a> {
             true => floating::forget(namespace, &survey.contents).await.map(|()| None)?,
             false => floating::remember(namespace, &survey.contents).await?,
         };
+        // A new record would keep a namespace that is about to go.
+        let stays = !kept.is_empty() || address.is_some() || self.staying_claim().is_some();
+        if stays || record::find(&survey.contents).is_some() {
+            super::ipv6::remember(namespace, &survey.contents).await?;
+        }
         pull::remove_pullers(namespace).await?;
         remove(namespace, doomed.clone(), flags.timeout).await?;
         if !kept.is_empty() {

@@ -13,6 +13,7 @@ pub mod floating;
 mod forecast;
 mod held;
 pub mod import;
+pub mod ipv6;
 pub mod job;
 pub mod lifecycle;
 pub mod namespace;

@@ -84,6 +84,7 @@ impl<'a> Run<'a> {
         let mut target = Target { must_pin: true, ..survey.target(&selection.project, None) };
         target.others = target::others(client, &selection.project).await?;
         target.secrecy = values::secrecy(client).await?;
+        target.ipv6 = super::ipv6::recall(&namespace, &survey, &selection.project).await?;
         target.scale.extend(flags.scale.iter().cloned());
         pull::mark_outdated(&survey, &mut target);
         Ok(Self { flags, namespace, selection, survey, target })

@@ -13,6 +13,7 @@ mod clients;
 mod conflicts;
 mod floating;
 mod host_ports;
+mod ipv6;
 mod policy;
 mod ports;
 mod replicas;
@@ -32,6 +33,7 @@ use attachment::Attachment;
 
 pub(super) use clients::warn_if_hidden;
 pub use conflicts::check_ports;
+pub use ipv6::Ipv6Ports;
 
 /// Maximum number of a service's networks, aliases, links, extra hosts and resolver options together. Most of them
 /// travel in an annotation.
@@ -104,16 +106,20 @@ pub fn objects(cx: &mut Context<'_>, gateway_ports: &[Vec<u16>]) -> Result<(), E
     for (members, _) in groups.iter().filter(|(members, _)| !members.is_empty()) {
         services::add_headless(cx, members, &mut taken);
     }
+    let mut new_on_ipv6 = Vec::new();
     for (owner, (members, gateway_ports)) in cx.services.iter().zip(&groups) {
         let attachment = Attachment::of(cx.project, owner.spec);
         if !members.is_empty() && attachment != Attachment::Host {
             let ports = ports::of_pod(cx.project, owner, members)?;
             services::add_names(cx, members, &attachment, &mut taken);
+            let first = cx.objects.len();
             services::add_published(cx, owner, &ports, &mut taken);
             services::add_local(cx, owner, &ports, &mut taken);
+            new_on_ipv6.extend(ipv6::choose(cx, first, &ports));
             policy::add(cx, owner, &attachment, &ports, gateway_ports);
         }
     }
+    ipv6::report(cx, &new_on_ipv6);
     Ok(())
 }
 

@@ -32,6 +32,8 @@ pub(super) struct Port<'a> {
     pub address: Option<Ipv4Addr>,
     /// Whether a node's port leads only to that node's pods: `mode: host`.
     pub is_local: bool,
+    /// Whether the files bind it to 0.0.0.0, and not to `::` as well.
+    pub is_ipv4_only: bool,
 }
 
 impl Port<'_> {
@@ -87,7 +89,9 @@ pub(super) fn of_service<'a>(
             let at = project.position(&["services", service, "ports", &index.to_string()]);
             Error::new(at, format!("service {service:?}: ports has the invalid {key} {:?}", scalar(&entry.json()[key])))
         })?;
-        if !ports.iter().any(|known| known.covers(&port)) {
+        if let Some(known) = ports.iter_mut().find(|known| known.covers(&port)) {
+            known.is_ipv4_only &= port.is_ipv4_only || port.address.is_some();
+        } else {
             ports.retain(|known| !port.covers(known));
             ports.push(port);
         }
@@ -101,7 +105,22 @@ pub(super) fn why_unsupported(entry: model::Port<'_>) -> Option<&'static str> {
         return Some("only TCP and UDP are forwarded");
     }
     let is_specific = |address: IpAddr| address.is_ipv6() && !address.is_loopback() && !address.is_unspecified();
-    host_address(entry).is_some_and(is_specific).then_some("the cluster has no IPv6")
+    host_address(entry).is_some_and(is_specific).then_some("a port answers on all IPv6 addresses or on none")
+}
+
+/// Returns how an entry of `ports` that is bound to IPv6 differs from Docker's, unless one of `all` binds it to IPv4 too.
+pub(super) fn ipv6_difference<'a>(
+    entry: model::Port<'a>,
+    mut all: impl Iterator<Item = model::Port<'a>>,
+) -> Option<&'static str> {
+    let address = host_address(entry).filter(IpAddr::is_ipv6)?;
+    if address.is_loopback() {
+        return Some("answers on 127.0.0.1, not on ::1");
+    }
+    let is_twin = |other: model::Port<'_>| {
+        other.published() == entry.published() && host_address(other) == Some(Ipv4Addr::UNSPECIFIED.into())
+    };
+    (!all.any(is_twin)).then_some("answers on IPv4 too")
 }
 
 fn host_address(entry: model::Port<'_>) -> Option<IpAddr> {
@@ -130,7 +149,8 @@ fn parse<'a>(
         "" | "0" => address.map(|_| chosen_port(&format!("{}/{service}", project.name), target)),
         range => Some(range.split('-').next().and_then(|first| first.parse().ok()).ok_or("published")?),
     };
-    Ok(Port { service, index, protocol, target, published, address, is_local: entry.mode() == "host" })
+    let is_ipv4_only = !entry.host_ip().is_empty() && host_address(entry).is_some_and(|address| address.is_ipv4());
+    Ok(Port { service, index, protocol, target, published, address, is_local: entry.mode() == "host", is_ipv4_only })
 }
 
 /// Returns a port that stays the same from one `up` to the next, and differs among the nearby ports of a service.

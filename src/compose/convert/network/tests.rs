@@ -50,6 +50,36 @@ fn port(address: &str, published: &str, target: u16) -> Value {
     json!({"host_ip": address, "published": published, "target": target, "protocol": "tcp"})
 }
 
+/// Returns the Service with the published `ports`, and the notes, if `earlier` is that Service before.
+fn on_ipv6(ports: Value, earlier: &Value, is_supported: bool) -> (Value, String) {
+    let mut known = super::Ipv6Ports::default();
+    known.is_supported = is_supported;
+    known.observe(earlier);
+    let target = Target { ipv6: Some(known), ..cluster(None) };
+    let all = convert(&project(json!({"web": {"ports": ports}})), &target, &BTreeMap::new()).unwrap();
+    (object(&all, "Service", "web-published").clone(), all.warnings.iter().map(|it| it.message.as_str()).collect())
+}
+
+#[test]
+fn only_a_new_port_without_an_ipv4_address_opens_on_ipv6() {
+    let (old, said) = on_ipv6(json!([port("", "80", 80)]), &Value::Null, false);
+    assert!(annotation(&old, "skein.dev/ipv6").is_null() && said.contains("only on IPv4"), "{said}");
+    let ports = [("", "80"), ("", "81"), ("0.0.0.0", "82"), ("0.0.0.0", "83"), ("::", "83")];
+    let ports = json!(ports.map(|(address, published)| port(address, published, 80)));
+    let (new, said) = on_ipv6(ports.clone(), &old, true);
+    assert_eq!(annotation(&new, "skein.dev/ipv6"), json!({"tcp-81": true, "tcp-82": false, "tcp-83": true}));
+    assert!(said.contains("port 81, 83 also answers on IPv6"), "{said}");
+    assert_eq!(on_ipv6(ports, &new, true), (new, String::new()));
+}
+
+#[test]
+fn a_port_that_is_bound_to_ipv6_says_how_it_differs() {
+    for (address, difference) in [("::1", "not on ::1"), ("::", "on IPv4 too"), ("2001:db8::1", "does not publish")] {
+        let said = on_ipv6(json!([port(address, "80", 80)]), &Value::Null, true).1;
+        assert!(said.contains(difference), "{said}");
+    }
+}
+
 #[test]
 fn names_are_listed_by_network() {
     let networks = json!({"inner": {"aliases": ["SQL", "db.v1"]}, "outer": null});

@@ -1,7 +1,7 @@
 //! Warnings about network settings that have no equivalent.
 
 use super::attachment::Attachment;
-use super::ports::why_unsupported;
+use super::ports::{ipv6_difference, why_unsupported};
 use crate::convert::context::{Context, Service};
 use crate::convert::value::{is_set, scalar};
 use crate::model::Network;
@@ -110,6 +110,8 @@ fn report_ports(cx: &mut Context<'_>, Service { name, spec, .. }: &Service<'_>, 
         if let Some(reason) = why_unsupported(port) {
             let target = scalar(port.target());
             cx.warn(&path, format!("service {name:?}: ports does not publish {target:?}: {reason}"));
+        } else if let Some(difference) = ipv6_difference(port, spec.ports()) {
+            cx.warn(&path, format!("service {name:?}: the port for {:?} {difference}", scalar(port.target())));
         } else if AGENT_PORTS.contains(&&*published) && port.protocol() != "udp" {
             let message = format!("ports publishes {published}, which stays closed on a node whose agent uses it");
             cx.warn(&path, format!("service {name:?}: {message}"));

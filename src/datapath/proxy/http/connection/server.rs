@@ -52,7 +52,7 @@ struct Caller {
 
 impl Caller {
     fn address(&self) -> IpAddr {
-        self.origin.map_or((*self.client.from.ip()).into(), |(address, _)| address)
+        self.origin.map_or(self.client.address(), |(address, _)| address)
     }
 }
 

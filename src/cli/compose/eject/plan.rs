@@ -8,7 +8,7 @@ use skein_app::border::Guard;
 use skein_app::loss::Loss;
 use skein_base::time::Wall;
 use skein_compose::Project;
-use skein_compose::convert::Origin;
+use skein_compose::convert::{Conversion, Origin};
 use skein_deploy::compose::{floating, objects, report};
 use skein_deploy::trash::undelete_command;
 use skein_object::keys;
@@ -38,6 +38,8 @@ pub struct Plan {
     pub outdated: Vec<Container>,
     /// Whether Docker has started the project since the cluster got its volumes.
     has_run_since: bool,
+    /// The anonymous volumes that go with their pods.
+    fleeting: Vec<String>,
     pieces: Vec<Piece>,
     /// The size of each piece.
     sizes: Vec<u64>,
@@ -54,6 +56,7 @@ impl Plan {
         let old = containers::find(&cx.docker, &project.name).await?;
         let pieces = claims::pieces(cx, &project, &conversion, &old)?;
         let images = images::find(cx, &project, &conversion).await?;
+        let fleeting = fleeting(&project, &conversion);
         let path = |origin| if let Origin::Path(path) = origin { Some(path) } else { None };
         let folders = conversion.claims.into_iter().filter_map(|claim| path(claim.origin)).collect();
         let mut plan = Self {
@@ -64,6 +67,7 @@ impl Plan {
             new_volumes: Vec::new(),
             outdated: Vec::new(),
             has_run_since: has_run_since(cx, &old),
+            fleeting,
             pieces,
             sizes: Vec::new(),
             volumes_dir,
@@ -172,6 +176,10 @@ impl Plan {
             losses
                 .push(Loss::permanent("the services' logs, and the files that they wrote outside volumes and folders"));
         }
+        if !cx.survey.snapshot.pods.is_empty() && !self.fleeting.is_empty() {
+            let what = format!("the anonymous volumes {}", self.fleeting.join(", "));
+            losses.push(Loss::permanent(what).note("With several replicas, they end with their containers."));
+        }
         if self.has_run_since && !self.pieces.is_empty() {
             let note = "Docker has run the project since, so its data may be the newer. It is set aside.";
             losses.push(Loss::permanent("what Docker's containers wrote after the cluster got the volumes").note(note));
@@ -188,4 +196,17 @@ fn has_run_since(cx: &Context<'_>, containers: &[Container]) -> bool {
     let created = cx.claims().filter_map(|claim| Metadata::of_object(claim).creation_timestamp()).min();
     let mut starts = containers.iter().filter_map(|it| it.view().state().started_at().parse::<jiff::Timestamp>().ok());
     created.is_some_and(|created| starts.any(|start| Wall::from_secs(start.as_second()) > created))
+}
+
+/// Names the anonymous volumes in the files that are no claims.
+fn fleeting(project: &Project, conversion: &Conversion) -> Vec<String> {
+    let mut names = Vec::new();
+    for (name, spec) in project.view().services().iter() {
+        let is_own = |origin: &Origin| matches!(origin, Origin::Anonymous { service, .. } if service == name);
+        if !conversion.claims.iter().any(|claim| is_own(&claim.origin)) {
+            let anonymous = spec.volumes().filter(|it| it.kind() == "volume" && it.source().is_empty());
+            names.extend(anonymous.map(|it| format!("{name}:{}", it.target())));
+        }
+    }
+    names
 }

@@ -197,7 +197,10 @@ ALWAYS_RUN = "core:power"
 def long_parts(seed: int) -> dict[str, list[Job]]:
     return {
         "eject": modules("eject", lane=Lane.ALONE),
-        "apps": modules("apps evidence protect members pairing move replica_images app_names compose_docker first_week first_week_home", lane=Lane.ALONE),
+        "apps": [
+            *modules("apps evidence protect members pairing move replica_images app_names compose_docker first_week first_week_home", lane=Lane.ALONE),
+            python("compose_border", lane=Lane.ALONE, builds=(AGENT, "testnet/released 8bae825e"), SKEIN_UPGRADE_FROM="8bae825e"),
+        ],
         "git": modules("git git_access git_compose git_fleet git_manifests git_remotes git_secrets ui_editor stale", lane=Lane.ALONE),
         "month": modules("preflight month", lane=Lane.ALONE),
         "data": [
@@ -269,6 +272,7 @@ def long_parts(seed: int) -> dict[str, list[Job]]:
         "docker-trixie": engine("trixie"),
         "docker-sid": engine("sid"),
         "containerd": [
+            python("compose_border", lane=Lane.ALONE, builds=(AGENT, "testnet/released 8bae825e"), SKEIN_ENGINE="sid", SKEIN_UPGRADE_FROM="8bae825e"),
             python("image_identity", lane=Lane.ALONE, builds=(AGENT, "testnet/released 8bae825e"), SKEIN_ENGINE="sid", SKEIN_UPGRADE_FROM="8bae825e"),
             *modules("replica_images protect move", lane=Lane.ALONE, SKEIN_ENGINE="sid"),
             python("synchronous", "Failover", lane=Lane.ALONE, SKEIN_ENGINE="sid"),

@@ -231,6 +231,7 @@ fn pods_of(snapshot: &Snapshot, object: &Entry) -> Result<Vec<Arc<Entry>>, Failu
 #[derive(Clone, Default, PartialEq, Eq)]
 struct Instance {
     id: String,
+    node: String,
     is_running: bool,
 }
 
@@ -259,7 +260,7 @@ impl Follower {
                 Ok(next) => (instance, delay) = (next, RETRY_DELAYS.0),
                 Err(_) => delay = RETRY_DELAYS.1.min(delay * 2),
             }
-            let failure = self.read().await.err();
+            let failure = self.read(&instance).await.err();
             if let Some(failure) = failure.as_ref().filter(|_| failure != reported) {
                 self.lines.send(json!([now().0, self.source, failure.message, true])).await.ok();
             }
@@ -289,18 +290,27 @@ impl Follower {
         let previous = &status["lastState"]["terminated"]["containerID"];
         let id =
             if self.is_previous || status["state"]["waiting"].is_object() { previous } else { &status["containerID"] };
-        Some(Instance { id: id.as_str()?.to_owned(), is_running: status["state"]["running"].is_object() })
+        let node = Pod::of(pod).spec().node_name()?.to_owned();
+        Some(Instance { id: id.as_str()?.to_owned(), node, is_running: status["state"]["running"].is_object() })
     }
 
     /// Reads the log through the API, from where the last read ended.
-    async fn read(&mut self) -> Result<(), Failure> {
+    async fn read(&mut self, instance: &Instance) -> Result<(), Failure> {
         let resumed = self.last;
         let from = resumed.and_then(|last| Timestamp::from_second(last.as_second()).ok());
         let from = from.map_or_else(|| format!("tailLines={}", self.tail), |from| format!("sinceTime={from}"));
         let mode = if self.is_previous { "previous" } else { "follow" };
         let path = object_path(&self.pod);
         let uri = format!("{path}/log?container={}&timestamps=true&{mode}=true&{from}", self.container);
-        let response = self.backend.send(&self.caller, Request::get(uri), Body::empty()).await?;
+        let response = match self.backend.send(&self.caller, Request::get(uri), Body::empty()).await {
+            Ok(response) => response,
+            // The container may be removed before its pod's status says so.
+            Err(failure) => {
+                let id = instance.id.rsplit('/').next().unwrap_or_default();
+                let uri = format!("/skein.dev/logs/{}?node={}&id={id}&{from}", self.pod.namespace, instance.node);
+                self.backend.send(&self.caller, Request::get(uri), Body::empty()).await.map_err(|_| failure)?
+            }
+        };
         let (mut chunks, mut splitter) = (response.into_body().into_data_stream(), LineSplitter::default());
         while let Some(Ok(chunk)) = chunks.next().await {
             self.pass_on(splitter.feed(&chunk), resumed).await;

@@ -227,7 +227,7 @@ class Logs(unittest.TestCase):
         for token in (lister, named, neighbour):
             for path in (listing, listing + query):
                 self.assertEqual(json.loads(read(token, path))["code"], 403)
-        self.assertEqual(read(neighbour, f"/skein.dev/logs/default{query}"), "")
+        self.assertIn("has not kept", read(neighbour, f"/skein.dev/logs/default{query}"))
         self.assertIn("needs the parameter node", read(reader, f"{listing}?id=x"))
 
         testnet("kill", "n2")

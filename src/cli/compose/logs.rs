@@ -12,6 +12,7 @@ use futures_util::stream::FuturesUnordered;
 use futures_util::{FutureExt as _, StreamExt as _};
 use http_body_util::BodyExt as _;
 use hyper::Method;
+use hyper::body::Incoming;
 use jiff::Timestamp;
 
 use skein_client::{self as client, JSON};
@@ -22,7 +23,7 @@ use skein_deploy::compose::snapshot::{Container, Snapshot};
 use skein_deploy::compose::watch::Watch;
 use skein_deploy::compose::{objects, report};
 use skein_object::text::printable;
-use skein_object::typed::Workload;
+use skein_object::typed::{Metadata, Workload};
 
 use super::args::Logs;
 
@@ -64,6 +65,8 @@ pub struct View {
 struct Source {
     id: String,
     path: String,
+    /// The path once the container is removed, which its pod's status may not say yet.
+    ended_path: Option<String>,
     prefix: String,
     /// The position of its service in the view, and the number of its replica.
     replica: (usize, usize),
@@ -143,9 +146,7 @@ async fn print(namespace: &Namespace<'_>, view: &View, histories: &[History], wi
 
 /// Counts the lines of a log, up to `limit`. A log that cannot be read has none, and is reported when it is printed.
 async fn count_lines(namespace: &Namespace<'_>, source: &Source, limit: u64) -> u64 {
-    let path = format!("{}&tailLines={limit}", source.path);
-    let opened = namespace.client.open(Method::GET, &path, JSON, client::full(bytes::Bytes::new())).await;
-    let Ok(mut body) = opened.map(hyper::Response::into_body) else { return 0 };
+    let Ok(mut body) = source.open(namespace, &format!("tailLines={limit}")).await else { return 0 };
     let mut count = 0;
     while let Some(Ok(frame)) = body.frame().await {
         count += frame.data_ref().map_or(0, |data| data.split(|&byte| byte == b'\n').count() as u64 - 1);
@@ -215,6 +216,20 @@ fn is_broken_pipe(error: &anyhow::Error) -> bool {
     error.downcast_ref::<io::Error>().is_some_and(|error| error.kind() == io::ErrorKind::BrokenPipe)
 }
 
+impl Source {
+    async fn open(&self, namespace: &Namespace<'_>, query: &str) -> anyhow::Result<Incoming> {
+        let get = async |path: &str| {
+            let path = format!("{path}&{query}");
+            namespace.client.open(Method::GET, &path, JSON, client::full(bytes::Bytes::new())).await
+        };
+        let response = match (get(&self.path).await, &self.ended_path) {
+            (Err(error), Some(path)) if client::refused_with(&error).is_some() => get(path).await.map_err(|_| error),
+            (opened, _) => opened,
+        };
+        Ok(response?.into_body())
+    }
+}
+
 impl View {
     fn sources(&self, snapshot: &Snapshot) -> Vec<Source> {
         let source = |container: Container<'_>| {
@@ -225,7 +240,9 @@ impl View {
             let is_current = |workload| snapshot.is_current(container.pod, workload);
             let is_outdated = !snapshot.workloads.iter().any(is_current);
             let source = self.source(&container.service, container.index, id, path)?;
-            Some(Source { is_running: container.is_running(), is_outdated, ..source })
+            let namespace = Metadata::of_object(container.pod).namespace();
+            let ended_path = objects::node_of(container.pod).map(|node| earlier::path_of(namespace, node, id));
+            Some(Source { is_running: container.is_running(), is_outdated, ended_path, ..source })
         };
         let sources = snapshot.containers_of(&self.services).into_iter().filter_map(source);
         sources.filter(|source| self.shows(source) && !self.printed.contains(&source.id)).collect()
@@ -243,6 +260,7 @@ impl View {
         Some(Source {
             id: id.to_owned(),
             path,
+            ended_path: None,
             prefix,
             replica: (position, index),
             is_running: false,
@@ -317,9 +335,8 @@ impl View {
     ) -> anyhow::Result<()> {
         let tail = tail.filter(|_| last.is_none()).map(|lines| format!("&tailLines={lines}")).unwrap_or_default();
         let since = last.or(self.since).map(|time| format!("&sinceTime={time:.0}")).unwrap_or_default();
-        let path = format!("{}&follow={follow}{tail}{since}", source.path);
-        let response = namespace.client.open(Method::GET, &path, JSON, client::full(bytes::Bytes::new())).await?;
-        let (mut body, mut pending, printed) = (response.into_body(), Vec::new(), *last);
+        let mut body = source.open(namespace, &format!("follow={follow}{tail}{since}")).await?;
+        let (mut pending, printed) = (Vec::new(), *last);
         loop {
             let frame = body.frame().await.transpose()?;
             let chunk = frame.as_ref().and_then(|frame| frame.data_ref()).map_or(&[][..], |data| data);

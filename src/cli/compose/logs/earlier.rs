@@ -50,12 +50,17 @@ pub async fn list(namespace: &Namespace<'_>, snapshot: &Snapshot, shown: &[&str]
             let stopped = objects::annotation(workload, skein_object::keys::COMPOSE_STOPPED);
             let replicas = stopped.and_then(|count| count.parse().ok()).or(wanted).unwrap_or_default();
             for (log, index) in own.iter().zip(replicas_of(&own, &pods, replicas)) {
-                let path = format!("{path}?node={}&id={}", objects::escape(&log.node), objects::escape(&log.id));
+                let path = path_of(&namespace.name, &log.node, &log.id);
                 all.push(Earlier { service: service.clone(), index, id: log.id.clone(), path });
             }
         }
     }
     all
+}
+
+/// Returns the API path, with its query, of the log of an ended container.
+pub fn path_of(namespace: &str, node: &str, id: &str) -> String {
+    format!("/skein.dev/logs/{namespace}?node={}&id={}", objects::escape(node), objects::escape(id))
 }
 
 async fn fetch(namespace: &Namespace<'_>, path: &str) -> anyhow::Result<EndedLogs> {

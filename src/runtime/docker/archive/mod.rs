@@ -246,12 +246,8 @@ pub async fn answer(engine: Arc<Engine>, request: EndedLogsRequest) -> Result<Lo
         timeout(PENDING_TIMEOUT, done.cancelled()).await.map_err(|_| "the log is still being saved: try again")?;
     }
     let opened = task::blocking(move || archive.store.open(namespace, &container, tail_lines, since)).await;
-    match (opened.map_err(|e| e.to_string())?.map_err(|e| e.to_string())?, failure) {
-        (Some(file), _) => Ok(chunks(file)),
-        (None, Some(error)) if engine.client().is_err() => Err(error),
-        // It was empty, or has been pushed out since it was listed.
-        (None, _) => Ok(stream::empty().boxed()),
-    }
+    let file = opened.map_err(|e| e.to_string())?.map_err(|e| e.to_string())?;
+    file.map(chunks).ok_or_else(|| failure.unwrap_or_else(|| "the node has not kept this log".into()))
 }
 
 fn list(known: Vec<(String, Header)>, namespace: Uid) -> Result<LogStream, String> {

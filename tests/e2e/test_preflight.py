@@ -140,6 +140,16 @@ class Preflight(Case):
         project("stop")
         self.assertIn("fits on no node", project.refused("restart"))
 
+    def test_a_service_stays_if_the_stopped_one_that_it_waits_for_cannot_start(self):
+        project = self.project("waiting", web("1", depends_on=["db"], **ON_N1)
+                               + "  db: {image: 'web:1', command: sleep 9000, stop_signal: SIGKILL, x-skein: {node: n2}}\n")
+        project("stop", "db")
+        before = running("waiting")
+        self.addCleanup(kubectl, "uncordon", "n2")
+        kubectl("cordon", "n2")
+        self.assertRegex(project.refused("restart", "web"), 'service "db" .*node n2 is cordoned')
+        self.assertEqual(running("waiting"), before)
+
     def test_the_user_of_one_namespace_is_protected_and_learns_no_names(self):
         editor = Editor("tenant")
         self.addCleanup(kubectl, "delete", "namespace", "tenant", "--wait=false")

@@ -37,7 +37,11 @@ pub struct Images(Vec<Trial>);
 pub async fn restart(namespace: &Namespace<'_>, snapshot: &Snapshot, workloads: &[&Value]) -> anyhow::Result<()> {
     let (mut starting, idle): (Vec<_>, Vec<_>) = workloads.iter().copied().partition(|it| runs(snapshot, it));
     add_awaited(&mut starting, idle);
-    let starting = starting.into_iter().cloned().collect();
+    let mut starting = Vec::from_iter(starting.into_iter().cloned());
+    // A stopped dependency has no replicas until the restart gives them back.
+    for stopped in starting.iter_mut().filter(|it| objects::is_stopped(it)) {
+        stopped["spec"]["replicas"] = 1.into();
+    }
     ask(namespace, starting, Vec::new()).await?.fetch(namespace).await
 }
 

@@ -56,6 +56,8 @@ pub struct Duties {
     pub folders: BTreeSet<Folder>,
     /// Its report, without the writers that no longer belong there.
     pub reported: Vec<Writer>,
+    /// Whether a namespace that the node does not know is gone.
+    pub is_complete: bool,
 }
 
 /// A host path that a project's pod can write to.
@@ -81,7 +83,7 @@ impl Duties {
         let pods = view.on_node(node).filter(|it| *it.key.kind == POD && is_service(it) && it.mentions("hostPath"));
         let folders = pods.flat_map(|pod| folders(view, pod));
         let reported = view.get(&Key::cluster(&NODE, node)).map(|it| open_writers(view, it)).unwrap_or_default();
-        Self { guards: guards.collect(), folders: folders.collect(), reported }
+        Self { guards: guards.collect(), folders: folders.collect(), reported, is_complete: view.is_complete() }
     }
 
     /// Whether nothing that happens on Docker matters.

@@ -204,7 +204,7 @@ class Border(unittest.TestCase):
         check = {"test": ["CMD-SHELL", "test -e /data/well"], "interval": "1s"}
         app = self.running("app", {"app": {**IDLE, "container_name": "store", "command": serve, "networks": ["front"],
                                            "volumes": ["./data:/data"], "healthcheck": check}}, **shared)
-        reach = {"test": ["CMD", "wget", "-T2", "-qO-", "http://store/"], "interval": "1s", "retries": 100}
+        reach = {"test": ["CMD", "curl", "-fsm2", "http://store/"], "interval": "1s", "retries": 100}
         proxy = self.running("proxy", {"proxy": {**IDLE, "networks": ["front"], "healthcheck": reach}}, **shared)
         self.running("apart", {"idle": IDLE})
         told = proxy("--dry-run", "up", "-d", "--adopt")
@@ -225,7 +225,7 @@ class Border(unittest.TestCase):
 
         (app.dir / "data/well").touch()
         proxy.adopt("--with", "app")
-        self.assertIn("reached", proxy("exec", "-T", "proxy", "wget", "-qO-", "http://store/"))
+        self.assertIn("reached", proxy("exec", "-T", "proxy", "curl", "-fs", "http://store/"))
         self.assertEqual(proxy.containers() + app.containers(), [])
 
     def test_6_a_new_adoption_keeps_the_host_name_and_an_earlier_one_its_own(self):

@@ -15,6 +15,7 @@ use skein_base::features::Feature;
 use skein_base::image::Reference;
 use skein_compose::convert::names;
 use skein_node_handle::Handle;
+use skein_object::Key;
 use skein_object::kinds::{CONFIG_MAP, DAEMON_SET, DEPLOYMENT, JOB, NAMESPACE, POD};
 use skein_runtime::docker::local::others::{self, Listed, Other, PROJECT, SERVICE};
 use skein_runtime::docker::local::{LocalDocker, guard};
@@ -47,7 +48,7 @@ pub async fn watch(handle: Handle, node: String, socket: PathBuf) -> Option<()> 
     let mut changes = None;
     let mut backoff = BACKOFF.0;
     loop {
-        let duties = Duties::of(&handle.wait_until(Snapshot::is_complete).await?, &border.node);
+        let duties = Duties::of(&handle.snapshot(), &border.node);
         let done =
             timeout(PASS_TIMEOUT, border.pass(&duties, &mut changes)).await.unwrap_or_else(|late| Err(late.into()));
         let retry =
@@ -83,7 +84,13 @@ impl Border {
             outcome = outcome.and(guard.raise(&self.docker).await);
         }
         self.raised.extend(guard::projects(&self.docker, Some(&self.node)).await?);
-        let ended = Vec::from_iter(self.raised.iter().filter(|it| !duties.guards.contains_key(*it)).cloned());
+        // A node that may lack records keeps the guards of the projects that it does not know.
+        let is_known = |project: &str| {
+            duties.is_complete
+                || self.handle.snapshot().get(&Key::cluster(&NAMESPACE, names::namespace(project))).is_some()
+        };
+        let ended =
+            Vec::from_iter(self.raised.iter().filter(|it| !duties.guards.contains_key(*it) && is_known(it)).cloned());
         for project in &ended {
             guard::lift(&self.docker, project).await?;
             self.raised.remove(project);
@@ -140,10 +147,10 @@ fn identity(container: Listed<'_>, project: &str) -> String {
 
 async fn await_other_duties(handle: &Handle, node: &str, duties: &Duties) -> Option<()> {
     let kinds = [&NAMESPACE, &DEPLOYMENT, &DAEMON_SET, &JOB, &POD, &CONFIG_MAP];
-    let revisions = |view: &Snapshot| kinds.map(|kind| view.last_change(kind));
+    let revisions = |view: &Snapshot| (view.is_complete(), kinds.map(|kind| view.last_change(kind)));
     let mut seen = None;
     loop {
-        let view = handle.wait_until(|view| view.is_complete() && Some(revisions(view)) != seen).await?;
+        let view = handle.wait_until(|view| Some(revisions(view)) != seen).await?;
         if Duties::of(&view, node) != *duties {
             return Some(());
         }

@@ -163,7 +163,6 @@ impl StartupContext<'_> {
         let (node, ca_provider) = (self.config.node_name.clone(), certificates.ca_provider.clone());
         self.until_shutdown(Arc::clone(&api).send_notifications(node.clone()));
         self.until_shutdown(crate::admin::deleted_projects::sweep(Arc::clone(&api), handle.clone(), node.clone()));
-        self.until_shutdown(crate::admin::border::watch(handle.clone(), node.clone(), self.config.docker.clone()));
         let backups =
             skein_backup_engine::scheduler::Scheduler::new(handle.clone(), node.clone(), self.dir.path().to_owned());
         self.until_shutdown(backups.run());

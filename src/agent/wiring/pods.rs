@@ -60,6 +60,8 @@ impl StartupContext<'_> {
             ArchiveLimits { max_bytes: self.config.ended_logs, min_free_disk: self.config.kubelet.min_free_disk };
         let owners = StateOwners::new(handle.clone(), &self.config.node_name);
         self.until_shutdown(docker.archive_logs(limits, Arc::new(owners)));
+        let (node, socket) = (self.config.node_name.clone(), self.config.docker.clone());
+        self.until_shutdown(crate::admin::border::watch(shared.handle.clone(), node, socket));
         self.tasks.spawn(Arc::clone(&docker).run());
         self.tasks.spawn(Arc::clone(&docker).report_gauges());
         if let Some(dir) = &self.config.pod_log_dir {

@@ -17,7 +17,7 @@ use skein_io::safe_fs::ignore_not_found;
 use super::place::{Opened, is_content};
 use crate::capture::{Attributes, Content, Entry, EntryKind, Pass};
 use crate::import::{Member, Packer, XATTR_PREFIXES, pipe};
-use crate::replication::reserve_bytes;
+use crate::replication::{has_mounts, reserve_bytes};
 
 /// The space that a file system needs for an entry besides its data.
 const ENTRY_BYTES: u64 = 4 << 10;
@@ -67,6 +67,35 @@ impl Destination {
         let disk = rustix::fs::statvfs(existing)?;
         let reserve = reserve_bytes(disk.f_blocks * disk.f_frsize);
         Ok(Room { device: existing.metadata()?.dev(), free: disk.f_bavail * disk.f_frsize, reserve })
+    }
+
+    /// Whether a file system is mounted below the path. It would move along with the former contents.
+    pub fn has_mounts(&self) -> io::Result<bool> {
+        let opened = ignore_not_found(Opened::chosen(&self.path))?;
+        opened.and_then(|it| it.itself).map_or(Ok(false), |itself| has_mounts(&itself))
+    }
+
+    /// Returns a file at the destination that was written later than the volume's. One that the volume lacks is compared
+    /// with its nearest directory there, whose time a deletion would have changed.
+    pub fn newer_file(&self, pass: &Arc<Pass>, cancelled: &AtomicBool) -> io::Result<Option<PathBuf>> {
+        if !self.path.try_exists()? {
+            return Ok(None);
+        }
+        let is_walked = |it: &walkdir::DirEntry| it.depth() != 1 || is_content(it.file_name().as_bytes());
+        for found in walkdir::WalkDir::new(&self.path).into_iter().filter_entry(is_walked) {
+            check(cancelled)?;
+            let found = found?;
+            if !found.file_type().is_file() {
+                continue;
+            }
+            let below = found.path().strip_prefix(&self.path).map_err(Error::other)?;
+            let nearest = self.file.as_deref().unwrap_or(below).ancestors().find_map(|path| pass.position(path));
+            let written = found.path().symlink_metadata()?.mtime();
+            if nearest.is_none_or(|position| written > pass.entries()[position].attributes.modified.0) {
+                return Ok(Some(found.into_path()));
+            }
+        }
+        Ok(None)
     }
 
     /// Copies the volume beside the path, which stays as it is. A failure leaves nothing of the copy.

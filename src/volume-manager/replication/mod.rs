@@ -42,6 +42,7 @@ pub(crate) mod tests;
 pub(crate) use apply::Tree;
 pub(crate) use mirror::{MakeRoom, Mirror};
 pub(crate) use replica::reserve_bytes;
+pub(crate) use tracking::has_mounts;
 pub(crate) use wire::FileOp;
 
 pub use replica::{Replica, ReplicaState};

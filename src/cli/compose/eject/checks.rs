@@ -2,7 +2,7 @@
 
 use std::path::{Path, PathBuf};
 
-use anyhow::{bail, ensure};
+use anyhow::{Context as _, bail, ensure};
 use serde_json::Value;
 
 use skein_app::project::Remembered;
@@ -15,7 +15,7 @@ use skein_deploy::compose::target::Survey;
 use skein_deploy::compose::{objects, record};
 use skein_kubelet::action::labels::POD_NAMESPACE;
 use skein_object::text::quote;
-use skein_object::typed::{Claim, Node, Pod, Workload};
+use skein_object::typed::{Claim, Metadata, Node, ObjectList, Pod, Workload};
 
 use super::Context;
 use super::data::Copy;
@@ -142,6 +142,7 @@ pub async fn docker(cx: &Context<'_>, plan: &Plan, copies: &[Copy]) -> anyhow::R
     }
     let is_projects_pod =
         |it: &Listed<'_>| containers::is_of_pod(*it) && it.labels().get(POD_NAMESPACE) == Some(&cx.namespace.name);
+    let in_place = paths_in_use(cx).await?;
     let running = containers::list(&cx.docker, "status", "running").await?;
     for (index, Copy { destination, .. }) in copies.iter().enumerate() {
         let path = &destination.path;
@@ -149,6 +150,17 @@ pub async fn docker(cx: &Context<'_>, plan: &Plan, copies: &[Copy]) -> anyhow::R
         if let Some(other) = running.iter().map(Listed::of).find(|it| !is_projects_pod(it) && uses(it)) {
             bail!("the container {:?} also uses {path:?}, which would be replaced: stop it", title(other));
         }
+        if let Some((used, user)) = in_place.iter().find(|(used, _)| used.starts_with(path)) {
+            bail!("{user} uses {used:?} in place, and {path:?} would be replaced: stop it, or change that mount");
+        }
+        // `real` has resolved every link that leads somewhere.
+        if let Some(link) = path.ancestors().find(|it| it.is_symlink()) {
+            bail!("the symbolic link {link:?} leads nowhere: mount its disk, or remove it");
+        }
+        ensure!(
+            !destination.has_mounts().with_context(|| format!("failed to look at {path:?}"))?,
+            "a file system is mounted inside {path:?}, and would be set aside with the old data: unmount it"
+        );
         let overlaps =
             |other: &&Copy| other.destination.path.starts_with(path) || path.starts_with(&other.destination.path);
         if let Some(other) = copies[..index].iter().find(overlaps) {
@@ -165,6 +177,34 @@ pub async fn docker(cx: &Context<'_>, plan: &Plan, copies: &[Copy]) -> anyhow::R
             quote(&plan.project.dir.to_string_lossy())
         );
     }
+    Ok(())
+}
+
+/// Lists the host paths of this node's pods and of the project's services, each with its user. Docker does not show them,
+/// since a pod's container mounts a path of the agent's.
+async fn paths_in_use(cx: &Context<'_>) -> anyhow::Result<Vec<(PathBuf, String)>> {
+    let path = format!("/api/v1/pods?fieldSelector=spec.nodeName%3D{}", objects::escape(&cx.node));
+    let listed = cx.namespace.client.get(&path).await?;
+    let pods = ObjectList::of(&listed).items().json().iter().filter(|pod| !Pod::of(pod).is_finished());
+    let of_pod = |pod| format!("{} of {}", objects::name(pod), Metadata::of_object(pod).namespace());
+    let services = cx.survey.snapshot.workloads.iter().map(|it| (objects::template(it), objects::title(it)));
+    let mut paths = Vec::new();
+    for (pod, user) in pods.map(|pod| (pod, of_pod(pod))).chain(services) {
+        let used = Pod::of(pod).spec().volumes().filter_map(|volume| Some(volume.host_path()?.path()));
+        paths.extend(used.map(|path| (real(Path::new(path)), user.clone())));
+    }
+    Ok(paths)
+}
+
+/// Fails if a project without services has `newer` data on this machine. Nothing has kept Docker from running it.
+pub fn not_superseded(cx: &Context<'_>, copy: &Copy, newer: &Path) -> anyhow::Result<()> {
+    ensure!(
+        !cx.survey.snapshot.workloads.is_empty(),
+        "{newer:?} is newer than the cluster's copy of {:?}. If Docker has run the project since the cluster did, go on \
+         with Docker's data, without `eject`. To get the cluster's instead, move the contents of {:?} away",
+        copy.title,
+        copy.destination.path
+    );
     Ok(())
 }
 

@@ -73,6 +73,11 @@ impl Copier {
         Ok(sizes)
     }
 
+    /// Returns a file of Docker's that is newer than the cluster's version of it.
+    pub async fn newer_file(&self, copy: &Copy) -> anyhow::Result<Option<PathBuf>> {
+        self.read(copy, "comparing", Destination::newer_file).await
+    }
+
     /// Makes a verified copy beside the destination. Returns `false` if that has the data already.
     pub async fn stage(&self, copy: &Copy) -> anyhow::Result<bool> {
         let title = &copy.title;

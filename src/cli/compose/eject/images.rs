@@ -3,6 +3,7 @@
 //! An image first gets a *marker*, a name that nothing else uses. So a failure changes no name of the user's, and a run
 //! after an interruption knows the image although no container shows it any more.
 
+use std::collections::BTreeSet;
 use std::io::{self, Write};
 use std::time::{Duration, Instant};
 
@@ -21,11 +22,12 @@ use skein_image_transfer::{self as transfer, Access, Holder, LocalClient, Sighti
 use skein_io::task;
 use skein_object::text::{items, quote};
 use skein_object::typed::{List, Node, Pod};
-use skein_runtime::docker::local::escape;
+use skein_runtime::docker::local::{escape, others};
 use skein_update_policy::images::identity::Identity;
 use skein_update_policy::images::updated_images;
 
 use super::Context;
+use crate::compose::adopt::containers;
 
 /// The registry in the markers' names.
 const MARKERS: &str = "ejected.skein.invalid";
@@ -114,6 +116,26 @@ pub async fn find(cx: &Context<'_>, project: &Project, conversion: &Conversion) 
         images.into_iter().partition(|it| names.iter().any(|(name, _)| **name == it.service));
     ordered.extend(seen);
     Ok(ordered)
+}
+
+/// Warns of the other Compose projects on this Docker whose next `up` would change their image.
+pub async fn displaced(cx: &Context<'_>, images: &[Image]) -> io::Result<Vec<String>> {
+    let mut warnings = BTreeSet::new();
+    for Image { wanted, source, .. } in images.iter().filter(|it| !it.wanted.contains('@')) {
+        let Some(present) = local_id(cx, wanted).await? else { continue };
+        if matches!(source, Source::Missing) || matches!(source, Source::Local(id) if *id == present) {
+            continue;
+        }
+        for listed in containers::list(&cx.docker, "ancestor", &present).await? {
+            let container = others::Listed::of(&listed);
+            let has_name = canonical(container.image()) == canonical(wanted) && !container.is_of_pod();
+            let project = container.labels().get(others::PROJECT).filter(|it| has_name && *it != cx.namespace.project);
+            warnings.extend(project.map(|project| {
+                format!("Docker's project {project:?} also uses {wanted}, and gets this one's version at its next `up`")
+            }));
+        }
+    }
+    Ok(Vec::from_iter(warnings))
 }
 
 /// Returns the name that new containers of a service would get, with the choice of an image update.

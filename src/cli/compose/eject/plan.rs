@@ -40,6 +40,10 @@ pub struct Plan {
     has_run_since: bool,
     /// The anonymous volumes that go with their pods.
     fleeting: Vec<String>,
+    /// For each piece that has one, a file of Docker's that is newer than the cluster's.
+    newer: Vec<PathBuf>,
+    /// The warnings about names that other containers' images lose.
+    displaced: Vec<String>,
     pieces: Vec<Piece>,
     /// The size of each piece.
     sizes: Vec<u64>,
@@ -57,6 +61,7 @@ impl Plan {
         let pieces = claims::pieces(cx, &project, &conversion, &old)?;
         let images = images::find(cx, &project, &conversion).await?;
         let fleeting = fleeting(&project, &conversion);
+        let displaced = images::displaced(cx, &images).await?;
         let path = |origin| if let Origin::Path(path) = origin { Some(path) } else { None };
         let folders = conversion.claims.into_iter().filter_map(|claim| path(claim.origin)).collect();
         let mut plan = Self {
@@ -68,6 +73,8 @@ impl Plan {
             outdated: Vec::new(),
             has_run_since: has_run_since(cx, &old),
             fleeting,
+            newer: Vec::new(),
+            displaced,
             pieces,
             sizes: Vec::new(),
             volumes_dir,
@@ -80,6 +87,12 @@ impl Plan {
         plan.outdated = docker::outdated(cx, &plan, old).await?;
         let copies = plan.copies(cx).await?;
         checks::docker(cx, &plan, &copies).await?;
+        for copy in &copies {
+            if let Some(newer) = cx.copier.newer_file(copy).await? {
+                checks::not_superseded(cx, copy, &newer)?;
+                plan.newer.push(newer);
+            }
+        }
         plan.sizes = cx.copier.check_room(&copies).await?;
         Ok(plan)
     }
@@ -133,6 +146,7 @@ impl Plan {
 
     fn warn(&self, cx: &Context<'_>) {
         self.images.iter().filter_map(Image::warning).for_each(|warning| report::warn(&warning));
+        self.displaced.iter().for_each(|warning| report::warn(warning));
         let is_filled = |path: &Path| self.folders.iter().any(|folder| path.starts_with(folder));
         for path in self.project.relative_binds.iter().filter(|path| !path.exists() && !is_filled(path)) {
             report::warn(&format!("{path:?} does not exist here, so Docker will mount an empty folder"));
@@ -179,6 +193,10 @@ impl Plan {
         if !cx.survey.snapshot.pods.is_empty() && !self.fleeting.is_empty() {
             let what = format!("the anonymous volumes {}", self.fleeting.join(", "));
             losses.push(Loss::permanent(what).note("With several replicas, they end with their containers."));
+        }
+        for newer in &self.newer {
+            let what = format!("changes on this machine that the cluster does not have, such as {newer:?}");
+            losses.push(Loss::permanent(what).note("They are set aside with the old data."));
         }
         if self.has_run_since && !self.pieces.is_empty() {
             let note = "Docker has run the project since, so its data may be the newer. It is set aside.";

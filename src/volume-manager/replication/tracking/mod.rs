@@ -25,6 +25,8 @@ use super::index::{INODES, Rows};
 use crate::precopy::scanner::{Selection, Unchanged};
 use watch::Watch;
 
+pub(crate) use kernel::has_mounts;
+
 /// The entries from which a tree is tracked. Scans of a smaller one cost less than the events of its file system.
 const MIN_ENTRIES: u64 = 5_000;
 /// The syncs between attempts on a tree that cannot be tracked.

@@ -108,7 +108,9 @@ pub async fn inspect(
     for (index, container) in found.iter().enumerate() {
         if !found[..index].iter().any(|earlier| earlier.service() == container.service()) {
             drift::check(docker, project, container, &found).await?;
-            images.push(survey::image(client, docker, project, container).await?);
+            if survey::needs_image(container, contents) {
+                images.push(survey::image(client, docker, project, container).await?);
+            }
         }
     }
     let hostnames = hostnames::find(project, &found, contents);

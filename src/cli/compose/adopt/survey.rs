@@ -13,7 +13,7 @@ use skein_compose::model::Service;
 use skein_deploy::compose::adopted::{self, add_volume};
 use skein_deploy::compose::docker;
 use skein_deploy::compose::import::say;
-use skein_deploy::compose::pushed;
+use skein_deploy::compose::{objects, pushed};
 use skein_runtime::docker::local::LocalDocker;
 
 use super::containers::{self, Container};
@@ -73,6 +73,16 @@ pub fn add_undeclared_volumes(project: &mut Project, containers: &[Container]) {
 /// Whether Docker has made up the name of a volume.
 pub fn is_anonymous(volume: &str) -> bool {
     volume.len() == 64 && volume.bytes().all(|byte| byte.is_ascii_hexdigit())
+}
+
+/// Whether the cluster is to run a container's image. A service that is there already may have been updated since, and
+/// the old image might not read its data. `contents` are the objects in the project's namespace.
+pub fn needs_image(container: &Container, contents: &[Value]) -> bool {
+    let mut members = contents.iter().filter(|it| objects::is_workload(it)).flat_map(objects::members);
+    let deployed = members.find(|(_, service)| service == container.service());
+    // An interrupted adoption may have given it a name with the image's ID, which it keeps.
+    let short_id = format!("{:.12}", container.view().image().trim_start_matches("sha256:"));
+    container.is_running() || deployed.is_none_or(|(spec, _)| spec.image().contains(&short_id))
 }
 
 /// Returns the image that a container ran. If the service's name for it has come to mean another image, on this Docker

@@ -1,6 +1,7 @@
 //! The images that an adoption has pushed only to keep the versions that ran. The user's next pull ends that.
 //!
-//! An image that was built or pushed by hand looks the same in the catalog, so the project's record tells them apart.
+//! An image that was built or pushed by hand looks the same in the catalog, so a note tells them apart. It is the
+//! cluster's, since an image outlasts the project that has brought it.
 
 use std::collections::BTreeMap;
 
@@ -8,7 +9,7 @@ use hyper::Method;
 use serde_json::{Value, json};
 
 use skein_client::Client;
-use skein_compose::convert::Conversion;
+use skein_compose::convert::{Conversion, names};
 use skein_deploy::compose::namespace::{Namespace, list_everywhere, list_if_allowed};
 use skein_deploy::compose::objects::{self, CLAIM, NAMESPACE, WORKLOADS};
 use skein_deploy::compose::selection::Selection;
@@ -19,34 +20,36 @@ use skein_object::text::{self, quote};
 use skein_object::typed::{Data, Metadata, Pod};
 use skein_runtime::docker::local::LocalDocker;
 use skein_update_policy::images::catalog::PushedImage;
+use skein_update_policy::rollback::retained;
 
 use crate::compose::build;
 use crate::image::{catalog, origin};
 
-/// The entry of a project's record that maps the catalog's names to the IDs of the images that its adoption has pushed.
-const ADOPTED_IMAGES: &str = "adopted-images";
+/// The ConfigMap beside the catalog that has the notes.
+const NOTES: &str = "skein-adopted-images";
+/// Its entry, which maps the catalog's names to the IDs of the images that adoptions have pushed.
+const IMAGES: &str = "images";
 
 /// An image that only an adoption keeps in the catalog.
 struct Pin {
     /// The name in the Compose file.
     name: String,
     entry: PushedImage,
-    /// The project whose adoption has pushed it.
-    project: String,
 }
 
 /// Pushes an image that ran, and notes it if it is its registry's and nobody has pushed it by hand.
 pub(super) async fn push(namespace: &Namespace<'_>, docker: &LocalDocker, name: &str) -> anyhow::Result<()> {
     let client = namespace.client;
     let is_by_hand = match only_entry(client, name).await? {
-        Some(entry) => adopter(client, docker, name, &entry).await?.is_none(),
+        Some(entry) => !is_adopted(client, docker, name, &entry).await?,
         None => false,
     };
     build::push(client, docker, name).await?;
     if let Some(entry) = only_entry(client, name).await?.filter(|_| !is_by_hand)
         && is_registrys(docker, name, &entry).await
+        && let Err(error) = note(client, &entry.name, Some(entry.id())).await
     {
-        note(namespace, &entry.name, Some(entry.id())).await?;
+        report::warn(&format!("{name} follows its registry only after `agent image rm {}`: {error:#}", quote(name)));
     }
     Ok(())
 }
@@ -77,7 +80,7 @@ pub async fn pull(
     let pulling = async {
         for pin in &pins {
             // An earlier adoption is known by the time of its push, which putting the image back would change.
-            note(&Namespace::new(client, &pin.project), &pin.entry.name, Some(pin.entry.id())).await?;
+            note(client, &pin.entry.name, Some(pin.entry.id())).await?;
             catalog::ask(client, Method::DELETE, &pin.name).await?;
         }
         pull::images(namespace, &Survey::read(namespace).await?, selection, conversion, "Always", is_lenient).await
@@ -86,7 +89,7 @@ pub async fn pull(
     let pulled = record::read(&namespace.contents().await?, record::PULLED);
     for pin in &pins {
         if pulled.get(&pin.name).is_some() {
-            note(&Namespace::new(client, &pin.project), &pin.entry.name, None).await?;
+            note(client, &pin.entry.name, None).await?;
             report::progress(&format!("{} follows its registry again", pin.name));
         } else if let Err(error) = put_back(client, docker, pin).await {
             report::warn(&format!("only the nodes that have run {} still have it: {error:#}", pin.name));
@@ -113,10 +116,10 @@ async fn find(
         }
         let entry = if is_built || !pushed::may_push(client).await? { None } else { only_entry(client, name).await? };
         if let Some(entry) = entry
-            && let Some(project) = adopter(client, docker, name, &entry).await?
+            && is_adopted(client, docker, name, &entry).await?
         {
             if pins.iter().all(|pin| pin.entry.name != entry.name) {
-                pins.push(Pin { name: name.to_owned(), entry, project });
+                pins.push(Pin { name: name.to_owned(), entry });
             }
         } else {
             let remedy = format!("agent image rm {}", quote(name));
@@ -126,26 +129,20 @@ async fn find(
     Ok(pins)
 }
 
-/// Returns the project whose adoption has pushed a registry's image. Any counts, since the name is the whole cluster's.
-async fn adopter(
-    client: &Client,
-    docker: &LocalDocker,
-    name: &str,
-    entry: &PushedImage,
-) -> anyhow::Result<Option<String>> {
+/// Whether an adoption has pushed a registry's image. Any project's counts, since the name is the whole cluster's.
+async fn is_adopted(client: &Client, docker: &LocalDocker, name: &str, entry: &PushedImage) -> anyhow::Result<bool> {
+    if notes(client).await?.get(&entry.name).is_some_and(|id| id == entry.id()) {
+        return Ok(true);
+    }
     let path = format!("/api/v1/configmaps?fieldSelector=metadata.name%3D{}", record::NAME);
     let mut records = list_if_allowed(client, &path).await?;
     records.iter_mut().for_each(|it| it["kind"] = "ConfigMap".into());
-    let is_noted = |it: &&Value| record::read(std::slice::from_ref(it), ADOPTED_IMAGES)[&entry.name] == entry.id();
-    if let Some(noted) = records.iter().find(is_noted) {
-        return Ok(Data::of(noted).data().get(record::PROJECT).map(str::to_owned));
-    }
     let lists = list_everywhere(client, &[&WORKLOADS[..], &[CLAIM, NAMESPACE]].concat()).await?;
     let all = Vec::from_iter(lists.into_iter().flatten().flatten().chain(records));
-    let mut namespaces = all.iter().filter(|it| objects::kind(it) == NAMESPACE.1);
-    let earlier = namespaces.find(|it| was_adopted_with(it, &all, name, entry));
-    let Some(project) = earlier.and_then(|it| objects::annotation(it, keys::COMPOSE_PROJECT)) else { return Ok(None) };
-    Ok(is_registrys(docker, name, entry).await.then(|| project.to_owned()))
+    let is_project =
+        |it: &&Value| objects::kind(it) == NAMESPACE.1 && objects::annotation(it, keys::COMPOSE_PROJECT).is_some();
+    let is_earlier = all.iter().filter(is_project).any(|it| was_adopted_with(it, &all, name, entry));
+    Ok(is_earlier && is_registrys(docker, name, entry).await)
 }
 
 /// Recognises an adoption by release 0.3.0, which noted nothing. It pushed after it had created the Namespace, and before
@@ -188,13 +185,26 @@ async fn put_back(client: &Client, docker: &LocalDocker, Pin { name, entry, .. }
     Ok(())
 }
 
+/// Returns the IDs of the noted images by name.
+async fn notes(client: &Client) -> anyhow::Result<BTreeMap<String, String>> {
+    let path = format!("{}?fieldSelector=metadata.name%3D{NOTES}", config_maps());
+    let found = list_if_allowed(client, &path).await?;
+    let text = found.first().and_then(|it| Data::of(it).data().get(IMAGES));
+    Ok(text.and_then(|it| serde_json::from_str(it).ok()).unwrap_or_default())
+}
+
 /// Writes or removes the note of one image.
-async fn note(namespace: &Namespace<'_>, name: &str, id: Option<&str>) -> anyhow::Result<()> {
-    let stored = namespace.client.find(&record::path(namespace)).await?;
-    let mut noted = record::read(stored.as_slice(), ADOPTED_IMAGES);
+async fn note(client: &Client, name: &str, id: Option<&str>) -> anyhow::Result<()> {
+    let mut noted = notes(client).await?;
     match id {
-        Some(id) => noted[name] = id.into(),
-        None => drop(noted.as_object_mut().and_then(|all| all.remove(name))),
-    }
-    record::write(namespace, ADOPTED_IMAGES, &noted).await
+        Some(id) => noted.insert(name.to_owned(), id.to_owned()),
+        None => noted.remove(name),
+    };
+    let data = json!({IMAGES: serde_json::to_string(&noted)?});
+    let object = json!({"apiVersion": "v1", "kind": "ConfigMap", "metadata": {"name": NOTES}, "data": data});
+    client.apply(&format!("{}/{NOTES}", config_maps()), names::MANAGER, &object).await.map(drop)
+}
+
+fn config_maps() -> String {
+    objects::collection("v1", retained::NAMESPACE, "configmaps")
 }

@@ -114,7 +114,8 @@ pub async fn lift(docker: &LocalDocker, project: &str) -> io::Result<bool> {
     let all = Vec::from_iter(all.iter().map(Listed::of));
     let old = Vec::from_iter(all.iter().filter(|it| is_of(**it, project) && it.name().ends_with(SUFFIX)));
     let holders = Vec::from_iter(all.iter().filter(|it| is_holder(**it, project)));
-    for container in &old {
+    // One may be blocked under its own name, if renaming it has failed.
+    for container in all.iter().filter(|it| is_of(**it, project) && !it.is_running()) {
         if let Some(original) = pids_limit(docker, container.id()).await?.checked_sub(REFUSED_LIMIT) {
             // To some versions, 0 means no change.
             set_pids_limit(docker, container.id(), if original == 0 { json!(-1) } else { json!(original) }).await?;

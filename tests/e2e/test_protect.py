@@ -182,7 +182,7 @@ class Protect(Case):
         self.assertEqual(modes("busy"), {})
         shell(app, "app", "printf live >/data/row")
         self.assertEqual((app.dir / "data/row").read_text(), "live")
-        self.assertIn("node: yes", protect(app, "--yes"))
+        self.assertRegex(protect(app, "--yes"), "(?s)verified claim.*node: not now.*watch period")
         self.assertEqual(shell(app, "app", "cat /data/row"), "live")
         kubectl("rollout", "undo", "deployment/app", "-n", "busy")
         self.assertIn("may be stale", app.refused("up", "-d"))

@@ -228,7 +228,8 @@ def long_parts(seed: int) -> dict[str, list[Job]]:
             python("promise/drawn_steps", lane=Lane.ALONE, SKEIN_SEED=str(seed)),
         ],
         "upgrade": [*upgrades("mixed_builds", RELEASES), *upgrades("upgrade", RELEASES), *upgrades("upgrade_level", RELEASES[1:]),
-                    *upgrades("upgrade_rollback", RELEASES[2:]), *upgrades("upgrade_synchronous", RELEASES[3:]), *whole_modules("hosts")],
+                    *upgrades("upgrade_rollback", RELEASES[2:]), *upgrades("upgrade_synchronous", RELEASES[3:]),
+                    *upgrades("published_ports", RELEASES[3:]), *whole_modules("hosts")],
         "sites": whole_modules("sites_faults sites_paths zones publishing sites addresses sites_sample"),
         "upstream": [
             *whole_modules("differential/live clients/tools monitoring certificates nginx/nginx"),

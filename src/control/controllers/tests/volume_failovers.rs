@@ -6,7 +6,7 @@ use serde_json::{Value, json};
 
 use skein_object::container_options::{self, image_volumes};
 use skein_object::{Key, fit, keys, kinds};
-use skein_state::storage::{self, Claim, Volume, VolumeBinding, disk, replicas};
+use skein_state::storage::{self, Claim, VolumeBinding, disk, replicas};
 use skein_state::store::Propagation::Background;
 use skein_state::store::UNREACHABLE;
 
@@ -14,7 +14,7 @@ use crate::controllers::{Controller, reconcile};
 
 use super::cluster::Cluster;
 use super::stateful_sets::stateful_set;
-use super::volumes::{claim, class, data, merged, pod, report_sync, with_disks, with_local, with_provisioned};
+use super::volumes::{claim, class, data, merged, report_sync, with_disks, with_local, with_provisioned};
 
 #[test]
 fn replica_is_promoted_after_delay_and_stale_request_is_ignored() {

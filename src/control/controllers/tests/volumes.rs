@@ -54,7 +54,7 @@ fn volume(c: &mut Cluster, name: &str, size: &str, more: Value) -> Key {
     )
 }
 
-pub(super) fn pod(c: &mut Cluster, name: &str, node: &str) -> Key {
+fn pod(c: &mut Cluster, name: &str, node: &str) -> Key {
     let key = c.create(json!({"apiVersion": "v1", "kind": "Pod", "metadata": {"name": name, "namespace": "shop"},
         "spec": {"nodeName": node, "containers": [], "volumes": [{"name": "v", "persistentVolumeClaim": {"claimName": "data"}}]}}));
     c.settle();

@@ -2,6 +2,7 @@
 
 import base64
 import json
+import os
 import signal
 import subprocess
 import sys
@@ -12,13 +13,13 @@ from pathlib import Path
 TESTS = Path(__file__).resolve().parents[1]
 sys.path[:0] = [str(TESTS / "lib"), str(TESTS / "clients")]
 from apps_lab import laptop  # noqa: E402
-from commands import eventually, sh  # noqa: E402
+from commands import eventually, said, sh  # noqa: E402
 from compose_lab import Project, web_image, web_root  # noqa: E402
 from git_lab import Repository, Server, web  # noqa: E402
 from installed import conda, install, place  # noqa: E402
 from reference_docker import LISTED  # noqa: E402
 from synchronous_lab import MISSING_DEVICES, pull_plug, repair  # noqa: E402
-from testnet import AGENT, RUN, boot, docker, get, kubectl, on, ready_nodes, testnet  # noqa: E402
+from testnet import AGENT, RUN, boot, docker, get, kubectl, on, on_said, ready_nodes, testnet  # noqa: E402
 
 BASE = """
 x-idle: &idle {image: 'web:1', entrypoint: sleep 9000, stop_signal: SIGKILL, restart: always}
@@ -29,6 +30,7 @@ SHOP = BASE + """
     <<: *idle
     image: volume:1
     volumes: [./folder:/folder, ./file.db:/file.db, "data:/data", /anonymous]
+    x-skein: {volumes: {/file.db: {}}}
 volumes: {data: {}}
 """
 LOGS = "/folder/log /file.db /data/log /anonymous/log /own/log"
@@ -73,7 +75,9 @@ def running(project):
 
 
 def agent(project, *args):
-    return sh(*project.command()[:-1], *args, timeout=600)
+    code, text = said(*project.command()[:-1], *args, timeout=600, stdin="")
+    assert code == 0, text
+    return text
 
 
 def staged(*directories):
@@ -118,8 +122,8 @@ class Eject(unittest.TestCase):
         host_name = in_docker(shop, "hostname")
         shop("up", "-d", "--adopt", timeout=400)
         in_cluster(shop, append("adopted"))
-        agent(shop, "protect", "--yes", "--wait-timeout", "300")
-        self.assertEqual(len(list(shop.dir.glob("*.STALE.txt"))), 2)
+        text = agent(shop, "protect", "--yes", "--wait-timeout", "300")
+        self.assertEqual(len(list(shop.dir.glob("*.STALE.txt"))), 2, text)
         in_cluster(shop, append("protected"))
 
         [first] = running(shop).values()
@@ -156,12 +160,15 @@ class Eject(unittest.TestCase):
         self.assertEqual(in_cluster(shop, f"cat {LOGS}").split(), [*words, "ejected"] * 5)
 
     def test_an_interrupted_eject_is_repeated(self):
-        big = self.project("big", BASE + '  app: {<<: *idle, volumes: ["a:/a", "b:/b"], x-skein: {node: n2}}\nvolumes: {a: {}, b: {}}')
+        big = self.project("big", BASE + """
+  app: {<<: *idle, volumes: ["early:/a", "idle:/c", "late:/b"], x-skein: {node: n2}}
+volumes: {early: {}, idle: {}, late: {}}
+""")
         plain(big, "up", "-d")
         in_docker(big, "echo old >/a/log")
         big("up", "-d", "--adopt", timeout=400)
         digest = in_cluster(big, "echo first >>/a/log; head -c 30000000 /dev/urandom >/b/file; md5sum /b/file")
-        homes = [volume_dir(name).parent for name in ("big_a", "big_b")]
+        homes = [volume_dir(name).parent for name in ("big_early", "big_late")]
 
         def is_copying():
             return any(homes[1].glob(".skein-restore-*/draft/file"))
@@ -183,10 +190,18 @@ class Eject(unittest.TestCase):
         big("start")
         in_cluster(big, "echo fourth >>/a/log")
 
-        with subprocess.Popen(big.command("eject", "--yes"), stderr=subprocess.PIPE, text=True) as process:
+        copy = homes[1] / "_data/file"
+        times = copy.stat()
+        with copy.open("r+b") as file:
+            file.seek(20_000_000)
+            file.write(b"only the contents differ")
+        os.utime(copy, ns=(times.st_atime_ns, times.st_mtime_ns))
+        # As after a prune. The old container cannot start without it.
+        docker("network", "rm", "big_default")
+        with subprocess.Popen(big.command("eject", "--yes"), stdout=subprocess.DEVNULL, stderr=subprocess.PIPE, text=True) as process:
             seen = "".join(iter(lambda: "" if "removed" in (line := process.stderr.readline()) else line, ""))
             process.kill()
-        self.assertIn("verified b, which is here already", seen)
+        self.assertIn("verified idle, which is here already", seen)
         big("eject", "--yes")
         self.assertEqual(staged(*homes), [])
         plain(big, "up", "-d")
@@ -195,17 +210,17 @@ class Eject(unittest.TestCase):
 
     def test_a_project_that_docker_never_ran_gets_its_images_and_unnamed_volumes(self):
         docker("build", "-q", "-t", "own:1", "-", stdin="FROM volume:1\nENV VERSION=stale\n")
-        docker("build", "-q", "-t", "own:1", "-", node="n2", stdin="FROM volume:1\nENV VERSION=ran\n")
+        docker("build", "-q", "-t", "own:1", "-", node="n2", stdin="FROM volume:1\nENV VERSION=ran\nVOLUME /slash/\n")
         born = self.project("born", BASE + """
   app: {<<: *idle, image: "own:1", volumes: [/anonymous, "outer:/outer", "former:/former"], x-skein: {node: n2}}
-  pair: {<<: *idle, image: "volume:1", scale: 2}
+  pair: {<<: *idle, image: "volume:1", scale: 2, volumes: [/fleeting]}
 volumes: {outer: {external: true}, former: {x-skein: {trash: "0"}}}
 """)
         born("up", "-d", "--wait", timeout=300)
         in_cluster(born, "echo left >/former/log")
         born.edit(', "former:/former"', "")
         born("up", "-d", "--wait", "--yes", timeout=300)
-        in_cluster(born, "echo a >/anonymous/log; echo b >/own/log; echo c >/outer/log")
+        in_cluster(born, "echo a >/anonymous/log; echo b >/own/log; echo c >/outer/log; echo d >/slash/log")
         for index in ("1", "2"):
             born("exec", "-T", f"--index={index}", "pair", "sh", "-c", f"echo {index} >/own/log")
         born.edit("own:1", "own:2")
@@ -214,9 +229,11 @@ volumes: {outer: {external: true}, former: {x-skein: {trash: "0"}}}
         born.edit('"outer:/outer"', "./outer:/outer")
         self.refuses(born, "which the files do not have")
         born.edit("./outer:/outer", '"outer:/outer"')
-        print(born("eject", "--yes", timeout=400))
+        self.refuses(born, 'add "/slash" to the service')
+        born.edit("[/anonymous,", "[/slash, /anonymous,")
+        self.assertIn("gives up the anonymous volumes pair:/fleeting", born("eject", "--yes", timeout=400))
         plain(born, "up", "-d")
-        self.assertEqual(in_docker(born, "echo $VERSION; cat /anonymous/log /own/log /outer/log").split(), ["ran", "a", "b", "c"])
+        self.assertEqual(in_docker(born, "echo $VERSION; cat /anonymous/log /own/log /outer/log /slash/log").split(), ["ran", *"abcd"])
         self.assertEqual({in_docker(born, "cat /own/log", "pair", index) for index in (1, 2)}, {"1", "2"})
         self.assertEqual((volume_dir("born_former") / "log").read_text(), "left\n")
         self.assertNotIn("ejected", docker("images") + docker("ps", "-a"))
@@ -235,7 +252,7 @@ volumes: {outer: {external: true}, former: {x-skein: {trash: "0"}}}
         kubectl("patch", "secret", "-n", "edited", "files.compose.skein.dev", "-p", json.dumps(patch))
         self.assertIn("entered in the browser", edited("eject", "--yes", timeout=300))
         plain(edited, "up", "-d")
-        self.assertEqual(in_docker(edited, "printenv NEW WORD; cat /data/log").splitlines(), ["entered", word, "row"])
+        self.assertEqual(in_docker(edited, 'printf "%s\\n" "$NEW" "$WORD"; cat /data/log').splitlines(), ["entered", word, "row"])
         self.assertEqual([it.read_text() for it in edited.dir.glob(".env.replaced-*")], ["WORD=old"])
 
     def test_bad_input_leaves_the_app_running(self):
@@ -261,6 +278,11 @@ volumes: {outer: {external: true}, former: {x-skein: {trash: "0"}}}
         self.refuses(bad, '"stranger" also uses')
         docker("rm", "-f", "stranger")
 
+        def check_untouched():
+            self.assertEqual(sorted(it.name for it in disk.iterdir()), ["files", "files.STALE.txt"])
+            self.assertEqual((disk / "files/note").read_text(), "old")
+            self.assertNotIn("bad_data", docker("volume", "ls", "-q").split())
+
         bad.node = None
         self.refuses(bad, "on the machine of the cluster")
         bad.node = "n1"
@@ -271,15 +293,19 @@ volumes: {outer: {external: true}, former: {x-skein: {trash: "0"}}}
         eventually("a refusal that names the node", lambda: "node n3 is down" in bad.refused("eject", "--yes"), 60)
         repair()
         self.assertEqual(running(bad), before)
-        self.assertEqual((sorted(it.name for it in disk.iterdir()), (disk / "files/note").read_text()), (["files"], "old"))
-        self.assertNotIn("bad_data", docker("volume", "ls", "-q").split())
+        check_untouched()
 
         # A failure after the stop starts the services again.
         in_cluster(bad, "mknod /files/device b 0 1")
         self.assertRegex(bad.run("eject", "--yes", timeout=300).stderr, "(?s)goes on in the cluster.*is a device")
-        self.assertEqual(in_cluster(bad, "cat /files/note"), "new")
-        self.assertEqual((sorted(it.name for it in disk.iterdir()), (disk / "files/note").read_text()), (["files"], "old"))
-        self.assertNotIn("bad_data", docker("volume", "ls", "-q").split())
+        self.assertEqual(in_cluster(bad, "rm /files/device; cat /files/note"), "new")
+        check_untouched()
+
+        # A folder that is a disk of its own cannot be renamed.
+        sh("mount", "-t", "tmpfs", "-o", "size=64m", "larger", disk / "files")
+        bad.write("disk/files/note", "old")
+        bad("eject", "--yes", timeout=300)
+        self.assertEqual([it.read_text() for it in sorted(disk.glob("files/**/note"))], ["old", "new\n"])
 
     def test_a_folder_on_another_machine_is_ejected_there(self):
         pinned = self.project("pinned", BASE + "  app: {<<: *idle, volumes: ['./here:/here']}", node="n2", files={"here/log": "row"})
@@ -307,9 +333,10 @@ volumes: {outer: {external: true}, former: {x-skein: {trash: "0"}}}
         plain(pulled, "up", "-d")
         self.assertEqual(in_docker(pulled, "cat /data/log", "web"), "row")
 
-    def test_the_ways_out_name_it(self):
-        for command in ("uninstall", "leave"):
-            self.assertIn("agent compose eject", on("n1", AGENT, command, "--help"))
+    def test_zz_the_ways_out_name_it(self):
+        """The last test, since a node leaves."""
+        self.assertIn("agent compose eject", on("n1", AGENT, "uninstall", "--help"))
+        self.assertIn("agent compose eject", on_said("n3", AGENT, "leave", "--yes", timeout=180)[1])
 
 
 if __name__ == "__main__":

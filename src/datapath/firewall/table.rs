@@ -105,7 +105,7 @@ pub(super) fn script(config: &Config, rules: &Rules) -> String {
         parts.push(chain("no-pods", [refusal(config), "drop".into()]));
     }
     parts.extend(config.mesh_port.map(|port| chain("mesh", mesh(config, rules, port))));
-    parts.extend(ipv6_from_pods(config, rules));
+    parts.extend(ipv6_guard(config, rules));
     parts.extend(policy_chains(config, rules));
     parts.extend(seal(config, rules));
     parts.extend(fence(config, rules));
@@ -233,12 +233,20 @@ fn mesh(Config { bridge, tunnel, .. }: &Config, rules: &Rules, port: u16) -> Vec
     lines
 }
 
-/// Blocks pods from the ports on IPv6. From a link-local address, a pod would pass for an outsider and escape its policies.
-fn ipv6_from_pods(Config { bridge, .. }: &Config, rules: &Rules) -> Option<String> {
+/// Blocks the clients that the ports on IPv6 would misjudge. From a link-local address, a pod would pass for an outsider
+/// and escape its policies. A datagram with the host's own address as its source would pass for the host, and Linux drops
+/// those only on IPv4.
+fn ipv6_guard(Config { bridge, .. }: &Config, rules: &Rules) -> Option<String> {
     let ports = rules.ipv6.iter().map(|listen| listen.parts());
     let ports = set(ports.map(|(protocol, at)| format!("{} . {}", protocol.number(), at.port())))?;
-    let drop = format!("meta nfproto ipv6 iifname \"{bridge}\" meta l4proto . th dport {ports} drop");
-    Some(chain("ipv6-from-pods", ["type filter hook input priority -1".into(), drop]))
+    let to_ports = format!("meta nfproto ipv6 meta l4proto . th dport {ports}");
+    let lines = [
+        "type filter hook input priority -1".into(),
+        format!("iifname \"{bridge}\" {to_ports} drop"),
+        // A neighbour may have the same link-local address as another of the host's links.
+        format!("iifname != \"lo\" {to_ports} ip6 saddr != fe80::/10 fib saddr type local drop"),
+    ];
+    Some(chain("ipv6-guard", lines))
 }
 
 /// Drops what another machine routes into the cluster, or sends from an address that this host routes to pods.

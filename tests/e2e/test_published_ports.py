@@ -24,6 +24,7 @@ from traffic import apply, data_paths, host, ingress, lan, thing, within
 SWITCH = host("lab")
 OUTSIDER, OUTSIDER6, NEIGHBOUR6 = "203.0.113.5", "2001:db8::a", "2001:db8::b"
 TCP, UDP = socket.SOCK_STREAM, socket.SOCK_DGRAM
+IP_FREEBIND = 15
 before = {}
 
 
@@ -303,6 +304,48 @@ class Ipv6(unittest.TestCase):
             sh("ip", "addr", "add", "fe80::2/64", "dev", "eth0", "nodad")
         eventually("a port that nothing has to refuse", lambda: ask("fe80::1%eth0", 8399, network=network) is None, despite=(OSError,))
         self.assertRaises(TimeoutError, ask, "fe80::1%eth0", 8300, network=network)
+
+    def test_7_an_outsider_does_not_pass_for_the_host(self):
+        write("forged", "n1", "8600:7004/udp")
+        up("forged")
+        with within(network_of(pod_of("forged"))):
+            server = self.enterContext(socket.socket(type=UDP))
+        server.bind(("", 7004))
+        server.settimeout(1)
+
+        def send(text, source, network=SWITCH):
+            with within(network), socket.socket(socket.AF_INET6, UDP) as client:
+                client.setsockopt(socket.IPPROTO_IP, IP_FREEBIND, 1)
+                client.bind((source, 0))
+                client.sendto(text, (lan6(1), 8600))
+
+        eventually("the port", lambda: send(b"early", OUTSIDER6) or server.recv(99), 40, despite=(OSError,))
+        server.settimeout(10)
+        send(b"forged", lan6(1))
+        send(b"outsider", OUTSIDER6)
+        self.assertNotIn(b"forged", list(iter(lambda: server.recv(99), b"outsider")))
+        send(b"host", lan6(1), host("n1"))
+        self.assertEqual(server.recv(99), b"host")
+
+    def test_8_a_port_that_docker_has_narrowed_is_not_adopted(self):
+        docker("network", "create", "-o", "com.docker.network.bridge.host_binding_ipv4=127.0.0.1", "narrow")
+        labels = {"project": "narrow", "service": "web", "oneoff": "False", "container-number": "1"}
+
+        def start(port):
+            docker("run", "-d", "--name", "narrow-web-1", "--network", "narrow", "-p", port, "--stop-timeout=0",
+                   *(f"--label=com.docker.compose.{key}={value}" for key, value in labels.items()), "web:1")
+            write("narrow", None, port)
+
+        start("8502:7000")
+        status, said = on_said("n1", "agent", "compose", "-p", "narrow", "-f", RUN / "narrow.json", "up", "-d", "--adopt", timeout=180)
+        self.assertIn("only on 127.0.0.1", said)
+        self.assertNotEqual(status, 0)
+        self.assertIn("127.0.0.1:8502", docker("port", "narrow-web-1"))
+        docker("rm", "-f", "narrow-web-1")
+        start("127.0.0.1:8502:7000")
+        up("narrow", "--adopt")
+        seen("127.0.0.1", 8502, network=host("n1"))
+        self.assertIsNone(ask(lan(1), 8502))
 
     def test_8_an_adopted_port_listens_where_dockers_did(self):
         # Without its userland proxy, Docker publishes on IPv6 only for a network that has it.

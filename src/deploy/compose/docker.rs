@@ -18,9 +18,10 @@ skein_object::views! {
         "NetworkSettings" => network_settings: NetworkSettings<'a>,
     }
 
-    /// The networks of a container.
+    /// The networks of a container, and the places where it is published while it runs.
     pub struct NetworkSettings {
         "Networks" => networks: Entries<'a, &'a Value>,
+        "Ports" => ports: Entries<'a, List<'a, PortBinding<'a>>>,
     }
 
     /// An inspected container.
@@ -32,6 +33,7 @@ skein_object::views! {
         "Config" => config: Config<'a>,
         "HostConfig" => host_config: HostConfig<'a>,
         "Mounts" => mounts: List<'a, MountPoint<'a>>,
+        "NetworkSettings" => network_settings: NetworkSettings<'a>,
     }
 
     /// The state of an [`Inspected`] container.

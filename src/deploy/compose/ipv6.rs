@@ -4,10 +4,9 @@ use serde_json::{Map, Value};
 
 use skein_compose::Project;
 use skein_compose::convert::Ipv6Ports;
-use skein_object::typed::{Entries, List};
 use skein_topology::settings::Setting;
 
-use super::docker::{Inspected, PortBinding};
+use super::docker::Inspected;
 use super::namespace::Namespace;
 use super::target::Survey;
 use super::{objects, record, source};
@@ -21,16 +20,6 @@ skein_object::views! {
     /// The answer to `/version?featureLevel`.
     struct Version {
         "featureLevel" => level: u64,
-    }
-
-    /// An inspected container.
-    struct Running {
-        "NetworkSettings" => network: Network<'a>,
-    }
-
-    /// The network of a [`Running`] container.
-    struct Network {
-        "Ports" => ports: Entries<'a, List<'a, PortBinding<'a>>>,
     }
 }
 
@@ -69,7 +58,7 @@ fn observe(contents: &[Value]) -> Ipv6Ports {
 /// Keeps the ports closed that Docker publishes for `container` only on IPv4, as it does with some of its settings.
 pub fn adopt(ports: &mut Ipv6Ports, container: Inspected<'_>) {
     let requested = container.host_config().port_bindings();
-    for (name, bindings) in Running::of(container.json()).network().ports().iter() {
+    for (name, bindings) in container.network_settings().ports().iter() {
         let Some((Ok(target), protocol)) = name.split_once('/').map(|(port, protocol)| (port.parse(), protocol)) else {
             continue;
         };

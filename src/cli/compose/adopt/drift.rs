@@ -3,6 +3,7 @@
 //! `sudo` changes `~` and drops variables, and an `-f` is easily forgotten. The pods would then start on empty
 //! directories, without their passwords, or on every address.
 
+use std::net::IpAddr;
 use std::path::Path;
 
 use anyhow::{anyhow, bail};
@@ -32,12 +33,34 @@ pub async fn check(
     container: &Container,
     all: &[Container],
 ) -> anyhow::Result<()> {
+    check_addresses(project, container)?;
     let image = docker.image(container.view().image()).await?.unwrap_or_default();
     let Some((key, what)) = difference(project, container, &image, all) else { return Ok(()) };
     let (at, name) = (project.position(&["services", container.service(), key]), container.name());
     Err(anyhow!(printable(&format!(
         "{at}: the container {name} {what}: {REMEDY}, or run `docker compose up -d` if the files have changed"
     ))))
+}
+
+/// Fails if Docker has bound a port to one address although none was asked for, as it does for the daemon's option `ip`
+/// and a network's `host_binding_ipv4`. The cluster would open that port on every address.
+fn check_addresses(project: &Project, container: &Container) -> anyhow::Result<()> {
+    let is_specific = |it: PortBinding<'_>| it.host_ip().parse::<IpAddr>().is_ok_and(|it| !it.is_unspecified());
+    for (name, actual) in container.view().network_settings().ports().iter() {
+        let requested = container.view().host_config().port_bindings().get(name);
+        let mut requested = requested.into_iter().flatten();
+        if !requested.any(|it| !is_specific(it)) || !actual.clone().all(is_specific) {
+            continue;
+        }
+        let Some(address) = actual.map(|it| it.host_ip()).next() else { continue };
+        bail!(printable(&format!(
+            "{}: Docker publishes {name} of the container {} only on {address}, but the files would open it on every \
+             address: add that address to the port, and run `docker compose up -d`",
+            project.position(&["services", container.service(), "ports"]),
+            container.name()
+        )));
+    }
+    Ok(())
 }
 
 /// Fails if the files name other data than Docker has, as far as that shows without looking at containers.

@@ -216,7 +216,10 @@ impl Adoption {
         }
         reader.close().await;
         match &outcome {
-            Ok(()) => self.print_way_back("adopted. Docker keeps the stopped containers and their volumes"),
+            Ok(()) => {
+                say("note: `agent compose eject` hands the project back to Docker, with all that it has written");
+                self.print_way_back("adopted. Docker keeps the stopped containers and their volumes");
+            }
             Err(_) if is_deployed => {}
             Err(error) => self.roll_back(&claims, site, &copies, error, down).await,
         }

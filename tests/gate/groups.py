@@ -196,7 +196,7 @@ ALWAYS_RUN = "core:power"
 @functools.cache
 def long_parts(seed: int) -> dict[str, list[Job]]:
     return {
-        "eject": modules("eject", lane=Lane.ALONE),
+        "eject": modules("eject eject_safety", lane=Lane.ALONE),
         "apps": [
             *modules("apps evidence protect members pairing move replica_images app_names compose_docker first_week first_week_home", lane=Lane.ALONE),
             python("compose_border", lane=Lane.ALONE, builds=(AGENT, "testnet/released 8bae825e"), SKEIN_UPGRADE_FROM="8bae825e"),

@@ -41,13 +41,13 @@ pub struct Writer {
     pub path: String,
     /// The container's name.
     pub container: String,
-    /// What the container has in common with its successors, such as its image.
+    /// The identity that the container shares with its successors, such as its image.
     pub identity: String,
     /// Whether it ran when the node last looked.
     pub is_running: bool,
 }
 
-/// What one node has to do at the border.
+/// The duties of one node at the border.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Duties {
     /// The projects that were adopted from its Docker and are in the cluster, with their [`Guard::names`].

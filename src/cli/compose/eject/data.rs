@@ -101,7 +101,7 @@ impl Copier {
         }
     }
 
-    /// Lists a volume anew, and runs `work` with that on a thread. `doing` names the step for the user.
+    /// Lists a volume again, and runs `work` with that on a thread. `doing` names the step for the user.
     async fn read<T: Send + 'static>(
         &self,
         copy: &Copy,

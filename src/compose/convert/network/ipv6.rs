@@ -11,7 +11,7 @@ use super::ports::Port;
 use crate::convert::context::Context;
 use crate::convert::names::{MANAGED_BY, MANAGER};
 
-/// What has become of a project's published ports so far. They are known by protocol and number, so that a port keeps
+/// The history of a project's published ports. They are known by protocol and number, so that a port keeps
 /// its state when its service is renamed.
 #[derive(Clone, Debug, Default)]
 pub struct Ipv6Ports {

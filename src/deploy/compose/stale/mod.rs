@@ -113,7 +113,7 @@ pub async fn mark(run: &Run<'_>, conversion: &Conversion) {
         match note::write(path, &note) {
             Ok(()) => report::progress(&format!("{} written", shown_path(project, &note::path(path)))),
             Err(error) => {
-                report::warn(&format!("the app no longer uses {shown}, and no note beside it says so: {error}"))
+                report::warn(&format!("the app no longer uses {shown}, and no note beside it says so: {error}"));
             }
         }
         let node = run.target.local_node.clone().filter(|_| is_written);

@@ -83,38 +83,19 @@ class Case(GitLab):
 
 
 class Preflight(Case):
-    def test_a_full_disk_takes_no_service_down(self):
-        pinned = self.project("pinned", web("1", 8101, **ON_N1))
-        kubectl("cordon", "n2")
-        stored = self.project("stored", web("1", 8102, volume=True))
-        free = self.project("free", web("1", 8103))
-        repository = self.repository("disk")
+    def test_a_commit_waits_until_its_service_fits(self):
+        repository = self.repository("cordon")
         repository.commit({"synced/compose.yaml": web("1", 8104, **ON_N1)})
         self.add(repository)
         self.wait_for("synced")
-        kubectl("uncordon", "n2")
-        before = {it: running(it) for it in ("pinned", "stored", "synced")}
-        self.addCleanup(set_disk_pressure, False)
-        set_disk_pressure(True)
-
-        self.assertRegex(pinned.refused("restart"), f'service "web" could not start.*: {NO_DISK}\\.')
-        self.assertIn(NO_DISK, stored.refused("up", "-d", "--force-recreate"))
-        self.assertIn("nothing to change", pinned("up", "-d"))
-        pinned.write("compose.yaml", web("1", 8101, **ON_N1).replace("  web:", "  site:"))
-        self.assertIn(NO_DISK, pinned.refused("up", "-d", "--remove-orphans"))
-        self.assertRegex(self.act("restart", object="deployment/web", ns="pinned"), f"^409 .*{NO_DISK}")
-        self.assertIn(NO_DISK, self.deploy_in_browser("stored", web("2", 8102, volume=True)))
+        before = running("synced")
+        self.addCleanup(kubectl, "uncordon", "n1")
+        kubectl("cordon", "n1")
         commit = repository.commit({"synced/compose.yaml": web("2", 8104, **ON_N1)})
-        self.assertIn(NO_DISK, self.wait_for("synced", "Refused", commit)["message"])
-        self.assertEqual({it: running(it) for it in before}, before)
-
-        # A service that can go elsewhere does.
-        free("restart")
-        self.assertEqual([it[1] for it in running("free").values()], ["n2"])
-        set_disk_pressure(False)
-        stored("restart")
-        self.assertNotEqual(running("stored"), before["stored"])
-        self.wait_for("synced", commit=commit)
+        self.assertIn("node n1 is cordoned", self.wait_for("synced", "Refused", commit)["message"])
+        self.assertEqual(running("synced"), before)
+        kubectl("uncordon", "n1")
+        self.wait_for("synced", ("Watching", "Synced"), commit)
         self.wait_for_page(8104, "2")
 
     def test_a_service_that_would_fit_no_node_stays(self):
@@ -247,6 +228,33 @@ class Preflight(Case):
         address = self.floating("shop", "web")
         self.wait_for("shop", commit=repository.commit({"shop/compose.yaml": named("site").replace("8108", "8109")}))
         self.serves(address, 8109, "site")
+
+    def test_with_a_full_disk_no_service_goes_down(self):
+        # It sorts last, since it restarts an agent.
+        pinned = self.project("pinned", web("1", 8101, **ON_N1))
+        kubectl("cordon", "n2")
+        stored = self.project("stored", web("1", 8102, volume=True))
+        free = self.project("free", web("1", 8103))
+        kubectl("uncordon", "n2")
+        before = {it: running(it) for it in ("pinned", "stored")}
+        self.addCleanup(set_disk_pressure, False)
+        set_disk_pressure(True)
+
+        self.assertRegex(pinned.refused("restart"), f'service "web" could not start.*: {NO_DISK}\\.')
+        self.assertIn(NO_DISK, stored.refused("up", "-d", "--force-recreate"))
+        self.assertIn("nothing to change", pinned("up", "-d"))
+        pinned.write("compose.yaml", web("1", 8101, **ON_N1).replace("  web:", "  site:"))
+        self.assertIn(NO_DISK, pinned.refused("up", "-d", "--remove-orphans"))
+        self.assertRegex(self.act("restart", object="deployment/web", ns="pinned"), f"^409 .*{NO_DISK}")
+        self.assertIn(NO_DISK, self.deploy_in_browser("stored", web("2", 8102, volume=True)))
+        self.assertEqual({it: running(it) for it in before}, before)
+
+        # A service that can go elsewhere does.
+        free("restart")
+        self.assertEqual([it[1] for it in running("free").values()], ["n2"])
+        set_disk_pressure(False)
+        stored("restart")
+        self.assertNotEqual(running("stored"), before["stored"])
 
 
 if __name__ == "__main__":

@@ -187,7 +187,9 @@ class OneUpdate(Case):
         running = identity(pods("", self.name))
         self.services["app"]["image"] = f"{observer.address}/ledger:404"
         self.fails(self.up(), "ledger:404")
-        kubectl("wait", *self.app, "--for=condition=RolledBack", "--timeout=30s")
+        # `up` has changed nothing. Another client's change is taken back by the cluster.
+        kubectl("set", "image", *self.app, f"app={observer.address}/ledger:404")
+        kubectl("wait", *self.app, "--for=condition=RolledBack", "--timeout=60s")
         self.assert_serves(OLD, "1")
         self.assertEqual(self.starts(), {})
         self.assertEqual(identity(pods("", self.name)), running)

@@ -45,6 +45,22 @@ class Safety(unittest.TestCase):
         plain(project, "up", "-d")
         self.assertEqual(in_docker(project, "cat /data/log").split(), ["docker", "again"])
 
+    def test_down_and_up_say_which_side_has_the_newer_data(self):
+        project = Project("sides", BASE + "  app: {<<: *idle, volumes: ['data:/data']}\nvolumes: {data: {}}")
+        plain(project, "up", "-d")
+        project("up", "-d", "--adopt", timeout=400)
+        self.assertIn("For the present data, run `agent compose eject`", project("down"))
+        self.assertNotIn("without what was written", project("--dry-run", "up", "-d"))
+        plain(project, "up", "-d")
+        in_docker(project, "echo docker >/data/log")
+        plain(project, "stop")
+        self.assertIn('Docker has run project "sides"', project("--dry-run", "up", "-d"))
+        plain(project, "down")
+        self.assertIn('Docker may have run project "sides"', project("up", "-d"))
+        project("down", "-v", "--yes")
+        project("up", "-d", "--adopt", timeout=400)
+        self.assertEqual(in_cluster(project, "cat /data/log"), "docker")
+
     def test_a_folder_that_is_more_than_an_old_copy(self):
         project = Project("folder", FOLDER, files={"files/inner/note": "old"})
         project("up", "-d", "--wait", timeout=300)

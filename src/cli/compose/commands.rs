@@ -38,7 +38,7 @@ pub async fn run_down(
     if survey.namespace.is_none() {
         report::progress(&format!("project {:?} has nothing to remove", namespace.project));
         if !session.dry_run {
-            guard::lift_after_down(namespace, &docker).await?;
+            guard::lift_after_down(namespace, None, &docker).await?;
         }
         return Ok(());
     }
@@ -58,7 +58,7 @@ pub async fn run_down(
         return Ok(());
     }
     removal.apply(&crate::prompt::consent(removal.operation(), &removal.losses(), args.yes)?).await?;
-    guard::lift_after_down(namespace, &docker).await
+    guard::lift_after_down(namespace, survey.namespace.as_ref(), &docker).await
 }
 
 /// Runs `stop`.

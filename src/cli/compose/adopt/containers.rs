@@ -9,9 +9,11 @@ use hyper::Method;
 use serde_json::{Value, json};
 use tokio::time::{Instant, sleep};
 
+use skein_base::time::Wall;
 use skein_compose::model::Service;
 use skein_deploy::compose::docker::{Image, Inspected, Listed};
 use skein_object::text::{items, quote, string};
+use skein_object::typed::Metadata;
 use skein_runtime::docker::local::others::{self, NUMBER, SERVICE};
 use skein_runtime::docker::local::{LocalDocker, escape, guard};
 
@@ -55,6 +57,13 @@ pub async fn find(docker: &LocalDocker, project: &str) -> io::Result<Vec<Contain
         }
     }
     Ok(found)
+}
+
+/// Whether one of `containers` was started after the first of `claims` was created.
+pub fn has_started_since<'a>(containers: &[Container], claims: impl IntoIterator<Item = &'a Value>) -> bool {
+    let created = claims.into_iter().filter_map(|claim| Metadata::of_object(claim).creation_timestamp()).min();
+    let mut starts = containers.iter().filter_map(|it| it.view().state().started_at().parse::<jiff::Timestamp>().ok());
+    created.is_some_and(|created| starts.any(|start| Wall::from_secs(start.as_second()) > created))
 }
 
 /// Whether an agent has created a listed container.

@@ -85,13 +85,31 @@ pub(super) async fn lift_here(docker: &LocalDocker, project: &str) -> anyhow::Re
     lifted.with_context(|| format!("failed to let Docker start project {project:?} again"))
 }
 
-/// Lifts the guard of a project that `down` has left without services. The machine need not have a Docker.
-pub async fn lift_after_down(namespace: &Namespace<'_>, docker: &LocalDocker) -> anyhow::Result<()> {
+/// Lifts the guard of a project that `down` has left without services, and warns of Docker's old data. The machine
+/// need not have a Docker. `before` is the project's Namespace from before the command.
+pub async fn lift_after_down(
+    namespace: &Namespace<'_>,
+    before: Option<&Value>,
+    docker: &LocalDocker,
+) -> anyhow::Result<()> {
     let glance = tokio::time::timeout(super::survey::GLANCE_TIMEOUT, guard::projects(docker, None)).await;
     let is_guarded = matches!(glance, Ok(Ok(projects)) if projects.contains(&namespace.project));
-    if is_guarded && !namespace.list(&objects::WORKLOADS).await?.iter().any(objects::is_managed) {
+    // An agent may have lifted it already, or on another machine.
+    let was_guarded = before.is_some_and(|it| objects::annotation(it, keys::COMPOSE_GUARD).is_some());
+    if !(is_guarded || was_guarded) || namespace.list(&objects::WORKLOADS).await?.iter().any(objects::is_managed) {
+        return Ok(());
+    }
+    if is_guarded {
         lift_here(docker, &namespace.project).await?;
-        say(&format!("Docker can start project {} again, with its volumes as they were adopted", namespace.project));
+    }
+    let project = &namespace.project;
+    if namespace.list(&[objects::CLAIM]).await?.iter().all(objects::is_deleting) {
+        say(&format!("Docker can start project {project} again, with its volumes as they were adopted"));
+    } else {
+        say(&format!(
+            "warning: Docker can start project {project} again, but with its volumes as they were adopted. For the \
+             present data, run `agent compose eject` first"
+        ));
     }
     Ok(())
 }

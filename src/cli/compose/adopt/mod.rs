@@ -91,7 +91,8 @@ pub async fn inspect(
     adopted::add_adopted_volumes(project, &claims);
     if !is_wanted {
         adopted::add_adopted_hostnames(project, contents);
-        return survey::check_unadopted(docker, project, &claims).await.map(|()| Adoption::default());
+        let is_down = !contents.iter().any(objects::is_workload);
+        return survey::check_unadopted(docker, project, &claims, is_down).await.map(|()| Adoption::default());
     }
     stack::check_removed(project, &stack::tasks(docker, &project.name).await?)?;
     let volumes = volumes::of_project(docker, &project.name).await?;

@@ -33,7 +33,13 @@ pub struct Image {
 }
 
 /// Refuses an `up` without `--adopt` that would run the project twice, or wait for ever.
-pub async fn check_unadopted(docker: &LocalDocker, project: &Project, claims: &[Value]) -> anyhow::Result<()> {
+/// `is_down` says that the cluster has none of its services, so that nothing has kept Docker from running it.
+pub async fn check_unadopted(
+    docker: &LocalDocker,
+    project: &Project,
+    claims: &[Value],
+    is_down: bool,
+) -> anyhow::Result<()> {
     let (name, hint) = (&project.name, "`agent compose up --adopt`");
     adopted::check_complete(project, claims)?;
     let glance = async {
@@ -52,6 +58,18 @@ pub async fn check_unadopted(docker: &LocalDocker, project: &Project, claims: &[
     }
     if claims.is_empty() && !volumes.is_empty() {
         say(&format!("warning: this machine's Docker has volumes of project {name:?}, which only {hint} copies"));
+    }
+    let finding = match containers::has_started_since(&found, claims) {
+        true => Some("has run"),
+        // The containers that would tell are gone.
+        false => (found.is_empty() && !volumes.is_empty()).then_some("may have run"),
+    };
+    if let Some(finding) = finding.filter(|_| is_down && !claims.is_empty()) {
+        say(&format!(
+            "warning: this machine's Docker {finding} project {name:?} since it was copied to the cluster. It starts on \
+             the cluster's volumes, without what was written to Docker's. To go on with Docker's instead: `agent compose \
+             down -v`, then {hint}"
+        ));
     }
     Ok(())
 }

@@ -84,7 +84,7 @@ pub async fn run(session: &Session, args: &Eject) -> anyhow::Result<()> {
     let node =
         node.context("run `sudo -E agent compose eject` on the machine of the cluster whose Docker gets the project")?;
     let docker = LocalDocker::find(Some(&session.docker_socket)).on_node(true);
-    let _lock = lock(session)?;
+    let _lock = (!session.dry_run).then(|| lock(session)).transpose()?;
     let copier = Copier { socket: volumes_socket(&session.data_dir), cancelled: Arc::default() };
     let cx = Context { session, namespace, survey, node, docker, copier };
     if cx.survey.snapshot.workloads.is_empty() && !cx.has_leftovers() {

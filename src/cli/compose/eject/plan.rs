@@ -6,14 +6,12 @@ use indicatif::BinaryBytes;
 
 use skein_app::border::Guard;
 use skein_app::loss::Loss;
-use skein_base::time::Wall;
 use skein_compose::Project;
 use skein_compose::convert::{Conversion, Origin};
 use skein_deploy::compose::{floating, objects, report};
 use skein_deploy::trash::undelete_command;
 use skein_object::keys;
 use skein_object::text::printable;
-use skein_object::typed::Metadata;
 use skein_volume_manager::directory::Destination;
 
 use super::claims::{self, Home, Piece, User, Volume};
@@ -71,7 +69,7 @@ impl Plan {
             folders,
             new_volumes: Vec::new(),
             outdated: Vec::new(),
-            has_run_since: has_run_since(cx, &old),
+            has_run_since: containers::has_started_since(&old, cx.claims()),
             fleeting,
             newer: Vec::new(),
             displaced,
@@ -208,12 +206,6 @@ impl Plan {
         }
         losses
     }
-}
-
-fn has_run_since(cx: &Context<'_>, containers: &[Container]) -> bool {
-    let created = cx.claims().filter_map(|claim| Metadata::of_object(claim).creation_timestamp()).min();
-    let mut starts = containers.iter().filter_map(|it| it.view().state().started_at().parse::<jiff::Timestamp>().ok());
-    created.is_some_and(|created| starts.any(|start| Wall::from_secs(start.as_second()) > created))
 }
 
 /// Names the anonymous volumes in the files that are no claims.

@@ -56,7 +56,7 @@ impl Mount {
         if let Place::Claim(name, _) = &self.place { Some(name) } else { None }
     }
 
-    fn shown(&self) -> String {
+    pub(super) fn shown(&self) -> String {
         match &self.place {
             Place::Claim(name, path) if path.is_empty() => format!("claim {name}"),
             Place::Claim(name, path) => format!("{path:?} of claim {name}"),

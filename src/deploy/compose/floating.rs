@@ -80,7 +80,7 @@ fn asks(service: &Value) -> bool {
     !Balanced::of(service).spec().requested().is_empty()
 }
 
-fn ports(service: &Value) -> BTreeSet<(Option<u64>, &str)> {
+pub(super) fn ports(service: &Value) -> BTreeSet<(Option<u64>, &str)> {
     Service::of(service).spec().ports().map(|it| (it.port(), it.protocol())).collect()
 }
 

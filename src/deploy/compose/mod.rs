@@ -20,6 +20,7 @@ pub mod namespace;
 mod networks;
 pub mod objects;
 pub mod one_off;
+mod orphans;
 pub mod plan;
 pub mod preflight;
 pub mod pull;

@@ -19,7 +19,7 @@ use super::one_off::OneOff;
 use super::stakes::{self, Stake};
 use super::up::Run;
 use super::updates::Update;
-use super::{data, preflight, remember, stale};
+use super::{data, orphans, preflight, remember, stale};
 
 /// What a run deploys.
 pub enum Subject<'a> {
@@ -110,6 +110,9 @@ impl Run<'_> {
             Subject::Project { origin, options } => (Some(remember::describe(self, options, origin)), None),
             Subject::OneOff(one_off) => (None, Some(one_off)),
         };
+        if one_off.is_none() {
+            orphans::check(self, &conversion, &wanted.kept)?;
+        }
         let mut changes = self.changes(&claims, &wanted, one_off).await?;
         let images = preflight::up(&self.namespace, &self.survey.snapshot, &changes.plan).await?;
         stakes::warn_of_deleted(self, &changes.plan).await;

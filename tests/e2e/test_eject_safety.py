@@ -61,6 +61,26 @@ class Safety(unittest.TestCase):
         project("up", "-d", "--adopt", timeout=400)
         self.assertEqual(in_cluster(project, "cat /data/log"), "docker")
 
+    def test_a_volume_that_started_empty_does_not_replace_dockers_unannounced(self):
+        project = Project("empty", BASE + "  app: {<<: *idle, volumes: ['data:/data']}\nvolumes: {data: {}}")
+        plain(project, "up", "-d")
+        in_docker(project, "echo docker >/data/log")
+        plain(project, "down")
+        project("up", "-d", "--wait", timeout=300)
+        self.assertIn("the data in the Docker volume empty_data", project("--dry-run", "eject"))
+
+    def test_a_renamed_service_is_no_second_writer(self):
+        def named(service, ports):
+            return BASE + f"  {service}: {{<<: *idle, ports: {ports}, volumes: ['data:/data']}}\nvolumes: {{data: {{}}}}"
+
+        project = Project("renamed", named("app", "['8120:80']"))
+        project("up", "-d", "--wait", timeout=300)
+        project.write("compose.yaml", named("site", "['8120:80']"))
+        self.assertIn('"site" would write to claim data beside "app"', project.refused("up", "-d"))
+        project.write("compose.yaml", named("site", "[]"))
+        self.assertIn('warning: service "site" would write', project("--dry-run", "up", "-d"))
+        self.assertNotIn("would write", project("up", "-d", "--remove-orphans", timeout=300))
+
     def test_a_folder_that_is_more_than_an_old_copy(self):
         project = Project("folder", FOLDER, files={"files/inner/note": "old"})
         project("up", "-d", "--wait", timeout=300)

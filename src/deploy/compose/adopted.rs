@@ -16,6 +16,11 @@ pub const ADOPTED: &str = "Docker volume";
 /// The entry of a project's record that maps its services to the host names that their containers had on Docker.
 pub const HOSTNAMES: &str = "hostnames";
 
+/// Whether a claim was to be filled from a Docker volume.
+pub fn is_adopted(claim: &Value) -> bool {
+    objects::annotation(claim, keys::IMPORT).is_some_and(|it| it.starts_with(ADOPTED))
+}
+
 /// Gives the services the host names that the record among `contents` has for them.
 pub fn add_adopted_hostnames(project: &mut Project, contents: &[Value]) {
     add_hostnames(project, &record::read(contents, HOSTNAMES));
@@ -66,7 +71,6 @@ pub fn add_volume(project: &mut Project, service: &str, target: &str) {
 /// Fails if one of `claims` still waits for its copy.
 pub fn check_complete(project: &Project, claims: &[Value]) -> anyhow::Result<()> {
     let (name, hint) = (&project.name, "`agent compose up --adopt`");
-    let is_adopted = |claim: &Value| objects::annotation(claim, keys::IMPORT).is_some_and(|it| it.starts_with(ADOPTED));
     if claims.iter().any(|claim| is_adopted(claim) && !has_volume(claim)) {
         bail!("the adoption of project {name:?} was interrupted: finish it with {hint}, or give it up with `down -v`");
     }

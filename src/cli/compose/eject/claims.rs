@@ -11,7 +11,7 @@ use skein_app::volume_name_of;
 use skein_compose::Project;
 use skein_compose::convert::{Conversion, Origin, shown_path};
 use skein_deploy::compose::import::has_volume;
-use skein_deploy::compose::{objects, record, source, writers};
+use skein_deploy::compose::{adopted, objects, record, source, writers};
 use skein_object::claims::anonymous_name;
 use skein_object::keys;
 use skein_object::typed::{Claim, Metadata, Workload};
@@ -30,6 +30,8 @@ pub struct Piece {
     /// Its PersistentVolume.
     pub volume: String,
     pub home: Home,
+    /// Whether it is known to have started as a copy of a Docker volume.
+    pub is_adopted: bool,
 }
 
 /// The place where Docker has some data.
@@ -80,7 +82,8 @@ pub fn pieces(
         if let Home::Volume(Volume { user: User::Container(slot, target), .. }) = &home {
             title = format!("{}:{target}", slot.service);
         }
-        pieces.push(Piece { title, volume: Claim::of(claim).spec().volume_name().to_owned(), home });
+        let volume = Claim::of(claim).spec().volume_name().to_owned();
+        pieces.push(Piece { title, volume, home, is_adopted: adopted::is_adopted(claim) });
     }
     Ok(pieces)
 }

@@ -40,6 +40,8 @@ pub struct Plan {
     fleeting: Vec<String>,
     /// For each piece that has one, a file of Docker's that is newer than the cluster's.
     newer: Vec<PathBuf>,
+    /// The Docker volumes that have data, although the cluster's may never have been copied from them.
+    unadopted: Vec<String>,
     /// The warnings about names that other containers' images lose.
     displaced: Vec<String>,
     pieces: Vec<Piece>,
@@ -72,6 +74,7 @@ impl Plan {
             has_run_since: containers::has_started_since(&old, cx.claims()),
             fleeting,
             newer: Vec::new(),
+            unadopted: Vec::new(),
             displaced,
             pieces,
             sizes: Vec::new(),
@@ -91,6 +94,14 @@ impl Plan {
                 plan.newer.push(newer);
             }
         }
+        for (piece, copy) in plan.pieces.iter().zip(&copies).filter(|(piece, _)| !piece.is_adopted) {
+            let has_data = copy.destination.path.read_dir().is_ok_and(|mut entries| entries.next().is_some());
+            if let Home::Volume(Volume { name, .. }) = &piece.home
+                && has_data
+            {
+                plan.unadopted.push(name.clone());
+            }
+        }
         plan.sizes = cx.copier.check_room(&copies).await?;
         Ok(plan)
     }
@@ -103,7 +114,7 @@ impl Plan {
     /// Returns the place of each piece, as Docker has it now or will have it.
     pub async fn copies(&self, cx: &Context<'_>) -> anyhow::Result<Vec<Copy>> {
         let mut copies = Vec::new();
-        for Piece { title, volume, home } in &self.pieces {
+        for Piece { title, volume, home, .. } in &self.pieces {
             let (path, file) = match home {
                 Home::Path(path, file) => (path.clone(), file.clone()),
                 Home::Volume(Volume { name, .. }) => {
@@ -195,6 +206,11 @@ impl Plan {
         for newer in &self.newer {
             let what = format!("changes on this machine that the cluster does not have, such as {newer:?}");
             losses.push(Loss::permanent(what).note("They are set aside with the old data."));
+        }
+        for name in &self.unadopted {
+            let note = "The cluster's volume may have started empty, since no adoption has recorded a copy of this one. \
+                        Check both before you delete what is set aside.";
+            losses.push(Loss::permanent(format!("the data in the Docker volume {name}")).note(note));
         }
         if self.has_run_since && !self.pieces.is_empty() {
             let note = "Docker has run the project since, so its data may be the newer. It is set aside.";

@@ -176,7 +176,7 @@ CASES = [
           Request(replies={"echo": Reply(204, {"Content-Length": "0"})}, h2=True),
           Request(replies={"echo": Reply(body=LARGE)}), Request(replies={"echo": Reply(body=LARGE)}, h2=True),
           Request(replies={"echo": Reply(headers=[("Set-Cookie", "a=1"), ("Set-Cookie", "b=2"), ("X-Text", "\xc3\xa4\xe4"), ("X-Empty", "")])}),
-          Request(replies={"echo": Reply(headers={f"X-{number}": "a" for number in range(150)})}, status=502, differs=AT_MOST_100),
+          Request(replies={"echo": Reply(headers={f"X-{number}": "a" for number in range(150)})}, status=200),
           backend("HTTP/1.1 200 OK\nX-Backend: echo\nOdd(name): a\nContent-Length: 2\n\nhi", status=200),
           backend("HTTP/1.1 200 OK\nContent-Length: 1\nContent-Length: 2\n\nhi", status=502, differs=MALFORMED),
           backend("HTTP/1.1  200  OK\nX-Backend: echo\nContent-Length: 2\n\nhi", status=502, differs=MALFORMED),

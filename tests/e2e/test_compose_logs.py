@@ -151,7 +151,7 @@ class Logs(unittest.TestCase):
         project("down")
         eventually("the files to go", lambda: archive() == [])
         project("up", "-d")
-        self.await_lines(project, ["hello one"])
+        self.await_lines(project, ["hello two"])
 
     def test_2_crashes_and_jobs_keep_every_run(self):
         project = self.up("runs", APP + """\

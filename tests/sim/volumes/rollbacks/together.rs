@@ -109,11 +109,12 @@ fn two_groups_excuse_each_other_only_once_although_a_healthy_member_leads() {
 fn short_runs_do_not_add_up_to_a_watch_period() {
     for code in [1, 137] {
         let mut app = assert_decided(Case { parts: &["web", "db"], life: 4, code, delay: 0 });
-        app.until(200, |app| app.updates().any(|it| it.watch.up >= 20) || app.has_passed());
+        // Excused runs do not count, and the later ones are five minutes apart.
+        app.until(1_800, |app| app.updates().any(|it| it.watch.up >= 20) || app.has_passed());
         app.pass(5);
         assert!(!app.has_passed(), "exit code {code}");
         app.world.hosts[0].docker.set_image("bad", Image::default());
-        app.until(250, App::has_passed);
+        app.until(400, App::has_passed);
     }
 }
 

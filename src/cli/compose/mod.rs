@@ -32,7 +32,7 @@ use skein_compose::load::Options;
 use skein_deploy::compose::namespace::Namespace;
 use skein_deploy::compose::selection::Selection;
 use skein_deploy::compose::target::Survey;
-use skein_deploy::compose::{report, source, target, values};
+use skein_deploy::compose::{ipv6, report, source, target, values};
 
 use self::args::{Command, Convert};
 use self::session::Session;
@@ -127,6 +127,7 @@ fn run_convert(
         let secrecy = skein_client::wait(values::secrecy(&client))?;
         let local_node = session::local_node(&survey.nodes, &data_dir);
         let mut target = Target { others, secrecy, is_preview: true, ..survey.target(&selection.project, local_node) };
+        target.ipv6 = skein_client::wait(ipv6::recall(&namespace, &survey, &selection.project))?;
         let workloads: Vec<_> = survey.snapshot.workloads.iter().collect();
         // A fault of the project is reported below, and is no reason to do without the cluster.
         if selection.convert_all(&target).is_ok() {

@@ -24,7 +24,10 @@ skein_object::views! {
 }
 
 /// Returns the state of the project's ports, or `None` if it publishes none.
-pub(super) async fn recall(
+///
+/// # Errors
+/// Fails if the server is unreachable.
+pub async fn recall(
     namespace: &Namespace<'_>,
     survey: &Survey,
     project: &Project,

@@ -41,6 +41,19 @@ pub(super) fn conversion(scope: &Scope<'_>, volume: &Volume) -> Option<Finding> 
     Shortfall::of(scope, volume).filter(Shortfall::is_converting)?.progress()
 }
 
+/// Describes a synchronous replica that the claim no longer asks for. The conversion may drop it at any moment.
+pub(super) fn departure(scope: &Scope<'_>, volume: &Volume, binding: &VolumeBinding) -> Option<Finding> {
+    if binding.sync.in_sync.is_none() || synchronous::is_wanted(scope.snapshot, &volume.claim) {
+        return None;
+    }
+    let key = &volume.claim.entry.key;
+    let start = format!("Volume {} is losing its synchronous replica, as its settings ask", volume.name);
+    Some(match is_automatic(scope, volume) {
+        true => in_progress(key, format!("{start}.")),
+        false => Finding::problem("VolumeNeedsPromotion", key, format!("{start}, and will not fail over by itself.")),
+    })
+}
+
 /// Returns the reason why `standby`, which would take over, is not as current as the claim asks.
 pub(super) fn lag(scope: &Scope<'_>, volume: &Volume, standby: &ReplicaStatus) -> Option<String> {
     let own = standby.is_failing.then(|| quote_failure(volume, &standby.node));

@@ -275,6 +275,10 @@ impl<'a> Tally<'a> {
             _ => policy.sync_interval.max(Duration::from_secs(1)),
         }));
         if let Some(promoted) = usable.iter().position(|it| Some(&it.node) == outage.promoted(&binding.volume)) {
+            if let Some(cause) = replica::departure(self.scope, volume, binding) {
+                self.deny(cause, "why");
+                return false;
+            }
             self.loss = self.loss.max(losses[promoted]);
             self.add_images(volume, &usable[promoted].node);
             if let Some(reason) = replica::lag(self.scope, volume, &usable[promoted]) {

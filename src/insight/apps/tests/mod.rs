@@ -102,6 +102,18 @@ fn a_replica_on_a_node_that_the_pod_does_not_fit_is_a_no_also_while_it_catches_u
 }
 
 #[test]
+fn a_synchronous_replica_that_is_no_longer_wanted_gives_no_yes() {
+    let mut cluster = Cluster::protected();
+    let annotate = |cluster: &mut Cluster, name: &str, value: &str| {
+        cluster.edit(&key(&CLAIM, "data"), |claim| claim["metadata"]["annotations"][name] = value.into());
+    };
+    annotate(&mut cluster, keys::COPY_MODE, "async");
+    check(&cluster, "no", &["VolumeNeedsPromotion"], "is losing its synchronous replica");
+    annotate(&mut cluster, keys::WHEN_LOST, "promote-after=20s");
+    check(&cluster, "not now", &["InProgress"], "is losing its synchronous replica");
+}
+
+#[test]
 fn a_conversion_is_not_now_until_it_fails() {
     let mut cluster = Cluster::new();
     let claim = key(&CLAIM, "data");

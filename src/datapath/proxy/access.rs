@@ -124,12 +124,14 @@ impl Access {
     }
 
     /// Returns the origin of a call to `to` for which `caller` names the client `claimed`. Apps trust the nodes'
-    /// addresses, so a worker that names another node's appears as itself.
+    /// addresses, so a worker that names another node's appears as itself. So does one that names no client, which
+    /// would appear as this host's bridge.
     pub fn origin(&self, caller: Caller<'_>, claimed: Ipv4Addr, protocol: Protocol, to: SocketAddrV4) -> Origin {
         let identity = self.verified_client(caller.name, claimed);
         let routes = self.routes();
         let is_of_node = routes.machine.addresses.contains(&identity)
             || identity.is_link_local()
+            || is_special(identity)
             || self.own_addresses.load().contains(&identity);
         let is_refused = identity != claimed || is_of_node && !caller.is_trusted;
         if !is_refused || !routes.policy.is_published(protocol, to) {
@@ -183,10 +185,7 @@ impl Access {
             let between_pods = self.is_pod(*to.ip()) && client != self.own_pods.network() && client != *to.ip();
             return (between_pods && self.use_stand_ins.load(Ordering::Relaxed)).then(|| (stand_in(client), None));
         }
-        // The gateway and anonymous callers are in 0.0.0.0/8.
-        let is_special =
-            client.octets()[0] == 0 || client.is_loopback() || client.is_multicast() || client.is_broadcast();
-        let is_shown = !is_special
+        let is_shown = !is_special(client)
             && self.use_carrier.load(Ordering::Relaxed)
             && self.routes_rx.borrow().policy.is_published(protocol, to);
         is_shown.then(|| self.carrier().encode(client))
@@ -217,6 +216,11 @@ impl Access {
         socket.connect(to).await?;
         Ok(socket)
     }
+}
+
+/// Returns whether no packet can have this source. The gateway and anonymous callers are in 0.0.0.0/8.
+fn is_special(address: Ipv4Addr) -> bool {
+    address.octets()[0] == 0 || address.is_loopback() || address.is_multicast() || address.is_broadcast()
 }
 
 /// Converts the address of an IPv4 socket.
@@ -263,9 +267,14 @@ mod tests {
         for is_trusted in [true, false] {
             assert_eq!([80, 81].map(|port| seen(is_trusted, "203.0.113.5", port)), ["203.0.113.5", "bridge"]);
             assert_eq!([80, 81].map(|port| seen(is_trusted, "10.240.2.9", port)), ["10.240.2.9"; 2]);
-            for special in [&GATEWAY.to_string(), "127.0.0.1", "224.0.0.1", "255.255.255.255"] {
-                assert_eq!(seen(is_trusted, special, 80), "bridge");
-            }
+        }
+    }
+
+    #[test]
+    fn only_a_trusted_node_appears_as_the_bridge_of_a_published_port() {
+        for special in [&GATEWAY.to_string(), "0.0.0.0", "127.0.0.1", "224.0.0.1", "255.255.255.255"] {
+            assert_eq!(seen(true, special, 80), "bridge", "{special}");
+            assert_eq!([80, 81].map(|port| seen(false, special, port)), ["10.240.2.0", "bridge"], "{special}");
         }
     }
 

@@ -67,13 +67,14 @@ impl Exit {
     /// the stream is dropped, which signals the failure to the caller.
     pub fn serve_from(&self, caller: Caller<'_>, call: &Call, stream: Stream) {
         let inner = Arc::clone(&self.0);
-        let (protocol, client, address) = match *call {
+        let (protocol, claimed, address) = match *call {
             // Older agents do not identify the client.
-            Call::Tcp(address) => (Protocol::Tcp, Origin::from(Ipv4Addr::UNSPECIFIED), address),
-            Call::Udp(address) => (Protocol::Udp, Origin::from(Ipv4Addr::UNSPECIFIED), address),
-            Call::For { client, protocol, to } => (protocol, inner.access.origin(caller, client, protocol, to), to),
+            Call::Tcp(address) => (Protocol::Tcp, Ipv4Addr::UNSPECIFIED, address),
+            Call::Udp(address) => (Protocol::Udp, Ipv4Addr::UNSPECIFIED, address),
+            Call::For { client, protocol, to } => (protocol, client, to),
             _ => return,
         };
+        let client = inner.access.origin(caller, claimed, protocol, address);
         if !inner.config.own_pods.contains(address.ip()) {
             tracing::debug!(%address, "dropping call for a pod that is not on this node");
             return;

@@ -227,9 +227,9 @@ class Ipv6(unittest.TestCase):
 
     def test_2_older_ports_and_the_gateway_open_only_by_the_setting(self):
         apply(thing("Service", "site", selector={"app": "plain"}, ports=[{"port": 80}]), ingress("site", "site", whitelist_source_range=f"{OUTSIDER6}/128, 0.0.0.0/0"))
-        write("mixed", "n1", "8200:7000", "8201:7001", volumes=["/data"])
+        write("mixed", "n1", "8200:7000", "8201:7001")
         up("mixed")
-        compose("mixed", "down")
+        self.assertIn("closed on IPv6: 8200/tcp", compose("mixed", "down"))
         up("mixed")
         seen(lan6(1), 8201)
         for port in (8100, 8200, 30700):

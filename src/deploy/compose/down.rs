@@ -190,7 +190,7 @@ impl<'a> Removal<'a> {
         };
         // A new record would keep a namespace that is about to go.
         let stays = !kept.is_empty() || address.is_some() || self.staying_claim().is_some();
-        if stays || record::find(&survey.contents).is_some() {
+        if stays || !flags.volumes || record::find(&survey.contents).is_some() {
             super::ipv6::remember(namespace, &survey.contents).await?;
         }
         pull::remove_pullers(namespace).await?;
@@ -234,6 +234,7 @@ impl<'a> Removal<'a> {
         let pins: Vec<_> = source::entries(&host_paths)
             .map(|(service, it)| format!("{service} on {}", Remembered::of(it).node()))
             .collect();
+        let closed_ports = super::ipv6::withheld(&survey.contents);
         let is_wanted = self.flags.keeps_namespace || !self.deletable.is_empty() || !self.lasting.is_empty();
         if !pins.is_empty() {
             report::progress(&format!(
@@ -244,6 +245,11 @@ impl<'a> Removal<'a> {
             report::progress(&format!("kept namespace {name}, which remembers the address {address}"));
         } else if let Some(claim) = self.staying_claim().filter(|_| !is_wanted) {
             report::progress(&format!("kept namespace {name}: {}", not_ours(CLAIM.2, claim)));
+        } else if !is_wanted && !self.flags.volumes && !closed_ports.is_empty() {
+            let ports = closed_ports.join(", ");
+            report::progress(&format!(
+                "kept namespace {name}, which remembers the ports that are closed on IPv6: {ports}"
+            ));
         } else if !is_wanted {
             if let Some(record) = record::find(&survey.contents) {
                 namespace.delete(record, None).await?;

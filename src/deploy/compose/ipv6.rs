@@ -41,9 +41,14 @@ pub async fn recall(
     Ok(Some(ports))
 }
 
+/// Returns the closed ports of the project with these `contents`, such as `8080/tcp`.
+pub(super) fn withheld(contents: &[Value]) -> Vec<String> {
+    observe(contents).withheld.into_iter().collect()
+}
+
 /// Records the closed ports of the Services among `contents`, before those are deleted.
 pub(super) async fn remember(namespace: &Namespace<'_>, contents: &[Value]) -> anyhow::Result<()> {
-    let withheld: Map<_, _> = observe(contents).withheld.into_iter().map(|port| (port, Value::Bool(true))).collect();
+    let withheld: Map<_, _> = withheld(contents).into_iter().map(|port| (port, Value::Bool(true))).collect();
     let withheld = Value::Object(withheld);
     if withheld == record::read(contents, WITHHELD) {
         return Ok(());

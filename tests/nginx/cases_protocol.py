@@ -168,7 +168,8 @@ CASES = [
           raw("POST / HTTP/1.1\nHost: @host@\nContent-Length: -1\n\n", status=400),
           raw("POST / HTTP/1.1\nHost: @host@\nTransfer-Encoding: chunked\n\nzz\n", status=400),
           raw("GET / HTTP/1.0\nHost: @host@\n\n", half_close=True, replies={"echo": Reply(delay=0.1)}, ignore=("arrivals",)),
-          raw("GET / HTTP/1.0\nHost: none.test\n\n", half_close=True)),
+          # nginx answers the request above at once, so it may reach the backend only now.
+          raw("GET / HTTP/1.0\nHost: none.test\n\n", half_close=True, ignore=("arrivals",))),
     plain("wrong-port", plain_text_to_the_tls_port),
     plain("backends",
           *(Request(replies={"echo": Reply(status)}, h2=h2, status=status) for status in (204, 304, 418, 599) for h2 in (False, True)),

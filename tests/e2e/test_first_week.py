@@ -169,7 +169,10 @@ class InChromium(Week, unittest.TestCase):
         """Logs in again, since a session ends with its node."""
         self.browser.open(next(it for it in laptop("ui").split() if it.startswith("https://")))
         self.browser.wait("Apps", "h1")
-        self.browser.click("nav a, main th a", page)
+        if page == self.name:
+            self.browser.click("main th a", page)
+        else:
+            self.browser.menu(page)
         self.browser.wait(page, "h1")
 
     def press(self, button, plan, result):
@@ -221,14 +224,14 @@ class InChromium(Week, unittest.TestCase):
         self.check()
 
     def test_8_add_a_node(self):
-        self.open("Nodes")
-        self.browser.click("main a", "Add a node")
+        self.open("Machines")
+        self.browser.click("main a", "Add a machine")
         self.browser.click("main button", "Create the command")
         self.browser.wait("agent install SK", "output")
         function("make_host", "n4")
         (RUN / "n4/token").write_text(self.browser.text("output").split()[-1])
         function("start_agent", "n4")
-        self.open("Nodes")
+        self.open("Machines")
         self.browser.wait("n4", "main", 60)
 
 

@@ -238,7 +238,7 @@ class Reports(unittest.TestCase):
         function("install", "chromium chromedriver", "chromium", "chromium-driver", timeout=900)
         with Browser(f"{NAME}-n3") as browser:
             browser.open(on("n3", AGENT, "ui").strip())
-            browser.click("nav a", "Nodes")
+            browser.menu("Machines")
             browser.wait("relayed by n1", "[aria-label=Links]")
             self.assertRegex(browser.text("[aria-label=Links] [data-key=n2]"), r"relayed by n1\s+[\d.]+ ms\s+\w")
 

@@ -95,7 +95,7 @@ class Setups(test_synchronous.Case):
         function("install", "chromium chromedriver", "chromium", "chromium-driver", timeout=900)
         browser = self.enterContext(Browser())
         browser.open(sh(AGENT, "ui", f"--kubeconfig={RUN / 'kubeconfig'}").strip())
-        browser.click("nav a", "Volumes")
+        browser.menu("Volumes")
         browser.wait(f"{replica}: in sync", "main")
         pull_plug(replica)
         browser.wait(f"{replica}: stale", "main", 60)

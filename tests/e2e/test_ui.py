@@ -18,6 +18,8 @@ PORT = 7843
 # A host without an agent, on which the browser runs.
 LAPTOP = "n5"
 HOSTILE = "<img src=x id=injected><script>window.injected=1</script>"
+EVERYDAY = ("Apps", "Problems", "Updates", "Backups", "Machines")
+MORE = ("Trash", "Overview", "Workloads", "Pods", "Routes", "Volumes", "Events", "Objects")
 CURL = ("curl", "-sk", "--noproxy", "*", "-m", "10")
 
 
@@ -77,7 +79,7 @@ class Ui(unittest.TestCase):
 
     def open_workload(self):
         browser = self.log_in()
-        browser.click("nav a", "Workloads")
+        browser.menu("Workloads")
         browser.wait("Workloads", "h1")
         browser.click("main a", "talk")
         browser.wait("talk", "h1")
@@ -113,16 +115,42 @@ class Ui(unittest.TestCase):
         self.addCleanup(browser.resize, 1360, 900)
         for width in (1360, 390):
             browser.resize(width, 800)
-            for name in ("Problems", "Nodes", "Workloads", "Pods", "Routes", "Volumes", "Backups", "Trash", "Events", "Overview", "Apps"):
-                browser.click("nav a", name)
+            self.assertEqual(browser.text(".sidebar nav").split(), [*EVERYDAY, "More"])
+            for name in (*MORE, *reversed(EVERYDAY)):
+                browser.menu(name)
                 browser.wait(name, "h1:focus")
                 self.assertLessEqual(browser.run("return document.documentElement.scrollWidth"), width, name)
+                self.assertEqual(browser.text(".sidebar [aria-current]").strip(), name)
+                self.assertEqual("Kubernetes" in browser.text(".sidebar nav"), name in MORE, name)
         browser.resize(1200, 800)
         self.assertLessEqual(*browser.run("const it = document.querySelector('.apps .table'); return [it.scrollWidth, it.clientWidth]"))
 
+    def test_03a_a_phone_opens_on_several_apps(self):
+        browser = self.log_in()
+        self.addCleanup(browser.resize, 1360, 900)
+        browser.wait("shop", ".apps")
+        boxes = "return [...document.querySelectorAll(arguments[0])].map(it => it.getBoundingClientRect().toJSON())"
+        for width in (390, 320):
+            browser.resize(width, 700)
+            items = browser.run(boxes, ".everyday a, .sidebar summary")
+            self.assertEqual(len({round(it["top"]) for it in items}), 1, "the menu is one row")
+            self.assertGreaterEqual(min(min(it["width"], it["height"]) for it in items), 24)
+            self.assertEqual([it["bottom"] <= 700 for it in browser.run(boxes, ".apps tbody tr")][:3], [True] * 3)
+            self.assertLessEqual(browser.run("return document.documentElement.scrollWidth"), width)
+
+    def test_03b_a_bookmark_opens_its_page_and_shows_it_in_the_menu(self):
+        browser = self.log_in()
+        bookmarks = {f"/{name.lower()}": name for name in MORE} | {
+            "/nodes": "Machines", "/nodes/n1": "Machines", "/add-node": "Machines", "/o/deployments.apps/default/talk": "Workloads"}
+        for path, name in bookmarks.items():
+            browser.open(origin() + path)
+            browser.wait(name, ".sidebar [aria-current]")
+            self.assertIn(name, browser.text(".sidebar nav").split())
+            self.assertNotIn("Not found", browser.text("h1"))
+
     def test_04_a_page_is_live_and_keeps_what_is_typed(self):
         browser = self.log_in()
-        browser.click("nav a", "Pods")
+        browser.menu("Pods")
         browser.wait("Pods", "h1:focus")
         browser.wait("vault", "main")
         browser.press("/late")
@@ -213,7 +241,7 @@ class Ui(unittest.TestCase):
         browser.fill("#token", kubectl("-n", "shop", "create", "token", "viewer").strip() + ENTER)
         browser.wait("shop:viewer")
         for name in ("Workloads", "Events", "Overview", "Apps", "Pods"):
-            browser.click("nav a", name)
+            browser.menu(name)
             browser.wait(name, "h1")
             self.assertNotRegex(browser.run("return document.body.innerHTML"), "bank|vault|talk")
         browser.wait("till", "main")
@@ -235,12 +263,12 @@ class Ui(unittest.TestCase):
         testnet("cut", "n3")
         try:
             browser.wait("Node n3 does not work", "main")
-            browser.click("nav a", "Overview")
+            browser.menu("Overview")
             browser.wait("No contact", "main")
             on("n3", "kubectl", "create", "configmap", "made-apart")
         finally:
             testnet("heal")
-        browser.click("nav a", "Nodes")
+        browser.menu("Machines")
         browser.wait("made-apart", "main", seconds=60)
 
     def test_11_a_taken_port_stops_only_the_ui(self):

@@ -231,7 +231,7 @@ class Editor(GitLab):
         self.delete("keep", 'the volume "data". The way back: `agent volume undelete keep` within 7 days', volumes=True)
         eventually("the namespace is gone", lambda: "keep" not in names("namespaces", "default"), SECONDS)
         self.new("keep", file, "A=two", expected="claim data starts without its deleted data")
-        self.browser.click("nav a", "Trash")
+        self.browser.menu("Trash")
         self.wait("keep/data")
         self.browser.click(f"tr[data-key*='{volume}.'] button", "Undelete")
         self.browser.click("#confirm-yes")
@@ -242,7 +242,7 @@ class Editor(GitLab):
         self.deploy(consents=1)
         self.wait_for_page(8105, "one")
         self.assertEqual(shell("keep", "cat /data/file"), "precious")
-        self.browser.click("nav a", "Trash")
+        self.browser.menu("Trash")
         volume = get("-n", "keep", "pvc", "data")["spec"]["volumeName"]
         kubectl("delete", "namespace", "keep")
         self.wait(f"{volume}.")

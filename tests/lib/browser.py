@@ -103,6 +103,13 @@ class Browser:
         """Clicks an element."""
         self.act(selector, text, "click", {})
 
+    def menu(self, name: str) -> None:
+        """Clicks an item of the web UI's menu, after opening "More" if that hides it."""
+        self.wait("More", ".sidebar nav")
+        if name not in self.text(".sidebar nav").split():
+            self.click(".sidebar summary")
+        self.click(".sidebar nav a", name)
+
     def fill(self, selector: str, text: str) -> None:
         """Replaces the content of a field by typing."""
         self.act(selector, "", "value", {"text": "\ue009a\ue000\ue003" + text})

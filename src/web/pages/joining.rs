@@ -28,7 +28,7 @@ pub fn page(context: &Context<'_>) -> Result<Content, Failure> {
         output data-keep {}
     };
     let body = html! {
-        (heading("Add a node", "An app survives the loss of any node once three nodes vote."))
+        (heading("Add a machine", "An app survives the loss of any machine once three machines vote."))
         ol.panel.steps {
             li { "Install Docker and the program " code { "agent" } " on the new machine." }
             li { "Choose its role." (form("join-token", &[], controls)) }
@@ -36,10 +36,10 @@ pub fn page(context: &Context<'_>) -> Result<Content, Failure> {
                 "Run the command there as root. It lets one machine join within an hour, so treat it as a password. "
                 "Without systemd, write " code { "join" } " in place of " code { "install" } "."
             }
-            li { "The machine appears under " a href="/nodes" { "Nodes" } "." }
+            li { "The machine appears under " a href="/nodes" { "Machines" } "." }
         }
     };
-    Ok(Content::new("Add a node", body))
+    Ok(Content::new("Add a machine", body))
 }
 
 /// Issues a token, and returns the command that uses it.

@@ -141,18 +141,18 @@ pub fn page(context: &Context<'_>) -> Result<Content, Failure> {
     let measurements = Measurements::of(context.viewer, shown.iter().map(NodeState::name));
     let ready = nodes.iter().filter(|node| node.is_ready).count();
     let body = html! {
-        (heading("Nodes", format!("{ready} of {} ready. {}", nodes.len(), leaders.summary())))
-        @if context.viewer.user().is_admin() { p { a.button href="/add-node" { "Add a node" } } }
+        (heading("Machines", format!("{ready} of {} ready. {}", nodes.len(), leaders.summary())))
+        @if context.viewer.user().is_admin() { p { a.button href="/add-node" { "Add a machine" } } }
         (partitions::ongoing(context))
         section aria-labelledby="machines" data-key="machines" {
-            h2.sr-only #machines { "Machines" }
+            h2.sr-only #machines { "All machines" }
             (cards(context, shown, &measurements, &leaders))
             (pager)
         }
         (links::to_nodes(context, &shown.iter().map(NodeState::name).collect::<Vec<_>>()))
         (partitions::healed(context, None))
     };
-    Ok(Content::new("Nodes", body))
+    Ok(Content::new("Machines", body))
 }
 
 /// Renders a card for each node.

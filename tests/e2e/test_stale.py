@@ -1,6 +1,7 @@
 """A stale folder never passes for the data: `protect`, `restart`, and `up` from the command, the browser and git."""
 
 import json
+import os
 import re
 import shutil
 import subprocess
@@ -109,6 +110,26 @@ class Stale(GitLab):
         self.assertRegex(app("up", "-d"), f"{LEFT}.*stays in \"{second}\"")
         self.assertEqual(shell(app, "cat /data/new"), "new", "the way back works")
 
+    def test_a_mount_inside_the_live_data_or_a_renamed_service_says_so(self):
+        app = self.protected("nested", file(app=["./data:/data"]))
+        disk = RUN / "disk"
+        disk.mkdir(exist_ok=True)
+        app.write("compose.yaml", file(app=["./data:/data", f"{disk}:/data/library"]))
+        self.assertRegex(app("--dry-run", "up"), f'{LEFT}.*at "/data/library".*stays in claim data-')
+        app.write("compose.yaml", file(app=["./data:/data", f"{disk}:/database"]))
+        self.assertNotIn("gives up", app("--dry-run", "up"))
+        app.write("compose.yaml", file(photos=[f"{disk}:/data"]))
+        self.assertRegex(app("--dry-run", "up"), f'{LEFT}.*service "photos".*stays in claim data-')
+
+    def test_a_folder_becomes_stale_once_the_app_may_write(self):
+        top = {"x-skein": {"volumes": {"./data": {}}}}
+        app = self.project("later", file(top, app=["./data:/data:ro"]), files={"data/old": "old"})
+        app("up", "-d")
+        self.assertIn("Go on editing", (app.dir / "data.STALE.txt").read_text())
+        app.write("compose.yaml", file(top, app=["./data:/data"]))
+        app("up", "-d")
+        self.assertIn(STALE, app("-p", "renamed", "--dry-run", "up"))
+
     def test_every_up_that_mounts_the_stale_copy_says_so(self):
         text = file(app=["./data:/data"])
         app = self.protected("album", text)
@@ -213,6 +234,10 @@ class Stale(GitLab):
         self.assertIn("deployment/app restarted", app("up", "-d"))
         self.assertEqual(shell(app, read), "111devinline1")
         self.assertIn("nothing to change", app("up", "-d"))
+        app.write("key", "from an older checkout")
+        os.utime(app.dir / "key", (0, 0))
+        self.assertIn("only `up` sends ./key, since it is older", app("restart"))
+        self.assertEqual(shell(app, read), "111devinline1")
 
     def test_nothing_advises_sending_a_file_of_a_database(self):
         postgres_image()

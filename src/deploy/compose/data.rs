@@ -138,7 +138,9 @@ pub(super) fn losses(survey: &Survey, outcome: &Outcome<'_>) -> BTreeMap<String,
     let written = old.iter().filter(|it| !it.is_read_only && it.place != Place::Files);
     for was in written.filter(|it| !stays_down(&it.container) && !is_copied(it)) {
         let claim = was.claim().map(str::to_owned);
-        let (stays, is_left) = (wanted.contains(&was.container), new.iter().all(|it| it.place != was.place));
+        // An orphan that is kept may have been renamed, and no later `up` could tell.
+        let stays = wanted.contains(&was.container) && outcome.defined.contains(&was.container);
+        let is_left = new.iter().all(|it| it.place != was.place);
         let is_heir =
             |it: &&Mount| if stays { it.container == was.container } else { !running.contains(&it.container) };
         let now = new.iter().filter(is_heir).find(|it| it.target == was.target);
@@ -158,6 +160,11 @@ pub(super) fn losses(survey: &Survey, outcome: &Outcome<'_>) -> BTreeMap<String,
                 found.insert(text, claim);
             }
             _ => {}
+        }
+        let is_added =
+            |it: &&Mount| old.iter().all(|known| known.container != it.container || known.target != it.target);
+        for now in new.iter().filter(|it| covers_part(survey, outcome, was, it)).filter(is_added) {
+            found.insert(sentence(now, &was.shown()), was.claim().map(str::to_owned));
         }
     }
     for claim in unused(&survey.contents, after) {
@@ -190,6 +197,21 @@ pub(super) fn losses(survey: &Survey, outcome: &Outcome<'_>) -> BTreeMap<String,
         }
     }
     found
+}
+
+/// Whether `now` hides a part of a claim that stands for a path. It may well be a copy of that part of the stale original.
+fn covers_part(survey: &Survey, outcome: &Outcome<'_>, was: &Mount, now: &Mount) -> bool {
+    let has_data = match &now.place {
+        Place::Host(..) => true,
+        // In git, every mounted file of a commit is such a claim.
+        Place::Claim(..) => now.claim() != was.claim() && !outcome.may_be_return,
+        Place::Files => false,
+    };
+    let is_below = now.target != was.target && Path::new(&now.target).starts_with(&was.target);
+    let is_its_path = |claim: &Value| {
+        was.claim() == Some(objects::name(claim)) && objects::annotation(claim, keys::COMPOSE_PATH).is_some()
+    };
+    has_data && is_below && now.container == was.container && claims(&survey.contents).any(is_its_path)
 }
 
 /// Whether a mount came with an update that does not work, and `now` is what an earlier revision had there.

@@ -102,12 +102,18 @@ pub async fn mark(run: &Run<'_>, conversion: &Conversion) {
     let mut known = before.clone();
     for claim in &conversion.claims {
         let Origin::Path(path) = &claim.origin else { continue };
-        // A note that the user has deleted does not come back.
-        let is_marked = known.contains_key(&claim.name) && stored(&claim.name).is_some_and(has_volume);
-        if is_marked || !path.exists() {
+        let is_written = conversion.binds.iter().any(|it| it.claim.as_ref() == Some(&claim.name) && !it.is_only_read);
+        let node = run.target.local_node.clone().filter(|_| is_written);
+        let original = node.map(|node| Original { node, path: path.clone() });
+        // A note that the user has deleted does not come back, unless the app has only now begun to write.
+        let is_current = match (known.get(&claim.name), &original) {
+            (None, _) | (Some(None), Some(_)) => false,
+            (Some(Some(was)), Some(now)) => was.node != now.node || was.path.exists() || note::read(path).is_none(),
+            (Some(_), None) => true,
+        };
+        if is_current && stored(&claim.name).is_some_and(has_volume) || !path.exists() {
             continue;
         }
-        let is_written = conversion.binds.iter().any(|it| it.claim.as_ref() == Some(&claim.name) && !it.is_only_read);
         let note = Note { project: project.name.clone(), claim: is_written.then(|| claim.name.clone()) };
         let shown = shown_path(project, path);
         match note::write(path, &note) {
@@ -116,8 +122,7 @@ pub async fn mark(run: &Run<'_>, conversion: &Conversion) {
                 report::warn(&format!("the app no longer uses {shown}, and no note beside it says so: {error}"));
             }
         }
-        let node = run.target.local_node.clone().filter(|_| is_written);
-        known.insert(claim.name.clone(), node.map(|node| Original { node, path: path.clone() }));
+        known.insert(claim.name.clone(), original);
     }
     if known != before
         && let Err(error) = originals::write(&run.namespace, &known).await

@@ -20,15 +20,32 @@ use super::snapshot::{Container, Poll, Snapshot};
 use super::wait::SETTLE_TIME;
 use super::{objects, report};
 
-/// The time after which a pull that has not failed is left to the service's own pod. The browser waits 6 minutes in all.
-const PULL_TIMEOUT: Duration = Duration::from_mins(3);
+/// The time after which a job leaves a pull that has not failed to the service's own pod. The browser waits 6 minutes in all.
+const JOB_PULL_TIMEOUT: Duration = Duration::from_mins(3);
+/// The interval at which a pull is said to be under way.
+const PROGRESS_INTERVAL: Duration = Duration::from_mins(1);
+/// The number of failed requests in a row after which the outcome of a pull is unknown.
+const MAX_FAILED_POLLS: u32 = 30;
 
 /// The interval at which a refusal is checked again.
 const RETRY_INTERVAL: Duration = Duration::from_secs(1);
 
 /// The part of the check that writes: the images that nodes have yet to fetch.
 #[must_use = "the images are not checked yet"]
-pub struct Images(Vec<Trial>);
+#[derive(Default)]
+pub struct Images {
+    trials: Vec<Trial>,
+    question: Question,
+}
+
+/// The limit on the wait for a pull.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub enum Patience {
+    /// None, as under Docker. The user can interrupt a command.
+    Command,
+    /// [`JOB_PULL_TIMEOUT`].
+    Job,
+}
 
 /// Checks a restart of `workloads`. Only pods that pull are written.
 ///
@@ -42,7 +59,7 @@ pub async fn restart(namespace: &Namespace<'_>, snapshot: &Snapshot, workloads: 
     for stopped in starting.iter_mut().filter(|it| objects::is_stopped(it)) {
         stopped["spec"]["replicas"] = 1.into();
     }
-    ask(namespace, starting, Vec::new()).await?.fetch(namespace).await
+    ask(namespace, starting, Vec::new()).await?.fetch(namespace, Patience::Command).await
 }
 
 /// Checks that the new pods of `plan` would find a node. Nothing is written.
@@ -104,13 +121,14 @@ fn add_awaited<'a>(starting: &mut Vec<&'a Value>, mut idle: Vec<&'a Value>) {
 /// Asks the server. Like the wait that follows a change, it bears with an obstacle for [`SETTLE_TIME`].
 async fn ask(namespace: &Namespace<'_>, starting: Vec<Value>, leaving: Vec<Value>) -> anyhow::Result<Images> {
     if starting.is_empty() {
-        return Ok(Images(Vec::new()));
+        return Ok(Images::default());
     }
-    let question = serde_json::to_vec(&Question { namespace: namespace.name.clone(), starting, leaving })?;
+    let question = Question { namespace: namespace.name.clone(), starting, leaving };
+    let body = serde_json::to_vec(&question)?;
     let client = namespace.client;
     let poll = Poll::start();
     loop {
-        let answer: Answer = match client.raw(Method::POST, preflight::PATH, JSON, question.clone().into()).await? {
+        let answer: Answer = match client.raw(Method::POST, preflight::PATH, JSON, body.clone().into()).await? {
             (status, body) if status.is_success() => serde_json::from_slice(&body)?,
             // An older server lacks the path, and forbids an unknown one to most users.
             (StatusCode::NOT_FOUND | StatusCode::FORBIDDEN, _) => Answer::default(),
@@ -120,7 +138,7 @@ async fn ask(namespace: &Namespace<'_>, starting: Vec<Value>, leaving: Vec<Value
             }
         };
         match answer.refusal {
-            None => return Ok(Images(answer.trials)),
+            None => return Ok(Images { trials: answer.trials, question }),
             Some(refusal) if poll.elapsed() >= SETTLE_TIME => bail!(refusal),
             Some(_) => tokio::time::sleep(RETRY_INTERVAL).await,
         }
@@ -131,19 +149,26 @@ impl Images {
     /// Has the nodes fetch the images.
     ///
     /// # Errors
-    /// Fails with the node's message if it cannot get one.
-    pub async fn fetch(self, namespace: &Namespace<'_>) -> anyhow::Result<()> {
+    /// Fails with the node's message if it cannot get one, or if a new pod no longer fits afterwards.
+    pub async fn fetch(self, namespace: &Namespace<'_>, patience: Patience) -> anyhow::Result<()> {
+        if self.trials.is_empty() {
+            return Ok(());
+        }
         let poll = Poll::start();
         // Each trial runs to its end, where it deletes its pod.
-        join_all(self.0.iter().map(|trial| run(namespace, trial, &poll))).await.into_iter().collect()
+        for outcome in join_all(self.trials.iter().map(|trial| run(namespace, trial, &poll, patience))).await {
+            outcome?;
+        }
+        // The images may have filled a disk.
+        ask(namespace, self.question.starting, self.question.leaving).await.map(drop)
     }
 }
 
-async fn run(namespace: &Namespace<'_>, trial: &Trial, poll: &Poll) -> anyhow::Result<()> {
+async fn run(namespace: &Namespace<'_>, trial: &Trial, poll: &Poll, patience: Patience) -> anyhow::Result<()> {
     report::progress(&format!("fetching {} before any container is removed", trial.image));
     let mut first_failure = None;
     for node in &trial.nodes {
-        match try_on(namespace, trial, node, poll).await {
+        match try_on(namespace, trial, node, poll, patience).await {
             Ok(Ok(())) => return Ok(()),
             Ok(Err(message)) => first_failure = first_failure.or(Some(message)),
             // A quota may have no room for one more pod, and yet for the one that replaces another.
@@ -161,14 +186,24 @@ async fn try_on(
     trial: &Trial,
     node: &str,
     poll: &Poll,
+    patience: Patience,
 ) -> anyhow::Result<Result<(), String>> {
     let pods = objects::collection("v1", &namespace.name, "pods");
     let pod = namespace.client.send(Method::POST, &pods, &trial.pod(&namespace.name, node)).await?;
     let outcome = async {
-        while poll.elapsed() < PULL_TIMEOUT {
+        let mut failures = 0;
+        let mut next_progress = poll.elapsed() + PROGRESS_INTERVAL;
+        while patience == Patience::Command || poll.elapsed() < JOB_PULL_TIMEOUT {
             poll.tick().await;
-            if let Some(outcome) = preflight::outcome(&namespace.client.get(&objects::path(&pod)).await?) {
-                return Ok(outcome);
+            match namespace.client.get(&objects::path(&pod)).await.map(|pod| preflight::outcome(&pod)) {
+                Ok(Some(outcome)) => return Ok(outcome),
+                Ok(None) => failures = 0,
+                Err(_) if failures < MAX_FAILED_POLLS => failures += 1,
+                Err(error) => return Err(error),
+            }
+            if poll.elapsed() >= next_progress {
+                next_progress += PROGRESS_INTERVAL;
+                report::progress(&format!("node {node} is still fetching {}", trial.image));
             }
         }
         bail!("node {node} is still fetching it")

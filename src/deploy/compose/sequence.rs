@@ -16,6 +16,7 @@ use skein_git_policy::defaults;
 use super::changes::{Changes, Wanted};
 use super::import::Claims;
 use super::one_off::OneOff;
+use super::preflight::Patience;
 use super::stakes::{self, Stake};
 use super::up::Run;
 use super::updates::Update;
@@ -122,7 +123,8 @@ impl Run<'_> {
         let Some(consent) = frontend.propose(proposal).await? else { return Ok(None) };
 
         // A job may create no pod before its plan is accepted.
-        images.fetch(&self.namespace).await?;
+        let is_command = files.as_ref().is_none_or(|it| it.origin == Origin::Cli);
+        images.fetch(&self.namespace, if is_command { Patience::Command } else { Patience::Job }).await?;
         self.begin(&changes, &consent).await?;
         // A job is resumed from these files, or they exist nowhere else. A command that fails leaves the former ones.
         let (early, late) = match &files {

@@ -1,13 +1,15 @@
 //! Updates the ConfigMaps and Secrets that stand for mounted files, without a change to any workload.
 
 use std::collections::BTreeMap;
-use std::io;
+use std::os::unix::fs::MetadataExt as _;
 use std::path::{Path, PathBuf};
+use std::{fs, io};
 
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
 use serde_json::{Value, json};
 
+use skein_base::time::Wall;
 use skein_compose::convert::{FileSource, shown_path};
 use skein_compose::files::Metadata;
 use skein_compose::load::{Options, load};
@@ -63,6 +65,10 @@ pub async fn send(namespace: &Namespace<'_>, folder: &Folder<'_>, object: &Value
     let stored = contents(object);
     let mut local = match source.read(&Disk) {
         Ok(local) if local == stored => return Ok(()),
+        Ok(_) if is_older(&source.path, object) => {
+            report::warn(&format!("only `up` sends {shown}, since it is older than the version that was sent last"));
+            return Ok(());
+        }
         Ok(local) if folder.names_deployed_file(source) => local,
         Ok(_) => {
             report::warn(&format!("only `up` sends {shown}, since the deployed Compose file may name another file"));
@@ -83,6 +89,19 @@ pub async fn send(namespace: &Namespace<'_>, folder: &Folder<'_>, object: &Value
         report::progress(&format!("{shown} sent"));
     }
     Ok(())
+}
+
+/// Whether nothing at `path` was edited after the last write of `object`, as in an older checkout.
+fn is_older(path: &Path, object: &Value) -> bool {
+    let written = Data::of(object).metadata().managed_fields().filter_map(|it| it.time()).max();
+    written.zip(last_edit(path)).is_some_and(|(written, edited)| edited < written)
+}
+
+fn last_edit(path: &Path) -> Option<Wall> {
+    let own = Wall::from_secs(fs::metadata(path).ok()?.mtime());
+    let is_directory = fs::symlink_metadata(path).is_ok_and(|it| it.is_dir());
+    let children = if is_directory { Disk.list(path).unwrap_or_default() } else { Vec::new() };
+    children.iter().filter_map(|child| last_edit(child)).chain([own]).max()
 }
 
 fn contents(object: &Value) -> BTreeMap<String, Vec<u8>> {

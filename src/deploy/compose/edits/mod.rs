@@ -221,7 +221,8 @@ impl Edits<'_> {
             let contents = Disk.read(&path, MAX_FILE_BYTES as usize).ok();
             let is_text = contents.as_ref().is_some_and(|bytes| !bytes.contains(&0));
             let is_writable = self.binds(name).any(|bind| !bind.is_only_read);
-            let is_database = is_writable && databases.own(name, is_text);
+            // Its writer may be in an inactive profile. But a lone binary file that is only read is likely a lookup table.
+            let is_database = databases.own(name, is_text || !is_writable);
             let may_be_data = is_database || is_writable && !is_text;
             let (name, local, is_too_large) = (name.clone(), local.clone(), contents.is_none());
             Change { name, sent, local, remote: None, is_too_large, may_be_data, is_database, is_forced }

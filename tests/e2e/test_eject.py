@@ -131,14 +131,18 @@ class Eject(unittest.TestCase):
         shop.node = "n2" if first == "n1" else "n1"
         pull_plug(first)
         in_cluster(shop, append("failed-over") + "\n" + ODD_FILES)
+        eventually("the node to be down", lambda: first not in ready_nodes(shop.node), 90)
+        self.assertRegex(shop.refused("eject", "--yes"), f"node {first} is down, and .* copy of the volume")
         repair()
         shop.node = "n1"
         self.assertNotIn(first, eventually("one pod", lambda: len(found := running(shop)) == 1 and found, 120).values())
         listing = in_cluster(shop, LISTING)
 
         self.assertIn("--yes", shop.refused("eject"))
-        self.assertIn("set its old data aside", shop("--dry-run", "eject"))
-        print(shop("eject", "--yes", timeout=400))
+        self.assertRegex(shop("--dry-run", "eject"), "(?s)set its old data aside.*go to the trash.*after 7 days")
+        text = shop("eject", "--yes", timeout=400)
+        print(text)
+        self.assertRegex(text.splitlines()[-2], r"go to the trash.*after 7 days \(\d{4}-")
         self.assertEqual(get("pods,pvc,deployments", "-n", "shop")["items"], [])
         plain(shop, "up", "-d")
         words = ["docker", "adopted", "protected", "failed-over"]
@@ -180,6 +184,9 @@ volumes: {early: {}, idle: {}, late: {}}
 
         self.assertEqual(self.interrupt(big, signal.SIGKILL, is_copying)[0], -signal.SIGKILL)
         self.assertEqual((homes[0] / "_data/log").read_text(), "old\n")
+        left = staged(*homes)
+        self.assertIn("the services' logs", big("--dry-run", "eject"))
+        self.assertEqual((staged(*homes), bool(left)), (left, True))
         with self.assertRaises(AssertionError, msg="the guard holds"):
             plain(big, "up", "-d")
         big("start")

@@ -4,7 +4,7 @@ use std::ffi::OsStr;
 use std::fs::{self, File};
 use std::io::{self, BufRead as _, BufReader, Error, Read, Write};
 use std::os::unix::ffi::OsStrExt as _;
-use std::os::unix::fs::MetadataExt as _;
+use std::os::unix::fs::{FileTypeExt as _, MetadataExt as _};
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
@@ -33,7 +33,7 @@ pub struct Destination {
     pub file: Option<PathBuf>,
 }
 
-/// How closely a copy is compared with its volume.
+/// The extent of a comparison between a copy and its volume.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Depth {
     /// Names, types, sizes, times, owners, modes and extended attributes.
@@ -75,24 +75,58 @@ impl Destination {
         opened.and_then(|it| it.itself).map_or(Ok(false), |itself| has_mounts(&itself))
     }
 
-    /// Returns a file at the destination that was written later than the volume's. One that the volume lacks is compared
-    /// with its nearest directory there, whose time a deletion would have changed.
-    pub fn newer_file(&self, pass: &Arc<Pass>, cancelled: &AtomicBool) -> io::Result<Option<PathBuf>> {
+    /// Returns the disk space of a staged copy, which [`Self::discard`] frees.
+    pub fn staged_bytes(&self) -> u64 {
+        let Ok(opened) = Opened::chosen(&self.path) else { return 0 };
+        let found = opened.staging().into_iter().flat_map(walkdir::WalkDir::new);
+        found.filter_map(|it| it.ok()?.path().symlink_metadata().ok()).map(|it| it.blocks() * 512).sum()
+    }
+
+    /// Returns a path at the destination that has changed later than the volume's:
+    ///
+    /// * a file that was written later. One that the volume lacks is compared with its nearest directory there, whose
+    ///   time a deletion would have changed;
+    /// * a directory that has a later time and other entries, as after a deletion or a rename.
+    ///
+    /// An empty destination has nothing to lose, however new it is.
+    pub fn newer_path(&self, pass: &Arc<Pass>, cancelled: &AtomicBool) -> io::Result<Option<PathBuf>> {
         if !self.path.try_exists()? {
             return Ok(None);
         }
+        let is_later =
+            |found: &fs::Metadata, position: usize| found.mtime() > pass.entries()[position].attributes.modified.0;
+        // Returns the directory with an entry that only one side has, if the destination's is the newer.
+        let newer_parent = |entry: &Path| {
+            let parent = entry.parent()?;
+            let path = self.path.iter().chain(parent).collect::<PathBuf>();
+            is_later(&path.symlink_metadata().ok()?, pass.position(parent)?).then_some(path)
+        };
+        let mut has_entries = false;
         let is_walked = |it: &walkdir::DirEntry| it.depth() != 1 || is_content(it.file_name().as_bytes());
         for found in walkdir::WalkDir::new(&self.path).into_iter().filter_entry(is_walked) {
             check(cancelled)?;
             let found = found?;
-            if !found.file_type().is_file() {
-                continue;
-            }
+            has_entries |= found.depth() > 0;
             let below = found.path().strip_prefix(&self.path).map_err(Error::other)?;
-            let nearest = self.file.as_deref().unwrap_or(below).ancestors().find_map(|path| pass.position(path));
-            let written = found.path().symlink_metadata()?.mtime();
-            if nearest.is_none_or(|position| written > pass.entries()[position].attributes.modified.0) {
-                return Ok(Some(found.into_path()));
+            if found.file_type().is_file() {
+                let nearest = self.file.as_deref().unwrap_or(below).ancestors().find_map(|path| pass.position(path));
+                let metadata = found.path().symlink_metadata()?;
+                if nearest.is_none_or(|position| is_later(&metadata, position)) {
+                    return Ok(Some(found.into_path()));
+                }
+            }
+            if pass.position(below).is_none()
+                && !found.path().symlink_metadata()?.file_type().is_socket()
+                && let Some(directory) = newer_parent(below)
+            {
+                return Ok(Some(directory));
+            }
+        }
+        for (_, entry) in self.entries(pass).filter(|(_, entry)| has_entries && is_apps(entry.path())) {
+            check(cancelled)?;
+            let is_missing = self.path.join(entry.path()).symlink_metadata().is_err();
+            if is_missing && let Some(directory) = newer_parent(entry.path()) {
+                return Ok(Some(directory));
             }
         }
         Ok(None)

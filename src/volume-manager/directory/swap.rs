@@ -125,7 +125,7 @@ impl Opened {
         Ok(is_kept.then(|| self.shown.with_file_name(kept_name)))
     }
 
-    fn staging(&self) -> io::Result<PathBuf> {
+    pub(super) fn staging(&self) -> io::Result<PathBuf> {
         match (self.renamable()?, &self.itself) {
             (Some((parent, name)), _) => {
                 let id = Uid::derived(&[name.as_encoded_bytes()]).to_string();

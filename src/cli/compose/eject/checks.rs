@@ -6,10 +6,9 @@ use anyhow::{Context as _, bail, ensure};
 use serde_json::Value;
 
 use skein_app::project::Remembered;
-use skein_backup_engine::cluster::{has_leader, local_volumes};
+use skein_backup_engine::cluster::has_leader;
 use skein_compose::Project;
 use skein_deploy::compose::docker::{Listed, Volume as Inspected};
-use skein_deploy::compose::import::has_volume;
 use skein_deploy::compose::snapshot::Snapshot;
 use skein_deploy::compose::target::Survey;
 use skein_deploy::compose::{objects, record};
@@ -17,10 +16,9 @@ use skein_kubelet::action::labels::POD_NAMESPACE;
 use skein_object::text::quote;
 use skein_object::typed::{Claim, Metadata, Node, ObjectList, Pod, Workload};
 
-use super::Context;
 use super::data::Copy;
-use super::docker;
 use super::plan::Plan;
+use super::{Context, docker, sources};
 use crate::compose::adopt::containers::{self, PROJECT};
 
 /// Fails unless the cluster, as `now` shows it, can stop all of the project and hand out its newest data.
@@ -30,19 +28,8 @@ pub async fn cluster(cx: &Context<'_>, now: &Survey, project: &Project) -> anyho
         has_leader(client).await?,
         "the cluster has no leader, so it may not know where the newest data is: see `agent status`"
     );
+    sources::check(cx, now).await?;
     let is_up = |name: &str| now.nodes.iter().any(|it| objects::name(it) == name && Node::of(it).is_ready());
-    let volumes = local_volumes(client).await?;
-    for claim in cx.claims().filter(|claim| has_volume(claim)) {
-        let title = skein_app::volume_name_of(Claim::of(claim).metadata());
-        let Some(local) = volumes.iter().find(|it| it.name == Claim::of(claim).spec().volume_name()) else {
-            bail!("the volume {title:?} is on a storage server, from which `eject` cannot copy");
-        };
-        let node = &local.primary;
-        ensure!(
-            is_up(node),
-            "node {node} is down, and has the volume {title:?}: bring it back, or see `agent failover`"
-        );
-    }
     for pod in now.snapshot.pods.iter().filter(|pod| !Pod::of(pod).is_finished()) {
         let name = objects::name(pod);
         if let Some(node) = objects::node_of(pod).filter(|node| !is_up(node)) {
@@ -91,8 +78,8 @@ fn host_paths(cx: &Context<'_>, project: &Project) -> anyhow::Result<()> {
             let Some(mount) = spec.volumes().find(|it| Path::new(it.target()) == Path::new(target)) else { continue };
             ensure!(
                 node == cx.node,
-                "service {service:?} has its folder {path:?} on node {node}: run `eject` there, or first `agent protect`, \
-                 which turns it into a volume"
+                "service {service:?} mounts {path:?} on node {node}: run `eject` there, or first `agent protect`, which \
+                 turns it into a volume"
             );
             let source = mount.source();
             ensure!(

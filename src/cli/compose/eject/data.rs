@@ -42,16 +42,15 @@ impl Copier {
         Ok(())
     }
 
-    /// Returns the size of each copy. Fails unless they all fit beside the old data.
+    /// Returns the size of each copy. Fails unless they all fit beside the old data, once those of a killed run are gone.
     pub async fn check_room(&self, copies: &[Copy]) -> anyhow::Result<Vec<u64>> {
         let mut sizes = Vec::new();
         let mut needs = BTreeMap::<u64, u64>::new();
         for copy in copies {
-            let (bytes, is_there) = self
+            let (bytes, reused, is_there) = self
                 .read(copy, "measuring", |to, pass, cancelled| {
-                    // A killed run has left its copy.
-                    to.discard()?;
-                    Ok((Destination::bytes(pass), to.difference(pass, Depth::Listing, cancelled)?.is_none()))
+                    let is_there = to.difference(pass, Depth::Listing, cancelled)?.is_none();
+                    Ok((Destination::bytes(pass), to.staged_bytes(), is_there))
                 })
                 .await?;
             sizes.push(bytes);
@@ -61,7 +60,7 @@ impl Copier {
             let path = &copy.destination.path;
             let room = copy.destination.room().with_context(|| format!("failed to measure the disk of {path:?}"))?;
             let needed = needs.entry(room.device).or_default();
-            *needed = needed.saturating_add(bytes);
+            *needed = needed.saturating_add(bytes.saturating_sub(reused));
             ensure!(
                 *needed <= room.free.saturating_sub(room.reserve),
                 "the disk of {path:?} has no room for the data: that takes at least {}, and {} are free, of which {} have to stay so",
@@ -73,9 +72,9 @@ impl Copier {
         Ok(sizes)
     }
 
-    /// Returns a file of Docker's that is newer than the cluster's version of it.
-    pub async fn newer_file(&self, copy: &Copy) -> anyhow::Result<Option<PathBuf>> {
-        self.read(copy, "comparing", Destination::newer_file).await
+    /// Returns a file or directory of Docker's that is newer than the cluster's version of it.
+    pub async fn newer_path(&self, copy: &Copy) -> anyhow::Result<Option<PathBuf>> {
+        self.read(copy, "comparing", Destination::newer_path).await
     }
 
     /// Makes a verified copy beside the destination. Returns `false` if that has the data already.
@@ -127,7 +126,7 @@ impl Copy {
     pub fn swap(&self, time: &str) -> anyhow::Result<()> {
         let path = &self.destination.path;
         let former = self.destination.swap(time).with_context(|| format!("failed to replace {path:?}"))?;
-        former.inspect(|former| say(&format!("the old data of {} is now {former}", self.title)));
+        former.inspect(|former| say(&format!("set aside what Docker had of {:?}, as {former}", self.title)));
         Ok(())
     }
 }

@@ -18,10 +18,12 @@ mod docker;
 mod files;
 mod images;
 mod plan;
+mod sources;
 
 use std::fs::File;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
+use std::time::Duration;
 
 use anyhow::{Context as _, bail, ensure};
 use serde_json::{Map, Value, json};
@@ -46,7 +48,7 @@ use skein_runtime::docker::local::LocalDocker;
 use super::adopt::{Interrupts, guard};
 use super::session::{Session, local_node};
 use crate::prompt;
-use data::Copier;
+use data::{Copier, Copy};
 use plan::Plan;
 
 /// The least time for which the trash keeps the cluster's copies.
@@ -104,12 +106,15 @@ pub async fn run(session: &Session, args: &Eject) -> anyhow::Result<()> {
     }
     let consent = prompt::consent(Operation::Eject, &plan.losses(&cx), args.yes)?;
     cancel_on_signal(Arc::clone(&cx.copier.cancelled))?;
-    let time = names::time(Wall::from_secs(jiff::Timestamp::now().as_second()));
+    let time = names::time(now());
     if let Err(error) = Box::pin(copy(&cx, &plan, args, &time)).await {
         return Err(error.context(Box::pin(take_back(&cx, &plan)).await));
     }
     let finished = Box::pin(finish(&cx, &plan, &time, &consent)).await;
     finished.context("the data is on this machine, and the services are stopped: run the command again to finish")?;
+    if let Some(notice) = plan.trash_notice() {
+        say(&notice);
+    }
     let flag = session.options.project_name.as_ref().map(|it| format!(" -p {}", quote(it))).unwrap_or_default();
     say(&format!("project {name} is back on this machine's Docker. Start it with `docker compose{flag} up -d`"));
     Ok(())
@@ -126,6 +131,15 @@ impl Context<'_> {
         let host_paths = record::read(&self.survey.contents, record::HOST_PATHS);
         self.claims().next().is_some() || source::entries(&host_paths).next().is_some()
     }
+}
+
+fn now() -> Wall {
+    Wall::from_secs(jiff::Timestamp::now().as_second())
+}
+
+/// Returns the time until which the trash keeps what is deleted now.
+fn kept_until() -> Wall {
+    now() + Duration::from_secs(KEPT_DAYS * 86_400)
 }
 
 /// Keeps a second command from deleting the copies that this one is making.
@@ -150,6 +164,12 @@ fn cancel_on_signal(cancelled: Arc<AtomicBool>) -> anyhow::Result<()> {
 
 /// Does everything after which the services could still go on in the cluster.
 async fn copy(cx: &Context<'_>, plan: &Plan, args: &Eject, time: &str) -> anyhow::Result<()> {
+    // A killed run has left its copies, whose room the plan counts on.
+    for Copy { destination, .. } in plan.copies(cx).await? {
+        destination
+            .discard()
+            .with_context(|| format!("failed to delete an unfinished copy of {:?}", destination.path))?;
+    }
     for image in &plan.images {
         cx.copier.check_cancelled()?;
         image.fetch(cx).await?;

@@ -6,20 +6,26 @@ use indicatif::BinaryBytes;
 
 use skein_app::border::Guard;
 use skein_app::loss::Loss;
+use skein_app::volume_name_of;
 use skein_compose::Project;
 use skein_compose::convert::{Conversion, Origin};
+use skein_deploy::compose::import::has_volume;
 use skein_deploy::compose::{floating, objects, report};
 use skein_deploy::trash::undelete_command;
 use skein_object::keys;
 use skein_object::text::printable;
+use skein_object::typed::Metadata;
 use skein_volume_manager::directory::Destination;
 
 use super::claims::{self, Home, Piece, User, Volume};
 use super::data::Copy;
 use super::files::{self, File, Loaded};
 use super::images::{self, Image};
-use super::{Context, KEPT_DAYS, checks, docker};
+use super::{Context, KEPT_DAYS, checks, docker, kept_until};
 use crate::compose::adopt::containers::{self, Container};
+
+/// The way back to something in Docker's old data.
+const BY_HAND: &str = "copy it by hand from the old data, which is set aside, since nothing merges the two";
 
 /// The plan of an `eject`.
 pub struct Plan {
@@ -38,7 +44,7 @@ pub struct Plan {
     has_run_since: bool,
     /// The anonymous volumes that go with their pods.
     fleeting: Vec<String>,
-    /// For each piece that has one, a file of Docker's that is newer than the cluster's.
+    /// For each piece that has one, a path of Docker's that is newer than the cluster's.
     newer: Vec<PathBuf>,
     /// The Docker volumes that have data, although the cluster's may never have been copied from them.
     unadopted: Vec<String>,
@@ -89,7 +95,7 @@ impl Plan {
         let copies = plan.copies(cx).await?;
         checks::docker(cx, &plan, &copies).await?;
         for copy in &copies {
-            if let Some(newer) = cx.copier.newer_file(copy).await? {
+            if let Some(newer) = cx.copier.newer_path(copy).await? {
                 checks::not_superseded(cx, copy, &newer)?;
                 plan.newer.push(newer);
             }
@@ -148,12 +154,29 @@ impl Plan {
         );
         lines.extend(self.images.iter().filter_map(Image::describe));
         lines.push("remove the project from the cluster".into());
+        lines.extend(self.trash_notice());
         println!("Hands project {} back to the Docker of {}:", printable(&self.project.name), cx.node);
         lines.iter().for_each(|line| println!("  {}", printable(line)));
         self.warn(cx);
     }
 
+    /// Says for how long the cluster keeps its copies, if it has any.
+    pub fn trash_notice(&self) -> Option<String> {
+        let notice = format!(
+            "the cluster's copies of the volumes go to the trash, which may delete them after {KEPT_DAYS} days ({}), or \
+             earlier if a disk fills",
+            kept_until()
+        );
+        (!self.pieces.is_empty()).then_some(notice)
+    }
+
     fn warn(&self, cx: &Context<'_>) {
+        for unused in cx.claims().filter(|claim| !has_volume(claim)) {
+            let title = volume_name_of(Metadata::of_object(unused));
+            report::note(&format!(
+                "the volume {title:?} has never had data in the cluster, so Docker keeps what it has"
+            ));
+        }
         self.images.iter().filter_map(Image::warning).for_each(|warning| report::warn(&warning));
         self.displaced.iter().for_each(|warning| report::warn(warning));
         let is_filled = |path: &Path| self.folders.iter().any(|folder| path.starts_with(folder));
@@ -198,6 +221,8 @@ impl Plan {
         if !cx.survey.snapshot.pods.is_empty() {
             losses
                 .push(Loss::permanent("the services' logs, and the files that they wrote outside volumes and folders"));
+        } else if !cx.survey.snapshot.workloads.is_empty() {
+            losses.push(Loss::permanent("the services' logs"));
         }
         if !cx.survey.snapshot.pods.is_empty() && !self.fleeting.is_empty() {
             let what = format!("the anonymous volumes {}", self.fleeting.join(", "));
@@ -205,16 +230,17 @@ impl Plan {
         }
         for newer in &self.newer {
             let what = format!("changes on this machine that the cluster does not have, such as {newer:?}");
-            losses.push(Loss::permanent(what).note("They are set aside with the old data."));
+            losses.push(Loss::reversible(what, BY_HAND));
         }
         for name in &self.unadopted {
             let note = "The cluster's volume may have started empty, since no adoption has recorded a copy of this one. \
                         Check both before you delete what is set aside.";
-            losses.push(Loss::permanent(format!("the data in the Docker volume {name}")).note(note));
+            losses.push(Loss::reversible(format!("the data in the Docker volume {name}"), BY_HAND).note(note));
         }
         if self.has_run_since && !self.pieces.is_empty() {
-            let note = "Docker has run the project since, so its data may be the newer. It is set aside.";
-            losses.push(Loss::permanent("what Docker's containers wrote after the cluster got the volumes").note(note));
+            let what = "what Docker's containers wrote after the cluster got the volumes";
+            let note = "Docker has run the project since, so its data may be the newer.";
+            losses.push(Loss::reversible(what, BY_HAND).note(note));
         }
         if !self.outdated.is_empty() {
             let names = Vec::from_iter(self.outdated.iter().map(Container::original_name)).join(", ");

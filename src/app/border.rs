@@ -72,13 +72,16 @@ pub struct Folder {
 }
 
 impl Duties {
-    /// Reads the duties of `node`.
-    pub fn of(view: &Snapshot, node: &str) -> Self {
+    /// Reads the duties of `node`. `namespace_of` returns the namespace in which a project runs.
+    pub fn of(view: &Snapshot, node: &str, namespace_of: fn(&str) -> String) -> Self {
         let guarded = view.list(&NAMESPACE, None).filter(|it| it.mentions(keys::COMPOSE_GUARD));
         let guards = guarded.filter_map(|namespace| {
             let guard: Guard = serde_json::from_str(&annotation(namespace, keys::COMPOSE_GUARD)?).ok()?;
-            let is_due = guard.node == node && has_services(view, &namespace.key.name);
-            Some((annotation(namespace, keys::COMPOSE_PROJECT)?, guard.names)).filter(|_| is_due)
+            let project = annotation(namespace, keys::COMPOSE_PROJECT)?;
+            // Whoever may patch the Namespace could name any project on the node's Docker.
+            let is_own = namespace_of(&project) == namespace.key.name;
+            let is_due = is_own && guard.node == node && has_services(view, &namespace.key.name);
+            is_due.then_some((project, guard.names))
         });
         let pods = view.on_node(node).filter(|it| *it.key.kind == POD && is_service(it) && it.mentions("hostPath"));
         let folders = pods.flat_map(|pod| folders(view, pod));

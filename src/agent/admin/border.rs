@@ -48,7 +48,7 @@ pub async fn watch(handle: Handle, node: String, socket: PathBuf) -> Option<()> 
     let mut changes = None;
     let mut backoff = BACKOFF.0;
     loop {
-        let duties = Duties::of(&handle.snapshot(), &border.node);
+        let duties = Duties::of(&handle.snapshot(), &border.node, names::namespace);
         let done =
             timeout(PASS_TIMEOUT, border.pass(&duties, &mut changes)).await.unwrap_or_else(|late| Err(late.into()));
         let retry =
@@ -151,7 +151,7 @@ async fn await_other_duties(handle: &Handle, node: &str, duties: &Duties) -> Opt
     let mut seen = None;
     loop {
         let view = handle.wait_until(|view| Some(revisions(view)) != seen).await?;
-        if Duties::of(&view, node) != *duties {
+        if Duties::of(&view, node, names::namespace) != *duties {
             return Some(());
         }
         seen = Some(revisions(&view));

@@ -8,6 +8,9 @@
 //! | creates a new one, if the old one is gone | another container has the name |
 //! | replaces the old one, by first creating `ID_NAME` | another container has that name too |
 //!
+//! Docker's error about the limit explains nothing, so the old container is also connected to a network that does not
+//! exist, and whose name is the explanation. Docker looks for networks before it applies limits.
+//!
 //! The old containers keep their labels, layers and volumes, so they remain the way back and `docker compose down -v`
 //! frees them. The holders of the names have none of Compose's labels, so that leaves them alone.
 
@@ -20,6 +23,7 @@ use serde_json::{Value, json};
 use skein_kubelet::action::labels;
 use skein_object::keys;
 use skein_object::text::items;
+use skein_object::typed::Entries;
 
 use super::others::{Listed, NUMBER, PROJECT, SERVICE};
 use super::{LocalDocker, escape};
@@ -28,9 +32,11 @@ use super::{LocalDocker, escape};
 pub const SUFFIX: &str = "-moved-to-skein";
 /// The image of the holders, which has no files.
 const IMAGE: &str = "guard.skein.invalid/empty:1";
-/// The command of a holder. Docker quotes it when it fails to find such a program.
-const COMMAND: &str = "this project runs in Skein now: use agent compose";
-/// What is added to a container's limit on processes. Linux refuses one above 2^22 (`pids_max_write`), and the sum
+/// The command of a holder. `docker ps` shows its start, and Docker quotes it when it fails to find such a program.
+const COMMAND: &str = "Skein runs this project now: use agent compose";
+/// The missing network. Docker accepts any name for a container that is stopped (`ConnectToNetwork` in moby).
+const NETWORK: &str = "Skein-runs-this-project-now--use-agent-compose";
+/// The amount added to a container's limit on processes. Linux refuses one above 2^22 (`pids_max_write`), and the sum
 /// still tells the original.
 const REFUSED_LIMIT: u64 = 1_000_000_000_000;
 
@@ -38,6 +44,12 @@ skein_object::views! {
     /// An inspected container.
     struct Inspected {
         "HostConfig" => host_config: HostConfig<'a>,
+        "NetworkSettings" => network_settings: NetworkSettings<'a>,
+    }
+
+    /// Its connections.
+    struct NetworkSettings {
+        "Networks" => networks: Entries<'a, &'a Value>,
     }
 
     /// Its limits.
@@ -79,6 +91,8 @@ impl Guard<'_> {
                 taken.remove(name);
             }
             outcome = outcome.and(block(docker, *old).await);
+            // The guard holds without it, and Podman refuses a network that it does not know.
+            explain(docker, old.id()).await.ok();
             // An older Compose has joined the name with underscores.
             let label = |key| old.labels().get(key).unwrap_or_default();
             let usual = format!("{}-{}-{}", self.project, label(SERVICE), label(NUMBER));
@@ -120,6 +134,9 @@ pub async fn lift(docker: &LocalDocker, project: &str) -> io::Result<bool> {
             // To some versions, 0 means no change.
             set_pids_limit(docker, container.id(), if original == 0 { json!(-1) } else { json!(original) }).await?;
         }
+        if networks(docker, container.id()).await?.iter().any(|it| it == NETWORK) {
+            change_network(docker, container.id(), "disconnect").await?;
+        }
     }
     for holder in &holders {
         remove(docker, holder.id()).await?;
@@ -160,7 +177,7 @@ fn is_of(container: Listed<'_>, project: &str) -> bool {
 fn is_holder(container: Listed<'_>, project: &str) -> bool {
     container.labels().get(keys::GUARD) == Some(project)
         && container.state() == "created"
-        && container.command().contains(COMMAND)
+        && container.command().contains("Skein")
 }
 
 async fn block(docker: &LocalDocker, container: Listed<'_>) -> io::Result<()> {
@@ -174,6 +191,24 @@ async fn block(docker: &LocalDocker, container: Listed<'_>) -> io::Result<()> {
         return Err(io::Error::new(io::ErrorKind::Unsupported, message));
     }
     Ok(())
+}
+
+/// Connects a container to [`NETWORK`], unless it uses another container's networks and can have none of its own.
+async fn explain(docker: &LocalDocker, id: &str) -> io::Result<()> {
+    let present = networks(docker, id).await?;
+    if present.is_empty() || present.iter().any(|it| it == NETWORK) {
+        return Ok(());
+    }
+    change_network(docker, id, "connect").await
+}
+
+async fn networks(docker: &LocalDocker, id: &str) -> io::Result<Vec<String>> {
+    let inspected = docker.get(&format!("/containers/{id}/json")).await?.unwrap_or_default();
+    Ok(Inspected::of(&inspected).network_settings().networks().keys().map(str::to_owned).collect())
+}
+
+async fn change_network(docker: &LocalDocker, id: &str, action: &str) -> io::Result<()> {
+    docker.send(Method::POST, &format!("/networks/{NETWORK}/{action}"), &json!({"Container": id})).await.map(drop)
 }
 
 /// Returns a container's limit on processes, which is 0 if it has none or is gone.

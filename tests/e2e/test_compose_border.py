@@ -117,6 +117,9 @@ class Border(unittest.TestCase):
         project.adopt()
         eventually("the pods' lines", lambda: project.starts() == 4)
         self.assert_guarded(project, "up -d", "start", "restart", "up -d --force-recreate", "up -d", "up -d db", "up -d host")
+        for service in ("db", "host"):
+            self.assertRegex(project.tries("up", "-d", service)[1], "Error.*Skein-runs-this-project")
+        self.assertIn("Skein runs", docker("ps", "-a", "--filter=name=^twice-db-1$"))
         for name in (*project.containers("-a"), "twice-db-1", "on-host"):
             self.assertNotEqual(on_said("n1", "docker", "start", name)[0], 0, name)
         project("stop")
@@ -138,6 +141,37 @@ class Border(unittest.TestCase):
         project.docker("down", "-v")
         self.assertEqual(set(volumes) & set(docker("volume", "ls", "-q").split()), set())
         self.assert_guarded(project, "up -d", "up -d host")
+
+    def test_1_the_guard_follows_a_rename_and_the_rest_is_reported(self):
+        project = self.running("renamed", {"db": WRITER})
+        project.adopt()
+        project.edit('"db"', '"store"')
+        project("up", "--wait", "--remove-orphans")
+        eventually("the new name to be held", lambda: "renamed-store-1" in project.holders())
+        eventually("the pods' lines", lambda: project.starts() == 3)
+        self.assert_guarded(project, "up -d")
+
+        self.addCleanup(project.tries, "-p", "other", "down")
+        project.docker("-p", "other", "up", "-d")
+        eventually("the other project's report", lambda: "other-store-1 on node n1 can write" in project.why())
+        project.edit('"store"', '"undeployed"')
+        project.docker("up", "-d")
+        eventually("the new service's report", lambda: "renamed-undeployed-1 on node n1 can write" in project.why())
+        project.edit('"undeployed"', '"store"')
+        project.docker("down", "--remove-orphans")
+
+    def test_1_the_namespace_of_one_project_cannot_guard_another(self):
+        bystander = self.running("bystander", {"db": IDLE})
+        bystander.docker("stop")
+        tenant = self.running("tenant", {"db": WRITER})
+        tenant.adopt()
+        self.addCleanup(kubectl, "annotate", "--overwrite", "namespace", "tenant", "skein.dev/compose-project=tenant")
+        guard = json.dumps({"node": "n1", "names": ["bystander-db-1"]})
+        kubectl("annotate", "--overwrite", "namespace", "tenant", "skein.dev/compose-project=bystander", f"skein.dev/compose-guard={guard}")
+        # The agent raises guards before it lifts any.
+        eventually("the agent to see the change", lambda: not tenant.holders())
+        self.assertEqual((bystander.containers("-a"), bystander.holders()), (["bystander-db-1"], set()))
+        bystander.docker("start")
 
     def test_2_the_agent_repairs_a_prune_and_follows_a_down_from_elsewhere(self):
         project = self.running("pruned", {"db": WRITER})

@@ -1,5 +1,6 @@
 """Moves between Docker and one node that would put older data, or an older image, in the place of newer."""
 
+import json
 import subprocess
 import sys
 import time
@@ -12,8 +13,8 @@ from commands import sh  # noqa: E402
 from compose_lab import Project, web_image, web_root  # noqa: E402
 from installed import conda, install  # noqa: E402
 from reference_docker import LISTED  # noqa: E402
-from test_eject import BASE, in_cluster, in_docker, plain  # noqa: E402
-from testnet import boot, docker, started  # noqa: E402
+from test_eject import BASE, in_cluster, in_docker, plain, volume_dir  # noqa: E402
+from testnet import boot, docker, kubectl, started  # noqa: E402
 
 FOLDER = BASE + "  app: {<<: *idle, volumes: ['./files:/files'], x-skein: {volumes: {/files: {}}}}"
 
@@ -26,6 +27,12 @@ def setUpModule():
 
 def build(name, version):
     docker("build", "-q", "-t", name, "-", stdin=f"FROM web:1\nENV VERSION={version}\n")
+
+
+def pending_claim(namespace, name, **metadata):
+    spec = {"accessModes": ["ReadWriteOnce"], "storageClassName": "none", "resources": {"requests": {"storage": "1Mi"}}}
+    claim = {"apiVersion": "v1", "kind": "PersistentVolumeClaim", "metadata": {"name": name, **metadata}, "spec": spec}
+    kubectl("create", "-n", namespace, "-f", "-", stdin=json.dumps(claim))
 
 
 class Safety(unittest.TestCase):
@@ -44,6 +51,41 @@ class Safety(unittest.TestCase):
         self.assertIn("is newer than the cluster's copy", project.refused("eject", "--yes"))
         plain(project, "up", "-d")
         self.assertEqual(in_docker(project, "cat /data/log").split(), ["docker", "again"])
+
+    def test_what_docker_has_deleted_or_renamed_since_does_not_return(self):
+        project = Project("deleted", BASE + "  app: {<<: *idle, volumes: ['data:/data']}\nvolumes: {data: {}}")
+        plain(project, "up", "-d")
+        in_docker(project, "cd /data; mkdir sub; touch kept sub/doomed")
+        project("up", "-d", "--adopt", timeout=400)
+        in_cluster(project, "touch /data/added")
+        project("down")
+        self.assertNotIn("does not have", project("--dry-run", "eject"))
+        time.sleep(1)
+        data = volume_dir("deleted_data")
+        (data / "sub/doomed").rename(data.parent / "doomed")
+        self.assertIn('_data/sub" is newer than', project.refused("eject", "--yes"))
+        # The refusal's advice has to work, although it changes the directory again.
+        for entry in list(data.iterdir()):
+            entry.rename(data.parent / entry.name)
+        project("eject", "--yes", timeout=300)
+        self.assertEqual(sorted(it.name for it in data.rglob("*")), ["added", "doomed", "kept", "sub"])
+
+    def test_a_volume_whose_data_is_on_its_way_is_not_left_out(self):
+        project = Project("waits", BASE + "  app: {<<: *idle, volumes: ['data:/data']}\nvolumes: {data: {}}")
+        project("up", "-d", "--wait", timeout=300)
+        pending_claim("waits", "spare")
+        self.assertIn('"spare" has never had data', project("--dry-run", "eject"))
+        kubectl("annotate", "-n", "waits", "pvc", "spare", "skein.dev/import=directory")
+        self.assertIn('"spare" is still waiting for its data', project.refused("eject", "--yes"))
+        kubectl("delete", "-n", "waits", "pvc", "spare")
+
+        pending_claim("kube-system", "staged", labels={"skein.dev/restoring": "waits"})
+        self.assertIn("a restore of the project is running", project.refused("eject", "--yes"))
+        kubectl("delete", "pvc", "-n", "kube-system", "-l", "skein.dev/restoring=waits")
+        project("stop")
+        self.assertIn("gives up the services' logs", project("--dry-run", "eject"))
+        kubectl("delete", "-n", "waits", "pvc", "data")
+        self.assertIn('"data", which has been deleted', project.refused("eject", "--yes"))
 
     def test_down_and_up_say_which_side_has_the_newer_data(self):
         project = Project("sides", BASE + "  app: {<<: *idle, volumes: ['data:/data']}\nvolumes: {data: {}}")
@@ -88,7 +130,7 @@ class Safety(unittest.TestCase):
         self.assertNotIn("does not have", project("--dry-run", "eject"))
         time.sleep(1)
         project.write("files/inner/note", "unsent")
-        self.assertRegex(project("--dry-run", "eject"), "cluster does not have.*inner/note")
+        self.assertRegex(project("--dry-run", "eject"), "cluster does not have.*inner/note.*The way back: copy it by hand")
 
         with self.subTest("a disk inside"):
             sh("mount", "-t", "tmpfs", "inner", files / "inner")
@@ -128,6 +170,35 @@ class Safety(unittest.TestCase):
         build("updated:2", "three")
         plain(Project("bystander", BASE + "  app: {<<: *idle, image: 'updated:2'}"), "up", "-d")
         self.assertIn('project "bystander" also uses updated:2', project("--dry-run", "eject"))
+
+    def test_adopting_after_down_keeps_an_update_unless_docker_has_run_since(self):
+        build("migrated:1", "one")
+        build("migrated:2", "two")
+        project = Project("migrated", BASE + "  app: {<<: *idle, image: 'migrated:1', volumes: ['./files:/files']}")
+        plain(project, "up", "-d")
+        project("up", "-d", "--adopt", timeout=400)
+        project.edit("migrated:1", "migrated:2")
+        project("up", "-d", "--wait", timeout=300)
+        project("down")
+        project("up", "-d", "--adopt", timeout=400)
+        self.assertEqual(in_cluster(project, "echo $VERSION"), "two")
+        project("down")
+        plain(project, "start")
+        plain(project, "stop")
+        project("up", "-d", "--adopt", timeout=400)
+        self.assertEqual(in_cluster(project, "echo $VERSION"), "one")
+
+    def test_the_dry_run_of_an_adoption_shows_dockers_side(self):
+        files = {"conf/old.conf": "# resolver 127.0.0.11;\nallow 127.0.0.111;", "conf/sites/app.conf": "resolver 127.0.0.11 valid=5s;"}
+        text = BASE + "  app: {<<: *idle, volumes: ['data:/data', './conf:/conf']}\nvolumes: {data: {}}"
+        project = Project("shown", text, files=files)
+        plain(project, "up", "-d")
+        told = project("--dry-run", "up", "-d", "--adopt")
+        for line in ("image web:1 pushed", "container shown-app-1 stopped", "volume shown_data copied into claim data",
+                     "Docker kept from starting project shown", "sites/app.conf\" names Docker's DNS server"):
+            self.assertIn(line, told)
+        self.assertEqual(in_docker(project, "echo runs"), "runs")
+        self.assertNotIn("shown", kubectl("get", "namespaces"))
 
     def test_a_pull_updates_after_an_eject_and_another_adoption(self):
         root = web_root("served")

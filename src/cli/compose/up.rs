@@ -152,6 +152,7 @@ impl Frontend for Command<'_> {
             return prompt::consent(Operation::ComposeUp, &proposal.losses(), self.args.yes > 0).map(Some);
         }
         prompt::show(&proposal.losses());
+        self.adoption.show(proposal.claims, &self.docker).await?;
         proposal.changes.edits.iter().for_each(Edits::show);
         proposal.changes.plan.show();
         Ok(None)
@@ -167,7 +168,8 @@ impl Frontend for Command<'_> {
         let timeout = lifecycle::seconds(self.args.wait.wait_timeout).or(Some(ADOPTION_TIMEOUT));
         let wait = async || await_goal(run, Goal::Healthy, timeout).await;
         let node = run.target.local_node.as_deref();
-        let site = Site { namespace: &run.namespace, docker: &self.docker, node, group: self.group };
+        let before = run.survey.namespace.as_ref();
+        let site = Site { namespace: &run.namespace, before, docker: &self.docker, node, group: self.group };
         self.adoption.run(&site, claims.conversion, apply, wait, async || undo(run, self.args).await).await
     }
 

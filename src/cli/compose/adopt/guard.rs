@@ -47,6 +47,20 @@ pub(super) async fn announce(namespace: &Namespace<'_>, node: &str, names: &BTre
     Ok(is_allowed)
 }
 
+/// Adds `names` to the guard of an adopted project, so that it covers the services that were added or renamed since.
+/// `object` is the project's Namespace.
+pub(super) async fn extend(namespace: &Namespace<'_>, object: Option<&Value>, names: &BTreeSet<String>) {
+    let stored = object.and_then(|it| objects::annotation(it, keys::COMPOSE_GUARD));
+    let guard = stored.and_then(|it| serde_json::from_str::<border::Guard>(it).ok());
+    let Some(guard) = guard.filter(|it| !names.is_subset(&it.names)) else { return };
+    if !matches!(announce(namespace, &guard.node, &(&guard.names | names)).await, Ok(true)) {
+        say(&format!(
+            "warning: failed to change namespace {}, so the Docker of {} can still start the project's new services",
+            namespace.name, guard.node
+        ));
+    }
+}
+
 /// Raises the guard, which the agent of `node` then keeps. A failure is reported, since the project runs in any case.
 pub(super) async fn raise(
     namespace: &Namespace<'_>,

@@ -15,6 +15,7 @@ mod hostnames;
 pub mod neighbours;
 pub mod pins;
 mod plan;
+mod resolver;
 mod stack;
 mod survey;
 mod volumes;
@@ -33,7 +34,7 @@ use skein_compose::convert::{Conversion, Remembered};
 use skein_compose::model::Service;
 use skein_deploy::compose::import::{Claims, say};
 use skein_deploy::compose::namespace::Namespace;
-use skein_deploy::compose::{adopted, objects, pushed, record, source};
+use skein_deploy::compose::{adopted, objects, pushed, record, report, source};
 use skein_io::task;
 use skein_object::text::quote;
 use skein_object::typed::ObjectList;
@@ -51,7 +52,7 @@ const DOWN_TIMEOUT: Duration = Duration::from_secs(120);
 /// Timeout for withdrawing the guard from the cluster after that.
 const LIFT_TIMEOUT: Duration = Duration::from_secs(20);
 
-/// The project as it exists on the caller's Docker. It is empty without `--adopt`.
+/// The project as it exists on the caller's Docker. Without `--adopt`, it has only the names for the guard.
 #[derive(Default)]
 pub struct Adoption {
     is_wanted: bool,
@@ -72,6 +73,8 @@ pub struct Adoption {
 /// The surroundings of an adoption.
 pub struct Site<'a> {
     pub namespace: &'a Namespace<'a>,
+    /// Its object from before the command.
+    pub before: Option<&'a Value>,
     pub docker: &'a LocalDocker,
     /// This machine's node.
     pub node: Option<&'a str>,
@@ -92,7 +95,8 @@ pub async fn inspect(
     if !is_wanted {
         adopted::add_adopted_hostnames(project, contents);
         let is_down = !contents.iter().any(objects::is_workload);
-        return survey::check_unadopted(docker, project, &claims, is_down).await.map(|()| Adoption::default());
+        survey::check_unadopted(docker, project, &claims, is_down).await?;
+        return Ok(Adoption { names: guard::names(project, &[]), ..Adoption::default() });
     }
     stack::check_removed(project, &stack::tasks(docker, &project.name).await?)?;
     let volumes = volumes::of_project(docker, &project.name).await?;
@@ -105,6 +109,7 @@ pub async fn inspect(
     );
     drift::check_sources(docker, project, !found.is_empty()).await?;
     survey::add_undeclared_volumes(project, &found);
+    resolver::warn(project);
     let mut images = Vec::new();
     for (index, container) in found.iter().enumerate() {
         if !found[..index].iter().any(|earlier| earlier.service() == container.service()) {
@@ -176,6 +181,22 @@ impl Adoption {
         Ok(())
     }
 
+    /// Prints the steps on Docker's side, for a dry run. Fails where the adoption would refuse the data.
+    pub async fn show(&self, claims: &Claims<'_>, docker: &LocalDocker) -> anyhow::Result<()> {
+        if !self.is_wanted {
+            return Ok(());
+        }
+        let mut copies = plan::directories(claims).await?;
+        self.check(claims, docker, &mut copies).await?;
+        let running = self.stages.iter().rev().flatten().filter(|it| it.is_running());
+        let mut lines = Vec::from_iter(self.pushed().map(|image| format!("image {} pushed", image.name)));
+        lines.extend(running.map(|it| format!("Docker's container {} stopped", it.name())));
+        lines.extend(copies.iter().map(|it| format!("{} copied into claim {}", it.source(), it.claim)));
+        lines.push(format!("Docker kept from starting project {} while it is in the cluster", self.project));
+        lines.iter().for_each(|line| report::progress(&format!("{line} (dry run)")));
+        Ok(())
+    }
+
     /// Fills the new claims and calls `apply`. An adoption then calls `wait`, which returns once the project is ready.
     /// If it fails, `down` has to remove the project's pods.
     pub async fn run(
@@ -192,6 +213,7 @@ impl Adoption {
         let mut copies = plan::directories(&claims).await?;
         if !self.is_wanted {
             plan::execute(&claims, &reader, &copies, &[]).await?;
+            guard::extend(namespace, site.before, &self.names).await;
             return apply().await;
         }
         let is_deployed = self.prepare(&claims, site, &mut copies).await?;
@@ -200,6 +222,7 @@ impl Adoption {
             plan::execute(&claims, &reader, &copies, &stopped).await?;
             self.start(site, &stopped, apply).await?;
             wait().await?;
+            survey::record_runs(namespace, &stopped).await?;
             group.healthy().await
         };
         let mut interrupts = Interrupts::listen()?;
@@ -228,9 +251,9 @@ impl Adoption {
         outcome
     }
 
-    /// Does everything that can fail while the containers still run. Returns whether the project is in the cluster.
-    async fn prepare(&self, claims: &Claims<'_>, site: &Site<'_>, copies: &mut Vec<Copy>) -> anyhow::Result<bool> {
-        let docker = site.docker;
+    /// Checks that the data can be taken over, and adds Docker's volumes to `copies`. Returns whether the project is in
+    /// the cluster.
+    async fn check(&self, claims: &Claims<'_>, docker: &LocalDocker, copies: &mut Vec<Copy>) -> anyhow::Result<bool> {
         let (containers, namespace) = (self.stages.concat(), &claims.conversion.namespace);
         let pods = claims.client.get(&format!("/api/v1/namespaces/{namespace}/pods")).await?;
         let is_deployed = ObjectList::of(&pods).items().any(|pod| !pod.metadata().is_terminating());
@@ -241,6 +264,13 @@ impl Adoption {
             plan::check_directories(claims).await?;
         }
         copies.extend(plan::volumes(claims, docker, &self.project, &containers).await?);
+        Ok(is_deployed)
+    }
+
+    /// Does everything that can fail while the containers still run. Returns whether the project is in the cluster.
+    async fn prepare(&self, claims: &Claims<'_>, site: &Site<'_>, copies: &mut Vec<Copy>) -> anyhow::Result<bool> {
+        let docker = site.docker;
+        let is_deployed = self.check(claims, docker, copies).await?;
         for copy in copies {
             claims.place(&copy.claim).await?;
         }
@@ -280,9 +310,13 @@ impl Adoption {
         found.first().map_or(Ok(()), |it| bail!("something has started the container {} again", it.original_name()))
     }
 
+    /// Lists the images that have to be pushed. A name with a digest can only mean the image that ran.
+    fn pushed(&self) -> impl Iterator<Item = &Image> {
+        self.images.iter().filter(|image| !image.name.contains('@'))
+    }
+
     async fn push_images(&self, namespace: &Namespace<'_>, docker: &LocalDocker) -> anyhow::Result<()> {
-        // A name with a digest can only mean the image that ran.
-        for Image { name, untagged } in self.images.iter().filter(|image| !image.name.contains('@')) {
+        for Image { name, untagged } in self.pushed() {
             if let Some((id, (repository, tag))) = untagged.as_ref().zip(name.rsplit_once(':')) {
                 let path = format!("/images/{id}/tag?repo={}&tag={tag}", escape(repository));
                 docker.send(Method::POST, &path, &Value::Null).await?;

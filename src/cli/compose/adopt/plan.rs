@@ -24,6 +24,16 @@ pub struct Copy {
     source: Source,
 }
 
+impl Copy {
+    /// Names the directory or the Docker volume.
+    pub fn source(&self) -> String {
+        match &self.source {
+            Source::Directory(path) => path.display().to_string(),
+            Source::Volume(volume, _) => format!("volume {}", Volume::of(volume).name()),
+        }
+    }
+}
+
 enum Source {
     Directory(PathBuf),
     /// An inspected Docker volume, and the further annotations of its claim.

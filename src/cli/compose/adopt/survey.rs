@@ -13,7 +13,8 @@ use skein_compose::model::Service;
 use skein_deploy::compose::adopted::{self, add_volume};
 use skein_deploy::compose::docker;
 use skein_deploy::compose::import::say;
-use skein_deploy::compose::{objects, pushed};
+use skein_deploy::compose::namespace::Namespace;
+use skein_deploy::compose::{objects, pushed, record};
 use skein_runtime::docker::local::LocalDocker;
 
 use super::containers::{self, Container};
@@ -22,6 +23,9 @@ use crate::image::origin;
 
 /// The longest that an `up` without `--adopt` waits for a Docker that it may not need.
 pub(super) const GLANCE_TIMEOUT: Duration = Duration::from_secs(3);
+
+/// The entry of a project's record that maps the IDs of the adopted containers to the times of their last starts.
+const ADOPTED_RUNS: &str = "adopted-runs";
 
 /// An image that ran.
 #[derive(Debug, PartialEq, Eq)]
@@ -93,14 +97,21 @@ pub fn is_anonymous(volume: &str) -> bool {
     volume.len() == 64 && volume.bytes().all(|byte| byte.is_ascii_hexdigit())
 }
 
-/// Whether the cluster is to run a container's image. A service that is there already may have been updated since, and
+/// Records that the cluster has taken over from the `stopped` containers. [`needs_image`] has to know that after a `down`.
+pub async fn record_runs(namespace: &Namespace<'_>, stopped: &[Container]) -> anyhow::Result<()> {
+    let runs = Value::from_iter(stopped.iter().map(|it| (it.id(), it.view().state().started_at())));
+    record::write(namespace, ADOPTED_RUNS, &runs).await
+}
+
+/// Whether the cluster is to run a container's image. A service that the cluster has run since may have been updated, and
 /// the old image might not read its data. `contents` are the objects in the project's namespace.
 pub fn needs_image(container: &Container, contents: &[Value]) -> bool {
     let mut members = contents.iter().filter(|it| objects::is_workload(it)).flat_map(objects::members);
     let deployed = members.find(|(_, service)| service == container.service());
     // An interrupted adoption may have given it a name with the image's ID, which it keeps.
     let short_id = format!("{:.12}", container.view().image().trim_start_matches("sha256:"));
-    container.is_running() || deployed.is_none_or(|(spec, _)| spec.image().contains(&short_id))
+    let was_taken_over = record::read(contents, ADOPTED_RUNS)[container.id()] == container.view().state().started_at();
+    container.is_running() || deployed.map_or(!was_taken_over, |(spec, _)| spec.image().contains(&short_id))
 }
 
 /// Returns the image that a container ran. If the service's name for it has come to mean another image, on this Docker

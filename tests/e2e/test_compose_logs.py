@@ -174,6 +174,22 @@ class Logs(unittest.TestCase):
         project("down")
         eventually("the files to go with the namespace", lambda: archive() == [])
 
+    def test_2_a_log_that_goes_while_others_are_printed_is_no_failure(self):
+        project = self.up("gone", APP + "  zoo: {image: 'web:1', entrypoint: [sh, -c, 'echo zoo; exec sleep 9000'], stop_signal: SIGKILL}\n")
+        self.pod(project)
+        self.say(project, "for n in $(seq 30); do printf %010000d $n; echo; done")
+        before = archive()
+        project("restart", "zoo")
+        [kept] = eventually("the ended log", lambda: [it for it in archive() if it not in before and it.name != "partial"])
+        # The first service's lines fill the pipe, so the command waits between its list and the second one's logs.
+        with subprocess.Popen(project.command("logs"), stdout=subprocess.PIPE, stderr=subprocess.PIPE, text=True) as reader:
+            self.assertIn("hello", reader.stdout.readline())
+            project("down", "zoo")
+            eventually("the log to go", lambda: not kept.exists())
+            warnings = reader.communicate(timeout=60)[1]
+        self.assertIn("failed to read a log", warnings)
+        self.assertEqual(reader.returncode, 0, warnings)
+
     def test_3_a_reboot_hides_them_only_while_the_node_is_away(self):
         project = self.up("reboot")
         before = self.pod(project)

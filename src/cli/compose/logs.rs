@@ -113,21 +113,31 @@ pub async fn run(
         ..View::default()
     };
     let histories = view.histories(namespace, &snapshot).await;
-    let Some(failed) = print(namespace, &view, &histories, !args.follow).await else { return Ok(()) };
+    let Some(mut failed) = print(namespace, &view, &histories, !args.follow).await else { return Ok(()) };
     if args.follow {
         let earlier = histories.iter().flat_map(|history| &history.earlier);
         let view = View { printed: earlier.map(|source| source.id.clone()).collect(), ..view };
         let is_over = || view.until.is_some_and(|until| until < Timestamp::now());
         return follow(namespace, &view, &mut |snapshot| is_over() || have_ended(snapshot, &view.services)).await;
     }
-    ensure!(failed == 0, "{failed} of the logs could not be read");
+    if !failed.is_empty() {
+        // A log that has gone since it was listed is no failure: a moment later, it would not have been listed.
+        let now = view.histories(namespace, &Snapshot::read(namespace).await?).await;
+        failed.retain(|id| now.iter().flat_map(|it| it.earlier.iter().chain(&it.present)).any(|it| it.id == *id));
+    }
+    ensure!(failed.is_empty(), "{} of the logs could not be read", failed.len());
     Ok(())
 }
 
-/// Prints the logs as they are, one replica after the other. Returns how many could not be read, or `None` if standard
-/// output is closed.
-async fn print(namespace: &Namespace<'_>, view: &View, histories: &[History], with_present: bool) -> Option<usize> {
-    let mut failed = 0;
+/// Prints the logs as they are, one replica after the other. Returns the IDs of those that could not be read, or `None`
+/// if standard output is closed.
+async fn print(
+    namespace: &Namespace<'_>,
+    view: &View,
+    histories: &[History],
+    with_present: bool,
+) -> Option<Vec<String>> {
+    let mut failed = Vec::new();
     for history in histories {
         let present = history.present.iter().filter(|_| with_present).map(|source| (source, view.tail));
         for (source, tail) in view.share_tail(namespace, history).await.into_iter().chain(present) {
@@ -135,7 +145,7 @@ async fn print(namespace: &Namespace<'_>, view: &View, histories: &[History], wi
                 Err(error) if is_broken_pipe(&error) => return None,
                 Err(error) => {
                     report::warn(&format!("failed to read a log: {error:#}"));
-                    failed += 1;
+                    failed.push(source.id.clone());
                 }
                 Ok(()) => {}
             }

@@ -39,7 +39,7 @@ impl Scope {
     }
 }
 
-/// What a Service says about one of its ports on the nodes.
+/// A Service's choice of whether one of its ports on the nodes answers on IPv6.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub enum Choice {
     /// It is bound to IPv4, or is no published port of a Compose project.

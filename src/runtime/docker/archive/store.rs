@@ -31,7 +31,7 @@ const MAX_HEADER_BYTES: u64 = 4 << 10;
 /// The file that is being written.
 const PARTIAL: &str = "partial";
 
-/// What is known of a log besides its lines.
+/// The owner, the container and the start time of a log.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Header {
     pub owner: LogOwner,

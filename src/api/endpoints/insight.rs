@@ -13,6 +13,7 @@ use skein_auth::authorization::Attributes;
 use skein_auth::trust::{TrustState, User};
 use skein_insight::naming::Name;
 use skein_insight::rollback::{Progress, history_kind, propose};
+use skein_insight::words::Glossary;
 use skein_insight::{preflight, reference, why};
 use skein_io::task;
 use skein_object::{Key, Kind};
@@ -107,6 +108,15 @@ pub async fn why(api: &Api, user: &User, params: &Params) -> Result<Response<Bod
         };
         to_value(report).map_err(Status::internal)
     };
+    answer(api, user, Box::new(question)).await
+}
+
+/// Returns the [`Glossary`] of the Compose projects that the user may see.
+///
+/// # Errors
+/// 429 while other questions take too long.
+pub async fn glossary(api: &Api, user: &User) -> Result<Response<Body>, Status> {
+    let question = |scope: &Scope<'_>, _: &User| to_value(Glossary::of(scope, None)).map_err(Status::internal);
     answer(api, user, Box::new(question)).await
 }
 

@@ -261,6 +261,16 @@ operations! {
         question: GO_AHEAD,
         unattended: GoesOnIfCaptured,
     }
+    /// Deletes volumes that nothing uses.
+    RemoveVolume {
+        commands: &["volume rm"],
+        actions: &[],
+        gives_up: "the volumes",
+        way_back: "`volume undelete APP` while they are in the trash; none without a trash",
+        asks: IfPermanent,
+        question: GO_AHEAD,
+        unattended: GoesOn,
+    }
     /// Erases deleted volumes or kept data.
     Purge {
         commands: &["volume purge"],

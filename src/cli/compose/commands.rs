@@ -1,13 +1,13 @@
 //! The commands that are one step of `up` or its reverse: `down`, `stop`, `start`, `restart` and `pull`.
 
-use anyhow::{bail, ensure};
+use anyhow::ensure;
 use serde_json::Value;
 
 use skein_app::loss::Operation;
 use skein_compose::Project;
 use skein_compose::convert::Target;
 use skein_deploy::compose::down::{self, Removal};
-use skein_deploy::compose::lifecycle::{await_removal, restart, seconds, stop};
+use skein_deploy::compose::lifecycle::{self, await_removal, restart, seconds, stop};
 use skein_deploy::compose::namespace::Namespace;
 use skein_deploy::compose::pull::{self, is_pullable};
 use skein_deploy::compose::selection::Selection;
@@ -134,21 +134,9 @@ fn start_order<'a>(
     snapshot: &'a Snapshot,
     services: &[String],
 ) -> anyhow::Result<Vec<&'a Value>> {
-    let mut workloads = snapshot.workloads_of(services);
+    let workloads = snapshot.workloads_of(services);
     ensure!(!workloads.is_empty(), "project {:?} has nothing to start: run `agent compose up`", namespace.project);
-    let mut next = 0;
-    while let Some(&workload) = workloads.get(next) {
-        if let Some(missing) = objects::missing_dependency(workload, &snapshot.workloads) {
-            bail!("{} would wait for {missing}, which is down: run `agent compose up`", objects::title(workload));
-        }
-        for other in snapshot.workloads.iter().filter(|other| objects::is_stopped(other)) {
-            if objects::waits_for(workload, other) && !workloads.contains(&other) {
-                workloads.push(other);
-            }
-        }
-        next += 1;
-    }
-    Ok(objects::stop_order(workloads).into_iter().rev().flatten().collect())
+    lifecycle::start_order(snapshot, workloads)
 }
 
 /// Runs `pull`.

@@ -15,7 +15,7 @@ use skein_update_policy::rollback::loss::{self, RESTARTED_AT};
 use super::namespace::{Namespace, list_if_allowed};
 use super::objects::{self, POD};
 use super::report;
-use super::snapshot::Poll;
+use super::snapshot::{Poll, Snapshot};
 use super::watch::Watch;
 
 /// The time that a pod may outlast its grace period.
@@ -83,20 +83,45 @@ fn is_pod_of_any(pod: &Value, workloads: &[&Value]) -> bool {
     workloads.iter().any(|workload| objects::is_pod_of(pod, workload))
 }
 
+/// Returns `workloads` and the stopped ones that they wait for, dependencies first.
+///
+/// # Errors
+/// Fails if one would wait for a service that has no workload.
+pub fn start_order<'a>(snapshot: &'a Snapshot, mut workloads: Vec<&'a Value>) -> anyhow::Result<Vec<&'a Value>> {
+    let mut next = 0;
+    while let Some(&workload) = workloads.get(next) {
+        if let Some(missing) = objects::missing_dependency(workload, &snapshot.workloads) {
+            bail!("{} would wait for {missing}, which is down: run `agent compose up`", objects::title(workload));
+        }
+        for other in snapshot.workloads.iter().filter(|other| objects::is_stopped(other)) {
+            if objects::waits_for(workload, other) && !workloads.contains(&other) {
+                workloads.push(other);
+            }
+        }
+        next += 1;
+    }
+    Ok(objects::stop_order(workloads).into_iter().rev().flatten().collect())
+}
+
 /// Replaces a workload's pods, or starts it if it is stopped. The old pods are gone before the new ones start.
 pub async fn restart(namespace: &Namespace<'_>, workload: &Value) -> anyhow::Result<()> {
     if objects::kind(workload) == "Job" {
         return replace(namespace, workload, &fresh_job(workload)).await;
     }
+    namespace.patch(workload, &restart_patch(workload)).await
+}
+
+/// Returns the merge patch by which [`restart`] restarts a workload other than a Job.
+pub fn restart_patch(workload: &Value) -> Value {
     if let Some(replicas) = objects::annotation(workload, keys::COMPOSE_STOPPED) {
-        return resume(namespace, workload, Some(replicas.parse().unwrap_or(1))).await;
+        return resume_patch(Workload::of(workload), Some(replicas.parse().unwrap_or(1)));
     }
     let annotations = json!({RESTARTED_AT: jiff::Timestamp::now().to_string()});
-    namespace.patch(workload, &json!({"spec": {"template": {"metadata": {"annotations": annotations}}}})).await
+    json!({"spec": {"template": {"metadata": {"annotations": annotations}}}})
 }
 
 /// Returns the pod template that [`restart`] would write, if it writes one.
-pub(super) fn restarted_template(workload: &Value) -> Option<Value> {
+pub fn restarted_template(workload: &Value) -> Option<Value> {
     let time = jiff::Timestamp::now().to_string();
     (!objects::is_stopped(workload)).then(|| loss::restarted(objects::template(workload), &time))
 }
@@ -118,9 +143,14 @@ pub async fn succeed(namespace: &Namespace<'_>, old: &Value, new: &Value) -> any
     if objects::kind(old) != "Job" {
         return Ok(());
     }
+    namespace.patch(&created, &succession_patch(old)).await
+}
+
+/// Returns the merge patch that gives a Job the logs of its predecessor `old`.
+pub fn succession_patch(old: &Value) -> Value {
     let earlier = objects::annotation(old, keys::REPLACES).into_iter().flat_map(|uids| uids.split(','));
     let uids = Vec::from_iter([objects::uid(old)].into_iter().chain(earlier).take(MAX_REPLACED_JOBS));
-    namespace.patch(&created, &json!({"metadata": {"annotations": {keys::REPLACES: uids.join(",")}}})).await
+    json!({"metadata": {"annotations": {keys::REPLACES: uids.join(",")}}})
 }
 
 /// Deletes an object that gets a successor, and waits until it and its pods are gone.
@@ -134,7 +164,7 @@ pub async fn vacate(namespace: &Namespace<'_>, old: &Value) -> anyhow::Result<()
 }
 
 /// Returns the manifest of a Job that has been read from the server.
-fn fresh_job(job: &Value) -> Value {
+pub fn fresh_job(job: &Value) -> Value {
     let mut fresh = json!({"apiVersion": Object::of(job).api_version(), "kind": "Job", "spec": Object::of(job).spec()});
     for field in ["name", "namespace", "labels", "annotations"] {
         fresh["metadata"][field] = job["metadata"][field].clone();

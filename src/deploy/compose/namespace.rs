@@ -15,7 +15,7 @@ use super::objects::{self, CLAIM, Kind, POD, SUPPORTING, WORKLOADS};
 use super::record;
 
 /// The field manager of changes that the next `up` must not undo, such as a restart.
-const COMMAND_MANAGER: &str = "skein-compose-command";
+pub const COMMAND_MANAGER: &str = "skein-compose-command";
 
 /// The namespace of one project, which need not exist.
 pub struct Namespace<'a> {

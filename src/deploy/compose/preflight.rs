@@ -52,6 +52,14 @@ pub enum Patience {
 /// # Errors
 /// Fails with a sentence for the user if a new container could not start.
 pub async fn restart(namespace: &Namespace<'_>, snapshot: &Snapshot, workloads: &[&Value]) -> anyhow::Result<()> {
+    ask(namespace, starting_in_restart(snapshot, workloads), Vec::new())
+        .await?
+        .fetch(namespace, Patience::Command)
+        .await
+}
+
+/// Returns those of the restarting `workloads` whose new pods have to start, as they will be.
+pub fn starting_in_restart(snapshot: &Snapshot, workloads: &[&Value]) -> Vec<Value> {
     let (mut starting, idle): (Vec<_>, Vec<_>) = workloads.iter().copied().partition(|it| runs(snapshot, it));
     add_awaited(&mut starting, idle);
     let mut starting = Vec::from_iter(starting.into_iter().cloned());
@@ -59,7 +67,7 @@ pub async fn restart(namespace: &Namespace<'_>, snapshot: &Snapshot, workloads: 
     for stopped in starting.iter_mut().filter(|it| objects::is_stopped(it)) {
         stopped["spec"]["replicas"] = 1.into();
     }
-    ask(namespace, starting, Vec::new()).await?.fetch(namespace, Patience::Command).await
+    starting
 }
 
 /// Checks that the new pods of `plan` would find a node. Nothing is written.

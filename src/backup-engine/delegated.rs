@@ -11,6 +11,8 @@ use serde::{Deserialize, Serialize};
 use tokio::io::AsyncReadExt as _;
 use tokio::process::Command;
 
+use skein_backup_policy::restore::Brief;
+
 use crate::child::{self, Child, Job, Message};
 use crate::repository::Choice;
 use crate::restore::{Backup, Request};
@@ -43,6 +45,8 @@ pub enum Answer {
     Restore {
         /// The generation that it has read.
         generation: Option<String>,
+        /// The short form of its plan, if the task asks for that.
+        brief: Option<Box<Brief>>,
     },
     /// The volume is back.
     Undeleted,
@@ -73,6 +77,9 @@ pub struct Restore {
     pub allow_missing_data: bool,
     /// Whether only to plan. Otherwise nothing is asked.
     pub dry_run: bool,
+    /// Whether the answer has a [`Brief`]. A released node refuses the field.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub brief: bool,
 }
 
 /// The API's answer about a task that has succeeded.
@@ -82,6 +89,9 @@ pub struct Transcript {
     pub output: String,
     /// The generation that a restore has read.
     pub generation: Option<String>,
+    /// The short form of a restore's plan, if it was asked for.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub brief: Option<Box<Brief>>,
 }
 
 impl Restore {
@@ -142,10 +152,10 @@ impl Task {
 impl Transcript {
     fn of(answer: Answer, printed: String) -> Self {
         match answer {
-            Answer::Restore { generation } => Self { output: printed, generation },
-            Answer::Undeleted => Self { output: printed, generation: None },
+            Answer::Restore { generation, brief } => Self { output: printed, generation, brief },
+            Answer::Undeleted => Self { output: printed, generation: None, brief: None },
             // The client may parse it, so no warning may be mixed in.
-            Answer::Listing(output) => Self { output, generation: None },
+            Answer::Listing(output) => Self { output, generation: None, brief: None },
         }
     }
 }
@@ -165,7 +175,7 @@ mod tests {
     }
 
     fn restored() -> Option<Message> {
-        Some(Message::Done(Answer::Restore { generation: Some("g1".into()) }))
+        Some(Message::Done(Answer::Restore { generation: Some("g1".into()), brief: None }))
     }
 
     #[tokio::test]

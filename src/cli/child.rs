@@ -28,11 +28,11 @@ pub fn run(dir: &Path) -> anyhow::Result<()> {
 fn carry_out(dir: &Path, task: Task) -> anyhow::Result<Answer> {
     let agent = Agent::Local(dir.into());
     match task {
-        Task::Restore(request @ Restore { dry_run, .. }) => {
+        Task::Restore(request @ Restore { dry_run, brief, .. }) => {
             // The client has asked its user.
             let mode = if dry_run { restore::Mode::DryRun } else { restore::Mode::Agreed };
-            let generation = restore::into_cluster(dir, &request.into_request()?, mode)?.generation;
-            Ok(Answer::Restore { generation })
+            let summary = restore::into_cluster(dir, &request.into_request()?, mode)?;
+            Ok(Answer::Restore { brief: brief.then(|| Box::new(summary.brief())), generation: summary.generation })
         }
         Task::Undelete { name, node } => {
             Nodes::open(agent, Scope::of_node(node))?.undelete(&name, &Choices::default())?;

@@ -21,7 +21,7 @@ mod summary;
 
 use std::path::{Path, PathBuf};
 
-use skein_backup_policy::restore::{self as policy, Objects, Plan, Target};
+use skein_backup_policy::restore::{self as policy, Brief, Objects, Plan, Target};
 use skein_host::pod_fencer::volumes_socket;
 use skein_object::{Key, Kind, kinds};
 use skein_pki::node_dir;
@@ -174,6 +174,7 @@ impl Planned {
             risks: plan.warnings.clone(),
             remarks: [source.warnings(), plan.remarks.clone()].concat(),
             caveat: plan.caveat(),
+            outline: Brief { time: source.time, ..plan.brief(&request.to, live) },
             purged: room::losses(&nodes.0, plan, source, live),
         }
     }

@@ -1,7 +1,7 @@
 //! The plan of a restore, as its user has to know it.
 
 use skein_app::loss::{Loss, Operation};
-use skein_backup_policy::restore::{Action, Plan};
+use skein_backup_policy::restore::{Action, Brief, Plan};
 use skein_object::Key;
 
 /// The plan of a restore. Its texts may come from users, or from the backup.
@@ -25,6 +25,8 @@ pub struct Summary {
     pub remarks: Vec<String>,
     /// What it may give up besides, which no plan can know.
     pub caveat: Option<&'static str>,
+    /// The part of [`Self::brief`] that the other fields lack.
+    pub(super) outline: Brief,
 }
 
 /// One line of a plan.
@@ -58,6 +60,15 @@ impl Summary {
             Operation::RestoreOverTrash
         } else {
             Operation::Restore
+        }
+    }
+
+    /// Returns the short form, which still has every warning and every loss without a way back.
+    pub fn brief(&self) -> Brief {
+        Brief {
+            permanent: self.all_losses().into_iter().filter(Loss::is_permanent).collect(),
+            warnings: [&self.outline.warnings[..], &self.risks[..], &self.remarks[..]].concat(),
+            ..self.outline.clone()
         }
     }
 

@@ -5,6 +5,7 @@
 //! [`directories`] plans for the data outside local volumes.
 
 pub mod as_claims;
+mod brief;
 mod claims;
 mod copy;
 pub mod directories;
@@ -33,6 +34,7 @@ use serde_json::Value;
 
 use skein_object::{Key, Kind, kinds};
 
+pub use brief::{Brief, Data};
 pub use claims::{Replaced, Transfer, is_excluded, is_local, pods_using, volume_of};
 pub use holds::Hold;
 pub use manifest::{as_update, release_addresses};

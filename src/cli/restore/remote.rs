@@ -32,6 +32,7 @@ pub fn run(args: &Args, agent: Agent) -> anyhow::Result<()> {
         to_node: options.to_node.clone(),
         allow_missing_data: args.allow_missing_data,
         dry_run: true,
+        brief: false,
     };
     if options.dry_run || !options.yes {
         let planned = ask(&agent, "Planning the restore", restore.clone())?;
@@ -49,7 +50,7 @@ pub fn run(args: &Args, agent: Agent) -> anyhow::Result<()> {
 
 /// Prints the node's output, and returns the generation.
 fn ask(agent: &Agent, step: &str, restore: Restore) -> anyhow::Result<Option<String>> {
-    let Transcript { output, generation } = progress::during(step, || agent.ask(Request::Restore(restore)))?;
+    let Transcript { output, generation, .. } = progress::during(step, || agent.ask(Request::Restore(restore)))?;
     output.lines().for_each(|line| println!("{}", printable(line)));
     Ok(generation)
 }

@@ -136,6 +136,7 @@ pub struct Backend {
     usage: Mutex<BTreeMap<Meter, Measured>>,
     links: Mutex<Option<Links>>,
     pub(crate) inventories: Mutex<BTreeMap<String, crate::inventory::Cached>>,
+    pub(crate) generations: Mutex<BTreeMap<String, crate::generations::Cached>>,
     pub(crate) survival: Mutex<Vec<crate::survival::Cached>>,
     /// The namespaces in which a job of the editor runs.
     pub(crate) edited: Mutex<BTreeSet<String>>,
@@ -157,6 +158,7 @@ impl Backend {
             usage: Mutex::default(),
             links: Mutex::default(),
             inventories: Mutex::default(),
+            generations: Mutex::default(),
             survival: Mutex::default(),
             edited: Mutex::default(),
             measurements: watch::Sender::new(0),

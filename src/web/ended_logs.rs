@@ -18,7 +18,7 @@ use skein_state::store::Entry;
 
 use super::backend::{Backend, Failure, object_path};
 use super::log_lines::LineSplitter;
-use super::logs::tail_of;
+use super::logs::{Sources, tail_of};
 
 /// The earlier logs of one view.
 pub struct EarlierLogs {
@@ -29,6 +29,7 @@ pub struct EarlierLogs {
     pub workloads: Vec<Uid>,
     /// The pods that the view follows. Their earlier containers are shown too.
     pub pods: Vec<Arc<Entry>>,
+    pub sources: Sources,
     /// The text that lines must contain, in lower case.
     pub search: String,
     /// The number of past lines for the whole view.
@@ -46,10 +47,10 @@ impl EarlierLogs {
             Ok(listed) => listed,
         };
         for node in &listed.unreachable {
-            self.notice(node, "this node does not answer, so any logs that it has are missing").await;
+            self.notice(node, "this machine does not answer, so any logs that it has are missing").await;
         }
         let mut series = BTreeMap::<_, Vec<&EndedLog>>::new();
-        for log in listed.logs.iter().filter(|log| self.is_wanted(log)) {
+        for log in listed.logs.iter().filter(|log| self.sources.shows(&log.container) && self.is_wanted(log)) {
             series.entry((log.workload, log.container.as_str())).or_default().push(log);
         }
         let share = (self.budget / series.len().max(1)).max(1);
@@ -63,7 +64,7 @@ impl EarlierLogs {
                 match self.read(log, left).await {
                     Ok(count) if count >= left => break,
                     Ok(count) => left -= count,
-                    Err(failure) => self.notice(&log.pod, &failure.message).await,
+                    Err(failure) => self.notice(&self.source(log), &failure.message).await,
                 }
             }
         }
@@ -113,10 +114,10 @@ impl EarlierLogs {
 
     /// Sends the matching ones of a log's last `tail` lines, and returns how many lines it has read.
     async fn read(&self, log: &EndedLog, tail: usize) -> Result<usize, Failure> {
-        let EndedLog { id, node, pod, container, started, .. } = log;
+        let EndedLog { id, node, started, .. } = log;
         let uri = format!("/skein.dev/logs/{}?node={node}&id={id}&tailLines={tail}", self.namespace);
         let response = self.backend.send(&self.caller, Request::get(uri), Body::empty()).await?;
-        let source = if self.has_one_container(log) { pod.clone() } else { format!("{pod}/{container}") };
+        let source = self.source(log);
         let mut chunks = response.into_body().into_data_stream();
         let mut splitter = LineSplitter::default();
         let mut count = 0;
@@ -136,6 +137,14 @@ impl EarlierLogs {
             if chunk.is_none() {
                 return Ok(count);
             }
+        }
+    }
+
+    fn source(&self, log: &EndedLog) -> String {
+        match self.sources.service(&log.container) {
+            Some(service) => service.to_owned(),
+            None if self.has_one_container(log) => log.pod.clone(),
+            None => format!("{}/{}", log.pod, log.container),
         }
     }
 

@@ -21,6 +21,7 @@ mod consent;
 mod ended_logs;
 #[cfg(test)]
 mod fixture;
+mod generations;
 mod http;
 mod inventory;
 mod live;
@@ -30,6 +31,7 @@ mod logs;
 mod pages;
 mod screen;
 mod server;
+mod services;
 mod shell;
 mod streams;
 mod survival;

@@ -13,7 +13,7 @@ use tokio::task::JoinSet;
 use tokio::time::{sleep, timeout};
 
 use skein_api::{Access, Body, Caller, now};
-use skein_app::App;
+use skein_app::{App, Scope, Source};
 use skein_base::ids::Uid;
 use skein_base::order::Order as _;
 use skein_object::selector::Selector;
@@ -24,6 +24,7 @@ use skein_state::store::{Entry, Snapshot};
 use super::backend::{Backend, Failure, field, object_path};
 use super::ended_logs::EarlierLogs;
 use super::log_lines::LineSplitter;
+use super::services::{members, replica_suffix};
 use super::streams::Events;
 use super::viewer::Viewer;
 
@@ -51,17 +52,52 @@ enum Subject {
     App(App),
 }
 
+/// The containers that a view shows, and their names in it.
+#[derive(Clone, Default)]
+pub struct Sources {
+    /// The only service to show; empty for all.
+    chosen: String,
+    /// The service of each container, if the view is that of a Compose project.
+    services: Option<BTreeMap<String, String>>,
+}
+
+impl Sources {
+    fn of_app(scope: &Scope<'_>, app: &App, chosen: String) -> Self {
+        let all = app.workloads(scope).into_iter().flat_map(|it| members(&it.value()));
+        let named = all.filter_map(|it| Some((it.container?, it.service)));
+        Self { chosen, services: (app.source == Source::Compose).then(|| named.collect()) }
+    }
+
+    fn workloads<'a>(&self, scope: &Scope<'a>, app: &App) -> Vec<&'a Arc<Entry>> {
+        let mut all = app.workloads(scope);
+        all.retain(|it| self.chosen.is_empty() || members(&it.value()).iter().any(|it| it.service == self.chosen));
+        all
+    }
+
+    /// Returns whether a container of the chosen workloads is shown. It may be another service's on the same network.
+    pub fn shows(&self, container: &str) -> bool {
+        let service = self.services.as_ref().and_then(|all| all.get(container));
+        self.chosen.is_empty() || service.is_none_or(|it| *it == self.chosen)
+    }
+
+    /// Returns the name of a container in Compose's words, or `None` for other apps.
+    pub fn service<'a>(&'a self, container: &'a str) -> Option<&'a str> {
+        Some(self.services.as_ref()?.get(container).map_or(container, String::as_str))
+    }
+}
+
 /// The logs of one object or app.
 pub struct LogView {
     viewer: Viewer,
     subject: Subject,
+    sources: Sources,
     /// The text that lines must contain, in lower case.
     search: String,
     is_previous: bool,
 }
 
 impl LogView {
-    /// Reads the parameters `object`, `namespace`, `q` and `previous`, and checks that the user may find the pods.
+    /// Reads the parameters `object`, `namespace`, `service`, `q` and `previous`, and checks that the user may find the pods.
     pub fn new(viewer: Viewer, query: &str) -> Result<Self, Failure> {
         let (object, namespace) = (field(query, "object"), field(query, "namespace"));
         let subject = match object.strip_prefix(APP_PREFIX) {
@@ -69,7 +105,11 @@ impl LogView {
             None => Subject::Object(viewer.resolve(&object, &namespace)?),
         };
         let (search, is_previous) = (field(query, "q").to_lowercase(), !field(query, "previous").is_empty());
-        let view = Self { viewer, subject, search, is_previous };
+        let sources = match &subject {
+            Subject::App(app) => viewer.with_scope(|scope| Sources::of_app(scope, app, field(query, "service"))),
+            Subject::Object(_) => Sources::default(),
+        };
+        let view = Self { viewer, subject, sources, search, is_previous };
         view.pods().map(|_| view)
     }
 
@@ -103,7 +143,8 @@ impl LogView {
             _ if self.is_previous => return None,
             Subject::Object(key) => (&key.namespace, vec![self.viewer.get(key).ok()?.uid]),
             Subject::App(app) => {
-                (&app.namespace, self.viewer.with_scope(|scope| app.workloads(scope).iter().map(|it| it.uid).collect()))
+                let uids = |scope: &Scope<'_>| self.sources.workloads(scope, app).iter().map(|it| it.uid).collect();
+                (&app.namespace, self.viewer.with_scope(uids))
             }
         };
         Some(EarlierLogs {
@@ -112,6 +153,7 @@ impl LogView {
             namespace: namespace.clone(),
             workloads,
             pods: self.pods().ok()?,
+            sources: self.sources.clone(),
             search: self.search.clone(),
             budget: self.budget(),
             lines: lines.clone(),
@@ -136,7 +178,7 @@ impl LogView {
                 if !followed.contains_key(&pod.uid)
                     && followed.values().map(JoinSet::len).sum::<usize>() < MAX_CONTAINERS
                 {
-                    followed.insert(pod.uid, self.followers(pod, pods.len(), lines));
+                    followed.insert(pod.uid, self.followers(pod, &pods, lines));
                 }
             }
             let counts = (followed.len(), pods.len());
@@ -164,7 +206,10 @@ impl LogView {
             }
             Subject::App(app) => {
                 self.viewer.authorize(&list)?;
-                self.viewer.with_scope(|scope| app.pods(scope).into_iter().cloned().collect())
+                self.viewer.with_scope(|scope| {
+                    let workloads = self.sources.workloads(scope, app).into_iter();
+                    workloads.flat_map(|it| skein_app::pods_of(scope, it)).cloned().collect()
+                })
             }
         };
         let access = |name| Access { subresource: "log", ..Access::to("get", &kinds::POD, namespace, name) };
@@ -179,24 +224,29 @@ impl LogView {
         Ok(pods)
     }
 
-    fn followers(&self, pod: &Entry, pods: usize, lines: &mpsc::Sender<Value>) -> JoinSet<()> {
+    fn followers(&self, pod: &Entry, pods: &[Arc<Entry>], lines: &mpsc::Sender<Value>) -> JoinSet<()> {
         let value = pod.value();
         let lists = ["containers", "initContainers", "ephemeralContainers"].map(|list| value["spec"][list].as_array());
         let names: Vec<&str> = lists.into_iter().flatten().flatten().filter_map(|it| it["name"].as_str()).collect();
-        let tail = tail_of(pod, pods, self.budget());
+        let tail = tail_of(pod, pods.len(), self.budget());
+        let source = |container: &str| match self.sources.service(container) {
+            Some(service) => format!("{service}{}", replica_suffix(pod, pods)),
+            None if names.len() == 1 => pod.key.name.clone(),
+            None => format!("{}/{container}", pod.key.name),
+        };
         let follower = |container: &&str| Follower {
             backend: Arc::clone(self.viewer.backend()),
             caller: self.viewer.caller().clone(),
             pod: pod.key.clone(),
             container: (*container).to_owned(),
-            source: if names.len() == 1 { pod.key.name.clone() } else { format!("{}/{container}", pod.key.name) },
+            source: source(container),
             search: self.search.clone(),
             is_previous: self.is_previous,
             tail,
             last: None,
             lines: lines.clone(),
         };
-        names.iter().take(MAX_CONTAINERS).map(follower).map(Follower::run).collect()
+        names.iter().filter(|it| self.sources.shows(it)).take(MAX_CONTAINERS).map(follower).map(Follower::run).collect()
     }
 }
 

@@ -137,7 +137,7 @@ impl Terminal {
 
     /// Interprets a batch of frames, which is empty if the channel has closed. Returns how the session ended, if it did.
     async fn receive(&mut self, frames: Vec<Frame>) -> Option<String> {
-        let mut ended = frames.is_empty().then(|| "The connection to the pod's node was lost.".to_owned());
+        let mut ended = frames.is_empty().then(|| "The connection to the container's machine was lost.".to_owned());
         let mut output = Vec::new();
         for frame in frames {
             match frame {

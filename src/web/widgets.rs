@@ -2,28 +2,29 @@
 
 use maud::{Markup, html};
 
-use skein_app::App;
+use skein_app::{App, Source};
 use skein_object::Key;
 
 /// Returns the merged logs of a pod, or of the pods of a workload or a Service.
 pub fn logs(key: &Key) -> Markup {
-    log_view(&format!("{}/{}", key.kind, key.name), &key.namespace)
+    log_view(&format!("{}/{}", key.kind, key.name), &key.namespace, "", false)
 }
 
-/// Returns the merged logs of all pods of an app.
-pub fn app_logs(app: &App) -> Markup {
-    log_view(&format!("{}{}", crate::logs::APP_PREFIX, app.name), &app.namespace)
+/// Returns the merged logs of one service of an app, or of all if `service` is empty.
+pub fn app_logs(app: &App, service: &str) -> Markup {
+    let object = format!("{}{}", crate::logs::APP_PREFIX, app.name);
+    log_view(&object, &app.namespace, service, app.source == Source::Compose)
 }
 
-fn log_view(object: &str, namespace: &str) -> Markup {
+fn log_view(object: &str, namespace: &str, service: &str, is_compose: bool) -> Markup {
     html! {
         section.w-logs id={ "logs-" (namespace) "/" (object) } data-keep data-widget="logs" aria-label="Logs"
-            data-object=(object) data-namespace=(namespace) {
+            data-object=(object) data-namespace=(namespace) data-service=(service) data-compose[is_compose] {
             div.w-bar {
                 input type="search" name="q" placeholder="Search the logs" aria-label="Search the logs" maxlength="200";
                 label { input type="checkbox" name="follow" checked; " Follow" }
                 label { input type="checkbox" name="wrap" checked; " Wrap" }
-                label { input type="checkbox" name="previous"; " Previous run" }
+                @if !is_compose { label { input type="checkbox" name="previous"; " Previous run" } }
                 button type="button" name="save" { "Download" }
             }
             p.w-state role="status" {}
@@ -39,7 +40,9 @@ pub fn terminal(pod: &Key, containers: &[String]) -> Markup {
         section.w-terminal id={ "terminal-" (pod) } data-keep data-widget="terminal" aria-label="Terminal"
             data-pod=(pod.name) data-namespace=(pod.namespace) {
             form.w-bar {
-                select name="container" aria-label="Container" { @for name in containers { option { (name) } } }
+                select name="container" aria-label="Container" hidden[containers.len() == 1] {
+                    @for name in containers { option { (name) } }
+                }
                 input name="command" placeholder="bash, or else sh" aria-label="Command" autocapitalize="off"
                     autocomplete="off" spellcheck="false";
                 button.primary name="connect" { "Connect" }

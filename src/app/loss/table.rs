@@ -124,7 +124,7 @@ operations! {
     /// Restarts workloads.
     ComposeRestart {
         commands: &["compose restart"],
-        actions: &["restart"],
+        actions: &["restart", "app/restart"],
         gives_up: "the writes since an update that has not become ready",
         way_back: "none; the writes are set aside",
         asks: IfPermanent,

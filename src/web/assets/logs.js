@@ -3,6 +3,7 @@ import { describe, element, follow } from "./client.js";
 
 const MAX_LINES = 5000;
 const clock = new Intl.DateTimeFormat([], { timeStyle: "medium", hourCycle: "h23" });
+const calendar = new Intl.DateTimeFormat([], { month: "short", day: "numeric" });
 
 function row([micros, source, text, isNotice], search, colours) {
   const line = Object.assign(element("div", isNotice ? "w-line notice" : "w-line"), { micros });
@@ -13,7 +14,8 @@ function row([micros, source, text, isNotice], search, colours) {
   const end = at + search.length;
   if (at < 0) body.append(text);
   else body.append(text.slice(0, at), element("mark", "", text.slice(at, end)), text.slice(end));
-  const time = Object.assign(element("time", "", clock.format(date)), { title: date.toISOString() });
+  const day = date.toDateString() === new Date().toDateString() ? "" : `${calendar.format(date)} `;
+  const time = Object.assign(element("time", "", day + clock.format(date)), { title: date.toISOString() });
   line.append(time, " ", element("span", `w-source c${colours.get(source)}`, source), " ", body);
   return line;
 }
@@ -36,10 +38,16 @@ function save(list, name) {
   URL.revokeObjectURL(link.href);
 }
 
+function describeSources(pods, followed, isCompose) {
+  if (!isCompose) return `${followed < pods ? `${followed} of ` : ""}${pods} ${pods === 1 ? "pod" : "pods"}`;
+  if (followed < pods) return "There are too many containers to show all. Choose a service.";
+  return pods ? "With the lines from before each restart." : "No container runs. Any lines are from earlier ones.";
+}
+
 export function mount(root, signal) {
   const control = (name) => root.querySelector(`[name=${name}]`);
   const [list, state] = [root.querySelector(".w-lines"), root.querySelector(".w-state")];
-  const { object, namespace } = root.dataset;
+  const { object, namespace, service } = root.dataset;
   const colours = new Map();
   let reading, typing, followedTo = 0;
 
@@ -52,13 +60,13 @@ export function mount(root, signal) {
     reading?.abort();
     reading = new AbortController();
     const q = control("q").value;
-    const params = { object, namespace, q, previous: control("previous").checked ? "true" : "" };
+    const params = { object, namespace, service, q, previous: control("previous")?.checked ? "true" : "" };
     list.dataset.empty = q ? "No line matches." : "No lines yet.";
     const onEvent = ({ lines, pods, followed, error }, first) => {
       if (first) list.replaceChildren();
       if (error) state.textContent = error;
       else if (lines) merge(list, lines.map((line) => row(line, q.toLowerCase(), colours)));
-      else state.textContent = `${followed < pods ? `${followed} of ` : ""}${pods} ${pods === 1 ? "pod" : "pods"}`;
+      else state.textContent = describeSources(pods, followed, "compose" in root.dataset);
       if (control("follow").checked) scrollToEnd();
     };
     const onError = (error) => error && (state.textContent = describe(error));
@@ -69,10 +77,10 @@ export function mount(root, signal) {
     clearTimeout(typing);
     typing = setTimeout(read, 300);
   };
-  control("previous").onchange = read;
+  control("previous")?.addEventListener("change", read);
   control("wrap").onchange = ({ target }) => list.classList.toggle("wrap", target.checked);
   control("follow").onchange = ({ target }) => target.checked && scrollToEnd();
-  control("save").onclick = () => save(list, object.split(/[/:]/)[1]);
+  control("save").onclick = () => save(list, service || object.split(/[/:]/)[1]);
   list.onscroll = () => {
     if (list.scrollHeight - list.scrollTop - list.clientHeight < 8) control("follow").checked = true;
     else if (list.scrollTop < followedTo) control("follow").checked = false;

@@ -16,7 +16,7 @@ use skein_update_policy::rollback::template_of;
 use skein_update_policy::views::is_written;
 
 use super::context::Fields;
-use super::{apps, backups, drain, editor, joining, preflight, rollbacks, trash, updates, workloads};
+use super::{apps, backups, drain, editor, joining, preflight, restore, rollbacks, trash, updates, workloads};
 use crate::backend::{Failure, Undo, object_path};
 use crate::consent::{self, Dialog};
 use crate::viewer::Viewer;
@@ -41,7 +41,8 @@ pub async fn act(viewer: &Viewer, path: &str, form: &str) -> Result<String, Fail
         DEPLOY => Ok(editor::deploy(viewer, &form).await?.into_string()),
         "/act/delete" => editor::delete(viewer, &form).await,
         "/act/backup" => backups::run(viewer, &form).await,
-        "/act/restore" => backups::restore(viewer, &form).await,
+        "/act/restore" => restore::act(viewer, &form).await,
+        "/act/app/restart" => apps::restart(viewer, &form).await,
         "/act/undelete" => trash::undelete(viewer, &form).await,
         "/act/purge" => trash::purge(viewer, &form).await,
         "/act/join-token" => joining::create_token(viewer, &form).await,

@@ -1,4 +1,4 @@
-//! Backups: the schedules with their last runs, the drills, and the buttons that back up and restore.
+//! Backups: the schedules with their last runs, the drills, and the button that backs up.
 
 use hyper::{Method, StatusCode};
 use maud::{Markup, Render as _, html};
@@ -12,17 +12,10 @@ use skein_object::kinds::SECRET;
 
 use super::context::{Content, Context, Fields};
 use super::parts::{Badge, Tone, ago, empty, form, heading, section, shorten};
+use super::restore;
 use super::table::{Row, table};
 use crate::backend::{Failure, object_path};
 use crate::viewer::Viewer;
-
-skein_object::views! {
-    /// The answer to a restore or its dry run.
-    struct Restored {
-        "output" => output: &'a str,
-        "generation" => generation: &'a str,
-    }
-}
 
 /// Renders the page of all schedules.
 ///
@@ -49,19 +42,13 @@ pub fn page(context: &Context<'_>) -> Result<Content, Failure> {
             )
         })
     }));
-    let controls = html! {
-        input name="ns" required placeholder="App or namespace" aria-label="App or namespace" autocapitalize="off";
-        select name="schedule" aria-label="Schedule" { @for (name, _) in &all { option { (name) } } }
-        input name="generation" placeholder="Newest generation" aria-label="Generation" autocapitalize="off";
-        button.danger { "Restore" }
-    };
     let body = html! {
         (heading("Backups", "A backup has the objects and the data of all apps."))
         @if all.is_empty() {
             (empty("No backups yet", "Create a schedule on a node.", Some("agent backup schedule --help")))
         } @else {
             (table("Schedules", &["Schedule", "Status", "Last complete", "Next", "Action"], &rows))
-            (section("Restore an app, also a deleted one", html! { div.panel.padded { (form("restore", &[], controls)) } }))
+            (section("Restore an app, also a deleted one", restore::of_any_app(context)))
             (section("Drills", html! {
                 @if drills.is_empty() { (empty("No restore was tested", "A drill starts a copy of an app from its backup.", Some("agent backup drill --help"))) }
                 @else { (table("Drills", &["App", "Last worked", "Last drill"], &drills)) }
@@ -108,13 +95,20 @@ fn row(context: &Context<'_>, schedule: &Schedule) -> Row {
     Row::new(name, cells)
 }
 
-/// Renders an app's buttons, which use the schedule that has succeeded last.
-pub fn buttons(context: &Context<'_>, namespace: &str) -> Markup {
-    let valid = schedules(context.viewer).unwrap_or_default().into_iter().filter_map(|(_, schedule)| schedule.ok());
+/// Lists the schedules that are valid.
+///
+/// # Errors
+/// 403 unless the user is an administrator.
+pub fn valid_schedules(viewer: &Viewer) -> Result<Vec<Schedule>, Failure> {
+    Ok(schedules(viewer)?.into_iter().filter_map(|(_, schedule)| schedule.ok()).collect())
+}
+
+/// Renders an app's button, which runs the schedule that has succeeded last.
+pub fn button(context: &Context<'_>) -> Markup {
+    let valid = valid_schedules(context.viewer).unwrap_or_default();
     html! {
-        @if let Some(Schedule { name, .. }) = valid.max_by_key(|it| it.status.last_success) {
+        @if let Some(Schedule { name, .. }) = valid.into_iter().max_by_key(|it| it.status.last_success) {
             (form("backup", &[("schedule", &name)], html! { button { "Back up" } }))
-            (form("restore", &[("schedule", &name), ("ns", namespace)], html! { button.danger { "Restore" } }))
         }
     }
 }
@@ -135,30 +129,4 @@ pub async fn run(viewer: &Viewer, fields: &Fields) -> Result<String, Failure> {
     let patch = json!({"metadata": {"annotations": {keys::BACKUP_REQUEST: viewer.now().0.to_string()}}});
     viewer.request(Method::PATCH, &object_path(&key), Some(&patch)).await?;
     Ok("The backup is starting. The page Backups shows its result.".into())
-}
-
-/// Asks with the plan of a namespace's restore, and then restores the generation of that plan.
-///
-/// # Errors
-/// 428 with the plan, or the API's error.
-pub async fn restore(viewer: &Viewer, fields: &Fields) -> Result<String, Failure> {
-    let given = |name| Some(fields.get(name)).filter(|it| !it.is_empty());
-    let (namespace, accepted) = (fields.get("ns").replace('_', "-"), given("accepted"));
-    let request = json!({"namespace": namespace, "schedule": given("schedule"), "dryRun": accepted.is_none(),
-        "generation": accepted.or(given("generation"))});
-    let answer = viewer.request(Method::POST, "/skein.dev/admin/restore", Some(&request)).await?;
-    let answer = Restored::of(&answer);
-    if accepted.is_some() {
-        return Ok(format!("{namespace} is restored from generation {}.", answer.generation()));
-    }
-    let effect = format!("Everything in the namespace {namespace} goes back to this backup, without the writes since.");
-    let names = Vec::from_iter(
-        viewer.with_scope(skein_app::list).into_iter().filter(|it| it.namespace == namespace).map(|it| it.name),
-    );
-    let shared =
-        (names.len() > 1).then(|| format!("Warning: That includes the data of all its apps: {}.", names.join(", ")));
-    Err(Failure::question(
-        [effect.as_str()].into_iter().chain(shared.as_deref()).chain(answer.output().lines()),
-        answer.generation(),
-    ))
 }

@@ -22,6 +22,7 @@ mod parts;
 mod pod_state;
 mod pods;
 mod preflight;
+mod restore;
 mod rollbacks;
 mod routes;
 mod source;

@@ -4,49 +4,65 @@ use hyper::header::CONTENT_TYPE;
 use hyper::{Request, StatusCode};
 use maud::{Markup, html};
 
-use skein_app::Action;
 use skein_app::loss::Operation;
+use skein_app::{Action, App};
 use skein_base::ids::Uid;
-use skein_insight::apps::{State, Summary};
+use skein_insight::apps::{ServiceSummary, State, Summary};
 use skein_object::kinds::{DEPLOYMENT, NODE, PERSISTENT_VOLUME_CLAIM};
 use skein_object::typed::Node;
 
+use super::restart;
 use crate::backend::Failure;
 use crate::consent::Dialog;
-use crate::pages::backups;
 use crate::pages::context::{Context, Fields};
 use crate::pages::parts::form;
+use crate::pages::{app_update, backups};
 use crate::viewer::Viewer;
 
-/// Renders the buttons that the user may use.
-pub fn buttons(context: &Context<'_>, Summary { app, services, volumes, .. }: &Summary) -> Markup {
-    let may_patch = |kind| context.viewer.may("patch", kind, "", &app.namespace, "");
-    let action = |name: &str, controls: Markup| {
-        form(&format!("app/{name}"), &[("app", &app.name), ("ns", &app.namespace)], controls)
-    };
-    let button = |name: &str, label: &str| action(name, html! { button { (label) } });
+/// Renders the buttons for every day, which stand beside the app's name.
+pub fn chores(context: &Context<'_>, Summary { app, services, .. }: &Summary) -> Markup {
+    let workloads = context.viewer.with_scope(|scope| Vec::from_iter(app.workloads(scope).into_iter().cloned()));
+    let may_restart = workloads.iter().any(|it| restart::is_offered(context, app, it));
+    let runs =
+        |it: &ServiceSummary| it.state < State::Stopped || it.state == State::Idle && it.object.kind == "CronJob";
+    html! {
+        (app_update::button(context, app))
+        @if may_restart && services.iter().any(runs) { (restart::button(app, "")) }
+        @if context.viewer.may("patch", &DEPLOYMENT, "", &app.namespace, "") {
+            @if services.iter().any(|it| it.state == State::Stopped) { (button(app, "start", "Start")) }
+            @if services.iter().any(runs) { (button(app, "stop", "Stop")) }
+        }
+    }
+}
+
+/// Renders the buttons that keep an app safe, which stand below the three answers.
+pub fn safeguards(context: &Context<'_>, Summary { app, volumes, .. }: &Summary) -> Markup {
     let nodes = if context.can_list(&NODE) { context.viewer.list(&NODE, None).unwrap_or_default() } else { Vec::new() };
     let ready = Vec::from_iter(nodes.iter().filter(|it| Node::of(&it.value()).is_ready()).map(|it| &it.key.name));
     html! {
-        @if may_patch(&DEPLOYMENT) {
-            @if services.iter().any(|it| it.state == State::Stopped) { (button("start", "Start")) }
-            @if services.iter().any(|it| it.state < State::Stopped || it.state == State::Idle && it.object.kind == "CronJob") { (button("stop", "Stop")) }
-        }
-        @if may_patch(&PERSISTENT_VOLUME_CLAIM) {
-            (button("protect", "Protect"))
+        @if context.viewer.may("patch", &PERSISTENT_VOLUME_CLAIM, "", &app.namespace, "") {
+            (button(app, "protect", "Protect"))
             @if ready.len() > 1 {
-                (action("move", html! {
-                    select name="to" aria-label="Node to move to" required {
-                        option value="" { "To node…" }
+                (action(app, "move", html! {
+                    select name="to" aria-label="Machine to move to" required {
+                        option value="" { "To machine…" }
                         @for node in &ready { option value=(node) { (node) } }
                     }
                     button { "Move" }
                 }))
             }
-            @if volumes.iter().any(|it| !it.replicas.is_empty()) { (button("failover", "Fail over")) }
+            @if volumes.iter().any(|it| !it.replicas.is_empty()) { (button(app, "failover", "Fail over")) }
         }
-        (backups::buttons(context, &app.namespace))
+        (backups::button(context))
     }
+}
+
+fn button(app: &App, name: &str, label: &str) -> Markup {
+    action(app, name, html! { button { (label) } })
+}
+
+fn action(app: &App, name: &str, controls: Markup) -> Markup {
+    form(&format!("app/{name}"), &[("app", &app.name), ("ns", &app.namespace)], controls)
 }
 
 /// Asks with the plan of the action `name`, or carries it out once that is accepted.

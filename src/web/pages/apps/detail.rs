@@ -1,56 +1,66 @@
-//! The page of one app: its problems, the three answers, its services, volumes, logs and files.
+//! The page of one app: its buttons and tabs, and an overview with its problems, services, answers and volumes.
 
 use std::collections::BTreeSet;
 
 use hyper::StatusCode;
 use maud::{Markup, Render as _, html};
 
+use skein_app::Source;
 use skein_git_policy::summary::{SourceSummary, of_app};
-use skein_insight::apps::{Answer, Safety, ServiceSummary, Summary, VolumeSummary};
+use skein_insight::apps::{Answer, Safety, Summary, VolumeSummary};
 use skein_insight::{Severity, why};
 use skein_object::Key;
-use skein_object::kinds::{PERSISTENT_VOLUME_CLAIM, POD};
+use skein_object::kinds::PERSISTENT_VOLUME_CLAIM;
 
-use super::{actions, badge, failure_mark, git, node_list, verdict};
+use super::{actions, badge, failure_mark, git, services, terminal, verdict};
 use crate::backend::Failure;
-use crate::pages::context::{Content, Context, app_url, object_url, reference_url};
-use crate::pages::parts::{section, shell_command, shorten};
+use crate::pages::context::{Content, Context, app_url, object_url};
+use crate::pages::parts::{Badge, Tone, section, shell_command, shorten};
 use crate::pages::table::{Row, table};
-use crate::pages::{addresses, editor, findings, volumes};
-use crate::widgets;
+use crate::pages::{addresses, editor, findings, restore, volumes};
 
 /// Maximum number of findings on the page.
 const MAX_FINDINGS: usize = 10;
-/// Maximum number of services, and of volumes, on the page.
-const MAX_ROWS: usize = 200;
+/// Maximum number of volumes on the page.
+const MAX_VOLUMES: usize = 200;
 
 /// Renders one tab of an app's page.
 ///
 /// # Errors
-/// 404 if the user sees no such app or tab.
+/// 404 if the user sees no such app, tab or service.
 pub async fn page(context: &Context<'_>, namespace: &str, name: &str, tab: &[&str]) -> Result<Content, Failure> {
     let app = context.viewer.app(name, namespace)?;
-    let has_logs = context.viewer.may("get", &POD, "log", namespace, "");
     let summary = context.viewer.summarize(std::slice::from_ref(&app)).await.remove(0);
     let sources = of_app(&context.viewer.backend().handle.snapshot(), &app);
+    let has_logs = services::has_logs(context, &app);
+    let has_terminal = terminal::is_allowed(context, &app);
     let has_files = editor::may_change(context.viewer, &app);
+    let may_restore = context.viewer.user().is_admin();
     let may_delete = has_files && sources.is_empty();
-    let files = if sources.is_empty() { "Edit" } else { "Files" };
-    let tabs = [("logs", "Logs", has_logs), ("files", files, has_files), ("delete", "Delete", may_delete)];
+    let tabs = [
+        ("logs", "Logs", has_logs),
+        ("terminal", "Terminal", has_terminal),
+        ("files", if sources.is_empty() { "Edit" } else { "Files" }, has_files),
+        ("restore", "Restore", may_restore),
+        ("delete", "Delete", may_delete),
+    ];
     let body = match tab {
         [] => overview(context, &summary, &sources),
+        ["logs"] if has_logs => services::logs_tab(context, &app)?,
+        ["terminal"] if has_terminal => terminal::tab(context, &app),
         ["files"] if has_files => editor::files_tab(context, &app)?,
+        ["restore"] if may_restore => restore::tab(context, &app)?,
         ["delete"] if may_delete => editor::delete_tab(&app),
-        ["logs"] if has_logs => widgets::app_logs(&app),
         _ => return Err(Failure::new(StatusCode::NOT_FOUND, format!("{name} has no such page that you may open"))),
     };
+    let is_named_apart = app.source != Source::Compose && app.namespace != app.name;
     let body = html! {
         div.heading {
             div {
-                p.crumbs { a href="/" { "Apps" } " · " (app.source) @if app.namespace != app.name { " in " (app.namespace) } }
+                p.crumbs { a href="/" { "Apps" } " · " (app.source) @if is_named_apart { " in " (app.namespace) } }
                 div.title { h1 tabindex="-1" { (app.name) } (badge(summary.state)) (failure_mark(summary.has_failed_update())) }
             }
-            div.buttons { (actions::buttons(context, &summary)) }
+            div.buttons { (actions::chores(context, &summary)) }
         }
         nav.tabs aria-label="App" {
             a href=(app_url(&app)) aria-current=[tab.is_empty().then_some("page")] { "Overview" }
@@ -68,26 +78,24 @@ fn overview(context: &Context<'_>, summary: &Summary, sources: &[SourceSummary])
     problems.retain(|finding| finding.severity != Severity::Info);
     problems.truncate(MAX_FINDINGS);
     let answers = summary.safety.iter().flat_map(Safety::answers);
-    let services = Vec::from_iter(summary.services.iter().take(MAX_ROWS).map(|it| service(context, it)));
-    let claims = Vec::from_iter(summary.volumes.iter().take(MAX_ROWS).filter_map(|it| volume(context, summary, it)));
+    let claims = Vec::from_iter(summary.volumes.iter().take(MAX_VOLUMES).filter_map(|it| volume(context, summary, it)));
     html! {
         @if !problems.is_empty() { (section("What is wrong now", findings::list(context, &problems, true))) }
+        @if !summary.urls.is_empty() {
+            (section("Addresses", html! { div.panel.addresses { @for url in &summary.urls {
+                div { (addresses::link(url)) @if url.is_of_node { span.muted { " (one machine's own)" } } }
+            } } }))
+        }
+        @if !summary.services.is_empty() { (section("Services", services::list(context, summary))) }
         @if !sources.is_empty() {
             (section("From git", html! { @for source in sources { @for app in &source.apps { (git::panel(source, app)) } } }))
         }
         (section("Is it safe?", html! {
             div.answers { @for (question, it) in Safety::QUESTIONS.into_iter().zip(answers) { (answer(question, it)) } }
+            div.buttons { (actions::safeguards(context, summary)) }
         }))
-        @if !summary.urls.is_empty() {
-            (section("Addresses", html! { div.panel.padded { @for url in &summary.urls {
-                div.entry { (addresses::link(url)) @if url.is_of_node { span.muted { " (a node's own address)" } } }
-            } } }))
-        }
-        @if !services.is_empty() {
-            (section("Services", table("Services", &["Service", "Status", "Image", "Nodes", "Host paths"], &services)))
-        }
         @if !claims.is_empty() {
-            (section("Volumes", table("Volumes", &["Volume", "Status", "Size", "Node", "Replicas"], &claims)))
+            (section("Volumes", table("Volumes", &["Volume", "Status", "Size", "Machine", "Replicas"], &claims)))
         }
     }
 }
@@ -104,20 +112,13 @@ fn answer(question: &str, answer: &Answer) -> Markup {
     }
 }
 
-fn service(context: &Context<'_>, service: &ServiceSummary) -> Row {
-    let url = reference_url(&service.object.resource, &service.object.namespace, &service.object.name);
-    let cells = vec![
-        html! { a href=(url) { (service.name) } },
-        html! { (badge(service.state)) (failure_mark(service.failed_update.is_some())) small { (service.ready) " of " (service.wanted) " ready" } },
-        shorten(&service.images.join(", ")).render(),
-        node_list(context, &service.nodes),
-        shorten(&service.paths.join(", ")).render(),
-    ];
-    Row::new(&url, cells)
-}
-
 fn volume(context: &Context<'_>, summary: &Summary, volume: &VolumeSummary) -> Option<Row> {
     let key = Key::new(&PERSISTENT_VOLUME_CLAIM, summary.app.namespace.as_str(), volume.claim.as_str());
     let entry = context.viewer.get(&key).ok()?;
-    Some(volumes::row(context, &entry, html! { a href=(object_url(&key)) { (volume.name) } }))
+    let mut row = volumes::row(context, &entry, html! { a href=(object_url(&key)) { (volume.name) } });
+    // Compose has no binding of claims.
+    if summary.app.source == Source::Compose && volumes::badge(context, &entry, &entry.value()).tone == Tone::Ok {
+        row.cells[1] = Badge::new(Tone::Ok, "Ready").render();
+    }
+    Some(row)
 }

@@ -3,6 +3,9 @@
 mod actions;
 mod detail;
 mod git;
+mod restart;
+mod services;
+mod terminal;
 
 use maud::{Markup, Render as _, html};
 
@@ -17,6 +20,7 @@ use super::{addresses, editor, nodes};
 
 pub use actions::act;
 pub use detail::page as detail;
+pub use restart::act as restart;
 
 /// Maximum number of addresses in a row.
 const MAX_URLS: usize = 3;

@@ -4,7 +4,7 @@
 //! not cordoned, the pods that are ending or lost are gone, and those of a lower priority can be preempted. Lasting
 //! taints and the place of volumes are left to [`skein_state::storage::pins`].
 
-use k8s_openapi::api::core::v1::Pod;
+use k8s_openapi::api::core::v1::{Pod, PodSpec};
 
 use skein_base::ids::{Revision, Uid};
 use skein_object::{Key, fit, kinds};
@@ -13,7 +13,7 @@ use skein_state::store::{Entry, Snapshot};
 use super::Reason;
 use super::affinity;
 use super::filter::Filter;
-use super::view::{self, View};
+use super::view::{self, NodeView, View};
 
 /// The circumstances of a dry run.
 #[derive(Clone, Copy)]
@@ -41,26 +41,40 @@ impl DryRun<'_> {
         reasons
     }
 
-    /// Builds a view that has parsed only the pods which can matter, since `agent apps` asks this for every volume.
+    /// Builds a view that has read only the nodes and pods which can matter, since `agent apps` asks this for every volume.
     fn view(&self, pods: &[Pod], node: &str) -> View {
-        let mut specs = pods.iter().filter_map(|pod| pod.spec.as_ref());
-        let needs_room = specs.any(|spec| !fit::requests(spec).is_empty() || !fit::host_ports(spec).is_empty());
-        let count = self.cluster.on_node(node).count() + pods.len();
-        let mut view = View::of_some(self.cluster, &|pod, host| {
-            let may_be_full = || host.allocatable.get("pods").is_none_or(|most| most.value() < count as i64);
-            host.name == node && (needs_room || may_be_full()) || pod.mentions("podAntiAffinity")
-        });
+        let specs = || pods.iter().filter_map(|pod| pod.spec.as_ref());
+        let needs_room = specs().any(|spec| !fit::requests(spec).is_empty() || !fit::host_ports(spec).is_empty());
+        let needs_all = specs().any(looks_at_other_pods);
+        let mut counted = Vec::from_iter(self.cluster.repelling());
+        let matters =
+            |name: &str| needs_all || name == node || counted.iter().any(|pod| pod.node.as_deref() == Some(name));
+        let nodes = Vec::from_iter(self.cluster.list(&kinds::NODE, None).filter(|it| matters(&it.key.name)));
+        let mut view = View::of_nodes(self.cluster, &nodes);
+        let count = self.cluster.most_on_node(node) + pods.len();
+        let may_be_full = |host: &NodeView| host.allocatable.get("pods").is_none_or(|most| most.value() < count as i64);
+        if needs_room || view.node(node).is_some_and(may_be_full) {
+            counted.extend(self.cluster.on_node(node));
+        }
+        counted.iter().for_each(|pod| view.count(pod.uid));
         if let Some(lost) = self.lost.filter(|lost| *lost != node) {
             view.assume_unreachable(lost);
         }
-        let is_lost = |host: &&view::NodeView| host.is_unreachable() || self.lost == Some(&host.name);
-        let on_lost = view.nodes().filter(is_lost).flat_map(|host| self.cluster.on_node(&host.name));
-        let ending = self.cluster.list(&kinds::POD, None).filter(|pod| pod.terminating);
-        let gone = Vec::from_iter(on_lost.chain(ending).map(|pod| pod.uid));
+        let seen = if needs_all { Vec::from_iter(self.cluster.list(&kinds::POD, None)) } else { counted };
+        let is_lost = |name: &str| view.node(name).is_some_and(|host| host.is_unreachable() || self.lost == Some(name));
+        let gone = seen.iter().filter(|pod| pod.terminating || pod.node.as_deref().is_some_and(is_lost));
+        let gone = Vec::from_iter(gone.map(|pod| pod.uid));
         gone.iter().chain(self.replaced).for_each(|uid| view.disregard(*uid));
         view.assume_open(node);
         view
     }
+}
+
+/// Returns whether a pod has a rule that selects other pods, on any node.
+fn looks_at_other_pods(spec: &PodSpec) -> bool {
+    let affinity = spec.affinity.as_ref();
+    affinity.is_some_and(|it| it.pod_affinity.is_some() || it.pod_anti_affinity.is_some())
+        || spec.topology_spread_constraints.is_some()
 }
 
 /// Returns why `pod` does not fit `node`. The pods that it has to preempt stay removed from `view`.

@@ -128,16 +128,24 @@ impl View {
         view
     }
 
-    /// Builds a view in which only the pods that `counts` use resources and have anti-affinity.
-    pub(super) fn of_some(snapshot: &Snapshot, counts: &dyn Fn(&Entry, &NodeView) -> bool) -> Self {
+    /// Builds a view of some `nodes`, on which a pod uses resources and has anti-affinity only once it is
+    /// [counted](Self::count).
+    pub(super) fn of_nodes(snapshot: &Snapshot, nodes: &[&Arc<Entry>]) -> Self {
         let mut view = Self { cluster: snapshot.clone(), ..Self::default() };
-        snapshot.list(&kinds::NODE, None).for_each(|node| view.refresh_node(&node.key.name));
+        for entry in nodes {
+            let Some(node) = entry.typed::<Node>() else { continue };
+            let name = &entry.key.name;
+            pairs(node.metadata.labels.as_ref()).for_each(|label| view.domains.add(label, name.clone()));
+            view.nodes.insert(name.clone(), NodeView::empty(name, Arc::new(node)));
+        }
         view.workers.update_nodes(view.nodes.values());
-        let counted =
-            view.nodes.values().flat_map(|node| snapshot.on_node(&node.name).filter(move |it| counts(it, node)));
-        view.stale.1 = counted.map(|pod| pod.uid).collect();
-        view.refresh(snapshot);
+        view.workers.update_bindings(snapshot);
         view
+    }
+
+    /// Adds a pod to a view that was built by [`Self::of_nodes`].
+    pub(super) fn count(&mut self, pod: Uid) {
+        self.refresh_pod(pod);
     }
 
     /// Marks the object in `event` as stale.

@@ -40,6 +40,8 @@ pub(super) enum Facet<'a> {
     Selects(&'a str, &'a str),
     /// The object's selector requires no specific label value.
     SelectsAny,
+    /// The object is a pod with an anti-affinity to other pods.
+    Repels,
 }
 
 impl Facet<'_> {
@@ -155,12 +157,15 @@ pub(super) fn ties(key: &Key, spec: &Value) -> Box<[String]> {
     Box::new([name.as_str().unwrap_or_default().to_owned()])
 }
 
-/// Returns the facets through which an object refers to others: an Event's subject, or the labels that a selector
-/// requires. Indexing any one of them is enough to find the object.
+/// Returns the facets through which an object refers to others: an Event's subject, a pod's anti-affinity, or the labels
+/// that a selector requires. Indexing any one of them is enough to find the object.
 pub(super) fn hooks(kind: &Kind, object: &Value) -> Box<[u64]> {
     if *kind == kinds::EVENT {
         let about = object["involvedObject"]["uid"].as_str().and_then(|uid| uid.parse().ok());
         return about.map(|uid| Facet::About(uid).hash()).into_iter().collect();
+    }
+    if *kind == kinds::POD && object["spec"]["affinity"]["podAntiAffinity"].is_object() {
+        return Box::new([Facet::Repels.hash()]);
     }
     let selector = &object["spec"]["selector"];
     if !selector.is_object() {
@@ -278,6 +283,18 @@ mod tests {
         let selector = "chart=web,release=r77".parse().unwrap();
         assert_eq!(names(view.selected(&kinds::POD, None, &selector)), ["p77"]);
         assert!(visits() - before < 20, "{} entries", visits() - before);
+    }
+
+    #[test]
+    fn pods_are_found_by_their_anti_affinity_while_they_have_it() {
+        let mut view = Snapshot::default();
+        let with = |rule: &str| Some(json!({"spec": {"affinity": {rule: {}}}}));
+        for name in ["a", "b", "c"] {
+            publish(&mut view, &kinds::POD, name, with("podAntiAffinity"));
+        }
+        publish(&mut view, &kinds::POD, "b", with("podAffinity"));
+        publish(&mut view, &kinds::POD, "c", None);
+        assert_eq!(names(view.repelling()), ["a"]);
     }
 
     #[test]

@@ -222,6 +222,16 @@ impl Snapshot {
         bound.filter_map(|key| self.get(key)).filter(move |entry| entry.node.as_deref() == Some(node))
     }
 
+    /// Returns an upper bound of the number of pods [on a node](Self::on_node), without looking any of them up.
+    pub fn most_on_node(&self, node: &str) -> usize {
+        self.facets.of(Facet::Node(node).hash(), &kinds::POD, None).count()
+    }
+
+    /// Lists the pods that have an anti-affinity to other pods. The result may have false positives.
+    pub fn repelling(&self) -> impl Iterator<Item = &Arc<Entry>> {
+        self.facets.of(Facet::Repels.hash(), &kinds::POD, None).filter_map(|key| self.get(key))
+    }
+
     /// Lists the objects of a kind that have `name` among their [`Entry::ties`].
     pub fn tied<'a>(
         &'a self,

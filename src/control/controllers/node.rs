@@ -103,6 +103,10 @@ impl CachedNode {
 
 /// Lists a node's taints, including projected ones.
 pub fn taints(node: &Entry) -> Vec<Taint> {
+    // Most nodes have none, and parsing costs far more than this search.
+    if !node.mentions(r#""taints""#) {
+        return Vec::new();
+    }
     node.typed::<PartialNode>().unwrap_or_default().spec.taints
 }
 

@@ -147,7 +147,9 @@ impl StorageNode {
 
 /// Returns whether the node exists and is reachable.
 pub fn is_reachable(view: &Snapshot, node: &str) -> bool {
-    StorageNode::of(view, node).is_some_and(|host| host.is_reachable())
+    let Some(entry) = view.get(&Key::cluster(&kinds::NODE, node)) else { return false };
+    // Parsing costs far more than this search.
+    !entry.mentions(UNREACHABLE) || StorageNode::read(entry).is_some_and(|host| host.is_reachable())
 }
 
 /// Returns when the heartbeat Lease of a node expires. A machine whose Node was deleted counts as alive until then.

@@ -97,11 +97,16 @@ impl Outage {
         Some(Self { state, is_certain: since.is_some(), since, due, changes_at: None, can_hand_over })
     }
 
-    /// Returns whether a replica would be promoted by now, if it were not for the pods and their other volumes.
-    fn calls_for(&self, replica: &Candidate, claim: &Claim, now: Wall) -> bool {
-        claim.promotion().is_some()
-            || self.due.is_some_and(|due| due <= now)
-            || replica.as_of.is_none() && self.is_certain
+    /// Returns the best replica if it would be promoted by now, were it not for the pods and their other volumes.
+    fn called_for(&self, view: &Snapshot, binding: &VolumeBinding, claim: &Claim, now: Wall) -> Option<Candidate> {
+        let request = claim.promotion();
+        let takes_any = request.is_some() || self.due.is_some_and(|due| due <= now);
+        let takes_in_sync = self.is_certain && binding.sync.in_sync.is_some();
+        // The ranking tries the pods on the node of each replica, which is costly.
+        if !takes_any && !takes_in_sync {
+            return None;
+        }
+        candidates(view, binding, claim, request).into_iter().next().filter(|best| takes_any || best.as_of.is_none())
     }
 
     /// Returns the time at which the pods' other volumes fail over too.
@@ -116,8 +121,7 @@ pub fn promote(view: &Snapshot, binding: &VolumeBinding, claim: &Claim, outage: 
     let can_follow = |it: &Candidate| it.follows.is_ok() && outage.others_due(it).is_none_or(|due| due <= now);
     // Once the node has been removed, the pods have nothing to go back to.
     let is_overruled = request.is_some_and(|it| it.ignores_pins || StorageNode::of(view, &binding.primary).is_none());
-    let best =
-        candidates(view, binding, claim, request).into_iter().next().filter(|it| outage.calls_for(it, claim, now));
+    let best = outage.called_for(view, binding, claim, now);
     let to = best.filter(|it| can_follow(it) || is_overruled).map(|it| it.node);
     let is_recorded = binding.forced && binding.to == to;
     (to.is_some() || binding.forced).then(|| {
@@ -127,8 +131,7 @@ pub fn promote(view: &Snapshot, binding: &VolumeBinding, claim: &Claim, outage: 
 
 /// Plans an Event that lists the user's options, and a requeue for the next change of the outage.
 pub fn warn(view: &Snapshot, binding: &VolumeBinding, claim: &Claim, outage: &Outage, now: Wall) -> Plan {
-    let best = candidates(view, binding, claim, claim.promotion()).into_iter().next();
-    let held_back = best.filter(|it| outage.calls_for(it, claim, now));
+    let held_back = outage.called_for(view, binding, claim, now);
     let mut plan = outage.state.map_or_else(Plan::default, |state| {
         let remedy = remedy(view, binding, claim, held_back.clone());
         let drain = if outage.can_hand_over { ". Draining the node loses no data" } else { "" };

@@ -17,7 +17,7 @@
 //! | 8 | [`Feature::RemovalDigests`] to [`Feature::JoinProofs`] |
 //! | 9 | [`Feature::Kubernetes137`], [`Feature::Updates`], [`Feature::DeferredSandboxes`] |
 //! | 10 | [`Feature::Grants`], [`Feature::ConditionalWrites`], [`Feature::Relocation`] |
-//! | 11 | [`Feature::ReplicaImages`], [`Feature::SigningTokens`], [`Feature::SavedBlocks`], [`Feature::EndedLogs`], [`Feature::OtherWriters`]; records of deleted projects and of kept data, which older builds ignore |
+//! | 11 | [`Feature::ReplicaImages`], [`Feature::SigningTokens`], [`Feature::SavedBlocks`], [`Feature::EndedLogs`], [`Feature::OtherWriters`], [`Feature::ImageSurveys`]; records of deleted projects and of kept data, which older builds ignore |
 //!
 //! Level 10 is released (0.3.0, commit 8bae825e), so nothing may be added to it: a new format takes level 11.
 
@@ -84,6 +84,8 @@ pub enum Feature {
     EndedLogs,
     /// Reports of containers outside the cluster that can write to host paths. An older leader refuses a worker's.
     OtherWriters,
+    /// Checks of the images of Compose services that follow none. An older leader would not answer.
+    ImageSurveys,
 }
 
 impl Feature {
@@ -102,7 +104,12 @@ impl Feature {
             | Self::JoinProofs => 8,
             Self::Kubernetes137 | Self::Updates | Self::DeferredSandboxes => 9,
             Self::Grants | Self::ConditionalWrites | Self::Relocation => 10,
-            Self::ReplicaImages | Self::SigningTokens | Self::SavedBlocks | Self::EndedLogs | Self::OtherWriters => 11,
+            Self::ReplicaImages
+            | Self::SigningTokens
+            | Self::SavedBlocks
+            | Self::EndedLogs
+            | Self::OtherWriters
+            | Self::ImageSurveys => 11,
         }
     }
 

@@ -21,6 +21,7 @@ pub enum Command {
     /// addresses, ranges and pods:NAMESPACE, separated by commas; default-certificate a Secret as NAMESPACE/NAME;
     /// compression, image-prefetch and grant-all on or off; cert-manager-issuers NAME=acme or NAME=cluster, separated by
     /// commas. ipv6-ports takes new, all or off: all also opens older published ports and the gateway on IPv6.
+    /// check-updates takes daily or off: daily asks the registries about every Compose app, and only reports.
     Set {
         /// The setting's name
         #[arg(value_parser = setting())]

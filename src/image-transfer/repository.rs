@@ -20,6 +20,8 @@ const MAX_PAGES: usize = 200;
 const MAX_TAG_BYTES: usize = 16 << 20;
 /// Maximum number of tags. Short ones take many times more memory than their pages.
 const MAX_TAGS: usize = 200_000;
+/// Maximum number of one architecture's variants that are read from an index.
+const MAX_VARIANTS: usize = 4;
 const JSON: &str = "application/json";
 const MANIFEST_TYPES: &str = "application/vnd.oci.image.index.v1+json, application/vnd.oci.image.manifest.v1+json, \
     application/vnd.docker.distribution.manifest.list.v2+json, application/vnd.docker.distribution.manifest.v2+json";
@@ -120,6 +122,17 @@ impl<'a> Repository<'a> {
         Ok(self.read("blobs", config).await?["created"].as_str().map(String::from))
     }
 
+    /// Returns the digests of the configurations that an index has for `architecture`, or that of a single manifest.
+    pub async fn configurations(&mut self, digest: &str, architecture: &str) -> Result<Vec<String>, RegistryError> {
+        let root = self.read("manifests", digest).await?;
+        let mut found = Vec::from_iter(configuration(&root));
+        for digest in builds(&root, architecture) {
+            let manifest = self.read("manifests", &digest).await?;
+            found.extend(configuration(&manifest));
+        }
+        Ok(found)
+    }
+
     /// Reads one of the `manifests` or `blobs` as JSON, and checks it against its digest.
     pub(crate) async fn read(&mut self, collection: &str, digest: &str) -> Result<Value, RegistryError> {
         let digest: Digest = digest.parse().map_err(|_| RegistryError::Invalid("an invalid digest"))?;
@@ -189,6 +202,18 @@ impl<'a> Repository<'a> {
         let request = request.body(Bytes::new()).map_err(|_| RegistryError::Invalid("an invalid link or token"))?;
         self.http.send(request, self.chosen_by).await.map_err(RegistryError::Unreachable)
     }
+}
+
+/// Returns the digest of a manifest's configuration. An index has none.
+fn configuration(manifest: &Value) -> Option<String> {
+    Some(manifest["config"]["digest"].as_str()?.parse::<Digest>().ok()?.to_string())
+}
+
+/// Lists the digests of the manifests that an index has for Linux on `architecture`.
+fn builds(index: &Value, architecture: &str) -> Vec<String> {
+    let fits = |it: &&Value| it["platform"]["os"] == "linux" && it["platform"]["architecture"] == architecture;
+    let manifests = index["manifests"].as_array().into_iter().flatten().filter(fits);
+    manifests.filter_map(|it| it["digest"].as_str()).take(MAX_VARIANTS).map(str::to_owned).collect()
 }
 
 fn redirect(response: &Response<Bytes>) -> Option<&str> {

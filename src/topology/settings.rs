@@ -53,11 +53,13 @@ pub enum Setting {
     CertManagerIssuers,
     /// Which ports answer on IPv6: `new`, `all` or `off`.
     Ipv6Ports,
+    /// Whether the registries are asked about all Compose apps without a request: `daily` or `off`.
+    CheckUpdates,
 }
 
 impl Setting {
     /// All settings.
-    pub const ALL: [Self; 10] = [
+    pub const ALL: [Self; 11] = [
         Self::LanAddresses,
         Self::Acme,
         Self::CloudProvider,
@@ -68,6 +70,7 @@ impl Setting {
         Self::GrantAll,
         Self::CertManagerIssuers,
         Self::Ipv6Ports,
+        Self::CheckUpdates,
     ];
     /// The settings that are also flags of `agent up`.
     const FLAGS: [Self; 3] = [Self::LanAddresses, Self::Acme, Self::CloudProvider];
@@ -85,6 +88,7 @@ impl Setting {
             Self::GrantAll => keys::GRANT_ALL,
             Self::CertManagerIssuers => keys::CERT_MANAGER_ISSUERS,
             Self::Ipv6Ports => keys::IPV6_PORTS,
+            Self::CheckUpdates => keys::CHECK_UPDATES,
         }
     }
 
@@ -116,6 +120,9 @@ impl Setting {
             Self::Compression | Self::ImagePrefetch | Self::GrantAll => Err("expected on or off"),
             Self::Ipv6Ports if matches!(value, "new" | "all" | "off") => Ok(value),
             Self::Ipv6Ports => Err("expected new, all or off"),
+            Self::CheckUpdates if matches!(value, "daily" | "on" | "true") => Ok("daily"),
+            Self::CheckUpdates if matches!(value, "off" | "false") => Ok("off"),
+            Self::CheckUpdates => Err("expected daily or off"),
         };
         checked.map(str::to_owned).map_err(invalid)
     }

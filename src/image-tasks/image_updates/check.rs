@@ -26,13 +26,13 @@ use super::Updater;
 use super::registries::{Failure, Holds, Registries};
 
 /// Maximum number of checks at a time, each of another namespace.
-const MAX_CHECKS: usize = 8;
+pub const MAX_CHECKS: usize = 8;
 /// Maximum time for the check of one workload, which delays the others of its namespace.
-const CHECK_TIMEOUT: Duration = Duration::from_secs(120);
+pub const CHECK_TIMEOUT: Duration = Duration::from_secs(120);
 /// Maximum time for a node to name an image's digests.
-const INSPECT_TIMEOUT: Duration = Duration::from_secs(10);
+pub const INSPECT_TIMEOUT: Duration = Duration::from_secs(10);
 /// The pause after a check that could not be recorded, and so is due again.
-const WRITE_BACKOFF: Duration = Duration::from_secs(60);
+pub const WRITE_BACKOFF: Duration = Duration::from_secs(60);
 
 /// The result for one container. The baseline and the dates count even if the check fails.
 struct Outcome {

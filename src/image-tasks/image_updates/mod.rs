@@ -3,6 +3,7 @@
 mod check;
 mod queue;
 mod registries;
+mod survey;
 mod transport;
 
 use std::sync::Arc;
@@ -54,6 +55,14 @@ pub async fn run(
 ) -> Option<()> {
     handle.trust_states().wait_for(|state| Feature::Updates.is_enabled(state.level)).await.ok()?;
     let updater = Arc::new(Updater { node, handle, images, files, tenants, pulled: Notify::new() });
+    tokio::select! {
+        end = follow(&updater) => end,
+        end = Box::pin(survey::run(&updater)) => end,
+    }
+}
+
+/// Checks and updates the workloads that have opted in.
+async fn follow(updater: &Arc<Updater>) -> Option<()> {
     loop {
         let view = updater.handle.snapshot();
         let (seen, is_idle) = (view.revision(), candidates(&view).next().is_none());
@@ -64,8 +73,8 @@ pub async fn run(
         }
         // Each ends when nothing is followed or another node leads.
         tokio::select! {
-            _ = Box::pin(check::run(&updater)) => {}
-            _ = Box::pin(queue::run(&updater)) => {}
+            _ = Box::pin(check::run(updater)) => {}
+            _ = Box::pin(queue::run(updater)) => {}
         }
         sleep(POLL_INTERVAL).await;
     }

@@ -32,11 +32,13 @@ pub struct Failure {
     pub not_before: Option<Wall>,
     /// Whether the registry lacks what was asked for.
     is_missing: bool,
+    /// Whether it has refused the login, or the lack of one.
+    pub is_denied: bool,
 }
 
 impl From<String> for Failure {
     fn from(message: String) -> Self {
-        Self { message, not_before: None, is_missing: false }
+        Self { message, not_before: None, is_missing: false, is_denied: false }
     }
 }
 
@@ -47,6 +49,8 @@ enum Question {
     Created(String),
     /// Answered with the digest if it is that of an index.
     Index(String),
+    /// The configurations of a digest for an architecture.
+    Builds(String, String),
 }
 
 /// A registry and a login, which is what rate limits count.
@@ -170,6 +174,11 @@ impl<'a> Registries<'a> {
         }
     }
 
+    /// Returns the digests of the configurations that a release has for `architecture`.
+    pub async fn builds(&mut self, sources: &[Source], release: &Release, architecture: &str) -> Reply {
+        self.ask(sources.iter().collect(), Question::Builds(release.digest.clone(), architecture.into())).await
+    }
+
     /// Returns the first answer, or else the failure at the image's own registry with its best login.
     async fn ask(&mut self, sources: Vec<&Source>, question: Question) -> Reply {
         let mut failure = None;
@@ -224,6 +233,7 @@ impl<'a> Registries<'a> {
             Question::Tags => repository.tags().await,
             Question::Digest(tag) => Ok(vec![repository.digest(tag).await?.to_string()]),
             Question::Index(digest) => Ok(Vec::from_iter(repository.is_index(digest).await?.then(|| digest.clone()))),
+            Question::Builds(digest, architecture) => repository.configurations(digest, architecture).await,
             Question::Created(digest) => Ok(repository.created(digest).await?.into_iter().collect()),
         }
     }
@@ -240,6 +250,7 @@ fn failure(registry: &str, error: &RegistryError) -> Failure {
         }
         RegistryError::Status(StatusCode::UNAUTHORIZED | StatusCode::FORBIDDEN) => {
             failure.message += "; check the imagePullSecrets";
+            failure.is_denied = true;
         }
         RegistryError::Status(StatusCode::NOT_FOUND) => failure.is_missing = true,
         _ => {}

@@ -59,6 +59,12 @@ declare! {
     UPDATE_CHECK = "skein.dev/update-check": STATE,
     /// The annotation of a workload with the result of its last check for new images.
     UPDATE_STATUS = "skein.dev/update-status": STATE,
+    /// The annotation that asks for a check of the Compose services that follow no image.
+    IMAGE_CHECK = "skein.dev/image-check": STATE,
+    /// The annotation of a workload with the result of that check.
+    IMAGE_SURVEY = "skein.dev/image-survey": STATE,
+    /// The cluster's setting that has that check made daily.
+    CHECK_UPDATES = "skein.dev/check-updates": SETTING,
     /// The label of the ConfigMaps in `kube-system` that list the pushed images.
     PUSHED_IMAGE = "skein.dev/pushed-image": OUT_OF_REACH,
     /// The label of a pushed image's entry with the hash of its name.

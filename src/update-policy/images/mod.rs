@@ -4,8 +4,10 @@
 //! never edits `image`, which Helm or server-side apply owns. It sets an annotation of the pod template, which
 //! [`pin_pod`] applies to new pods.
 
+pub mod adopted;
 pub mod catalog;
 pub mod identity;
+pub mod survey;
 
 mod dates;
 mod pins;
@@ -15,6 +17,8 @@ mod search;
 #[cfg(test)]
 mod search_tests;
 mod status;
+#[cfg(test)]
+mod survey_tests;
 mod tag;
 #[cfg(test)]
 mod tests;

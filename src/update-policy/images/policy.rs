@@ -16,7 +16,7 @@ use super::window::Window;
 use crate::views::template_of;
 use crate::{Invalid, annotation, mentions};
 
-const OFF: &str = "off";
+pub(super) const OFF: &str = "off";
 
 const DEFAULT_INTERVAL: Duration = Duration::from_hours(6);
 const MIN_INTERVAL: Duration = Duration::from_mins(1);

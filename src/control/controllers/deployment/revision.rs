@@ -20,7 +20,7 @@ const HISTORY_LIMIT: usize = 2_000;
 /// Label that distinguishes the pods of a Deployment's ReplicaSets.
 pub const HASH: &str = "pod-template-hash";
 /// Deployment annotations that are not copied to its ReplicaSets.
-const NOT_COPIED: [&str; 8] = [
+const NOT_COPIED: [&str; 10] = [
     "kubectl.kubernetes.io/last-applied-configuration",
     REVISION,
     HISTORY,
@@ -30,6 +30,9 @@ const NOT_COPIED: [&str; 8] = [
     // `kubectl rollout undo` would make these requests again.
     keys::UPDATE_APPLY,
     keys::UPDATE_CHECK,
+    keys::IMAGE_CHECK,
+    // It is about the present pods, and not about a revision.
+    keys::IMAGE_SURVEY,
 ];
 /// Maximum length of a ReplicaSet name.
 const MAX_NAME_LEN: usize = 253;

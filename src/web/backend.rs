@@ -63,6 +63,11 @@ impl Failure {
         Self::new(StatusCode::PRECONDITION_REQUIRED, format!("{text}\0{token}"))
     }
 
+    /// Gives a question a checkbox. The script sends its state in the field `option`, as `true` or `false`.
+    pub(crate) fn with_option(self, label: &str) -> Self {
+        Self { message: format!("{}\0{}", self.message, skein_object::text::printable(label)), ..self }
+    }
+
     pub(crate) fn bad_request(message: impl std::fmt::Display) -> Self {
         Self::new(StatusCode::BAD_REQUEST, message.to_string())
     }

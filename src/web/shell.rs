@@ -86,6 +86,7 @@ fn confirmation() -> Markup {
         dialog #confirm aria-labelledby="confirm-text" {
             form method="dialog" {
                 p #confirm-text {}
+                label hidden { input #confirm-option type="checkbox"; span {} }
                 div {
                     button value="" autofocus { "Cancel" }
                     button #confirm-yes .primary value="yes" { "Confirm" }

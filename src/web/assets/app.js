@@ -173,9 +173,13 @@ function toast(text, kind) {
   return note;
 }
 
-function confirmed(text, button) {
+// `option` is the label of a checkbox, which starts checked.
+function confirmed(text, button, option = "") {
   const dialog = $("#confirm");
   $("#confirm-text").textContent = text;
+  $("#confirm label").hidden = !option;
+  $("#confirm label span").textContent = option;
+  $("#confirm-option").checked = true;
   $("#confirm-yes").className = button?.classList.contains("danger") ? "danger" : "primary";
   dialog.returnValue = "";
   dialog.showModal();
@@ -189,8 +193,9 @@ async function act(form, button) {
   if (form.ariaBusy || (question && !(await confirmed(question, button)))) return;
   form.ariaBusy = "true";
   for (let asked; (asked = await submit(form, url, fields)); ) {
-    const [text, token = text] = asked.split("\0");
-    if (!(await confirmed(text, button))) break;
+    const [text, token = text, option] = asked.split("\0");
+    if (!(await confirmed(text, button, option))) break;
+    if (option) fields.set("option", $("#confirm-option").checked);
     fields.set("accepted", token);
   }
   form.ariaBusy = null;

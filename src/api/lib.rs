@@ -34,7 +34,9 @@ use skein_node_handle::Handle;
 
 pub use auth::credentials::{ClientCert, Tokens};
 pub use auth::oidc::Oidc;
-pub use auth::ui_login::{LoginCodes, Proof, ProofVerifier, UI_LOGIN_PATH};
+pub use auth::ui_login::{
+    LoginCodes, MAX_SESSION_LIFETIME, Proof, ProofVerifier, SESSION_LIFETIME, SESSION_SECONDS, UI_LOGIN_PATH,
+};
 pub use axum::body::Body;
 pub use discovery::version::{document as version_document, git_version};
 pub use endpoints::images_store::{Gather, ImageStore};

@@ -3,17 +3,19 @@
 use std::io::IsTerminal as _;
 use std::net::IpAddr;
 use std::path::PathBuf;
+use std::time::Duration;
 
-use anyhow::Context as _;
+use anyhow::{Context as _, ensure};
 use serde::Deserialize;
 use serde_json::Value;
 use url::Url;
 
-use skein_api::UI_LOGIN_PATH;
+use skein_api::{MAX_SESSION_LIFETIME, SESSION_SECONDS, UI_LOGIN_PATH};
 use skein_client as client;
-use skein_object::text::printable;
+use skein_object::text::{self, printable};
 
 use super::connection::ConnectionArgs;
+use super::token;
 
 /// The arguments of `agent ui`.
 #[derive(clap::Args)]
@@ -21,12 +23,21 @@ pub struct Args {
     /// Where the browser reaches any node, such as localhost:8000 through a tunnel [default: the kubeconfig's server]
     #[arg(long, value_name = "HOST[:PORT]")]
     host: Option<String>,
+    /// Time for which the browser stays logged in: up to 90d for an administrator, and 7d for others [default: 7d]
+    #[arg(long = "for", value_name = "TIME", value_parser = parse_lifetime)]
+    lifetime: Option<Duration>,
     #[command(flatten)]
     connection: ConnectionArgs,
 }
 
+fn parse_lifetime(text: &str) -> Result<Duration, String> {
+    let lifetime = token::parse_duration(text)?;
+    let is_in_range = (Duration::from_secs(1)..=MAX_SESSION_LIFETIME).contains(&lifetime);
+    is_in_range.then_some(lifetime).ok_or_else(|| "a login lasts from 1s to 90d".to_owned())
+}
+
 /// The API's answer.
-#[derive(Deserialize)]
+#[derive(Default, Deserialize)]
 #[serde(rename_all = "camelCase")]
 struct Issued {
     code: String,
@@ -36,13 +47,19 @@ struct Issued {
     relayed: bool,
     user: String,
     expiration_seconds: u64,
+    /// The login's lifetime. An older agent sends none, and ignores the one that is asked for.
+    session_seconds: Option<u64>,
 }
 
 /// Prints a login link. Standard output gets nothing else, so that it can be passed to a browser.
 pub fn run(args: &Args, settings_file: Option<PathBuf>) -> anyhow::Result<()> {
     let client = args.connection.client(settings_file)?;
-    let answer = client::wait(client.send(hyper::Method::POST, UI_LOGIN_PATH, &Value::Null))?;
+    let query = args.lifetime.map(|it| format!("?{SESSION_SECONDS}={}", it.as_secs())).unwrap_or_default();
+    let path = format!("{UI_LOGIN_PATH}{query}");
+    let answer = client::wait(client.send(hyper::Method::POST, &path, &Value::Null))?;
     let issued: Issued = serde_json::from_value(answer).context("the server's answer is not understood")?;
+    let is_understood = args.lifetime.is_none() || issued.session_seconds.is_some();
+    ensure!(is_understood, "{} does not support --for: it needs a newer Skein", client.server);
     println!("{}", link(&issued, client.server.host(), args.host.as_deref())?);
     if std::io::stderr().is_terminal() {
         eprintln!(
@@ -51,6 +68,10 @@ pub fn run(args: &Args, settings_file: Option<PathBuf>) -> anyhow::Result<()> {
             printable(&issued.user),
             issued.expiration_seconds / 60
         );
+        if let Some(lifetime) = issued.session_seconds.map(Duration::from_secs) {
+            let hint = if args.lifetime.is_none() { " An administrator gets longer with --for 90d." } else { "" };
+            eprintln!("The login lasts {}, unless your credentials end sooner.{hint}", text::duration(lifetime));
+        }
     }
     Ok(())
 }
@@ -79,7 +100,7 @@ mod tests {
     #[test]
     fn the_link_names_a_host_that_a_browser_reaches() {
         let (code, address) = ("c.n1".into(), "192.0.2.1".into());
-        let issued = Issued { code, port: 7843, address, relayed: false, user: String::new(), expiration_seconds: 600 };
+        let issued = Issued { code, port: 7843, address, ..Issued::default() };
         for (server, host, expected) in [
             ("127.0.0.1", None, Some("192.0.2.1:7843")),
             ("nas.example", None, Some("nas.example:7843")),

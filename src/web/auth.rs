@@ -1,5 +1,6 @@
 //! Logging in with a code or a token, and verifying a session for as long as it is used.
 
+use std::path::Path;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -8,14 +9,15 @@ use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
 use tokio::sync::Semaphore;
 use tokio::time::{sleep, timeout};
 
-use skein_api::{Proof, ProofVerifier, now};
+use skein_api::{MAX_SESSION_LIFETIME, Proof, ProofVerifier, SESSION_LIFETIME, now};
 use skein_auth::trust::User;
 use skein_io::{Call, Calls, Stream};
 use skein_node_handle::Handle;
 use skein_object::kinds::{NODE, POD, SECRET, SERVICE_ACCOUNT};
 
 use super::backend::Failure;
-use super::logins::{CODE_LIFETIME, Login, Logins, SESSION_LIFETIME};
+use super::logins::{CODE_LIFETIME, Login, Logins, new_secret};
+use super::stored_sessions::StoredSessions;
 
 /// Maximum interval between checks of an open stream's credential, since expiry produces no event.
 const RECHECK_INTERVAL: Duration = Duration::from_secs(15);
@@ -27,8 +29,12 @@ const REDEEM_TIMEOUT: Duration = Duration::from_secs(5);
 const MAX_REDEEM_CALLS: usize = 2;
 /// Maximum bytes of that member's answer.
 const MAX_PROOF_BYTES: u64 = 256 * 1024;
-/// Maximum bytes of a code: a secret and a node's name.
+/// Maximum bytes of a code: a secret, a lifetime and a node's name.
 const MAX_CODE_BYTES: usize = 320;
+/// Interval at which the certificates behind long sessions are extended.
+const EXTENSION_INTERVAL: Duration = Duration::from_hours(1);
+/// Delay before a failed extension is repeated.
+const EXTENSION_RETRY_DELAY: Duration = Duration::from_secs(15);
 
 /// The codes and sessions of this node.
 pub struct Auth {
@@ -38,19 +44,43 @@ pub struct Auth {
     calls: Arc<dyn Calls>,
     redeem_permits: Semaphore,
     codes: Logins,
-    sessions: Logins,
+    sessions: Arc<StoredSessions>,
 }
 
 impl Auth {
-    /// Creates the state for the node named `node`.
-    pub fn new(node: String, handle: Handle, verifier: ProofVerifier, calls: Arc<dyn Calls>) -> Self {
-        let (codes, sessions) = (Logins::new(CODE_LIFETIME), Logins::new(SESSION_LIFETIME));
-        Self { node, handle, verifier, calls, redeem_permits: Semaphore::new(MAX_REDEEM_CALLS), codes, sessions }
+    /// Creates the state for the node named `node`, with the sessions that are stored in its data directory `dir`.
+    pub fn new(node: String, dir: &Path, handle: Handle, verifier: ProofVerifier, calls: Arc<dyn Calls>) -> Self {
+        let sessions = Arc::new(StoredSessions::open(dir, handle.clone()));
+        let redeem_permits = Semaphore::new(MAX_REDEEM_CALLS);
+        Self { node, handle, verifier, calls, redeem_permits, codes: Logins::default(), sessions }
     }
 
-    /// Issues a code. It names this node, so that it works at any member that can reach this one.
-    pub(crate) fn issue(&self, user: &User, proof: Proof) -> String {
-        format!("{}.{}", self.codes.add(user.clone(), proof, now()), self.node)
+    /// Keeps the stored sessions under the current key, and their certificates valid. It does not return.
+    pub async fn maintain(&self) {
+        tokio::join!(self.sessions.follow_keys(), self.extend_certificates());
+    }
+
+    async fn extend_certificates(&self) {
+        loop {
+            let mut pause = EXTENSION_INTERVAL;
+            for (_, session) in self.sessions.table.live(now()) {
+                if self.verifier.extend(&session.proof, session.expires).await.is_err() {
+                    pause = EXTENSION_RETRY_DELAY;
+                    break;
+                }
+            }
+            sleep(pause).await;
+        }
+    }
+
+    /// Issues a code for a session of `lifetime`. It names this node, so that it works at any member that can reach
+    /// this one.
+    pub(crate) fn issue(&self, user: &User, proof: Proof, lifetime: Duration) -> String {
+        // As a part of the secret the lifetime cannot be changed, and it reaches the member at which the code is used.
+        let suffix = if lifetime == SESSION_LIFETIME { String::new() } else { format!("-{}", lifetime.as_secs()) };
+        let secret = new_secret() + &suffix;
+        self.codes.add(&secret, Login::new(user.clone(), proof, now() + CODE_LIFETIME), now());
+        format!("{secret}.{}", self.node)
     }
 
     /// Hands a code of this node over to the trusted member at which it was entered.
@@ -63,19 +93,23 @@ impl Auth {
         stream.shutdown().await
     }
 
-    /// Spends a code, and returns the credential for which it was issued.
-    pub(crate) async fn redeem(&self, code: &str) -> Result<Proof, Failure> {
+    /// Spends a code, and returns the credential and the session's lifetime for which it was issued.
+    pub(crate) async fn redeem(&self, code: &str) -> Result<(Proof, Duration), Failure> {
         let spent = || unauthorized("This link has been used or has expired. Run `agent ui` for a new one.");
         let (secret, node) = code.split_once('.').filter(|_| code.len() <= MAX_CODE_BYTES).ok_or_else(spent)?;
+        let lifetime = match secret.split_once('-') {
+            Some((_, seconds)) => Duration::from_secs(seconds.parse().map_err(|_| spent())?).min(MAX_SESSION_LIFETIME),
+            None => SESSION_LIFETIME,
+        };
         if node == self.node {
-            return self.codes.take(secret, now()).map(|code| code.proof.clone()).ok_or_else(spent);
+            return self.codes.take(secret, now()).map(|code| (code.proof.clone(), lifetime)).ok_or_else(spent);
         }
         if !self.handle.trust_state().members.trusted().any(|member| member.name == node) {
             return Err(spent());
         }
         let answer = timeout(REDEEM_TIMEOUT, self.fetch_code(node, secret)).await.ok().and_then(Result::ok);
         let lost = "The node that issued this link does not answer. Run `agent ui` against this node.";
-        answer.ok_or_else(|| unauthorized(lost))?.ok_or_else(spent)
+        answer.ok_or_else(|| unauthorized(lost))?.map(|proof| (proof, lifetime)).ok_or_else(spent)
     }
 
     async fn fetch_code(&self, node: &str, secret: &str) -> std::io::Result<Option<Proof>> {
@@ -86,21 +120,31 @@ impl Auth {
     }
 
     /// Starts a session. Returns its user and its secret.
-    pub(crate) async fn log_in(&self, proof: Proof) -> Result<(User, String), Failure> {
+    pub(crate) async fn log_in(&self, proof: Proof, lifetime: Duration) -> Result<(User, String), Failure> {
         let refused = || unauthorized("The token or certificate is invalid, expired or revoked.");
         let user = self.verifier.verify(&proof).await.ok_or_else(refused)?;
-        Ok((user.clone(), self.sessions.add(user, proof, now())))
+        let secret = new_secret();
+        self.sessions.table.add(&secret, Login::new(user.clone(), proof, now() + lifetime), now());
+        self.sessions.save().await;
+        Ok((user, secret))
     }
 
     /// Ends a session, and with it its streams and terminals.
-    pub(crate) fn log_out(&self, secret: &str) {
-        self.sessions.take(secret, now());
+    pub(crate) async fn log_out(&self, secret: &str) {
+        self.sessions.table.take(secret, now());
+        self.sessions.save().await;
     }
 
     /// Returns the session of a secret, if its credential is still valid.
     pub(crate) async fn session(&self, secret: &str) -> Result<Arc<Login>, Failure> {
-        match self.sessions.get(secret, now()) {
+        let is_unread = self.sessions.is_unread();
+        match self.sessions.table.get(secret, now()) {
             Some(session) if self.is_valid(&session).await => Ok(session),
+            // A 401 would make the browser forget a secret that may be in the file.
+            None if is_unread => {
+                let waiting = "This machine needs the other machines to read its logins. Wait, or run `agent ui`.";
+                Err(Failure::new(StatusCode::SERVICE_UNAVAILABLE, waiting))
+            }
             _ => Err(unauthorized("Your session has ended. Log in again.")),
         }
     }
@@ -130,9 +174,12 @@ impl Auth {
     }
 
     async fn is_valid(&self, session: &Login) -> bool {
-        let is_valid = now() < session.expires && self.verifier.verify(&session.proof).await.is_some();
-        if !is_valid {
+        // After a restart with other OIDC settings, the same token may stand for another name or other groups.
+        let is_same_user = self.verifier.verify(&session.proof).await.is_some_and(|user| user == session.user);
+        let is_valid = is_same_user && now() < session.expires;
+        if !is_valid && !session.ended.is_cancelled() {
             session.ended.cancel();
+            drop(self.sessions.start_saving());
         }
         is_valid
     }

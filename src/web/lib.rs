@@ -9,7 +9,7 @@
 //! live, logs, terminal                  the three kinds of stream
 //! pages                                 HTML and actions
 //! streams, viewer, widgets
-//! auth, http, logins
+//! auth, http, logins, stored_sessions
 //! backend, log_lines, screen, shell
 //! ```
 
@@ -33,6 +33,7 @@ mod screen;
 mod server;
 mod services;
 mod shell;
+mod stored_sessions;
 mod streams;
 mod survival;
 mod terminal;
@@ -42,3 +43,4 @@ mod widgets;
 pub use auth::Auth;
 pub use backend::{Backend, Failure, Histories, MeasureLinks};
 pub use server::Web;
+pub use stored_sessions::LOGINS_FILE;

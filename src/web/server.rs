@@ -9,7 +9,7 @@ use hyper::{Method, Request, Response, StatusCode};
 use serde_json::{Value, json};
 use tokio_util::sync::CancellationToken;
 
-use skein_api::{Body, Caller, ConnPermit, Proof, Site};
+use skein_api::{Body, Caller, ConnPermit, Proof, SESSION_LIFETIME, Site};
 use skein_auth::trust::User;
 use skein_io::task;
 
@@ -67,8 +67,8 @@ impl Web {
     }
 
     /// Issues a one-time code, and returns the document from which `agent ui` builds its link.
-    pub fn issue_code(&self, user: &User, proof: Proof, port: u16) -> Value {
-        let code = self.auth.issue(user, proof);
+    pub fn issue_code(&self, user: &User, proof: Proof, lifetime: Duration, port: u16) -> Value {
+        let code = self.auth.issue(user, proof, lifetime);
         json!({"code": code, "port": port, "user": user.name, "expirationSeconds": CODE_LIFETIME.as_secs()})
     }
 
@@ -98,7 +98,7 @@ impl Web {
             }
             (Method::POST, "/-/whoami") => caller.user.name,
             (Method::POST, "/-/logout") => {
-                self.auth.log_out(&secret);
+                self.auth.log_out(&secret).await;
                 self.backend.api.audit_path(&caller, "delete", AUDITED_LOGIN);
                 "You are logged out.".into()
             }
@@ -113,9 +113,12 @@ impl Web {
         let form = String::from_utf8_lossy(&http::body(request, http::MAX_BODY_BYTES).await?).into_owned();
         let attempt = async {
             let (code, token) = (field(&form, "code"), field(&form, "token"));
-            let proof =
-                if code.is_empty() { Proof::Token(token.trim().into()) } else { self.auth.redeem(&code).await? };
-            self.auth.log_in(proof).await
+            let (proof, lifetime) = if code.is_empty() {
+                (Proof::Token(token.trim().into()), SESSION_LIFETIME)
+            } else {
+                self.auth.redeem(&code).await?
+            };
+            self.auth.log_in(proof, lifetime).await
         };
         let outcome = attempt.await;
         if let Ok((user, _)) = &outcome {

@@ -70,8 +70,9 @@ fn login() -> Markup {
             img src="/assets/icon.svg" alt="" width="48" height="48";
             h1 tabindex="-1" { "Log in to Skein" }
             p #login-error role="alert" {}
-            p { "Run this on a node, or wherever you have a kubeconfig, and open the link that it prints:" }
+            p { "Run this on one of your machines, or wherever you have a kubeconfig, and open the link that it prints:" }
             pre { "agent ui" }
+            p { "A login lasts 7 days. An administrator can add " code { "--for 90d" } "." }
             form #login-form {
                 label for="token" { "Or paste a service account token or an ID token" }
                 input #token name="token" type="password" autocomplete="off" required;

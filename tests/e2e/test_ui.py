@@ -110,6 +110,10 @@ class Ui(unittest.TestCase):
         browser.wait("Log in", "h1")
         self.assertIn("has ended", sh(*CURL, "-H", f"Authorization: Bearer {secret}", origin("n2") + "/-/page?url=/"))
 
+    def test_02a_a_links_lifetime_holds_at_another_node(self):
+        browser = self.log_in(link("--for", "8s").replace(origin(), origin("n3")))
+        browser.wait("Your session has ended", seconds=40)
+
     def test_03_every_page_opens_and_takes_the_focus_on_a_phone_too(self):
         browser = self.log_in()
         self.addCleanup(browser.resize, 1360, 900)
@@ -286,8 +290,10 @@ class Ui(unittest.TestCase):
                 eventually("the reason", lambda: f"cannot listen on port {PORT}" in on_said("n2", "agent", "ui")[1])
             finally:
                 squatter.kill()
-        # Sessions do not outlast the agent.
-        browser.wait("Log in", "h1")
+        # The open page carries on with its session.
+        eventually("the page to reconnect", lambda: not browser.text("#offline"))
+        browser.menu("Problems")
+        browser.wait("Problems", "h1")
         kubectl("delete", "service", "usurper")
 
     def test_12_a_worker_relays_and_a_revoked_certificate_ends_its_session(self):

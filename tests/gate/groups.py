@@ -163,7 +163,7 @@ FULL = {
     "differential": modules("differential/replay nginx/nginx"),
     # `synchronous` runs alone, since another testnet's mount namespaces would keep the disks alive whose power it cuts.
     "e2e": modules("""
-        three_nodes one_node traffic volumes tenant pods hosts access ui certificates sites sites_paths zones publishing costs
+        three_nodes one_node traffic volumes tenant pods hosts access ui ui_logins certificates sites sites_paths zones publishing costs
         rollback fencing volume_faults trash examples k3s backup scheduled_backups backup_paths restore recover damage aggregation
         monitoring node_metrics doctor notifications why what_if host_access image_updates updates update_groups power drills
         manual/commands

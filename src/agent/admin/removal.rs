@@ -25,7 +25,7 @@ use skein_pki::node_dir::REMOVAL_FILE;
 use crate::bootstrap::join_handshake;
 
 /// Name prefixes of the files in the data directory that belong to the cluster.
-const CLUSTER_FILE_PREFIXES: [&str; 12] = [
+const CLUSTER_FILE_PREFIXES: [&str; 13] = [
     reserved_ports::UI_FILE,
     reserved_ports::KUBELET_FILE,
     reserved_ports::HISTORY_FILE,
@@ -38,6 +38,7 @@ const CLUSTER_FILE_PREFIXES: [&str; 12] = [
     "displaced-",
     "damage",
     crate::driver::grant_file::FILE,
+    skein_web::LOGINS_FILE,
 ];
 /// Interval between removal queries to disconnected members, and the timeout of each.
 const QUERY_INTERVAL: Duration = Duration::from_secs(3);

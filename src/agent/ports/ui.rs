@@ -116,8 +116,8 @@ impl Ui {
 }
 
 impl LoginCodes for Ui {
-    fn issue(&self, user: &User, proof: Proof) -> Result<Value, String> {
-        let mut document = self.web.issue_code(user, proof, self.port.state.borrow().clone()?);
+    fn issue(&self, user: &User, proof: Proof, lifetime: Duration) -> Result<Value, String> {
+        let mut document = self.web.issue_code(user, proof, lifetime, self.port.state.borrow().clone()?);
         let host = self.address.borrow().api_host();
         document["address"] = if host.is_ipv6() { format!("[{host}]") } else { host.to_string() }.into();
         Ok(document)

@@ -130,10 +130,13 @@ impl StartupContext<'_> {
             return Ok(None);
         }
         let verifier = api::ProofVerifier::new(Arc::clone(api), &self.boot.identity.ca_cert)?;
-        let auth = skein_web::Auth::new(self.config.node_name.clone(), handle.clone(), verifier, calls);
+        let auth =
+            skein_web::Auth::new(self.config.node_name.clone(), self.dir.path(), handle.clone(), verifier, calls);
         let histories = Arc::new(DiskHistories(self.dir.path().to_owned()));
         let backend = skein_web::Backend::new(Arc::clone(api), handle, containers, histories);
         let web = Arc::new(skein_web::Web::new(backend, auth, self.shutdown.clone()));
+        let maintained = Arc::clone(&web);
+        self.until_shutdown(async move { maintained.auth().maintain().await });
         Ok(Some(Arc::new(Ui { web, port, address: watched.address_book.subscribe() })))
     }
 

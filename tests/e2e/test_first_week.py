@@ -203,7 +203,7 @@ class InChromium(Week, unittest.TestCase):
         self.browser.wait("blog/db", "main", 90)
         self.open("Backups")
         self.browser.fill("input[name=ns]", self.name)
-        self.press("Restore", "goes back to this backup", "is restored")
+        self.press("Restore", "Goes back to", "is restored")
 
     def test_7_undelete(self):
         self.add("deleted")

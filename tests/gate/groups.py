@@ -202,7 +202,7 @@ def long_parts(seed: int) -> dict[str, list[Job]]:
             python("compose_border", lane=Lane.ALONE, builds=(AGENT, "testnet/released 8bae825e"), SKEIN_UPGRADE_FROM="8bae825e"),
         ],
         "git": modules("git git_access git_compose git_fleet git_manifests git_remotes git_secrets ui_editor stale", lane=Lane.ALONE),
-        "month": modules("preflight month", lane=Lane.ALONE),
+        "month": modules("preflight ui_chores month", lane=Lane.ALONE),
         "data": [
             python("random_updates", SKEIN_SEED=str(seed)),
             python("large_volume", lane=Lane.ALONE, SKEIN_SEED=str(seed)),

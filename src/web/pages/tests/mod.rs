@@ -1,6 +1,7 @@
 //! Tests of whole pages: their content, users' text, rights and paging.
 
 mod apps;
+mod chores;
 mod fixture;
 mod losses;
 

@@ -1,4 +1,5 @@
-//! The border with Docker: the guard of an adopted project, and other containers that can write to a project's folders.
+//! The border with Docker: the guard of an adopted project, and other containers that can write to a project's folders
+//! or have lost it from their network.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::path::Path;
@@ -29,9 +30,12 @@ pub struct Guard {
     pub node: String,
     /// The names that Docker Compose gives to its containers.
     pub names: BTreeSet<String>,
+    /// The networks of Docker's that they were on.
+    #[serde(skip_serializing_if = "BTreeSet::is_empty")]
+    pub networks: BTreeSet<String>,
 }
 
-/// A container outside the cluster that could write to a project's folder.
+/// A container outside the cluster that could write to a project's folder, or is on a network that the project has left.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default)]
 pub struct Writer {
@@ -39,6 +43,9 @@ pub struct Writer {
     pub namespace: String,
     /// The host path that the project writes to.
     pub path: String,
+    /// That network, in place of a path.
+    #[serde(skip_serializing_if = "String::is_empty")]
+    pub network: String,
     /// The container's name.
     pub container: String,
     /// The identity that the container shares with its successors, such as its image.
@@ -54,6 +61,8 @@ pub struct Duties {
     pub guards: BTreeMap<String, BTreeSet<String>>,
     /// The host paths that its pods can write to, by project.
     pub folders: BTreeSet<Folder>,
+    /// The namespaces of those adopted projects, each with a network that it has left.
+    pub networks: BTreeSet<(String, String)>,
     /// Its report, without the writers that no longer belong there.
     pub reported: Vec<Writer>,
     /// Whether a namespace that the node does not know is gone.
@@ -75,18 +84,21 @@ impl Duties {
     /// Reads the duties of `node`. `namespace_of` returns the namespace in which a project runs.
     pub fn of(view: &Snapshot, node: &str, namespace_of: fn(&str) -> String) -> Self {
         let guarded = view.list(&NAMESPACE, None).filter(|it| it.mentions(keys::COMPOSE_GUARD));
+        let mut networks = BTreeSet::new();
         let guards = guarded.filter_map(|namespace| {
             let guard: Guard = serde_json::from_str(&annotation(namespace, keys::COMPOSE_GUARD)?).ok()?;
             let project = annotation(namespace, keys::COMPOSE_PROJECT)?;
             // Whoever may patch the Namespace could name any project on the node's Docker.
             let is_own = namespace_of(&project) == namespace.key.name;
             let is_due = is_own && guard.node == node && has_services(view, &namespace.key.name);
+            networks.extend(guard.networks.into_iter().filter(|_| is_due).map(|it| (namespace.key.name.clone(), it)));
             is_due.then_some((project, guard.names))
         });
+        let guards = guards.collect();
         let pods = view.on_node(node).filter(|it| *it.key.kind == POD && is_service(it) && it.mentions("hostPath"));
         let folders = pods.flat_map(|pod| folders(view, pod));
         let reported = view.get(&Key::cluster(&NODE, node)).map(|it| open_writers(view, it)).unwrap_or_default();
-        Self { guards: guards.collect(), folders: folders.collect(), reported, is_complete: view.is_complete() }
+        Self { guards, folders: folders.collect(), networks, reported, is_complete: view.is_complete() }
     }
 
     /// Whether nothing that happens on Docker matters.
@@ -98,20 +110,37 @@ impl Duties {
 impl Writer {
     /// Describes a running container that can write to `folder`.
     pub fn new(folder: &Folder, container: &str, identity: &str) -> Self {
-        let short = |text: &str| text.chars().take(MAX_TEXT_CHARS).collect();
+        Self { path: short(&folder.path), ..Self::running(&folder.namespace, container, identity) }
+    }
+
+    /// Describes a running container on a `network` that the project in `namespace` has left.
+    pub fn cut_off(namespace: &str, network: &str, container: &str, identity: &str) -> Self {
+        Self { network: short(network), ..Self::running(namespace, container, identity) }
+    }
+
+    fn running(namespace: &str, container: &str, identity: &str) -> Self {
         Self {
-            namespace: folder.namespace.clone(),
-            path: short(&folder.path),
+            namespace: namespace.to_owned(),
             container: short(container),
             identity: short(identity),
             is_running: true,
+            ..Self::default()
         }
+    }
+
+    /// Returns whether it has lost the project from its network, and writes to nothing.
+    pub fn is_cut_off(&self) -> bool {
+        !self.network.is_empty()
     }
 
     /// Returns the key under which it is acknowledged.
     pub fn id(&self) -> String {
-        format!("{} {}", self.identity, self.path)
+        format!("{} {}{}", self.identity, self.path, self.network)
     }
+}
+
+fn short(text: &str) -> String {
+    text.chars().take(MAX_TEXT_CHARS).collect()
 }
 
 /// Lists the writers that a Node reports.
@@ -134,6 +163,8 @@ pub fn open_writers(view: &Snapshot, node: &Entry) -> Vec<Writer> {
 pub fn report(view: &Snapshot, node: &str, running: &[Writer]) -> Option<Change> {
     let entry = view.get(&Key::cluster(&NODE, node))?;
     let mut all = open_writers(view, entry);
+    // These come last again, so that they never take the room of a real writer.
+    all.retain(|it| !it.is_cut_off());
     for writer in &mut all {
         writer.is_running = false;
     }
@@ -168,7 +199,13 @@ fn is_open(view: &Snapshot, node: &str, writer: &Writer) -> bool {
     let read = |entry: &str| -> serde_json::Map<String, serde_json::Value> {
         Data::of(&record).data().get(entry).and_then(|it| serde_json::from_str(it).ok()).unwrap_or_default()
     };
-    let is_here = view.has_pods_on(node, &writer.namespace)
+    let was_adopted_here = || {
+        let namespace = view.get(&Key::cluster(&NAMESPACE, &writer.namespace));
+        let guard = namespace.and_then(|it| annotation(it, keys::COMPOSE_GUARD));
+        guard.and_then(|it| serde_json::from_str::<Guard>(&it).ok()).is_some_and(|it| it.node == node)
+    };
+    let is_here = writer.is_cut_off() && was_adopted_here()
+        || view.has_pods_on(node, &writer.namespace)
         || read(HOST_PATHS).values().any(|service| Remembered::of(service).node() == node);
     is_here && !read(ACKNOWLEDGED).contains_key(&writer.id())
 }

@@ -1,5 +1,5 @@
 //! Keeps the guards of adopted projects on this node's Docker, and reports other containers that can write to the
-//! folders of its pods. Docker is left alone while there are neither.
+//! folders of its pods or have lost such a project from their network. Docker is left alone while there are neither.
 
 use std::collections::BTreeSet;
 use std::io;
@@ -13,6 +13,7 @@ use tokio::time::{sleep, timeout};
 use skein_app::border::{self, Duties, Folder, Writer};
 use skein_base::features::Feature;
 use skein_base::image::Reference;
+use skein_base::order::Order as _;
 use skein_compose::convert::names;
 use skein_node_handle::Handle;
 use skein_object::Key;
@@ -105,9 +106,12 @@ impl Border {
         if is_worker && !Feature::OtherWriters.is_enabled(trust.level) {
             return Ok(());
         }
-        let others = if duties.folders.is_empty() { Vec::new() } else { others::running(&self.docker).await? };
+        let is_idle = duties.folders.is_empty() && duties.networks.is_empty();
+        let others = if is_idle { Vec::new() } else { others::running(&self.docker).await? };
+        let neighbours = cut_off(&duties.networks, &others);
         let folders = duties.folders.clone();
-        let found = skein_io::task::blocking(move || writers(&folders, &others)).await.map_err(io::Error::other)?;
+        let mut found = skein_io::task::blocking(move || writers(&folders, &others)).await.map_err(io::Error::other)?;
+        found.extend(neighbours);
         // Others write to the Node too, and the container may be gone by the next pass.
         let mut outcome = Ok(());
         for _ in 0..MAX_ATTEMPTS {
@@ -132,6 +136,19 @@ fn writers(folders: &BTreeSet<Folder>, others: &[Other]) -> Vec<Writer> {
         let shared = folders.iter().filter(is_shared);
         found.extend(shared.map(|folder| Writer::new(folder, listed.name(), &identity(listed, &folder.project))));
     }
+    found
+}
+
+/// Pairs the networks that projects have left with the containers that are still on them.
+fn cut_off(networks: &BTreeSet<(String, String)>, others: &[Other]) -> Vec<Writer> {
+    let mut found = Vec::new();
+    for listed in others.iter().map(|it| Listed::of(&it.listed)) {
+        let shared = networks.iter().filter(|(_, network)| listed.is_on(network));
+        let identity = identity(listed, "");
+        found.extend(shared.map(|(namespace, network)| Writer::cut_off(namespace, network, listed.name(), &identity)));
+    }
+    // Docker lists the newest container first, and a mere change of order must not cause a write.
+    found.order_by(|a, b| a.container.cmp(&b.container));
     found
 }
 

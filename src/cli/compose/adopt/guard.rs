@@ -37,12 +37,11 @@ pub(super) fn names(project: &Project, containers: &[Container]) -> BTreeSet<Str
     names
 }
 
-/// Asks the agent of `node` to keep the guard while the project has services. Returns whether the user may.
-pub(super) async fn announce(namespace: &Namespace<'_>, node: &str, names: &BTreeSet<String>) -> anyhow::Result<bool> {
+/// Asks the agent of the guard's node to keep it while the project has services. Returns whether the user may.
+pub(super) async fn announce(namespace: &Namespace<'_>, guard: &border::Guard) -> anyhow::Result<bool> {
     let is_allowed = namespace.allows("patch").await?;
     if is_allowed {
-        let guard = border::Guard { node: node.to_owned(), names: names.clone() };
-        annotate(namespace, serde_json::to_string(&guard)?.into()).await?;
+        annotate(namespace, serde_json::to_string(guard)?.into()).await?;
     }
     Ok(is_allowed)
 }
@@ -52,8 +51,9 @@ pub(super) async fn announce(namespace: &Namespace<'_>, node: &str, names: &BTre
 pub(super) async fn extend(namespace: &Namespace<'_>, object: Option<&Value>, names: &BTreeSet<String>) {
     let stored = object.and_then(|it| objects::annotation(it, keys::COMPOSE_GUARD));
     let guard = stored.and_then(|it| serde_json::from_str::<border::Guard>(it).ok());
-    let Some(guard) = guard.filter(|it| !names.is_subset(&it.names)) else { return };
-    if !matches!(announce(namespace, &guard.node, &(&guard.names | names)).await, Ok(true)) {
+    let Some(mut guard) = guard.filter(|it| !names.is_subset(&it.names)) else { return };
+    guard.names.extend(names.iter().cloned());
+    if !matches!(announce(namespace, &guard).await, Ok(true)) {
         say(&format!(
             "warning: failed to change namespace {}, so the Docker of {} can still start the project's new services",
             namespace.name, guard.node
@@ -143,7 +143,11 @@ pub async fn acknowledge(namespace: &Namespace<'_>) -> anyhow::Result<()> {
     }
     record::write(namespace, ACKNOWLEDGED, &acknowledged).await?;
     for writer in &writers {
-        say(&printable(&format!("acknowledged that {} can write to {}", writer.container, writer.path)));
+        let fact = match writer.is_cut_off() {
+            true => format!("cannot reach the project on network {}", writer.network),
+            false => format!("can write to {}", writer.path),
+        };
+        say(&printable(&format!("acknowledged that {} {fact}", writer.container)));
     }
     Ok(())
 }

@@ -28,6 +28,7 @@ use hyper::Method;
 use serde_json::Value;
 use tokio::signal::unix::{Signal, SignalKind, signal};
 
+use skein_app::border;
 use skein_client::Client;
 use skein_compose::Project;
 use skein_compose::convert::{Conversion, Remembered};
@@ -290,7 +291,11 @@ impl Adoption {
     ) -> anyhow::Result<()> {
         let Site { namespace, docker, node, .. } = *site;
         let node = match node {
-            Some(node) => guard::announce(namespace, node, &self.names).await?.then_some(node),
+            Some(node) => {
+                let networks = neighbours::networks_of(&self.stages.concat());
+                let wanted = border::Guard { node: node.to_owned(), names: self.names.clone(), networks };
+                guard::announce(namespace, &wanted).await?.then_some(node)
+            }
             None => None,
         };
         self.check_still_stopped(docker, stopped).await?;

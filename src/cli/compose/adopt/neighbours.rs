@@ -93,6 +93,12 @@ pub async fn options(docker: &LocalDocker, project: &str, own: &Options) -> anyh
     })
 }
 
+/// Lists the networks on which other containers can have found `containers` by name.
+pub fn networks_of(containers: &[Container]) -> BTreeSet<String> {
+    let all = containers.iter().flat_map(|it| it.view().network_settings().networks().iter());
+    all.map(|(name, _)| name).filter(|it| !BUILT_IN_NETWORKS.contains(it)).map(str::to_owned).collect()
+}
+
 fn networks(container: Listed<'_>) -> impl Iterator<Item = &str> {
     container.network_settings().networks().iter().map(|(name, _)| name).filter(|it| !BUILT_IN_NETWORKS.contains(it))
 }

@@ -9,7 +9,7 @@ use serde_json::{Value, json};
 
 use skein_kubelet::action::labels;
 use skein_object::text::items;
-use skein_object::typed::{List, StringMap};
+use skein_object::typed::{Entries, List, StringMap};
 
 use super::{LocalDocker, escape};
 
@@ -30,6 +30,12 @@ skein_object::views! {
         "Names" => names: List<'a, &'a str>,
         "Labels" => labels: StringMap<'a>,
         "Mounts" => mounts: List<'a, Mount<'a>>,
+        "NetworkSettings" => network_settings: NetworkSettings<'a>,
+    }
+
+    /// The networks of a container.
+    pub struct NetworkSettings {
+        "Networks" => networks: Entries<'a, &'a Value>,
     }
 
     /// A mount of a container.
@@ -65,6 +71,11 @@ impl<'a> Listed<'a> {
     /// Whether the container is running, paused or about to be restarted.
     pub fn is_running(self) -> bool {
         ["running", "paused", "restarting"].contains(&self.state())
+    }
+
+    /// Whether the container is on the network of this name.
+    pub fn is_on(self, network: &str) -> bool {
+        self.network_settings().networks().iter().any(|(name, _)| name == network)
     }
 
     /// Whether an agent has created the container. An image that was committed from a pod passes on the pod's labels,

@@ -150,16 +150,21 @@ impl Viewer {
         self.backend.api.with_scope(self.user(), work)
     }
 
-    /// Returns everything that is wrong now, in one namespace or in all.
+    /// Returns what needs action now, in one namespace or in all.
     pub fn problems(&self, namespace: Option<&str>) -> Report {
         self.record_path(WHY_PATH);
-        self.with_scope(|scope| why::problems(scope, namespace)).folded()
+        self.with_scope(|scope| why::brief(scope, why::problems(scope, namespace), why::Topic::All(namespace)))
+    }
+
+    /// Returns what needs action in one app.
+    pub fn problems_of(&self, app: &App) -> Report {
+        self.with_scope(|scope| why::brief(scope, why::of_app(scope, app), why::Topic::App(app)))
     }
 
     /// Explains an object's state. `None` if the user may not read it.
     pub fn explain(&self, key: &Key) -> Option<Report> {
         self.record_path(WHY_PATH);
-        self.with_scope(|scope| why::explain(scope, key))
+        self.with_scope(|scope| Some(why::brief(scope, why::explain(scope, key)?, why::Topic::Object(key))))
     }
 
     /// Finds an app.

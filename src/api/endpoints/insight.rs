@@ -13,8 +13,9 @@ use skein_auth::authorization::Attributes;
 use skein_auth::trust::{TrustState, User};
 use skein_insight::naming::Name;
 use skein_insight::rollback::{Progress, history_kind, propose};
+use skein_insight::why::Topic;
 use skein_insight::words::Glossary;
-use skein_insight::{preflight, reference, why};
+use skein_insight::{Report, preflight, reference, why};
 use skein_io::task;
 use skein_object::{Key, Kind};
 use skein_state::store::Snapshot;
@@ -86,7 +87,8 @@ impl Api {
     }
 }
 
-/// Explains the parameter `object` or `app`, or without them lists all problems. `namespace` narrows each.
+/// Explains the parameter `object` or `app`, or without them lists all problems. `namespace` narrows each, and
+/// `brief=true` asks for [the short form](why::brief).
 ///
 /// # Errors
 /// 400 for a malformed reference, 403 if the user may not read the object, 429 while other questions take too long.
@@ -95,15 +97,21 @@ pub async fn why(api: &Api, user: &User, params: &Params) -> Result<Response<Bod
     let resolve = |object| api.resolve(object, namespace.as_deref().unwrap_or("default"));
     let key = params.text("object").map(resolve).transpose().map_err(|error| Status::bad_request(error.to_string()))?;
     let app = params.text("app").map(str::to_owned);
+    let is_brief = params.text("brief") == Some("true");
     let question = move |scope: &Scope<'_>, user: &User| {
+        let shorten =
+            |report: Report, topic: Topic<'_>| if is_brief { why::brief(scope, report, topic) } else { report };
         let report = match (&key, &app) {
-            (None, None) => why::overview(scope, namespace.as_deref()),
+            (None, None) => shorten(why::overview(scope, namespace.as_deref()), Topic::All(namespace.as_deref())),
             (None, Some(name)) => {
                 let app = skein_app::find(scope, name, namespace.as_deref());
-                why::of_app(scope, &app.map_err(|error| Status::bad_request(error.to_string()))?)
+                let app = app.map_err(|error| Status::bad_request(error.to_string()))?;
+                shorten(why::of_app(scope, &app), Topic::App(&app))
             }
             (Some(key), _) => {
-                why::explain(scope, key).ok_or_else(|| refused(user, &RequestInfo::of_key("get", key), ""))?
+                let report =
+                    why::explain(scope, key).ok_or_else(|| refused(user, &RequestInfo::of_key("get", key), ""));
+                shorten(report?, Topic::Object(key))
             }
         };
         to_value(report).map_err(Status::internal)

@@ -13,7 +13,7 @@ use skein_deploy::compose::namespace::Namespace;
 use skein_deploy::compose::objects::{self, CLAIM};
 use skein_deploy::compose::report;
 use skein_deploy::compose::snapshot::Poll;
-use skein_insight::apps::{FETCHES_IMAGE, State, Summary};
+use skein_insight::apps::{FETCHES_IMAGE, Summary};
 use skein_object::keys;
 use skein_object::text::printable;
 use skein_object::typed::Metadata;
@@ -50,7 +50,7 @@ pub async fn after_up(namespace: &Namespace<'_>, project: &Project, conversion: 
 /// images.
 pub async fn after_protect(namespace: &Namespace<'_>, timeout: Duration) -> anyhow::Result<()> {
     let poll = Poll::start();
-    while fetch(namespace, "false").await?.state < State::Running && poll.elapsed() < READY_TIMEOUT {
+    while !fetch(namespace, "false").await?.is_up() && poll.elapsed() < READY_TIMEOUT {
         poll.tick().await;
     }
     let mut summary = fetch(namespace, "true").await?;
@@ -61,8 +61,9 @@ pub async fn after_protect(namespace: &Namespace<'_>, timeout: Duration) -> anyh
         tokio::time::sleep(IMAGE_POLL_INTERVAL).await;
         summary = fetch(namespace, "true").await?;
     }
-    let Summary { app, state, urls, safety, .. } = summary;
-    if state < State::Running {
+    let is_up = summary.is_up();
+    let Summary { app, urls, safety, .. } = summary;
+    if !is_up {
         report::warn(&format!("not all services are ready: see `agent why -n {}`", app.namespace));
     }
     let answer = safety.map(|it| it.survives).unwrap_or_default();
@@ -77,7 +78,7 @@ pub async fn after_protect(namespace: &Namespace<'_>, timeout: Duration) -> anyh
 /// Returns whether a replica's node is about to have an image. Nothing is fetched for a pod that does not start.
 fn is_fetching(summary: &Summary) -> bool {
     let mut causes = summary.safety.iter().flat_map(|safety| &safety.survives.causes);
-    summary.state >= State::Running && causes.any(|it| it.cause == FETCHES_IMAGE)
+    summary.is_up() && causes.any(|it| it.cause == FETCHES_IMAGE)
 }
 
 fn pins(project: &Project, conversion: &Conversion) -> Vec<String> {

@@ -88,7 +88,8 @@ impl Session {
 
     /// Waits until the volumes have left their nodes and the services are ready.
     pub fn await_outcome(&self, app: &App, outcome: &Outcome, timeout: Duration) -> anyhow::Result<()> {
-        let is_down = |it: &ServiceSummary| outcome.services.contains(&it.name) && it.state != State::Running;
+        let is_down =
+            |it: &ServiceSummary| outcome.services.contains(&it.name) && (it.state == State::Stopped || !it.is_up());
         // No replica brings the data of a host path, so it is no use waiting for that.
         let empty_path = |it: &ServiceSummary| {
             it.missing_data.as_ref().filter(|it| it.cause == HOST_PATH_EMPTY).map(|it| printable(&it.summary))

@@ -17,6 +17,7 @@ use super::backups::Backups;
 use super::{Answer, Survival, undo};
 use crate::addresses::{self, Address};
 use crate::finding::Finding;
+use crate::why::one_shot;
 use crate::{ObjectRef, why};
 
 /// Maximum number of addresses of an app.
@@ -76,9 +77,9 @@ pub struct Safety {
 /// The state of an app or a service.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 pub enum State {
-    /// Nothing is ready, and something has failed.
+    /// Nothing is ready, and `why` has a problem.
     Down,
-    /// A part has failed.
+    /// A part is ready, and `why` has a problem.
     Degraded,
     /// Not everything is ready, and nothing has failed.
     Starting,
@@ -176,6 +177,11 @@ impl Safety {
 }
 
 impl Summary {
+    /// Returns whether each service [is up](ServiceSummary::is_up).
+    pub fn is_up(&self) -> bool {
+        self.services.iter().all(ServiceSummary::is_up)
+    }
+
     /// Returns whether the last update of a service has failed. The app may run all the same, in its earlier version.
     pub fn has_failed_update(&self) -> bool {
         self.services.iter().any(|it| it.failed_update.is_some())
@@ -221,35 +227,50 @@ fn urls(scope: &Scope<'_>, parts: &Parts<'_>) -> Vec<Address> {
 }
 
 impl ServiceSummary {
+    /// Returns whether it has nothing left to start. It may be `Degraded` all the same, for a while after a crash loop.
+    pub fn is_up(&self) -> bool {
+        self.state >= State::Running || self.wanted > 0 && self.ready >= self.wanted
+    }
+
     fn of(scope: &Scope<'_>, parts: &Parts<'_>, service: &Service<'_>, record: Option<&Record>) -> Self {
         let workload = service.workload();
         // The pods know best, since nobody writes a workload's status without a leader.
         let objects = Vec::from_iter(service.pods.iter().take(MAX_PARSED_PODS).map(|it| it.value()));
+        let count = |test: &dyn Fn(Pod<'_>) -> bool| objects.iter().filter(|it| test(Pod::of(it))).count() as u64;
+        // The status of a pod on a lost node is outdated.
+        let is_current = |pod: Pod<'_>| pod.spec().node_name().is_some_and(|it| disk::is_reachable(scope.snapshot, it));
+        let done = count(&|pod| one_shot::is_done(pod) && is_current(pod));
         let ready = match objects.len() == service.pods.len() || service.is_task() {
-            true => objects.iter().filter(|it| Pod::of(it).is_ready()).count() as u64,
+            true => count(&|pod| pod.is_ready() || one_shot::is_settled(pod) && is_current(pod)).saturating_sub(done),
             false => workload.status().ready_replicas().or(workload.status().number_ready()).unwrap_or(0),
         };
         let wanted = match service.is_task() {
             true => objects.len() as u64,
             false => workload.spec().replicas().or(workload.status().desired_number_scheduled()).unwrap_or(1),
         };
+        let wanted = wanted.saturating_sub(done);
         let missing_data = service.pods.iter().take(MAX_PARSED_PODS).find_map(|pod| why::missing_data(scope, pod));
-        let has_failed = missing_data.is_some()
-            || objects.iter().any(|it| has_failed(Pod::of(it)))
-            || workload.status().conditions().is_true("ReplicaFailure")
-            || workload.condition("Progressing").is_some_and(|it| it.is_false());
+        let has_failed = || {
+            missing_data.is_some()
+                || why::has_problem(scope, service.entry, ready >= wanted)
+                || ready < wanted && needs_unreachable_node(scope, parts, service)
+        };
         let state = match () {
             () if service.is_stopped() => State::Stopped,
-            () if workload.status().conditions().is_true("Failed") => State::Down,
+            () if has_failed() => {
+                if ready > 0 {
+                    State::Degraded
+                } else {
+                    State::Down
+                }
+            }
             () if wanted == 0 => State::Idle,
             () if ready >= wanted => State::Running,
-            () if !has_failed && !needs_unreachable_node(scope, parts, service) => State::Starting,
-            () if ready > 0 => State::Degraded,
-            () => State::Down,
+            () => State::Starting,
         };
         let mut nodes = BTreeSet::from_iter(service.pods.iter().filter_map(|pod| pod.node.clone()));
         // A pod that was replaced stays listed until its lost node returns.
-        if state == State::Running && service.pods.len() as u64 > ready {
+        if ready >= wanted && wanted > 0 && service.pods.len() as u64 > ready {
             nodes.retain(|node| disk::is_reachable(scope.snapshot, node));
         }
         Self {
@@ -295,7 +316,8 @@ pub(super) fn has_failed(pod: Pod<'_>) -> bool {
         Symptom::Unready => Exit::of(pod, container).is_some_and(|exit| !exit.predates_sandbox),
         _ => true,
     };
-    !pod.is_ready() && (PodSymptom::of(pod).is_some() || Symptom::all(pod).any(is_failing))
+    let is_fine = pod.is_ready() || one_shot::is_settled(pod) && PodSymptom::of(pod).is_none();
+    !is_fine && (PodSymptom::of(pod).is_some() || Symptom::all(pod).any(is_failing))
 }
 
 impl VolumeSummary {

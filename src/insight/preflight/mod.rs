@@ -152,12 +152,15 @@ fn describe(scope: &Scope<'_>, misfits: &Misfits) -> String {
 }
 
 /// Says in plain words what a node's `reason` means.
-fn predicate(reason: &Reason) -> String {
+pub(crate) fn predicate(reason: &Reason) -> String {
     match reason {
         Reason::Node(Misfit::Taint { key, .. }) => match key.strip_prefix("node.kubernetes.io/") {
             Some("disk-pressure") => "is short of disk space".into(),
             Some("memory-pressure") => "is short of memory".into(),
             Some("unreachable" | "not-ready") => "is not ready".into(),
+            Some("network-unavailable") => "has no free address for a container".into(),
+            Some("unschedulable") => "is cordoned".into(),
+            _ if key == keys::RETURNING => "has only just come back".into(),
             _ => format!("has the taint {key}"),
         },
         Reason::Node(Misfit::Unschedulable) => "is cordoned".into(),

@@ -4,11 +4,14 @@
 //! `storage`, `workloads`, `traffic`, `cluster`.
 
 pub(crate) mod advice;
+mod brief;
 mod cluster;
 mod edit;
 mod image_updates;
+pub mod left_behind;
 mod locks;
 mod notes;
+pub(crate) mod one_shot;
 mod other;
 mod other_writers;
 mod outage;
@@ -28,8 +31,9 @@ use skein_state::store::Entry;
 
 use crate::finding::{Finding, Report, Severity};
 
+pub use brief::{Topic, brief};
 pub use sources::is_of_source;
-pub(crate) use workloads::{failed_update, missing_data, open_question};
+pub(crate) use workloads::{failed_update, has_problem, missing_data, open_question};
 
 /// The cause of a pod that waits for the data of a host path.
 pub const HOST_PATH_EMPTY: &str = "HostPathEmpty";
@@ -61,7 +65,8 @@ pub fn explain(scope: &Scope<'_>, key: &Key) -> Option<Report> {
     let unseeded = scope.get(key).found().and_then(|entry| workloads::seeds::explain(scope, entry));
     let locks = scope.get(key).found().into_iter().flat_map(|entry| locks::explain(scope, entry));
     let writers = scope.get(key).found().into_iter().flat_map(|entry| other_writers::explain(scope, entry));
-    for found in locks.chain(writers).chain(unseeded).chain(storage::kept::explain(scope, key)) {
+    let left = scope.get(key).found().into_iter().flat_map(|entry| left_behind::explain(scope, entry));
+    for found in locks.chain(writers).chain(left).chain(unseeded).chain(storage::kept::explain(scope, key)) {
         findings.retain(|finding| *finding != found && !(finding.cause == "Healthy" && finding.object == found.object));
         findings.push(found);
     }
@@ -124,6 +129,7 @@ pub fn all_problems(scope: &Scope<'_>, namespace: Option<&str>) -> Vec<Finding> 
         image_updates::problems,
         locks::problems,
         other_writers::problems,
+        left_behind::problems,
         sources::problems,
         other::problems,
     ];
@@ -138,7 +144,9 @@ pub fn all_problems(scope: &Scope<'_>, namespace: Option<&str>) -> Vec<Finding> 
 /// Lists what notifications are about: all problems, and recent rollbacks that another update has followed.
 pub fn to_announce(scope: &Scope<'_>) -> Vec<Finding> {
     let mut findings = all_problems(scope, None);
-    findings.retain(|it| storage::kept::is_announced(it) && it.cause != sources::NOT_DEPLOYED);
+    // `down -v` and `up` is also the usual way to start afresh.
+    let is_quiet = |it: &Finding| [sources::NOT_DEPLOYED, left_behind::IN_TRASH].contains(&it.cause.as_str());
+    findings.retain(|it| storage::kept::is_announced(it) && !is_quiet(it));
     findings.extend(workloads::superseded_rollbacks(scope));
     findings.iter_mut().for_each(Finding::remove_logs);
     findings

@@ -227,8 +227,11 @@ fn failed_growth(scope: &Scope<'_>, claim: &Claim, binding: &VolumeBinding) -> O
         Some(Growth::Succeeded(at)) => event(scope.now.since(at + Duration::from_secs(1)))?,
         None => event(Duration::MAX)?,
     };
-    let summary =
-        format!("The file system of {} has not grown to {}.", text::name(key), Quantity::binary(claim.size()));
+    let size = match claim.is_size_enforced(scope.snapshot) {
+        true => Quantity::binary(claim.size()).to_string(),
+        false => "the size of its disk".into(),
+    };
+    let summary = format!("The file system of {} has not grown to {size}.", text::name(key));
     Some(Finding::warning("VolumeResizeFailed", key, summary).evidence(failure))
 }
 

@@ -11,7 +11,7 @@ use skein_state::storage::kept_directories::{self, Origin};
 use crate::finding::{Finding, ObjectRef};
 
 /// The cause for the data that a rollback replaced.
-const ROLLBACK_DATA_KEPT: &str = "RollbackDataKept";
+pub const ROLLBACK_DATA_KEPT: &str = "RollbackDataKept";
 /// The cause for all other kept data.
 const DATA_KEPT: &str = "DataKept";
 /// The cause for the directories that do not fit into a node's report.

@@ -50,6 +50,12 @@ pub fn problems(scope: &Scope<'_>, namespace: Option<&str>) -> Vec<Finding> {
     listed.map(|((key, _), affected)| finding(key, affected)).collect()
 }
 
+/// Returns whether one of `pods` has a problem, be it that of a claim.
+pub fn has_problem(scope: &Scope<'_>, pods: &[&Arc<Entry>]) -> bool {
+    let mut examiner = Examiner { scope, detailed: 0, examined: 0, known: BTreeMap::new() };
+    examiner.run(pods, None).values().any(|it| it.cause.severity == Severity::Problem)
+}
+
 fn finding(key: &Key, Affected { cause, pods }: Affected<'_>) -> Finding {
     if *key.kind == POD {
         return cause.of_pod(key);

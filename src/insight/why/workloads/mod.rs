@@ -16,21 +16,25 @@ mod scan;
 pub(super) mod seeds;
 
 use std::collections::BTreeSet;
+use std::sync::Arc;
 
 use skein_app::Scope;
-use skein_object::Kind;
 use skein_object::kinds::{
     CRON_JOB, DAEMON_SET, DEPLOYMENT, HORIZONTAL_POD_AUTOSCALER, JOB, NODE, POD, REPLICA_SET, REPLICATION_CONTROLLER,
     STATEFUL_SET,
 };
+use skein_object::{Kind, keys};
+use skein_state::storage::disk;
 use skein_state::store::Entry;
+use skein_update_policy::rollback::UNDECIDED;
 
 use crate::finding::{Finding, Severity};
 pub(super) use cause::{ask, kubectl, some_of};
 pub(super) use groups::of_workload as pods_of;
+pub(super) use pod::{SCHEDULER_PREFIX, distance, is_witness, request};
 pub(super) use refusal::cite;
-pub(super) use rollbacks::superseded_rollbacks;
 pub use rollbacks::{failed_update, open_question};
+pub(super) use rollbacks::{point_to_kept_data, superseded_rollbacks};
 pub use scan::is_ready;
 
 /// The kinds that run or scale pods.
@@ -78,6 +82,29 @@ pub fn pod_cause(scope: &Scope<'_>, pod: &Entry) -> Option<Finding> {
         return None;
     }
     Some(pod::diagnose(scope, pod, false)?.of_pod(&pod.key))
+}
+
+/// Returns whether the list of problems has one that keeps a workload from its work, so that `apps` can agree with it.
+///
+/// If the workload `is_served`, the pods that it has replaced do not count.
+pub fn has_problem(scope: &Scope<'_>, workload: &Arc<Entry>, is_served: bool) -> bool {
+    if is_finished_run(workload) {
+        return false;
+    }
+    let mut pods = if *workload.key.kind == POD { vec![workload] } else { scope.pods_of(workload) };
+    let is_lost = |pod: &Entry| pod.node.as_ref().is_some_and(|node| !disk::is_reachable(scope.snapshot, node));
+    // Reading the Node is slow, and a ready pod is rarely examined anyway.
+    let is_replaced = |pod: &Entry| pod.terminating || !is_ready(pod) && is_lost(pod);
+    pods.retain(|pod| !(is_served && is_replaced(pod)));
+    // `apps` shows an open question beside the state.
+    let counts = |it: &Finding| it.severity == Severity::Problem && !(is_served && it.cause == UNDECIDED);
+    groups::has_problem(scope, &pods)
+        || WORKLOADS.contains(&workload.key.kind) && obstacles(scope, workload).iter().any(counts)
+}
+
+/// Returns whether an object is the pod of a `compose run` that has ended. Its user has seen the outcome.
+pub(super) fn is_finished_run(entry: &Entry) -> bool {
+    *entry.key.kind == POD && entry.is_finished() && entry.labels.contains_key(keys::COMPOSE_RUN)
 }
 
 /// Lists this area's problems, with one finding for each workload and cause.

@@ -71,7 +71,7 @@ pub fn open_question(scope: &Scope<'_>, entry: &Entry, record: &Record) -> Optio
 /// Returns the failure of a workload's last update, unless the user took it back or a good commit has followed.
 pub fn failed_update(scope: &Scope<'_>, entry: &Entry, record: &Record) -> Option<Finding> {
     let failure = record.outcome().filter(|it| !it.is_manual && !is_repaired(scope, entry, it))?;
-    // Unlike in `why`, it does not fade after a day: Helm goes on calling the failed revision deployed.
+    // Unlike a notification, it does not fade after a day: Helm goes on calling the failed revision deployed.
     let mut finding = Finding { severity: Severity::Warning, ..outcome(scope, &entry.key, failure) };
     finding.remove_logs();
     Some(finding.command(ask(&entry.key)))
@@ -155,8 +155,7 @@ fn outcome(scope: &Scope<'_>, key: &Key, failure: &Failure) -> Finding {
         finding
             .evidence
             .push(format!("What the newer version wrote{since} was set aside in {}.", failure.kept.join(", ")));
-        let namespace = text::quote(&key.namespace);
-        finding.evidence.push(format!("While it is there, `agent why -n {namespace}` says how to copy from it."));
+        finding.evidence.push(kept_data_hint(&key.namespace, ""));
         if !failure.uncovered.is_empty() {
             finding.evidence.push(format!("Not restored: {}.", failure.uncovered.join(", ")));
         }
@@ -171,6 +170,21 @@ fn outcome(scope: &Scope<'_>, key: &Key, failure: &Failure) -> Finding {
         (finding.severity, finding.command) = (Severity::Info, None);
     }
     finding.since(Some(at))
+}
+
+fn kept_data_hint(namespace: &str, flags: &str) -> String {
+    format!("While it is there, `agent why{flags} -n {}` says how to copy from it.", text::quote(namespace))
+}
+
+/// Corrects the advice of rollbacks for the short list, which leaves out their kept data.
+pub fn point_to_kept_data(findings: &mut [Finding]) {
+    for finding in findings.iter_mut().filter(|it| [ROLLED_BACK, ROLLBACK_FAILED].contains(&it.cause.as_str())) {
+        let namespace = &finding.object.namespace;
+        let hint = kept_data_hint(namespace, "");
+        for line in finding.evidence.iter_mut().filter(|it| **it == hint) {
+            *line = kept_data_hint(namespace, " --all");
+        }
+    }
 }
 
 fn retry(key: &Key) -> String {

@@ -6,13 +6,14 @@ use skein_app::{Owner, Scope};
 use skein_base::order::Order as _;
 use skein_object::kinds::{DAEMON_SET, DEPLOYMENT, POD, REPLICA_SET, STATEFUL_SET};
 use skein_object::text;
-use skein_object::typed::{Workload, WorkloadSpec};
+use skein_object::typed::{Pod, Workload, WorkloadSpec};
 use skein_state::store::Entry;
 
 use super::cause::kubectl;
 use super::refusal::{self, cite};
 use super::{events, groups, owners, pod, rollbacks, scan};
 use crate::finding::{Finding, Severity};
+use crate::why::one_shot;
 
 /// The cause of a rollout that has timed out. It is a symptom, so any other cause comes first.
 pub const DEADLINE_EXCEEDED: &str = "ProgressDeadlineExceeded";
@@ -188,12 +189,23 @@ impl<'a> Rollout<'a> {
         Workload::of(&self.object).condition(skein_update_policy::rollback::STALLED).is_some()
     }
 
+    /// Returns whether each pod has finished its work or is ready. The controller waits for them all the same.
+    fn has_settled(&self) -> bool {
+        let mut pods = owners::pods(self.scope, self.entry);
+        pods.retain(|pod| !pod.terminating && !pod.is_finished());
+        let has_all = !pods.is_empty() && pods.len() as u64 >= self.wanted;
+        has_all && pods.iter().all(|pod| one_shot::is_settled(Pod::of(&pod.value())))
+    }
+
     fn timed_out(&self) -> Option<Finding> {
         if self.is_stalled() {
             return None;
         }
         let condition =
             Workload::of(&self.object).condition("Progressing").filter(|it| it.reason() == DEADLINE_EXCEEDED)?;
+        if self.has_settled() {
+            return None;
+        }
         let (key, seconds) = (&self.entry.key, self.spec().progress_deadline_seconds().unwrap_or(0));
         let summary = format!("The rollout of {} has made no progress within its deadline of {seconds} s.", self.name);
         let command = self.undo().filter(|_| self.is_rolling()).unwrap_or_else(|| kubectl("describe", key));
@@ -235,6 +247,10 @@ impl<'a> Rollout<'a> {
         }
         if self.is_observed() && ready >= wanted && !self.is_rolling() {
             return Finding::info("Healthy", key, format!("{name} is healthy, with {ready} of {wanted} pods ready."));
+        }
+        if self.is_observed() && self.has_settled() {
+            let summary = format!("{name} is healthy: each of its containers has finished its work or is ready.");
+            return Finding::info("Healthy", key, summary);
         }
         if ready < wanted && !self.scope.may_list(&POD, Some(&key.namespace)) {
             let summary = format!("{name} has {ready} of {wanted} pods ready, and you may not list pods to see why.");

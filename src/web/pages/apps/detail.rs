@@ -7,8 +7,8 @@ use maud::{Markup, Render as _, html};
 
 use skein_app::Source;
 use skein_git_policy::summary::{SourceSummary, of_app};
+use skein_insight::Severity;
 use skein_insight::apps::{Answer, Safety, Summary, VolumeSummary};
-use skein_insight::{Severity, why};
 use skein_object::Key;
 use skein_object::kinds::PERSISTENT_VOLUME_CLAIM;
 
@@ -74,7 +74,7 @@ pub async fn page(context: &Context<'_>, namespace: &str, name: &str, tab: &[&st
 }
 
 fn overview(context: &Context<'_>, summary: &Summary, sources: &[SourceSummary]) -> Markup {
-    let mut problems = context.viewer.with_scope(|scope| why::of_app(scope, &summary.app)).folded().findings;
+    let mut problems = context.viewer.problems_of(&summary.app).findings;
     problems.retain(|finding| finding.severity != Severity::Info);
     problems.truncate(MAX_FINDINGS);
     let answers = summary.safety.iter().flat_map(Safety::answers);

@@ -82,7 +82,9 @@ async fn a_workload_leads_only_to_the_apps_that_the_user_may_see() {
 #[tokio::test]
 async fn a_pod_on_an_unreachable_node_is_not_starting() {
     let (cluster, mut pod) = (Cluster::new(), pod());
-    pod["status"]["conditions"][0]["status"] = "False".into();
+    // A pod that takes too long to start is down too.
+    let scheduled = json!({"type": "PodScheduled", "status": "True", "lastTransitionTime": "2999-01-01T00:00:00Z"});
+    pod["status"]["conditions"] = json!([{"type": "Ready", "status": "False"}, scheduled]);
     cluster.add(&kinds::POD, "shop/web", pod);
     let state =
         || cluster.admin().with_scope(|scope| apps::summarize(scope, &skein_app::list(scope), None)).apps[0].state;

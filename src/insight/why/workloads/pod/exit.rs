@@ -9,8 +9,6 @@ use skein_app::symptoms::Exit;
 use skein_kubelet::action::ProbeKind;
 use skein_object::Quantity;
 use skein_object::cause::kubelet::{FAILED_POST_START_HOOK, ProbeResult, probe_name};
-use skein_object::container_options::{self};
-use skein_object::keys;
 use skein_object::kinds::CRON_JOB;
 use skein_object::text;
 use skein_object::typed::{self, Terminated};
@@ -20,6 +18,7 @@ use super::start::runtime_error;
 use super::subject::{Container, Pod, probe_action, probe_timing};
 use crate::finding::LAST_MESSAGE_PREFIX;
 use crate::finding::{LogRef, Severity};
+use crate::why::one_shot;
 use crate::why::workloads::cause::{BLOCKED, Cause, RESTARTED, RESTARTING, State, UNREADY, kubectl};
 use crate::why::workloads::events::Event;
 use crate::why::workloads::owners;
@@ -38,8 +37,11 @@ pub fn restarting(pod: &Pod<'_>, container: &Container<'_>) -> Option<Cause> {
         return None;
     }
     if has_ended && stays_exited(pod, container, exit) {
-        let cause = explain(pod, container, exit, UNREADY).evidence("Its option restart leaves it exited.");
-        return Some(cause.severity(if exit.exit_code() == Some(0) { Severity::Info } else { Severity::Problem }));
+        let cause = match exit.exit_code() {
+            Some(0) => finished(pod, container, exit),
+            _ => explain(pod, container, exit, UNREADY),
+        };
+        return Some(cause.evidence("Its option restart leaves it exited."));
     }
     if is_from_reboot(pod, container) && pod.spec().restart_policy() != "Never" {
         return None;
@@ -70,10 +72,13 @@ pub fn is_from_reboot(pod: &Pod<'_>, container: &Container<'_>) -> bool {
 
 /// Returns whether the container's option `restart` keeps it from being restarted after `exit`.
 fn stays_exited(pod: &Pod<'_>, container: &Container<'_>, exit: Terminated<'_>) -> bool {
-    let all =
-        container_options::parse(pod.metadata().annotation(keys::CONTAINERS).unwrap_or_default()).unwrap_or_default();
-    let max = all.iter().find(|(name, _)| name == container.name).and_then(|(_, options)| options.max_restarts());
+    let max = one_shot::max_restarts(typed::Pod::of(&pod.object), container.name);
     max.is_some_and(|max| exit.exit_code() == Some(0) || container.status.restart_count() >= u64::from(max))
+}
+
+fn finished(pod: &Pod<'_>, container: &Container<'_>, exit: Terminated<'_>) -> Cause {
+    let cause = Cause::new("ContainerCompletes", UNREADY, format!("{} has finished its work", container.title()));
+    with_log(cause.severity(Severity::Info).evidence(history(pod, container, exit)), pod, container)
 }
 
 /// Explains one exit of a container.

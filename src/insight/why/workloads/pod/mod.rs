@@ -21,7 +21,8 @@ use super::cause::{BLOCKED, Cause, PENDING, RESTARTED, RESTARTING, STARTING, UNR
 use super::scan;
 use crate::finding::{Finding, Severity};
 pub use exit::MAX_LOOP_PERIOD;
-pub use nodes::{selection, selects_any};
+pub use nodes::{request, selection, selects_any};
+pub use scheduling::{SCHEDULER_PREFIX, distance, is_witness};
 use subject::Pod;
 
 /// Explains a pod: what is wrong with it, if anything, and why it is on its node.

@@ -25,6 +25,8 @@ use crate::why::workloads::owners;
 const SCHEDULING_GRACE: Duration = Duration::from_secs(30);
 /// Time that gates, preemption and the provisioning of volumes may take.
 const WAITING_GRACE: Duration = Duration::from_secs(120);
+/// The start of the evidence that quotes the scheduler.
+pub const SCHEDULER_PREFIX: &str = "The scheduler says: ";
 /// The wording of a verdict about which nothing more is known.
 const NO_NODE: &str = "no node can take the pod";
 
@@ -49,7 +51,7 @@ pub fn explain(pod: &Pod<'_>, is_detailed: bool) -> Cause {
         claim_fault(pod, PENDING).unwrap_or_else(|| refused(pod, &reasons(pod), is_detailed))
     };
     // The remark on preemption repeats the reasons in other words.
-    cause.evidence(format!("The scheduler says: {}", legacy::without_preemption(message))).since(since)
+    cause.evidence(format!("{SCHEDULER_PREFIX}{}", legacy::without_preemption(message))).since(since)
 }
 
 /// Returns the fault of the first claim that the pod cannot use.
@@ -101,6 +103,16 @@ fn unexamined(pod: &Pod<'_>) -> Cause {
     Cause::new("NotScheduledYet", STARTING, "the scheduler has not chosen a node yet")
         .evidence("The scheduler runs on the cluster's leader, and normally takes less than a second.")
         .command(pod.describe())
+}
+
+/// Returns how far a node with this `reason` is from taking the pod.
+pub fn distance(reason: &Reason) -> u8 {
+    ranked(reason).0
+}
+
+/// Returns whether a node refuses a pod because it is a witness.
+pub fn is_witness(reason: &Reason) -> bool {
+    matches!(reason, Reason::Node(Misfit::Taint { key, .. }) if key == keys::WITNESS)
 }
 
 /// Ranks a reason in reverse order of the scheduler's filters, and gives its cause and wording. A node that fails only
@@ -194,8 +206,8 @@ fn shortage(pod: &Pod<'_>, resource: &str, is_detailed: bool) -> Cause {
 /// Tells cordons, taints and selectors apart. The scheduler checks the selector last, so its message also blames
 /// cordons and taints of nodes that the pod would not accept anyway.
 fn closed(pod: &Pod<'_>, reasons: &[Reason], blamed: &Misfit, by_reason: Cause) -> Cause {
-    let is_witness = |node: &Value| nodes::untolerated(pod, node).iter().any(|(key, _)| *key == keys::WITNESS);
-    let (witnesses, others): (Vec<_>, Vec<_>) = nodes::candidates(pod).into_iter().partition(|(_, it)| is_witness(it));
+    let only_votes = |node: &Value| nodes::untolerated(pod, node).iter().any(|(key, _)| *key == keys::WITNESS);
+    let (witnesses, others): (Vec<_>, Vec<_>) = nodes::candidates(pod).into_iter().partition(|(_, it)| only_votes(it));
     let only_witnesses = others.is_empty() && !witnesses.is_empty();
     let candidates = if only_witnesses { witnesses } else { others };
     let selection = nodes::selection(pod.spec());

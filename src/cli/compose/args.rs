@@ -94,7 +94,7 @@ pub enum Command {
     Pull(Pull),
     /// Build images on this machine's Docker and push them to the cluster
     Build(Build),
-    /// End the findings about other Docker containers that can write to the project's folders
+    /// End the findings of `agent why` about the project's data that is left behind, and about Docker's containers beside it
     Acknowledge,
     /// Print the certificate of the cluster's CA, which signs for the project's private host names
     Ca,

@@ -38,6 +38,7 @@ use self::args::{Command, Convert};
 use self::session::Session;
 
 pub use self::args::Args;
+pub use self::session::options_here;
 
 /// Runs a subcommand, and returns its exit code.
 pub fn run(args: &Args, settings_file: Option<PathBuf>) -> anyhow::Result<u8> {
@@ -93,7 +94,10 @@ async fn dispatch_by_name(session: &Session, command: &Command) -> anyhow::Resul
         Command::Cp(args) => cp::run(namespace, project, args).await?,
         Command::Ps(args) => ps::run(namespace, project, args).await?,
         Command::Logs(args) => logs::run(namespace, project, args, session.colour).await?,
-        Command::Acknowledge => adopt::guard::acknowledge(namespace).await?,
+        Command::Acknowledge => {
+            skein_deploy::compose::left_behind::acknowledge(namespace).await?;
+            adopt::guard::acknowledge(namespace).await?;
+        }
         Command::Ca => ca::run(namespace).await?,
         Command::Restart(args) => commands::run_restart(session, namespace, project, args).await?,
         Command::Stop(args) => commands::run_stop(namespace, project, args).await?,

@@ -72,8 +72,7 @@ impl Session {
 pub fn options(args: &ProjectArgs) -> anyhow::Result<Options> {
     let reads_stdin = args.file.iter().any(|file| file == Path::new("-"));
     let stdin = reads_stdin.then(|| read_bounded(&mut io::stdin(), MAX_STDIN_BYTES));
-    let mut options = Options {
-        working_dir: working_dir().context("failed to find the working directory")?,
+    Ok(Options {
         files: args.file.clone(),
         stdin: stdin.transpose().context("failed to read standard input")?,
         project_name: args.project_name.clone().filter(|name| !name.is_empty()),
@@ -81,8 +80,17 @@ pub fn options(args: &ProjectArgs) -> anyhow::Result<Options> {
         profiles: args.profile.clone(),
         env_files: args.env_file.clone(),
         all_resources: args.all_resources,
-        ..Options::default()
-    };
+        ..options_here()?
+    })
+}
+
+/// Returns the loader's options for the working directory and the environment of this process.
+///
+/// # Errors
+/// Fails if the working directory is unreadable.
+pub fn options_here() -> anyhow::Result<Options> {
+    let working_dir = working_dir().context("failed to find the working directory")?;
+    let mut options = Options { working_dir, ..Options::default() };
     for (name, value) in std::env::vars_os() {
         options.environment.insert(name.to_string_lossy().into(), value.to_string_lossy().into());
     }

@@ -1,5 +1,7 @@
 //! What an `up` gives up, and the deleted data beside which it starts.
 
+use std::collections::BTreeMap;
+
 use serde_json::Value;
 
 use skein_app::loss::Loss;
@@ -113,6 +115,15 @@ pub(super) fn find(run: &Run<'_>, wanted: &Wanted<'_>, changes: &Changes<'_>, or
     stakes
 }
 
+/// Lists the claims whose data `plan` leaves behind, each with the clause that says so.
+pub(super) fn abandoned(run: &Run<'_>, wanted: &Wanted<'_>, plan: &Plan<'_>) -> BTreeMap<String, String> {
+    let mut claims = BTreeMap::new();
+    for (clause, claim) in super::data::losses(&run.survey, &outcome(run, wanted, plan)) {
+        claims.extend(claim.map(|claim| (claim, clause)));
+    }
+    claims
+}
+
 /// Lists the new mounts of old copies, which come after the stakes of [`find`].
 ///
 /// # Errors
@@ -149,17 +160,18 @@ fn outcome<'a>(run: &'a Run<'_>, wanted: &Wanted<'_>, plan: &Plan<'a>) -> Outcom
     }
 }
 
-/// Warns if a volume that `plan` starts has deleted data in the trash.
-pub(super) async fn warn_of_deleted(run: &Run<'_>, plan: &Plan<'_>) {
+/// Warns if a volume that `plan` starts has deleted data in the trash. Returns the names of such claims.
+pub(super) async fn warn_of_deleted(run: &Run<'_>, plan: &Plan<'_>) -> Vec<String> {
     let created = Vec::from_iter(plan.steps.iter().filter(|it| it.existing.is_none()).map(|it| it.wanted));
     // An adoption brings Docker's data, which is newer than the copies that an `eject` has left in the trash.
     if run.flags.adopt || !created.iter().any(|it| objects::kind(it) == CLAIM.1 || objects::is_workload(it)) {
-        return;
+        return Vec::new();
     }
     // The data is safe either way, so a failure must not stop the project from starting.
-    let Ok(Some(found)) = trash::report(run.namespace.client, &run.namespace.name).await else { return };
+    let Ok(Some(found)) = trash::report(run.namespace.client, &run.namespace.name).await else { return Vec::new() };
     let is_new = |left: &Left| is_replaced(left, &run.survey.contents, &created);
     trash::warning(&found, &run.namespace.project, &is_new).iter().for_each(|it| report::warn(it));
+    found.left.iter().filter(|it| it.is_in_trash && is_new(it)).map(|it| it.claim.clone()).collect()
 }
 
 /// Whether one of the `created` objects brings a new claim in the place of `left`.

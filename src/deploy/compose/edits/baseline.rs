@@ -119,6 +119,12 @@ impl Baseline {
 }
 
 impl Version {
+    /// Whether the file at `path` was edited after this version. Only such a file is read.
+    pub fn differs_from(&self, path: &Path) -> bool {
+        let is_touched = fs::metadata(path).is_ok_and(|it| it.is_file() && it.ctime() > self.changed);
+        is_touched && path.canonicalize().and_then(|it| Self::read(&it)).is_ok_and(|now| now.digest != self.digest)
+    }
+
     fn read(path: &Path) -> io::Result<Self> {
         let (dir, name) = path.parent().zip(path.file_name()).ok_or(io::ErrorKind::InvalidInput)?;
         let digest = files::of_file(&safe_fs::open_root(dir)?, Path::new(name))?.ok_or(io::ErrorKind::NotFound)?;

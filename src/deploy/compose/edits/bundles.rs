@@ -57,10 +57,7 @@ pub fn changed_services(steps: &[Step<'_>]) -> Vec<String> {
 
 /// Gives `object` the present contents of its files, if it stands for some.
 pub async fn send(namespace: &Namespace<'_>, folder: &Folder<'_>, object: &Value) -> anyhow::Result<()> {
-    let section = if objects::kind(object) == "Secret" { "secrets" } else { "configs" };
-    let is_its =
-        |it: &&FileSource| it.object == objects::name(object) && it.entry.as_ref().is_none_or(|it| it.0 == section);
-    let Some(source) = folder.sources.iter().find(is_its) else { return Ok(()) };
+    let Some(source) = source_of(folder.sources, object) else { return Ok(()) };
     let shown = shown_path(folder.project, &source.path);
     let stored = contents(object);
     let mut local = match source.read(&Disk) {
@@ -89,6 +86,18 @@ pub async fn send(namespace: &Namespace<'_>, folder: &Folder<'_>, object: &Value
         report::progress(&format!("{shown} sent"));
     }
     Ok(())
+}
+
+/// Returns the path that `object` stands for, if that has been edited since it was sent.
+pub fn edited<'a>(sources: &'a [FileSource], object: &Value) -> Option<&'a Path> {
+    let source = source_of(sources, object)?;
+    let differs = source.read(&Disk).is_ok_and(|local| local != contents(object));
+    (differs && !is_older(&source.path, object)).then_some(source.path.as_path())
+}
+
+fn source_of<'a>(sources: &'a [FileSource], object: &Value) -> Option<&'a FileSource> {
+    let section = if objects::kind(object) == "Secret" { "secrets" } else { "configs" };
+    sources.iter().find(|it| it.object == objects::name(object) && it.entry.as_ref().is_none_or(|it| it.0 == section))
 }
 
 /// Whether nothing at `path` was edited after the last write of `object`, as in an older checkout.

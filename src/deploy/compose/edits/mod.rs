@@ -11,6 +11,7 @@ mod database;
 mod merge;
 mod remote;
 pub mod restart;
+pub mod unsent;
 
 use std::collections::BTreeSet;
 use std::fs;

@@ -65,7 +65,7 @@ pub async fn send(
 }
 
 /// Returns the reason why the folder of `project` may not be the one that the app's files come from.
-fn obstacle(deployed: &Remembered, project: &Project, is_by_name: bool) -> Option<&'static str> {
+pub(super) fn obstacle(deployed: &Remembered, project: &Project, is_by_name: bool) -> Option<&'static str> {
     let is_here = |(name, text): &(String, String)| {
         let path = project.dir.join(name);
         path.is_file() && std::fs::read(path).is_ok_and(|bytes| bytes == text.as_bytes())

@@ -10,13 +10,15 @@ use hyper::Method;
 use serde_json::Value;
 
 use skein_client::Client;
+use skein_config::Settings;
 use skein_insight::apps::{Answer, Listing, Safety, ServiceSummary, Summary, VolumeSummary};
 use skein_object::text::printable;
+use skein_runtime::docker::local::LocalDocker;
 
 use super::connection::ConnectionArgs;
-use super::findings;
 use super::status::Format;
 use super::what_if::table;
+use super::{brief, docker_projects, findings};
 
 /// Timeout for the answer, which exceeds the server's for the queue and the simulations.
 const ANSWER_TIMEOUT: Duration = Duration::from_secs(60);
@@ -38,17 +40,33 @@ pub struct Args {
 
 /// Asks the API server, and prints its answer.
 pub fn run(args: &Args, settings_file: Option<PathBuf>) -> anyhow::Result<()> {
-    let client = args.connection.client(settings_file)?;
+    let client = args.connection.client(settings_file.clone())?;
     let [name, namespace] = [&args.app, &args.namespace].map(|it| it.as_deref().unwrap_or_default());
     let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build()?;
     let listing = runtime.block_on(fetch(&client, &[("name", name), ("namespace", namespace)]))?;
-    let text = match (args.output, listing.apps.as_slice()) {
+    let mut text = match (args.output, listing.apps.as_slice()) {
         (Format::Json, _) => serde_json::to_string_pretty(&listing)? + "\n",
         (Format::Text, []) => "No apps. `agent compose up -d` deploys the project in this directory.\n".into(),
         (Format::Text, [app]) if args.app.is_some() => details(app) + &super::sync::origin(&client, &app.app),
         (Format::Text, all) => Vec::from_iter(all.iter().map(|app| paragraph(app, false))).join("\n"),
     };
+    if args.output == Format::Text && brief::is_wanted() {
+        let mut paragraphs = vec![runtime.block_on(brief::pointer(&client, name, namespace))];
+        if name.is_empty() && namespace.is_empty() {
+            paragraphs.push(runtime.block_on(of_docker(&listing, settings_file)));
+        }
+        text.extend(paragraphs.iter().filter(|it| !it.is_empty()).map(|it| format!("\n{it}")));
+    }
     Ok(findings::print(&text)?)
+}
+
+/// Describes the projects of this machine's Docker that the cluster lacks.
+async fn of_docker(listing: &Listing, settings_file: Option<PathBuf>) -> String {
+    // Only root may be able to read a node's settings, and a laptop has none.
+    let settings = Settings::read(&settings_file.unwrap_or_else(|| skein_config::FILE.into())).unwrap_or_default();
+    let docker = LocalDocker::find(settings.docker.map(skein_config::socket_path).as_deref());
+    let known = Vec::from_iter(listing.apps.iter().map(|it| it.app.name.as_str()));
+    docker_projects::paragraph(&docker, &known).await
 }
 
 /// Reads the apps that the `parameters` `name` and `namespace` select. `safety=false` leaves out the three answers.

@@ -82,7 +82,7 @@ impl Entry {
 
     /// Returns whether the object's JSON contains `text`, which is much cheaper to find out than parsing it.
     pub fn mentions(&self, text: &str) -> bool {
-        str::from_utf8(&self.json.get()).is_ok_and(|json| json.contains(text))
+        memchr::memmem::find(&self.json.get(), text.as_bytes()).is_some()
     }
 
     /// Returns whether a pod has terminated for good, and no longer uses resources.

@@ -97,7 +97,8 @@ pub fn containing(scope: &Scope<'_>, name: &str, namespace: Option<&str>) -> Vec
     found
 }
 
-fn of_namespace(scope: &Scope<'_>, namespace: &str) -> Vec<App> {
+/// Lists the apps of one namespace, if the user may list its pods.
+pub fn of_namespace(scope: &Scope<'_>, namespace: &str) -> Vec<App> {
     if !scope.may_list(&kinds::POD, Some(namespace)) {
         return Vec::new();
     }

@@ -15,6 +15,7 @@ pub mod project;
 pub mod published;
 pub mod quorum;
 pub mod sources;
+pub mod space;
 pub mod symptoms;
 pub mod template;
 pub mod unidentified_image;
@@ -31,7 +32,7 @@ mod saved;
 mod scope;
 
 pub use action::Action;
-pub use app::{App, Source, UnknownApp, containing, find, list, pods_of, release_name, release_of};
+pub use app::{App, Source, UnknownApp, containing, find, list, of_namespace, pods_of, release_name, release_of};
 pub use lifecycle::{resume_patch, stop_patch};
 pub use names::{join_names, service_name, service_name_of, volume_name, volume_name_of};
 pub use owner::{Owner, Resource};

@@ -9,6 +9,7 @@ mod operations;
 mod replica;
 mod running;
 mod self_managed;
+mod space;
 mod summary;
 mod survival;
 mod undo;
@@ -18,6 +19,7 @@ mod unidentified;
 mod tests;
 
 pub use answer::Answer;
+pub use space::{AppSpace, holds_volumes};
 pub use summary::{Listing, Safety, ServiceSummary, State, Summary, VolumeSummary, summarize};
 pub use survival::Survival;
 

@@ -3,6 +3,7 @@
 use std::path::Path;
 
 use skein_app::kept::{Form, Inventory, Kept, names, reported};
+use skein_app::space::{Gap, Piece, Role, Space};
 use skein_app::{release_name, volume_name_of};
 use skein_backup_policy::trash::ClaimRecord;
 use skein_base::time::Wall;
@@ -39,6 +40,14 @@ impl Survey {
         }
         survey.inventory.sort();
         survey
+    }
+
+    /// Returns the items as pieces of disk space.
+    pub fn space(&self) -> Space {
+        let mut space = Space::default();
+        space.pieces.extend(self.items.iter().filter_map(|(node, item)| item.piece(node)));
+        space.gaps.extend(self.inventory.silent.iter().map(|node| (node.clone(), Gap::Silent)));
+        space
     }
 
     /// Returns the claim of a piece, as its node has recorded it.
@@ -95,6 +104,29 @@ impl Item {
         })
     }
 
+    /// Describes the space that the item takes on `node`, unless another item includes that.
+    fn piece(&self, node: &str) -> Option<Piece> {
+        let role = match self.state {
+            State::Checkpoint => Role::Checkpoint,
+            State::Live if self.synced.is_some() => Role::Replica,
+            State::Live if !self.claim.is_replaced() => Role::Volume,
+            // These are files inside a volume.
+            State::Unsearched => return None,
+            State::Replaced if !self.name.starts_with('/') => return None,
+            State::Live | State::Deleting | State::Deleted | State::Kept | State::Replaced | State::Retained => {
+                Role::Kept
+            }
+        };
+        Some(Piece {
+            node: node.to_owned(),
+            namespace: self.claim.namespace.clone(),
+            release: self.release(),
+            claim: self.claim.name.clone(),
+            role,
+            bytes: self.bytes,
+        })
+    }
+
     /// Returns the name that its claim has in its Compose file, or else the claim's own.
     pub fn title(&self) -> String {
         volume_name_of(Metadata::of_object(&self.claim.manifest(&self.claim.namespace, &self.claim.name)))
@@ -144,5 +176,9 @@ mod tests {
             let kept = survey.inventory.all.iter().find(|kept| kept.name == name);
             assert_eq!(kept.map(|it| format!("{} {}", it.form.word(), it.title)).unwrap_or_default(), expected);
         }
+        // The overwritten file is a part of its volume.
+        let roles = Vec::from_iter(survey.space().pieces.iter().map(|it| it.role));
+        let count = |role| roles.iter().filter(|it| **it == role).count();
+        assert_eq!([Role::Volume, Role::Checkpoint, Role::Kept].map(count), [1, 2, 10]);
     }
 }

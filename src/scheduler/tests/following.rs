@@ -6,7 +6,7 @@ use skein_object::keys;
 use skein_state::storage::disk::StorageNode;
 use skein_state::storage::pins::{Group, Pin};
 use skein_state::storage::{Claim, VolumeBinding, VolumeKind};
-use skein_state::store::{Change, UNREACHABLE};
+use skein_state::store::{Change, UNREACHABLE, visits};
 
 use super::*;
 
@@ -110,6 +110,35 @@ fn each_rule_of_the_scheduler_holds_a_failover_back() {
         cluster.bound("other", "n2", other);
         assert_eq!(cluster.obstacle("n2"), Some(reason));
     }
+}
+
+#[test]
+fn a_pod_on_another_node_repels_from_its_whole_zone() {
+    let mut cluster = Cluster::with_data();
+    cluster.deployment("db", db(json!({})));
+    for node in ["n2", "n3"] {
+        cluster.edit_node(node, |it| it["metadata"]["labels"]["zone"] = "a".into());
+    }
+    cluster.bound("other", "n3", with_term("podAntiAffinity", "db", "zone"));
+    assert_eq!(cluster.obstacle("n2"), Some(Reason::ExistingAntiAffinity));
+    cluster.taint("n3", UNREACHABLE);
+    assert_eq!(cluster.obstacle("n2"), None);
+}
+
+#[test]
+fn pods_on_other_nodes_add_no_cost() {
+    let cost = |pods: usize| {
+        let mut cluster = Cluster::with_data();
+        cluster.deployment("db", db(json!({})));
+        for index in 0..pods {
+            cluster.bound(&format!("other-{index}"), "n1", labelled("other"));
+        }
+        let before = visits();
+        assert_eq!(cluster.obstacle("n2"), None);
+        visits() - before
+    };
+    let [few, many] = [1, 50].map(cost);
+    assert!(many < few + 10, "{few} entries beside one pod, {many} beside 50");
 }
 
 #[test]

@@ -6,10 +6,15 @@
 pub mod convert;
 pub mod deleted;
 pub mod diagnostic;
+pub mod edit;
 pub mod files;
+pub mod folder;
+#[cfg(test)]
+mod folder_tests;
 pub mod load;
 pub mod model;
 pub mod project;
+pub mod recording;
 pub mod remembered;
 pub mod undeleted;
 

@@ -36,6 +36,23 @@ pub struct Project {
     pub relative_binds: BTreeSet<PathBuf>,
     /// The loader's warnings.
     pub warnings: Vec<Warning>,
+    /// The files and variables that the loader has read.
+    pub inputs: Inputs,
+}
+
+/// The files and the variables that a load has read.
+#[derive(Clone, Debug, Default)]
+pub struct Inputs {
+    /// The Compose files that are included or extended.
+    pub documents: BTreeSet<PathBuf>,
+    /// The variables that were looked up, set or not. A reference within a file of variables does not count.
+    pub variables: BTreeSet<String>,
+    /// The project's files of variables in order, each with the values that it gives.
+    pub variable_files: Vec<(PathBuf, BTreeMap<String, String>)>,
+    /// The same for the files of variables of an `include`.
+    pub included_files: Vec<(PathBuf, BTreeMap<String, String>)>,
+    /// The services' `env_file`s and `label_file`s.
+    pub env_files: BTreeSet<PathBuf>,
 }
 
 impl Project {

@@ -1,6 +1,6 @@
 //! The files that a project was last deployed from.
 //!
-//! They are in a Secret in its namespace, since a Compose file may have a password written out.
+//! They are in a Secret in its namespace, since variables are passwords, and a Compose file may have one written out.
 
 use std::collections::BTreeMap;
 
@@ -12,6 +12,8 @@ use serde_json::{Value, json};
 use skein_object::typed::Data;
 
 use crate::convert::names::{MANAGED_BY, MANAGER};
+use crate::edit::Edit;
+use crate::folder::Folder;
 
 /// The Secret's name.
 pub const NAME: &str = "files.compose.skein.dev";
@@ -22,15 +24,25 @@ const KEY: &str = "files.json";
 pub struct Remembered {
     /// The path and the text of each Compose file. No env file is among them.
     pub files: Vec<(String, String)>,
-    /// The variables. Their values are empty unless they come from the browser, and so exist nowhere else.
+    /// The variables. Their values are empty unless they come from the browser, or there is a [`Self::folder`].
     pub variables: BTreeMap<String, String>,
     /// The kind of value that each used variable had.
     #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
     pub supplies: BTreeMap<String, Supply>,
-    /// The reason why the first file and the variables alone would give another app, as a clause.
+    /// The reason why the first file and the variables alone would give another app, as a clause. A
+    /// [`Self::folder`] overcomes it.
     pub obstacle: Option<String>,
     /// The sender of the files.
     pub origin: Origin,
+    /// All else that the last `up` has read.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub folder: Option<Folder>,
+    /// Whether that `up` has tried to remember its folder in vain, so that another would not help.
+    #[serde(default, rename = "isUnrecordable", skip_serializing_if = "std::ops::Not::not")]
+    pub is_unrecordable: bool,
+    /// The changes in the browser since then.
+    #[serde(default, skip_serializing_if = "Edit::is_empty")]
+    pub edit: Edit,
 }
 
 /// The kinds of a variable's value, the weakest first.
@@ -62,6 +74,24 @@ pub fn read(secret: &Value) -> Option<Remembered> {
 }
 
 impl Remembered {
+    /// Returns the variables as the files see them, without those that only say where the folder is.
+    pub fn values(&self) -> BTreeMap<String, String> {
+        let inherited = self.folder.iter().flat_map(|it| &it.inherited);
+        let mut values = self.variables.clone();
+        for (name, value) in inherited.filter(|it| !["HOME", "PWD"].contains(&it.0.as_str())) {
+            values.insert(name.clone(), value.clone());
+        }
+        values
+    }
+
+    /// Removes a variable, wherever it came from.
+    pub fn remove_variable(&mut self, name: &str) {
+        self.variables.remove(name);
+        if let Some(folder) = &mut self.folder {
+            folder.inherited.remove(name);
+        }
+    }
+
     /// Returns the Secret. Its label has an earlier release, whose `up` would leave it stale, delete it.
     pub fn secret(&self, namespace: &str) -> Value {
         let metadata = json!({"name": NAME, "namespace": namespace, "labels": {MANAGED_BY: MANAGER}});

@@ -2,6 +2,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::{IpAddr, Ipv4Addr};
+use std::sync::Arc;
 
 use base64::Engine;
 use base64::engine::general_purpose::STANDARD;
@@ -14,6 +15,7 @@ use skein_object::typed::{Claim, Data, Object, Workload};
 
 use super::names::{SALT, digest};
 use super::network::Ipv6Ports;
+use super::storage::Replay;
 use super::value::{entries, text};
 
 /// The place where a project is to run. The default is a laptop that knows nothing about the cluster.
@@ -47,6 +49,8 @@ pub struct Target {
     pub is_preview: bool,
     /// Whether the files are those of a commit, whose job describes the claims of paths itself.
     pub is_from_git: bool,
+    /// The folder of an earlier `up`, if the caller cannot see it.
+    pub replay: Option<Arc<Replay>>,
     /// The values that the cluster can read from a Secret.
     pub secrecy: Secrecy,
     /// The secrecy that gives a workload a template which it has had, by name. It overrules `secret_variables` too.

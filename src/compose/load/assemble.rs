@@ -91,6 +91,7 @@ impl<'a, 'b> Assembler<'a, 'b> {
 
     fn read(&mut self, named_at: &Position, path: &Path) -> Result<Vec<Node>, Error> {
         let bytes = self.session.read(named_at, path)?;
+        self.session.inputs.documents.insert(path.to_owned());
         yaml::parse(self.session, &self.session.place(path), &bytes)
     }
 
@@ -237,6 +238,7 @@ impl<'a, 'b> Assembler<'a, 'b> {
                 for (name, node) in entries.iter_mut().filter(|(_, node)| node.is_null()) {
                     if let (Some(value), true) = (scope.variables.get(name), room.is_ok()) {
                         room = self.session.spend(&node.at, 0, value.len());
+                        self.session.inputs.variables.insert(name.clone());
                         node.data = Data::Text(value.clone());
                         node.substituted = Some(Variables::from([(name.clone(), value.clone())]).into());
                     }

@@ -84,9 +84,13 @@ pub fn add_variables(
     variables: &mut Variables,
 ) -> Result<(), Error> {
     let mut read = Variables::new();
+    // A variable is not used just because another one refers to it.
+    let used = std::mem::take(&mut session.inputs.variables);
     for path in paths {
-        dotenv::read(session, named_at, path, Syntax::Quoted, &[variables], &mut read)?;
+        let own = dotenv::read(session, named_at, path, Syntax::Quoted, &[variables], &mut read)?;
+        session.inputs.included_files.push((path.clone(), own));
     }
+    session.inputs.variables = used;
     for (name, value) in read {
         variables.entry(name).or_insert(value);
     }

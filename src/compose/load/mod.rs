@@ -20,6 +20,7 @@ mod syntax;
 #[cfg(test)]
 mod tests;
 pub mod units;
+pub mod variables;
 
 use std::path::Path;
 
@@ -49,6 +50,7 @@ pub fn load(options: &Options, files: &dyn Files) -> Result<Project, Error> {
         let hint = session.unset.get(&error.at).map(|name| format!("; the variable {name} is not set"));
         explain(Error::new(error.at, error.message + &hint.unwrap_or_default()), options, files)
     })?;
+    project.inputs = session.inputs;
     project.warnings = session.warnings;
     project.warnings.iter_mut().for_each(|warning| warning.message = printable(&warning.message));
     Ok(project)
@@ -73,9 +75,16 @@ pub fn has_file(options: &Options, files: &dyn Files) -> bool {
     !lookup::find(&mut Session::new(options, files)).is_ok_and(|found| found.files.is_empty())
 }
 
+/// Returns the text of a file that is in UTF-8, or has the mark of UTF-16.
+pub fn decode(bytes: Vec<u8>) -> Option<String> {
+    let other = |bytes: &[u8]| String::from_utf8(syntax::encoding::without_mark(bytes).into_owned()).ok();
+    String::from_utf8(bytes).map_or_else(|error| other(error.as_bytes()), Some)
+}
+
 /// Reads and merges the files.
 fn read(session: &mut Session<'_>) -> Result<Project, Error> {
     let mut found = lookup::find(session)?;
+    session.inputs.variable_files = std::mem::take(&mut session.inputs.included_files);
     let documents = parse(session, &found)?;
     let name = lookup::project_name(session, &found, &documents)?;
     found.variables.insert("COMPOSE_PROJECT_NAME".to_owned(), name.clone());

@@ -110,6 +110,7 @@ pub fn read_files(
             let syntax = if file.format() == "raw" { Syntax::Raw } else { Syntax::Quoted };
             if file.required() != Some(false) || session.is_file(&path) {
                 dotenv::read(session, &at, &path, syntax, scopes, &mut read)?;
+                session.inputs.env_files.insert(path);
             }
         }
         if list == "env_file" {

@@ -8,6 +8,7 @@ use super::node::{Data, Node};
 use super::options::Options;
 use crate::diagnostic::{Error, Position, Warning};
 use crate::files::{FileKind, Files};
+use crate::project::Inputs;
 
 /// The size of one Compose file or env file.
 pub const MAX_FILE_BYTES: usize = 8 << 20;
@@ -33,6 +34,8 @@ pub struct Session<'a> {
     pub warnings: Vec<Warning>,
     /// The lines that use a variable which is not set, each with its name.
     pub unset: BTreeMap<Position, String>,
+    /// The files and the variables that were read so far.
+    pub inputs: Inputs,
     files: &'a dyn Files,
     warned: BTreeSet<String>,
     values: usize,
@@ -47,6 +50,7 @@ impl<'a> Session<'a> {
             files,
             warnings: Vec::new(),
             unset: BTreeMap::new(),
+            inputs: Inputs::default(),
             warned: BTreeSet::new(),
             values: 0,
             bytes: 0,

@@ -12,6 +12,7 @@ use super::bundle::{Budget, Bundle, Stored, file_name};
 use super::claims::Claims;
 use super::host::{absolute, holds_data, is_relative, shown};
 use super::mount::{Mount, Source};
+use super::replay;
 use super::secrets::attach;
 use crate::convert::context::Context;
 use crate::convert::conversion::{Import, Origin};
@@ -148,7 +149,15 @@ fn classify(
 }
 
 fn is_local(cx: &Context<'_>, mount: &Mount<'_>) -> bool {
-    cx.target.local_node.is_some() && host_node(cx, mount.service) == cx.target.local_node
+    cx.target.local_node.is_some()
+        && host_node(cx, mount.service) == cx.target.local_node
+        && !is_beyond_replay(cx, mount)
+}
+
+/// Whether a replay mounts a part of the folder that `up` has not, and which therefore does not become a host path.
+fn is_beyond_replay(cx: &Context<'_>, mount: &Mount<'_>) -> bool {
+    let path = host_path(mount).filter(|path| cx.project.relative_binds.contains(*path));
+    cx.target.replay.as_ref().zip(path).is_some_and(|(replay, path)| !replay.has_mounted(path))
 }
 
 /// Returns the path that the mount has on its node, if an `up` on that node made it a host path.
@@ -218,7 +227,7 @@ fn small_files(cx: &Context<'_>, mount: &Mount<'_>, path: &Path, all: &[Mount<'_
             return Ok(None);
         }
     }
-    match Bundle::read(cx.files, path) {
+    match replay::read(cx.target, cx.files, path) {
         Ok(bundle) => Ok((bundle.is_text() || mount.read_only && !bundle.files.is_empty()).then_some(bundle)),
         Err(why) if matches!(why.kind(), io::ErrorKind::NotFound | io::ErrorKind::FileTooLarge) => Ok(None),
         Err(_) if matches!(kind, Ok(FileKind::Directory)) => Ok(None),
@@ -278,7 +287,8 @@ fn to_claim(
     }
     let is_first = !claims.0.contains_key(&name);
     let has_data = !matches!(cx.files.metadata(root), Err(why) if why.kind() == io::ErrorKind::NotFound);
-    if is_first && !cx.target.is_from_git && (is_new || !is_set(settings) && !is_protected(cx, root)) {
+    let is_command = !cx.target.is_from_git && cx.target.replay.is_none();
+    if is_first && is_command && (is_new || !is_set(settings) && !is_protected(cx, root)) {
         let start = match (is_new, has_data) {
             (true, true) => "which starts with a copy of it; `up` sends the files that you edit here",
             (true, false) => "which starts empty",
@@ -311,7 +321,9 @@ fn stay(cx: &mut Context<'_>, mount: &mut Mount<'_>, path: &Path, roots: &Roots)
         let node = host_node(cx, mount.service).unwrap_or_default();
         let message =
             format!("{shown:?} stays {earlier:?} on node {node}, where `up` first ran; changes here are not sent");
-        note(cx, mount.service, &mount.key, &message);
+        if cx.target.replay.is_none() {
+            note(cx, mount.service, &mount.key, &message);
+        }
         mount.source = Source::Host(earlier);
     } else if let Some(root) = roots.keys().find(|root| root.starts_with(path) || path.starts_with(root))
         && holds_data(path)

@@ -21,6 +21,7 @@ const MAX_BUNDLE_ENTRIES: usize = 256;
 const PRIVATE_SUFFIXES: [&str; 6] = [".env", ".key", ".p12", ".pem", ".pfx", "htpasswd"];
 
 /// One file, or the files of a directory.
+#[derive(Clone, Debug)]
 pub struct Bundle {
     /// The files.
     pub files: Vec<File>,
@@ -29,6 +30,7 @@ pub struct Bundle {
 }
 
 /// A file of a bundle.
+#[derive(Clone, Debug)]
 pub struct File {
     /// Its path in the bundle.
     pub path: String,

@@ -8,6 +8,7 @@ use serde_json::{Value, json};
 use super::bundle::{self, Budget, Bundle, MAX_BUNDLE_BYTES, Stored};
 use super::claims::object_name;
 use super::mount::{Mount, Source};
+use super::replay;
 use crate::convert::context::{Context, Service};
 use crate::convert::labels::{add_labels, finish};
 use crate::convert::names::is_subdomain;
@@ -141,7 +142,7 @@ fn read(cx: &Context<'_>, key: &str, spec: File<'_>) -> io::Result<Bundle> {
         io::Error::other(format!("it is larger than {limit} KiB or has too many files; mount it as a volume"))
     };
     if let Some(file) = spec.file() {
-        return Bundle::read(cx.files, &cx.project.dir.join(file)).map_err(|why| match why.kind() {
+        return replay::read(cx.target, cx.files, &cx.project.dir.join(file)).map_err(|why| match why.kind() {
             io::ErrorKind::FileTooLarge => too_large(),
             kind => io::Error::new(kind, format!("failed to read {file:?}: {why}")),
         });

@@ -1,5 +1,6 @@
 //! Reads `.env` and `env_file`. A message never repeats a line, since these files hold passwords.
 
+use std::ops::Range;
 use std::path::Path;
 
 use super::{encoding, template};
@@ -15,7 +16,7 @@ pub enum Syntax {
     Raw,
 }
 
-/// Adds the variables of the file at `path`, which is named at `named_at`, to `out`.
+/// Adds the variables of the file at `path`, which is named at `named_at`, to `out`, and returns them.
 /// Its values see `scopes` first and `out` last.
 pub fn read(
     session: &mut Session<'_>,
@@ -24,23 +25,45 @@ pub fn read(
     syntax: Syntax,
     scopes: &[&Variables],
     out: &mut Variables,
-) -> Result<(), Error> {
+) -> Result<Variables, Error> {
     let bytes = session.read(named_at, path)?;
     let text = String::from_utf8_lossy(&encoding::without_mark(&bytes)).into_owned();
     let text = if text.contains('\n') { text } else { text.replace('\r', "\n") };
     let mut cursor = Cursor { rest: &text, at: Position { line: 1, ..session.place(path) } };
+    let mut own = Variables::new();
     while cursor.skip_comments() {
         let at = cursor.at.clone();
         let (name, value) = if syntax == Syntax::Raw { cursor.raw_entry()? } else { cursor.entry()? };
         let value = match value {
-            Value::Inherited => template::lookup(scopes, name).map(str::to_owned),
+            Value::Inherited => {
+                session.inputs.variables.insert(name.to_owned());
+                template::lookup(scopes, name).map(str::to_owned)
+            }
             Value::Literal(text) => Some(text),
             Value::Template(text) => Some(template::substitute(session, &at, &text, &[scopes, &[out]].concat())?),
         };
         session.spend(&at, 1, value.as_ref().map_or(0, String::len))?;
-        out.extend(value.filter(|_| !name.is_empty()).map(|value| (name.to_owned(), value)));
+        if let Some(value) = value.filter(|_| !name.is_empty()) {
+            own.insert(name.to_owned(), value.clone());
+            out.insert(name.to_owned(), value);
+        }
     }
-    Ok(())
+    Ok(own)
+}
+
+/// Lists the entries of `text`, which starts `at` that place: each name with the bytes up to the end of its value.
+pub fn spans(text: &str, at: Position) -> Result<Vec<(&str, Range<usize>)>, Error> {
+    let mut cursor = Cursor { rest: text, at };
+    let mut all = Vec::new();
+    while cursor.skip_comments() {
+        let start = text.len() - cursor.rest.len();
+        let (name, _) = cursor.entry()?;
+        let written = &text[start..text.len() - cursor.rest.len()];
+        let is_quoted = written.split_once(['=', ':']).is_some_and(|it| it.1.trim_start().starts_with(['"', '\'']));
+        let entry = written.split_once(" #").filter(|_| !is_quoted).map_or(written, |it| it.0);
+        all.push((name, start..start + entry.trim_end().len()));
+    }
+    Ok(all)
 }
 
 enum Value {

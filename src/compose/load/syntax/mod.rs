@@ -1,7 +1,7 @@
 //! The small languages in a project's files: YAML, variables, env files, commands, ports and mounts.
 
 pub mod dotenv;
-mod encoding;
+pub mod encoding;
 mod repair;
 mod scalar;
 pub mod short;

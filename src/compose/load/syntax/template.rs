@@ -64,6 +64,7 @@ impl Writer<'_, '_> {
 
     fn variable(&mut self, name: &str) -> Result<(), Error> {
         let value = lookup(self.scopes, name);
+        self.session.inputs.variables.insert(name.to_owned());
         self.used.insert(name.to_owned(), value.unwrap_or_default().to_owned());
         let Some(value) = value else {
             self.session.unset.insert(self.at.clone(), name.to_owned());
@@ -88,6 +89,7 @@ impl Writer<'_, '_> {
             return Err(Error::new(self.at.clone(), message));
         };
         self.used.entry(name.to_owned()).or_default();
+        self.session.inputs.variables.insert(name.to_owned());
         let is_set = lookup(self.scopes, name).is_some_and(|value| !value.is_empty() || !tail.starts_with(':'));
         match (operation.as_bytes().first(), is_set) {
             (Some(b'+'), false) => {}

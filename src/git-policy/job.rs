@@ -9,6 +9,7 @@ use std::sync::Arc;
 use serde::{Deserialize, Serialize};
 
 use skein_app::loss::Loss;
+use skein_compose::remembered::Remembered;
 use skein_object::Key;
 use skein_state::store::{Entry, Snapshot};
 
@@ -89,6 +90,17 @@ pub struct Job {
     pub inventory: Vec<Item>,
     /// Whether [`Change::diff`] is filled.
     pub wants_diff: bool,
+    /// The edit of a project that has a folder. It takes the place of the tree.
+    pub revision: Option<Revision>,
+}
+
+/// An edit in the browser of a project that `up` has deployed.
+#[derive(Clone, Serialize, Deserialize)]
+pub struct Revision {
+    /// The project's record, with the edited files and without the removed variables.
+    pub remembered: Remembered,
+    /// The variables that were typed, as in a `.env` file.
+    pub variables: String,
 }
 
 impl Job {

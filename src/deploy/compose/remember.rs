@@ -1,18 +1,21 @@
 //! Writes and reads a project's [`Remembered`] files.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeMap;
+use std::path::Path;
 
 use serde_json::Value;
 
 use skein_app::loss::Loss;
-use skein_compose::convert::{Target, convert};
-use skein_compose::load::{Options, load};
+use skein_compose::convert::{Conversion, Sent, Target, convert};
+use skein_compose::files::FileKind;
+use skein_compose::folder::{self, Up};
+use skein_compose::load::{Options, decode, load};
 use skein_compose::remembered::{self, Origin, Remembered, Supply};
 use skein_compose::{Files, Project};
 use skein_object::typed::StringMap;
 
 use super::namespace::{Namespace, list_if_allowed};
-use super::source::Disk;
+use super::source::{self, Disk};
 use super::up::Run;
 use super::{objects, report};
 
@@ -21,6 +24,9 @@ const MAX_TEXT_BYTES: usize = 384 << 10;
 
 /// The name of the files from the browser in a [`Loss`].
 pub(super) const BROWSER_FILES: &str = "the file and the variables that were entered in the browser";
+
+/// The advice that goes with the loss of an edit.
+const SAVE: &str = "`agent compose save` writes the edit into the project's folder";
 
 skein_object::views! {
     /// A ResourceQuota.
@@ -60,19 +66,83 @@ pub async fn warn_if_from_source(namespace: &Namespace<'_>) {
     warn_of_source(namespace.client.find(&path).await.ok().flatten().as_slice());
 }
 
-/// Whether the remembered files come from the browser, and so may exist nowhere else.
+/// Whether the remembered files have an edit from the browser that may exist nowhere else.
 pub(super) fn is_from_browser(contents: &[Value]) -> bool {
-    find(contents).and_then(remembered::read).is_some_and(|it| it.origin == Origin::Browser)
+    find(contents).and_then(remembered::read).is_some_and(|it| it.has_unsaved_edit())
 }
 
 /// Returns the loss of such files.
 pub(super) fn loss() -> Loss {
-    Loss::permanent(BROWSER_FILES).note(format!("Only secret/{} has them.", remembered::NAME))
+    Loss::permanent(BROWSER_FILES).note(format!("Only secret/{} has them. {SAVE}.", remembered::NAME))
+}
+
+/// Names the files and the variables that were edited in the browser, and that the files of a run lack.
+pub(super) fn lacking(run: &Run<'_>) -> Option<String> {
+    let last = last(run).filter(|it| it.origin == Origin::Browser)?;
+    let project = &run.selection.project;
+    let names = last.lacking(project, &texts(project, &Disk).unwrap_or_default());
+    (!names.is_empty()).then(|| names.join(", "))
+}
+
+/// Returns the loss of the edit whose parts [`lacking`] has named.
+pub(super) fn loss_of_edit(names: &str) -> Loss {
+    Loss::permanent(format!("what was entered in the browser, which this folder lacks: {names}"))
+        .note(format!("{SAVE}."))
+}
+
+/// Warns that a `run` deploys what its service needs without the edit. The remembered files stay.
+pub(super) fn warn_of_edit(run: &Run<'_>) {
+    if let Some(names) = lacking(run) {
+        report::warn(&format!(
+            "this folder lacks what was entered in the browser ({names}), so this container and the services that it \
+             needs run without that. {SAVE}"
+        ));
+    }
+}
+
+fn last(run: &Run<'_>) -> Option<Remembered> {
+    find(&run.survey.contents).and_then(remembered::read)
 }
 
 /// Describes the files of a run, which were loaded with `options`.
 pub(super) fn describe(run: &Run<'_>, options: &Options, origin: Origin) -> Remembered {
-    let (project, files) = (&run.selection.project, texts(&run.selection.project, options).unwrap_or_default());
+    let mut plain = describe_plainly(run, options, origin);
+    match plain.origin {
+        Origin::Source(_) => {}
+        Origin::Browser => plain.note_edit(&last(run).unwrap_or_default()),
+        Origin::Cli if plain.files.is_empty() => plain.is_unrecordable = true,
+        Origin::Cli => {
+            let project = &run.selection.project;
+            let services = if run.flags.services.is_empty() { Vec::new() } else { source::service_names(project) };
+            let up = Up { project, loaded: &run.loaded, options, services, target: &run.target };
+            match folder::record(&plain, &up, &Disk) {
+                Ok(recorded) => return recorded,
+                Err(reason) => {
+                    plain.obstacle = plain.obstacle.is_some().then(|| reason.to_owned());
+                    plain.is_unrecordable = true;
+                }
+            }
+        }
+    }
+    plain
+}
+
+/// Completes the files that the browser has `revised`, which give `conversion`.
+pub(super) fn describe_revised(run: &Run<'_>, revised: &Remembered, conversion: &Conversion) -> Remembered {
+    let project = &run.selection.project;
+    let mut files = Remembered { supplies: supplies(project), ..revised.clone() };
+    if let Some((folder, replay)) = files.folder.as_mut().zip(run.target.replay.as_ref()) {
+        folder.note_sent(Sent::all(project, &run.target, &replay.files, &conversion.objects));
+    }
+    files.note_edit(&last(run).unwrap_or_default());
+    files
+}
+
+/// Describes the files without their folder.
+fn describe_plainly(run: &Run<'_>, options: &Options, origin: Origin) -> Remembered {
+    let project = &run.selection.project;
+    // A program such as envsubst may have filled in passwords.
+    let files = options.stdin.is_none().then(|| texts(project, &Disk)).flatten().unwrap_or_default();
     let used = project.substituted.values().flat_map(|it| it.keys());
     let mut variables = BTreeMap::from_iter(used.map(|name| (name.clone(), String::new())));
     if origin == Origin::Browser {
@@ -86,7 +156,8 @@ pub(super) fn describe(run: &Run<'_>, options: &Options, origin: Origin) -> Reme
         [(_, text)] => obstacle(project, text),
         _ => Some("it has several Compose files"),
     };
-    Remembered { obstacle: obstacle.map(str::to_owned), files, variables, supplies: supplies(project), origin }
+    let obstacle = obstacle.map(str::to_owned);
+    Remembered { obstacle, files, variables, supplies: supplies(project), origin, ..Remembered::default() }
 }
 
 /// Names the variables that lose their values, such as a password in an `.env` that is not in git.
@@ -119,21 +190,17 @@ fn supplies(project: &Project) -> BTreeMap<String, Supply> {
     all
 }
 
-/// Reads the Compose files again, also those that are included or extended.
-fn texts(project: &Project, options: &Options) -> Option<Vec<(String, String)>> {
-    // A program such as envsubst may have filled in passwords.
-    if options.stdin.is_some() {
-        return None;
-    }
-    let named = BTreeSet::from_iter(project.positions.values().map(|at| &*at.file));
-    let others = named.iter().map(|file| options.working_dir.join(file));
-    let others = others.filter(|path| !project.files.contains(path) && path.is_file());
-    let (mut texts, mut room) = (Vec::new(), MAX_TEXT_BYTES);
-    for path in project.files.iter().cloned().chain(others) {
+/// Reads the Compose files again, also those that are included or extended. Returns their names and texts.
+pub fn texts(project: &Project, disk: &dyn Files) -> Option<Vec<(String, String)>> {
+    let is_file = |path: &Path| disk.metadata(path).is_ok_and(|it| it.kind == FileKind::File);
+    let others = project.inputs.documents.iter().filter(|path| !project.files.contains(path) && is_file(path));
+    let mut texts = Vec::new();
+    let mut room = MAX_TEXT_BYTES;
+    for path in project.files.iter().chain(others) {
         // Opening a pipe again would block.
-        let text = String::from_utf8(path.is_file().then(|| Disk.read(&path, room))?.ok()?).ok()?;
-        room -= text.len();
-        texts.push((path.strip_prefix(&project.dir).unwrap_or(&path).display().to_string(), text));
+        let text = decode(is_file(path).then(|| disk.read(path, room))?.ok()?)?;
+        room = room.checked_sub(text.len())?;
+        texts.push((path.strip_prefix(&project.dir).unwrap_or(path).display().to_string(), text));
     }
     Some(texts)
 }

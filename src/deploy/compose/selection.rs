@@ -5,9 +5,9 @@
 
 use serde_json::Value;
 
-use skein_compose::Project;
 use skein_compose::convert::{self, Conversion, Target};
 use skein_compose::load::Options;
+use skein_compose::{Files, Project};
 
 use super::objects;
 use super::snapshot::Snapshot;
@@ -54,7 +54,13 @@ impl Selection {
     /// # Errors
     /// Fails if the project cannot run on the target.
     pub fn convert_all(&self, target: &Target) -> anyhow::Result<Conversion> {
-        convert::convert(&self.project, target, &Disk).map_err(|error| source::failure(&error))
+        let files: &dyn Files = match &target.replay {
+            Some(replay) => &replay.files,
+            None => &Disk,
+        };
+        let conversion = convert::convert(&self.project, target, files).map_err(|error| source::failure(&error))?;
+        crate::speech::learn(&conversion.objects);
+        Ok(conversion)
     }
 
     /// Converts the project, and keeps the objects that the selected services need.

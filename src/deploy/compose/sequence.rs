@@ -10,7 +10,7 @@ use serde_json::Value;
 use skein_app::loss::{Consent, Loss};
 use skein_compose::convert::Conversion;
 use skein_compose::load::Options;
-use skein_compose::remembered::Origin;
+use skein_compose::remembered::{Origin, Remembered};
 use skein_git_policy::defaults;
 
 use super::changes::{Changes, Wanted};
@@ -31,6 +31,8 @@ pub enum Subject<'a> {
         /// The options with which they were loaded.
         options: &'a Options,
     },
+    /// The project as the browser has edited it, with the folder of its last `up`.
+    Revised(&'a Remembered),
     /// Only what the pod of a `run` needs.
     OneOff(&'a mut OneOff),
 }
@@ -109,7 +111,11 @@ impl Run<'_> {
         }
         let (files, one_off) = match subject {
             Subject::Project { origin, options } => (Some(remember::describe(self, options, origin)), None),
-            Subject::OneOff(one_off) => (None, Some(one_off)),
+            Subject::Revised(revised) => (Some(remember::describe_revised(self, revised, &conversion)), None),
+            Subject::OneOff(one_off) => {
+                remember::warn_of_edit(self);
+                (None, Some(one_off))
+            }
         };
         if one_off.is_none() {
             orphans::check(self, &conversion, &wanted.kept)?;

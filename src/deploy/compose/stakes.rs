@@ -46,6 +46,8 @@ pub enum Stake {
     Values(String),
     /// The files and the variables that were entered in the browser.
     BrowserFiles,
+    /// An edit in the browser that the folder of a command lacks, with the names of its parts.
+    BrowserEdit(String),
     /// The use of the data that an app has written since a folder was copied.
     Stale(StaleMount),
 }
@@ -64,6 +66,7 @@ impl Stake {
             Self::Stale(mount) => mount.loss(),
             Self::Values(clause) => Loss::permanent("the values of variables").note(data::sentence(clause)),
             Self::BrowserFiles => remember::loss(),
+            Self::BrowserEdit(names) => remember::loss_of_edit(names),
         }
     }
 
@@ -78,7 +81,7 @@ impl Stake {
                 Concern::LosesData(clause.clone())
             }
             Self::Values(clause) => Concern::LosesValues(clause.clone()),
-            Self::BrowserFiles => Concern::LosesData(
+            Self::BrowserFiles | Self::BrowserEdit(_) => Concern::LosesData(
                 "this discards the file and the variables that were entered in the browser, which only \
                  secret/files.compose.skein.dev has"
                     .into(),
@@ -108,9 +111,10 @@ pub(super) fn find(run: &Run<'_>, wanted: &Wanted<'_>, changes: &Changes<'_>, or
     }
     if let Some(Origin::Source(_)) = origin {
         stakes.extend(remember::lost_variables(run, run.flags.is_takeover).map(Stake::Values));
+        stakes.extend(remember::is_from_browser(&run.survey.contents).then_some(Stake::BrowserFiles));
     }
-    if origin.is_some_and(|it| *it != Origin::Browser) && remember::is_from_browser(&run.survey.contents) {
-        stakes.push(Stake::BrowserFiles);
+    if origin == Some(&Origin::Cli) {
+        stakes.extend(remember::lacking(run).map(Stake::BrowserEdit));
     }
     stakes
 }

@@ -56,6 +56,8 @@ pub struct Flags {
 /// One run of `up`.
 pub struct Run<'a> {
     pub(super) flags: Flags,
+    /// The project's model as the files gave it.
+    pub(super) loaded: Value,
     /// The project's namespace.
     pub namespace: Namespace<'a>,
     /// The project and the services to start.
@@ -75,6 +77,7 @@ impl<'a> Run<'a> {
             lifecycle::await_deletion(&namespace, leaving).await?;
             survey = Survey::read(&namespace).await?;
         }
+        let loaded = selection.project.model.clone();
         selection.drop_absent_dependencies(&survey.snapshot);
         if let Some(policy @ ("missing" | "never")) = flags.pull.as_deref() {
             for service in &selection.services {
@@ -87,7 +90,7 @@ impl<'a> Run<'a> {
         target.ipv6 = super::ipv6::recall(&namespace, &survey, &selection.project).await?;
         target.scale.extend(flags.scale.iter().cloned());
         pull::mark_outdated(&survey, &mut target);
-        Ok(Self { flags, namespace, selection, survey, target })
+        Ok(Self { flags, loaded, namespace, selection, survey, target })
     }
 
     /// Converts the project, and reports its warnings. Returns the host paths to record too.

@@ -52,6 +52,11 @@ impl Fields {
         self.verbatim(name).trim()
     }
 
+    /// Whether a field is present, even if it is empty.
+    pub fn has(&self, name: &str) -> bool {
+        self.0.contains_key(name)
+    }
+
     /// Returns a field with the white space around it.
     pub fn verbatim(&self, name: &str) -> &str {
         self.0.get(name).map_or("", String::as_str)

@@ -72,6 +72,7 @@ pub(super) fn obstacle(deployed: &Remembered, project: &Project, is_by_name: boo
     };
     match deployed.origin {
         remembered::Origin::Source(_) => Some("the project comes from git"),
+        remembered::Origin::Browser if deployed.folder.as_ref().is_some_and(|it| it.dir == project.dir) => None,
         remembered::Origin::Browser => Some("the project was last deployed from the browser"),
         // `-p` works in any folder, also in that of another project.
         remembered::Origin::Cli if is_by_name && !deployed.files.first().is_some_and(is_here) => {

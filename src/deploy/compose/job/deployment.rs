@@ -23,6 +23,7 @@ use super::super::{adopted, data, edits, lifecycle, pushed, report, source};
 use super::describe;
 use super::removal::{self, Deployed};
 use super::render::{self, Rendered};
+use super::replay;
 use crate::job::Context;
 
 /// Proposes the plan, and applies it if the job's caller agrees.
@@ -31,7 +32,11 @@ pub async fn run(cx: &Context<'_>, rendered: &Rendered<'_>) -> anyhow::Result<()
     let mut run = start(cx, rendered, former.iter().map(|it| it.namespace.name.clone()).collect()).await?;
     let origin = cx.job.source.clone().map_or(Origin::Browser, Origin::Source);
     let mut job = Deployment { cx, rendered, former: &former, imports: Vec::new() };
-    run.up(Subject::Project { origin, options: &rendered.options }, &mut job).await.map(drop)
+    let subject = match &rendered.revised {
+        Some(revised) => Subject::Revised(revised),
+        None => Subject::Project { origin, options: &rendered.options },
+    };
+    run.up(subject, &mut job).await.map(drop)
 }
 
 /// A job that deploys.
@@ -116,6 +121,9 @@ async fn start<'a>(cx: &Context<'a>, rendered: &Rendered<'_>, replaced: Vec<Stri
     };
     let mut run = Run::start(cx.client, selection, flags).await?;
     run.target.is_from_git = cx.job.source.is_some();
+    if let Some(revised) = &rendered.revised {
+        replay::prepare(&mut run, revised);
+    }
     // A plan that is made again has to name the same Secrets.
     if cx.job.salt != [0; 32] {
         let seed = names::digest(&[&cx.job.salt, run.namespace.name.as_bytes()].concat(), 32);
@@ -152,7 +160,10 @@ fn check_files(cx: &Context<'_>, rendered: &Rendered<'_>, run: &Run<'_>, convers
     if conversion.objects.len() > MAX_OBJECTS {
         return Err(Error::new(project.position(&["services"]), format!("the app has over {MAX_OBJECTS} objects")));
     }
-    render::check_paths(cx.root, project, conversion, &run.target)?;
+    match &run.target.replay {
+        Some(folder) => replay::check_claims(project, conversion, &run.target, folder)?,
+        None => render::check_paths(cx.root, project, conversion, &run.target)?,
+    }
     rendered.secrets.check_conversion(project, conversion)
 }
 

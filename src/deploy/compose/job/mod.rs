@@ -5,6 +5,7 @@ mod describe;
 mod leaks;
 mod removal;
 mod render;
+mod replay;
 
 use skein_git_policy::job::{Error, Problem};
 
@@ -20,7 +21,10 @@ pub async fn run(cx: &Context<'_>) -> Result<Vec<Problem>, Error> {
     if cx.job.is_removal {
         removal::run(cx).await.map_err(Error::refused)?;
     } else {
-        let rendered = render::render(cx).await?;
+        let rendered = match &cx.job.revision {
+            Some(revision) => replay::render(cx, revision)?,
+            None => render::render(cx).await?,
+        };
         if cx.job.known_digest.as_ref() != Some(&rendered.digest) {
             let done = Box::pin(deployment::run(cx, &rendered)).await;
             done.map_err(|error| describe::failure(cx, &rendered.project, &error))?;

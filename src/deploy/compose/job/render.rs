@@ -10,6 +10,7 @@ use serde_json::{Value, json};
 use skein_compose::convert::{Conversion, Origin, Target, convert, names, shown_path};
 use skein_compose::files::Metadata;
 use skein_compose::load::{Options, load};
+use skein_compose::remembered::Remembered;
 use skein_compose::{Error, Files, Position, Project, Warning};
 use skein_git_policy::job;
 
@@ -28,6 +29,8 @@ pub struct Rendered<'a> {
     pub project: Project,
     pub digest: String,
     pub secrets: Secrets<'a>,
+    /// The files and the folder, if it was loaded from those in place of the tree.
+    pub revised: Option<Remembered>,
 }
 
 /// The files below `root`. It notes those that are read.
@@ -78,10 +81,7 @@ fn complete<'a>(
     mut project: Project,
     target: &Target,
 ) -> Result<Rendered<'a>, Error> {
-    if project.view().services().iter().next().is_none() {
-        let message = "the files have no service, or all need a profile that COMPOSE_PROFILES does not name";
-        return Err(Error::new(project.position(&["services"]), message));
-    }
+    check_services(&project)?;
     if let Some(path) = project.relative_binds.iter().find(|path| !path.starts_with(cx.root)) {
         let message = "this relative path leads out of the app's files: write an absolute host path, or use a volume";
         return Err(Error::new(place_of(&project, path), message));
@@ -99,7 +99,16 @@ fn complete<'a>(
         parts.push(source.canonicalize().and_then(|it| contents(&it)).map_err(unreadable)?);
     }
     let digest = names::digest(Value::from(parts).to_string().as_bytes(), 32);
-    Ok(Rendered { options, project, digest, secrets })
+    Ok(Rendered { options, project, digest, secrets, revised: None })
+}
+
+/// Fails if there is no service to deploy.
+pub fn check_services(project: &Project) -> Result<(), Error> {
+    if project.view().services().iter().next().is_none() {
+        let message = "the files have no service, or all need a profile that COMPOSE_PROFILES does not name";
+        return Err(Error::new(project.position(&["services"]), message));
+    }
+    Ok(())
 }
 
 fn options(cx: &Context<'_>) -> Options {

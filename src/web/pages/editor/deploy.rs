@@ -5,7 +5,7 @@
 use hyper::StatusCode;
 use maud::Markup;
 
-use skein_git_policy::job::{Job, Plan};
+use skein_git_policy::job::{Job, Plan, Tree};
 
 use super::input::Input;
 use super::project::{self, Project};
@@ -23,12 +23,16 @@ use crate::viewer::Viewer;
 pub async fn act(viewer: &Viewer, fields: &Fields) -> Result<Markup, Failure> {
     let (name, base, accepted) = (fields.get("app"), fields.get("base"), fields.get("accepted"));
     let project = Project::read(viewer, name)?;
-    let input = Input::new(fields, &project.variables)?;
+    // A new app under the name of a deleted one starts from its own file.
+    let recorded = project.recorded.as_ref().filter(|_| project.has_workloads || fields.has("folder"));
+    let input = Input::new(fields, &project.variables, recorded)?;
     let _turn = project.take_turn(viewer)?;
     let mut concerns = check_base(&project, base)?;
-    let tree = input.tree();
+    let job = Job { hidden: input.hidden(), revision: input.revision(), ..project.job() };
+    let tree = if job.revision.is_some() { Tree::new() } else { input.tree() };
+    // The plan's digest covers a revision.
     let files = Vec::from_iter(tree.values().map(|file| file.bytes.as_slice())).join(&0xff);
-    let proposal = match project::plan(viewer, Job { hidden: input.hidden(), ..project.job() }, tree).await {
+    let proposal = match project::plan(viewer, job, tree).await {
         Ok(proposal) => proposal,
         Err(error) => return Ok(review::error(&input, &error)),
     };
@@ -58,8 +62,8 @@ fn check_base(project: &Project, base: &str) -> Result<Vec<String>, Failure> {
         return Ok(concerns);
     }
     if !base.is_empty() {
-        if let Some(reason) = project.obstacle.as_ref().filter(|_| project.has_workloads || !project.files.is_empty()) {
-            return refuse(format!("{name} cannot be edited here: {reason}."));
+        if let Some(reason) = project.refusal().filter(|_| project.has_workloads || !project.files.is_empty()) {
+            return refuse(reason);
         }
         if base != project.version {
             concerns.push(format!(

@@ -4,13 +4,14 @@ use hyper::StatusCode;
 use maud::{Markup, html};
 
 use skein_app::App;
+use skein_compose::remembered::Remembered;
 use skein_object::kinds::DEPLOYMENT;
 
-use super::input::{MAX_FILE_BYTES, MAX_VARIABLES_BYTES};
+use super::input::{MAX_FILE_BYTES, MAX_VARIABLES_BYTES, file_field};
 use super::project::Project;
 use crate::backend::Failure;
 use crate::pages::context::{Content, Context};
-use crate::pages::parts::{Tone, heading, notice, section};
+use crate::pages::parts::{Tone, heading, notice, prose, section};
 
 const EXAMPLE: &str = "services:\n  web:\n    image: nginx\n    ports: [\"8080:80\"]";
 
@@ -40,20 +41,45 @@ pub fn new_page(context: &Context<'_>) -> Result<Content, Failure> {
 /// As [`Project::read`].
 pub fn tab(context: &Context<'_>, app: &App) -> Result<Markup, Failure> {
     let project = Project::of(context.viewer, app)?;
-    let other = if project.has_workloads { "" } else { ", or create a new app of this name on its volumes" };
-    let obstacle = project.obstacle.as_ref().map(|reason| {
-        format!("{} cannot be edited here: {reason}. Change it with `agent compose up`{other}.", project.name)
-    });
+    let other = if project.has_workloads { "" } else { " You can also create a new app of this name on its volumes." };
+    let obstacle = project.refusal().map(|reason| reason + other);
     let Some(reason) = project.git_refusal().or(obstacle) else { return Ok(editor(context, &project)) };
     Ok(html! {
-        (notice(Tone::Idle, reason))
-        @for (path, text) in &project.files {
-            (section(path, html! { pre.panel.yaml tabindex="0" role="region" aria-label=(path) { (text) } }))
-        }
+        (notice(Tone::Idle, prose(&reason)))
+        @for (path, text) in &project.files { (read_only(path, text)) }
         @if !project.unknown_variables.is_empty() {
             (section("Variables", html! { p { @for name in &project.unknown_variables { span.tag { (name) } " " } } }))
         }
     })
+}
+
+fn read_only(path: &str, text: &str) -> Markup {
+    section(path, html! { pre.panel.yaml tabindex="0" role="region" aria-label=(path) { (text) } })
+}
+
+/// Renders the files of a project from `up`, and says how they relate to its folder.
+fn recorded_files(recorded: &Remembered) -> Markup {
+    let Some(folder) = &recorded.folder else { return html! {} };
+    let place = html! { code { (folder.dir.display()) } @if let Some(node) = &folder.node { " on " (node) } };
+    html! {
+        input type="hidden" name="folder" value="true";
+        @if recorded.has_unsaved_edit() {
+            (notice(Tone::Warn, html! {
+                "This app was edited here. Run " code { "agent compose save" } " in " (place) ", or the next "
+                code { "up" } " there replaces the edit."
+            }))
+        } @else {
+            p.muted { "This app comes from " (place) ". Its mounted folders and other files stay as they are." }
+        }
+        @for (index, (name, text)) in recorded.files.iter().enumerate() {
+            @if folder.owns(name) {
+                h2 { @if index == 0 { "Compose file: " } (name) }
+                (code(&file_field(index, name), name, if index == 0 { 20 } else { 8 }, MAX_FILE_BYTES, "", text))
+            } @else {
+                (read_only(name, text))
+            }
+        }
+    }
 }
 
 fn editor(context: &Context<'_>, project: &Project) -> Markup {
@@ -66,8 +92,12 @@ fn editor(context: &Context<'_>, project: &Project) -> Markup {
                     h2 { "Name" }
                     input name="app" aria-label="Name" placeholder="my-app" required;
                 }
-                h2 { "Compose file" }
-                (code("file", "Compose file", 20, MAX_FILE_BYTES, EXAMPLE, file))
+                @if let Some(recorded) = &project.recorded {
+                    (recorded_files(recorded))
+                } @else {
+                    h2 { "Compose file" }
+                    (code("file", "Compose file", 20, MAX_FILE_BYTES, EXAMPLE, file))
+                }
                 h2 { "Variables" }
                 @if !project.variables.is_empty() {
                     div.panel.padded.w-stored { @for name in project.variables.keys() {

@@ -10,7 +10,7 @@ use skein_api::Access;
 use skein_app::{App, Source};
 use skein_base::ids::Uid;
 use skein_compose::convert::names;
-use skein_compose::remembered::{self, Origin};
+use skein_compose::remembered::{self, Origin, Remembered};
 use skein_deploy_sandbox::Proposal;
 use skein_git_policy::job::{self, Job, Plan, Tree};
 use skein_git_policy::{stored, summary};
@@ -40,6 +40,10 @@ pub struct Project {
     pub version: String,
     /// The reason why the editor would not deploy the same app, as a clause.
     pub obstacle: Option<String>,
+    /// Whether one more `up` would remove that obstacle.
+    pub needs_up: bool,
+    /// All that is stored, if it includes the folder of an `up`.
+    pub recorded: Option<Remembered>,
     pub has_workloads: bool,
     /// The names of its claims.
     pub claims: Vec<String>,
@@ -94,12 +98,19 @@ impl Project {
             namespace: app.namespace.clone(),
             version: Uid::derived(&[uid.as_bytes(), contents.as_bytes()]).to_string(),
             obstacle: Some("the cluster does not have its files".into()),
+            needs_up: true,
             has_workloads: !app.workloads(scope).is_empty(),
             claims: app.claims(scope).iter().map(|it| it.key.name.clone()).collect(),
             source: summary::of_app(&view, &app).pop().map(|it| it.name),
             ..Self::default()
         });
         let Some(last) = remembered::read(&secret) else { return Ok(project) };
+        // A restored copy has the record of its original, whose folder it must not touch.
+        if last.folder.as_ref().is_some_and(|it| it.project == name) {
+            let files = last.files.clone();
+            return Ok(Self { files, variables: last.values(), obstacle: None, recorded: Some(last), ..project });
+        }
+        project.needs_up = !last.is_unrecordable;
         (project.files, project.obstacle) = (last.files, last.obstacle);
         match last.origin {
             Origin::Browser => project.variables = last.variables,
@@ -120,6 +131,16 @@ impl Project {
         Some(format!(
             "{name} comes from git, and is read-only here. Push a commit, or run `agent sync remove {source}`."
         ))
+    }
+
+    /// Says why the project is read-only and what helps, if the editor would not deploy the same app.
+    pub fn refusal(&self) -> Option<String> {
+        let remedy = if self.needs_up {
+            "Run `agent compose up` in its folder once more, which remembers what the editor needs"
+        } else {
+            "Change it with `agent compose up`"
+        };
+        Some(format!("{} cannot be edited here: {}. {remedy}.", self.name, self.obstacle.as_ref()?))
     }
 
     /// Reserves the project for one job.

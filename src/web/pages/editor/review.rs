@@ -64,7 +64,10 @@ fn problem(input: &Input<'_>, tone: Tone, problem: &Problem) -> Markup {
         html! {
             @if let Some((field, number)) = input.place(problem) {
                 button type="button" data-field=(field) data-line=(number) {
-                    @if field == "file" { "Line " } @else { "Variables, line " } (number)
+                    @if field == "file" { "Line " }
+                    @else if field == "variables" { "Variables, line " }
+                    @else { (problem.file) ", line " }
+                    (number)
                 } " "
             }
             strong { @if tone == Tone::Bad { "Error: " } @else { "Warning: " } }

@@ -97,8 +97,10 @@ class User:
         except (KeyError, ValueError):
             return Answer()
         causes = " ".join(f"{it['cause']}: {it['summary']}" for it in survives.get("causes", []))
+        # After a few kills in a row, a ready container counts as being in a crash loop for some minutes.
+        is_ready = app["state"] == "Degraded" and all(it["ready"] >= it["wanted"] for it in app["services"])
         return Answer(is_yes=bool(survives["yes"]), words=survives.get("terms") or causes, loss_seconds=survives.get("lossSeconds") or 0,
-                      state=app["state"], has_question=any(it.get("question") for it in app["services"]))
+                      state="Running" if is_ready else app["state"], has_question=any(it.get("question") for it in app["services"]))
 
     def places(self):
         """Returns where each claim's data is."""

@@ -2,6 +2,7 @@
 
 #![allow(clippy::unwrap_used, reason = "a test fails if its setup does")]
 
+mod brief;
 mod cluster;
 mod kept;
 mod notes;

@@ -19,5 +19,6 @@ pub mod rollback;
 mod views;
 pub mod what_if;
 pub mod why;
+pub mod words;
 
 pub use finding::{Finding, ObjectRef, Report, Severity};

@@ -6,10 +6,16 @@ use skein_object::typed::{Metadata, Workload};
 use skein_state::store::Entry;
 
 const MANAGED_BY: &str = "app.kubernetes.io/managed-by";
+const COMPOSE_MANAGER: &str = "skein-compose";
 
 /// Returns whether `agent compose` has generated an object.
 pub fn is_composed(entry: &Entry) -> bool {
-    entry.labels.get(MANAGED_BY).is_some_and(|manager| manager == "skein-compose")
+    entry.labels.get(MANAGED_BY).is_some_and(|manager| manager == COMPOSE_MANAGER)
+}
+
+/// Like [`is_composed`], for an object outside the store.
+pub fn is_composed_object(object: Metadata<'_>) -> bool {
+    object.label(MANAGED_BY) == Some(COMPOSE_MANAGER)
 }
 
 /// Returns the Compose project of a namespace.

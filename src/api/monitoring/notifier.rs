@@ -12,7 +12,8 @@ use url::Position;
 use skein_auth::trust::{ADMINS, User};
 use skein_base::time::Mono;
 use skein_http::{Client, Error};
-use skein_insight::notify::{self, Message, Tracker, Webhook};
+use skein_insight::notify::{self, Message, Payload, Tracker, Webhook};
+use skein_insight::words::Glossary;
 use skein_insight::{Finding, ObjectRef, why};
 use skein_io::task;
 use skein_object::{Note, NoteType};
@@ -45,7 +46,7 @@ impl Api {
     pub async fn notify(&self, message: &Message) -> bool {
         let Some(secret) = self.handle.snapshot().get(&notify::secret()).cloned() else { return true };
         let sent = match Webhook::of(&secret.value()) {
-            Ok(webhook) => deliver(&webhook, message, &self.node).await,
+            Ok(webhook) => deliver(&webhook, message, &self.node, &Glossary::default()).await,
             Err(error) => Err(error.to_string()),
         };
         sent.map_err(|error| warn(self, &secret, error)).is_ok()
@@ -94,7 +95,9 @@ impl Notifier {
         let problems = move || api.with_scope(&admin(), why::to_announce);
         let Ok(problems) = task::blocking(problems).await else { return MAX_CHECK_INTERVAL };
         if let Some(message) = self.tracker.observe(Mono(self.started.elapsed()), webhook.delay, problems) {
-            match deliver(&webhook, &message, &self.node).await {
+            let api = Arc::clone(&self.api);
+            let glossary = task::blocking(move || api.with_scope(&admin(), |scope| Glossary::of(scope, None))).await;
+            match deliver(&webhook, &message, &self.node, &glossary.unwrap_or_default()).await {
                 Ok(()) => {
                     self.tracker.delivered(&message);
                     self.is_unsaved = true;
@@ -141,7 +144,7 @@ pub async fn test(api: &Api) -> Result<Response<Body>, Status> {
     let webhook = Webhook::of(&secret).map_err(|error| Status::bad_request(format!("{key}: {error}")))?;
     let node = api.with_scope(&admin(), |scope| scope.node.to_owned());
     let finding = Finding::info("Test", ObjectRef::cluster(), "This is a test: notifications work.");
-    deliver(&webhook, &Message { firing: vec![finding], ..Message::default() }, &node)
+    deliver(&webhook, &Message { firing: vec![finding], ..Message::default() }, &node, &Glossary::default())
         .await
         .map_err(Status::unavailable)?;
     Ok(respond::value(&json!({"message": format!("{} accepted a test message from {node}", webhook.origin())})))
@@ -152,12 +155,14 @@ fn admin() -> User {
 }
 
 /// Posts a message. An error names only the URL's origin, since the rest is a credential.
-async fn deliver(webhook: &Webhook, message: &Message, node: &str) -> Result<(), String> {
-    post(webhook, message, node).await.map_err(|why| format!("{}: {why}", webhook.origin()))
+async fn deliver(webhook: &Webhook, message: &Message, node: &str, glossary: &Glossary) -> Result<(), String> {
+    post(webhook, message.payload(webhook.format, node, glossary))
+        .await
+        .map_err(|why| format!("{}: {why}", webhook.origin()))
 }
 
-async fn post(webhook: &Webhook, message: &Message, node: &str) -> Result<(), String> {
-    let (url, payload) = (&webhook.url, message.payload(webhook.format, node));
+async fn post(webhook: &Webhook, payload: Payload) -> Result<(), String> {
+    let url = &webhook.url;
     let mut http = Client::new(MAX_BODY);
     if url.scheme() == "https" {
         http = http.with_tls(outbound::client_config(&webhook.ca)?);

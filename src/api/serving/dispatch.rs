@@ -191,6 +191,7 @@ impl Api {
             Route::Apps => crate::endpoints::apps::list(self, &call.identity, &call.params).await,
             Route::AppPlan => crate::endpoints::apps::plan(self, &call.identity, &call.params).await,
             Route::Rollback => insight::rollback(self, &call.identity, &call.params).await,
+            Route::Glossary => insight::glossary(self, &call.identity).await,
             Route::Why => insight::why(self, &call.identity, &call.params).await,
             Route::Kubelet(page) => kubelet::direct(self, page, call).await,
             // Only on request, so that other clients get exactly upstream's fields.

@@ -100,6 +100,7 @@ impl RequestInfo {
                 | Route::TestNotification
                 | Route::Partitions
                 | Route::Why
+                | Route::Glossary
                 | Route::Rollback
                 | Route::Preflight
                 | Route::WhatIf

@@ -33,6 +33,8 @@ pub enum Route {
     Partitions,
     /// `/skein.dev/why`: explains an object, or lists all problems.
     Why,
+    /// `/skein.dev/glossary`: the names that Compose projects have for their objects.
+    Glossary,
     /// `/skein.dev/rollback`: the progress of a workload's update, or the plan of a manual rollback.
     Rollback,
     /// `/skein.dev/preflight`: whether the new containers of Compose services could start.
@@ -109,6 +111,7 @@ impl Route {
             self,
             Self::UiLogin
                 | Self::Why
+                | Self::Glossary
                 | Self::Rollback
                 | Self::Preflight
                 | Self::WhatIf
@@ -170,6 +173,7 @@ pub fn parse(path: &str) -> Option<Route> {
         ["skein.dev", "apps"] => Some(Route::Apps),
         ["skein.dev", "apps", "plan"] => Some(Route::AppPlan),
         ["skein.dev", "why"] => Some(Route::Why),
+        ["skein.dev", "glossary"] => Some(Route::Glossary),
         ["skein.dev", "rollback"] => Some(Route::Rollback),
         ["skein.dev", "preflight"] => Some(Route::Preflight),
         ["skein.dev", "what-if"] => Some(Route::WhatIf),

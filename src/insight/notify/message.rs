@@ -6,6 +6,7 @@ use serde_json::{Value, json};
 use skein_object::text::{count, printable};
 
 use crate::finding::{Finding, ObjectRef, Severity};
+use crate::words::Glossary;
 
 use super::webhook::Format;
 
@@ -60,8 +61,9 @@ pub struct Payload {
 }
 
 impl Message {
-    /// Renders the message as `node` sends it.
-    pub fn payload(&self, format: Format, node: &str) -> Payload {
+    /// Renders the message as `node` sends it. Only the text for people is in the words of `glossary`.
+    pub fn payload(&self, format: Format, node: &str, glossary: &Glossary) -> Payload {
+        let spoken = self.reworded(glossary);
         let (title, is_firing) = (self.title(), !self.firing.is_empty() || self.bad_verdicts() > 0);
         let document = match format {
             Format::Ntfy => {
@@ -74,17 +76,17 @@ impl Message {
                 ];
                 return Payload {
                     headers: headers.map(|(name, value)| (name, value.to_owned())).into(),
-                    body: self.text(node, printable),
+                    body: spoken.text(node, printable),
                 };
             }
-            Format::Slack => json!({"text": format!("{title}\n{}", self.text(node, for_slack)), "mrkdwn": false}),
+            Format::Slack => json!({"text": format!("{title}\n{}", spoken.text(node, for_slack)), "mrkdwn": false}),
             Format::Discord => {
-                let content = format!("{title}\n{}", self.text(node, for_discord));
+                let content = format!("{title}\n{}", spoken.text(node, for_discord));
                 let content: String = content.chars().take(MAX_DISCORD_CHARS).collect();
                 json!({"content": content, "allowed_mentions": {"parse": []}})
             }
             Format::Json => {
-                let text = self.text(node, printable);
+                let text = spoken.text(node, printable);
                 json!({
                     "status": if is_firing { "firing" } else { "resolved" }, "title": title, "text": text,
                     "message": text, "sender": node, "firing": self.firing, "resolved": self.resolved,
@@ -93,6 +95,18 @@ impl Message {
             }
         };
         Payload { headers: vec![("Content-Type", "application/json".into())], body: document.to_string() }
+    }
+
+    fn reworded(&self, glossary: &Glossary) -> Self {
+        let resolved = |it: &Announced| {
+            let finding = glossary.finding(&Finding::info(&it.cause, it.object.clone(), it.summary.as_str()));
+            Announced { summary: finding.summary, ..it.clone() }
+        };
+        Self {
+            firing: self.firing.iter().map(|finding| glossary.finding(finding)).collect(),
+            resolved: self.resolved.iter().map(resolved).collect(),
+            verdicts: self.verdicts.clone(),
+        }
     }
 
     fn bad_verdicts(&self) -> usize {
@@ -163,19 +177,22 @@ mod tests {
     #[test]
     fn text_from_objects_mentions_nobody_and_sets_no_header() {
         let message = firing("<!channel> @all\r\nTitle: x", 1);
-        let slack: Value = serde_json::from_str(&message.payload(Format::Slack, "n1").body).unwrap();
+        let slack: Value =
+            serde_json::from_str(&message.payload(Format::Slack, "n1", &Glossary::default()).body).unwrap();
         assert_eq!(
             slack["text"],
             "Skein: 1 problem\n&lt;!channel&gt; @\u{200b}all\\r\\nTitle: x\nTry: ls\n(sent by n1)"
         );
-        let ntfy = message.payload(Format::Ntfy, "n1");
+        let ntfy = message.payload(Format::Ntfy, "n1", &Glossary::default());
         assert_eq!(ntfy.headers[1], ("Title", "Skein: 1 problem".to_owned()));
         assert_eq!(ntfy.body, "<!channel> @all\\r\\nTitle: x\nTry: ls\n(sent by n1)");
     }
 
     #[test]
     fn gotify_and_discord_find_their_fields() {
-        let body = |format| serde_json::from_str::<Value>(&firing("@all", 1).payload(format, "n1").body).unwrap();
+        let body = |format| {
+            serde_json::from_str::<Value>(&firing("@all", 1).payload(format, "n1", &Glossary::default()).body).unwrap()
+        };
         assert_eq!(body(Format::Json)["message"], "@all\nTry: ls\n(sent by n1)");
         let content = "Skein: 1 problem\n@all\nTry: ls\n(sent by n1)";
         assert_eq!(body(Format::Discord), json!({"content": content, "allowed_mentions": {"parse": []}}));
@@ -186,18 +203,32 @@ mod tests {
         let verdict = Verdict { is_good: false, summary: "It failed.".into(), document: json!({"app": "a"}) };
         let message = Message { verdicts: vec![verdict], ..Message::default() };
         for format in [Format::Ntfy, Format::Slack, Format::Discord, Format::Json] {
-            assert!(message.payload(format, "n1").body.contains("It failed."), "{format:?}");
+            assert!(message.payload(format, "n1", &Glossary::default()).body.contains("It failed."), "{format:?}");
         }
-        let json: Value = serde_json::from_str(&message.payload(Format::Json, "n1").body).unwrap();
+        let json: Value =
+            serde_json::from_str(&message.payload(Format::Json, "n1", &Glossary::default()).body).unwrap();
         assert_eq!((&json["status"], &json["verdicts"]), (&json!("firing"), &json!([{"app": "a"}])));
+    }
+
+    #[test]
+    fn only_the_text_for_people_is_in_the_words_of_compose() {
+        let mut glossary = Glossary::default();
+        glossary.add_project("shop", "shop");
+        let key = skein_object::Key::new(&skein_object::kinds::DEPLOYMENT, "shop", "web");
+        let finding = Finding::problem("A", &key, "Deployment shop/web has no pod.");
+        let message = Message { firing: vec![finding], ..Message::default() };
+        let json: Value = serde_json::from_str(&message.payload(Format::Json, "n1", &glossary).body).unwrap();
+        assert_eq!(json["message"], "Service web of shop has no container.\n(sent by n1)");
+        assert_eq!(json["firing"][0]["summary"], "Deployment shop/web has no pod.");
     }
 
     #[test]
     fn a_long_message_counts_what_it_leaves_out() {
         let message = firing(&"é".repeat(1_000), 50);
-        let body = message.payload(Format::Ntfy, "n1").body;
+        let body = message.payload(Format::Ntfy, "n1", &Glossary::default()).body;
         assert!(body.len() < 2_000 && body.contains("And 48 more"), "{body}");
-        let json: Value = serde_json::from_str(&message.payload(Format::Json, "n1").body).unwrap();
+        let json: Value =
+            serde_json::from_str(&message.payload(Format::Json, "n1", &Glossary::default()).body).unwrap();
         assert_eq!((json["status"].as_str(), json["firing"].as_array().map(Vec::len)), (Some("firing"), Some(50)));
     }
 }

@@ -15,6 +15,7 @@ use skein_git_policy::defaults;
 
 use super::changes::{Changes, Wanted};
 use super::import::Claims;
+use super::left_behind::{self, Warned};
 use super::one_off::OneOff;
 use super::preflight::Patience;
 use super::stakes::{self, Stake};
@@ -122,7 +123,8 @@ impl Run<'_> {
         }
         let mut changes = self.changes(&claims, &wanted, one_off).await?;
         let images = preflight::up(&self.namespace, &self.survey.snapshot, &changes.plan).await?;
-        stakes::warn_of_deleted(self, &changes.plan).await;
+        let emptied = stakes::warn_of_deleted(self, &changes.plan).await;
+        let warned = Warned { unused: stakes::abandoned(self, &wanted, &changes.plan), emptied };
         let mut stakes = stakes::find(self, &wanted, &changes, files.as_ref().map(|it| &it.origin));
         stakes.extend(stakes::find_stale(self, &wanted, &changes.plan).await?);
         let proposal = Proposal { run: self, claims: &claims, wanted: &wanted, changes: &changes, stakes };
@@ -142,6 +144,7 @@ impl Run<'_> {
         }
         frontend.start(self, &claims, &changes, async || self.apply(&changes.plan, &host_paths).await).await?;
         stale::mark(self, &conversion).await;
+        left_behind::note(self, &wanted, warned).await;
         self.commit(&changes).await?;
         if let Some(files) = late {
             remember::store(self, files).await?;

@@ -18,6 +18,7 @@ use skein_runtime::docker::local::LocalDocker;
 use super::connection::ConnectionArgs;
 use super::status::Format;
 use super::what_if::table;
+use super::words;
 use super::{brief, docker_projects, findings};
 
 /// Timeout for the answer, which exceeds the server's for the queue and the simulations.
@@ -43,7 +44,14 @@ pub fn run(args: &Args, settings_file: Option<PathBuf>) -> anyhow::Result<()> {
     let client = args.connection.client(settings_file.clone())?;
     let [name, namespace] = [&args.app, &args.namespace].map(|it| it.as_deref().unwrap_or_default());
     let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build()?;
-    let listing = runtime.block_on(fetch(&client, &[("name", name), ("namespace", namespace)]))?;
+    let mut listing = runtime.block_on(fetch(&client, &[("name", name), ("namespace", namespace)]))?;
+    if args.output == Format::Text {
+        let glossary = words::glossary();
+        listing.apps.iter_mut().for_each(|summary| glossary.reword_app(summary));
+    }
+    if let [only] = listing.apps.as_slice() {
+        words::focus(&only.app);
+    }
     let mut text = match (args.output, listing.apps.as_slice()) {
         (Format::Json, _) => serde_json::to_string_pretty(&listing)? + "\n",
         (Format::Text, []) => "No apps. `agent compose up -d` deploys the project in this directory.\n".into(),
@@ -65,7 +73,8 @@ async fn of_docker(listing: &Listing, settings_file: Option<PathBuf>) -> String 
     // Only root may be able to read a node's settings, and a laptop has none.
     let settings = Settings::read(&settings_file.unwrap_or_else(|| skein_config::FILE.into())).unwrap_or_default();
     let docker = LocalDocker::find(settings.docker.map(skein_config::socket_path).as_deref());
-    let known = Vec::from_iter(listing.apps.iter().map(|it| it.app.name.as_str()));
+    let projects = listing.apps.iter().filter(|it| it.app.source == skein_app::Source::Compose);
+    let known = Vec::from_iter(projects.map(|it| it.app.name.as_str()));
     docker_projects::paragraph(&docker, &known).await
 }
 
@@ -93,8 +102,10 @@ fn paragraph(summary: &Summary, is_whole: bool) -> String {
         lines.extend(finding.evidence.iter().filter(|_| is_whole).map(|it| format!("    - {it}")));
         lines.extend(finding.command.iter().map(|command| format!("    Try: {command}")));
     }
+    let heading = |question: &str| format!("{}: ", words::of_app(app, question));
+    let width = heading(Safety::QUESTIONS[0]).len();
     for (question, answer) in Safety::QUESTIONS.into_iter().zip(safety.iter().flat_map(Safety::answers)) {
-        lines.push(format!("  {:29}{}", format!("{question}:"), verdict(answer, is_whole)));
+        lines.push(format!("  {:width$}{}", heading(question), verdict(answer, is_whole)));
         if is_whole {
             lines.extend(
                 answer.causes.iter().map(|it| &it.summary).chain(&answer.notes).map(|it| format!("    - {it}")),
@@ -125,11 +136,17 @@ fn details(app: &Summary) -> String {
             .chain(lists)
             .collect()
     };
+    let shows_claims = !words::is_compose(&app.app);
     let volume = |it: &VolumeSummary| {
         let replica =
             |node: &String| format!("{node}{}", if it.synchronous.as_ref() == Some(node) { " (in sync)" } else { "" });
         let replicas = Vec::from_iter(it.replicas.iter().map(replica)).join(",");
-        vec![it.name.clone(), it.node.clone().unwrap_or_default(), replicas, it.claim.clone()]
+        vec![
+            it.name.clone(),
+            it.node.clone().unwrap_or_default(),
+            replicas,
+            if shows_claims { it.claim.clone() } else { String::new() },
+        ]
     };
     let tables = [
         table(

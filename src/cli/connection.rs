@@ -13,6 +13,7 @@ use skein_config::{self as config, Settings};
 use skein_pki::node_dir;
 
 use super::agent::Agent;
+use super::words;
 
 const NEEDS_NODE: &str = "this command does not work through a kubeconfig: run it as root on a node";
 
@@ -43,7 +44,9 @@ impl ConnectionArgs {
     /// # Errors
     /// Fails if there is no usable kubeconfig.
     pub fn client(&self, settings_file: Option<PathBuf>) -> anyhow::Result<Client> {
-        Client::new(ClientConfig::load(&self.files(settings_file)?, self.context.as_deref())?)
+        let client = Client::new(ClientConfig::load(&self.files(settings_file)?, self.context.as_deref())?)?;
+        words::load(|| Ok(client.detached()));
+        Ok(client)
     }
 
     /// Chooses the agent of a command that administers. On a node that is its own, whatever `$KUBECONFIG` says.
@@ -57,7 +60,9 @@ impl ConnectionArgs {
             return Ok(Agent::Remote(self.client(settings_file)?));
         }
         node_dir::ensure_accessible(&dir)?;
-        Ok(Agent::Local(dir))
+        let agent = Agent::Local(dir);
+        words::load(|| agent.client());
+        Ok(agent)
     }
 
     /// Returns the data directory, for a command that works only on a node.
@@ -66,7 +71,9 @@ impl ConnectionArgs {
     /// Fails if the user means the cluster of a kubeconfig.
     pub fn node_dir(&self, settings_file: Option<PathBuf>) -> anyhow::Result<PathBuf> {
         anyhow::ensure!(!self.names_kubeconfig(), "{NEEDS_NODE}, without --kubeconfig and --context");
-        require_node(self.checked_data_dir(settings_file)?)
+        let dir = require_node(self.checked_data_dir(settings_file)?)?;
+        words::load(|| Agent::Local(dir.clone()).client());
+        Ok(dir)
     }
 
     fn names_kubeconfig(&self) -> bool {

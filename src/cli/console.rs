@@ -8,6 +8,7 @@ use indicatif::HumanBytes;
 
 use skein_backup_engine::report::{Activity, KeptData, KeptPlace, Notice, Report, Reporter};
 use skein_backup_policy::backups::Progress;
+use skein_deploy::speech::{self, Stream};
 use skein_object::text::{duration, printable, quote};
 
 use crate::{backup, output, progress};
@@ -115,12 +116,17 @@ fn print_notice(notice: Notice) {
         Notice::CopyPlaced { app, generation, namespace, node } => {
             say(&format!("{app}: restoring generation {generation} into namespace {namespace} on node {node}"));
         }
-        Notice::PodLog { pod, log } => log.lines().for_each(|line| complain(&pod, line)),
-        Notice::CheckOutput(output) => output.lines().for_each(|line| complain("check", line)),
+        Notice::PodLog { pod, log } => quote_lines(&speech::reword(Stream::Err, &pod), &log),
+        Notice::CheckOutput(output) => quote_lines("check", &output),
         Notice::CopyNotRemoved(error) => warn(&format!("{error:#}; the next drill or scheduled backup tries again")),
         Notice::RemovingAbandoned(name) => say(&format!("removing {name}, which a killed drill has left")),
         Notice::AbandonedNotRemoved(error) => warn(&format!("{error:#}")),
     }
+}
+
+/// Prints another program's output to standard error, without rewording it.
+fn quote_lines(label: &str, text: &str) {
+    text.lines().for_each(|line| output::to_stderr(format!("{label}: {}\n", printable(line)).as_bytes()));
 }
 
 /// Prints the password of a new repository, on standard error if standard output is closed.

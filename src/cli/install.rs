@@ -92,7 +92,12 @@ pub fn install(flags: &[Flag], witness: bool, join_options: Option<&JoinOptions>
     println!("the agent is running and will start at boot");
     if node_dir::ensure_trusted(&config.data).is_ok() {
         agent::admin::join_token::wait_until_usable(&config.data);
-        println!("  sudo agent status\n  sudo agent kubeconfig    # prints what kubectl needs as ~/.kube/config");
+        if std::io::IsTerminal::is_terminal(&std::io::stdout()) {
+            println!("  sudo agent compose up -d    # in a project's folder; add --adopt if Docker has run it");
+            println!("  sudo agent ui               # prints a link to the web UI");
+        } else {
+            println!("  sudo agent status\n  sudo agent kubeconfig    # prints what kubectl needs as ~/.kube/config");
+        }
     }
     Ok(())
 }

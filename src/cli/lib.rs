@@ -54,6 +54,7 @@ mod version;
 mod volume;
 mod what_if;
 mod why;
+mod words;
 
 use std::io::IsTerminal;
 use std::path::PathBuf;
@@ -77,6 +78,10 @@ struct Cli {
     /// Settings file in YAML, keyed by the flag names of `agent up` [default: /etc/skein/config.yaml, if it exists]
     #[arg(long, global = true, env = "SKEIN_CONFIG", value_name = "FILE")]
     config: Option<PathBuf>,
+    /// The words for a Compose app: its file's (service, volume), or Kubernetes' (Deployment, claim). With auto, a
+    /// terminal gets the former and a pipe the latter
+    #[arg(long, global = true, env = "SKEIN_WORDS", value_enum, default_value = "auto")]
+    words: words::Words,
 }
 
 #[derive(Subcommand)]
@@ -402,6 +407,26 @@ enum Command {
     },
 }
 
+impl Command {
+    fn is_about_apps(&self) -> bool {
+        matches!(
+            self,
+            Self::Apps(_)
+                | Self::Backup(_)
+                | Self::Compose(_)
+                | Self::Failover(_)
+                | Self::Image(_)
+                | Self::Move(_)
+                | Self::Protect(_)
+                | Self::Restore(_)
+                | Self::Rollback(_)
+                | Self::Updates(_)
+                | Self::Volume { .. }
+                | Self::Why(_)
+        )
+    }
+}
+
 /// The arguments that locate the agent.
 #[derive(clap::Args)]
 struct DataDirArgs {
@@ -422,6 +447,9 @@ fn run() -> ExitCode {
     let matches = help::grouped(Cli::command()).try_get_matches_from(backup::command::arguments());
     let cli = matches.and_then(|matches| Cli::from_arg_matches(&matches));
     let cli = cli.unwrap_or_else(|error| hints::exit_with_error(error, &Cli::command()));
+    if cli.command.is_about_apps() {
+        words::enable(cli.words);
+    }
     let result = match cli.command {
         Command::Up { witness, settings, log_json } => up(settings, None, witness, log_json, cli.config),
         Command::Join { token, witness, settings, log_json } => {

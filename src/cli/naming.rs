@@ -4,6 +4,7 @@ use anyhow::{Context as _, bail};
 use hyper::{Method, StatusCode};
 
 use skein_client::{self as client, Client};
+use skein_deploy::speech;
 use skein_insight::ObjectRef;
 use skein_insight::naming::{Name, Named, Part};
 
@@ -16,7 +17,15 @@ pub fn resolve(client: &Client, text: &str, namespace: Option<&str>, part: Part)
         Err(error) if matches!(client::refused_with(&error), Some(StatusCode::NOT_FOUND | StatusCode::FORBIDDEN)) => {
             Ok(Named::default())
         }
-        answer => serde_json::from_value(answer?).context("the server's answer is not understood"),
+        answer => {
+            let named: Named = serde_json::from_value(answer?).context("the server's answer is not understood")?;
+            if let Some(app) = &named.app {
+                crate::words::focus(app);
+            } else if let Some(namespace) = named.objects.first().map(|it| it.namespace.as_str()).or(namespace) {
+                speech::focus(namespace);
+            }
+            Ok(named)
+        }
     }
 }
 

@@ -7,7 +7,7 @@ use skein_insight::apps::{Answer, Summary};
 use skein_object::text::printable;
 
 use super::apps::{fetch, verdict};
-use super::{console, findings};
+use super::console;
 
 /// The longest that a command waits for a replica. A large volume takes hours, and the app runs meanwhile.
 pub const MAX_WAIT: Duration = Duration::from_secs(60);
@@ -64,7 +64,7 @@ fn print(summary: &Summary) {
     let Some(answer) = survival(summary) else { return };
     let line = format!("{} survives the loss of a node: {}", summary.app.name, verdict(answer, false));
     if answer.yes == Some(true) {
-        findings::print(&(printable(&line) + "\n")).ok();
+        println!("{}", printable(&line));
         return;
     }
     console::complain("warning", &line);

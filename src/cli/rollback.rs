@@ -11,6 +11,7 @@ use skein_app::Source;
 use skein_app::loss::{self, Consent, Operation};
 use skein_client::{Client, refused_with};
 use skein_deploy::rollback::{BLOCKED_TIMEOUT, POLL_INTERVAL, REQUEST_TIMEOUT, Subject, describe};
+use skein_deploy::speech::{self, Stream};
 use skein_insight::ObjectRef;
 use skein_insight::apps::Summary;
 use skein_insight::naming::{Named, Part};
@@ -232,5 +233,5 @@ fn judge(proposal: &Proposal, now: &Progress) -> anyhow::Result<(bool, String)> 
 }
 
 fn say(line: &str) -> anyhow::Result<()> {
-    Ok(findings::print(&format!("{line}\n"))?)
+    Ok(findings::print(&speech::reword(Stream::Out, &format!("{line}\n")))?)
 }

@@ -64,6 +64,18 @@ pub enum Command {
         #[command(flatten)]
         scope: Scope,
     },
+    /// Delete volumes that no container uses, such as external ones and those that stand for a folder
+    Rm {
+        /// The volumes as APP/VOLUME, or their PersistentVolumeClaims
+        #[arg(required = true, value_name = "VOLUME")]
+        names: Vec<String>,
+        /// The claims' namespace [default: the context's]
+        #[arg(short, long)]
+        namespace: Option<String>,
+        /// Do not ask
+        #[arg(short, long)]
+        yes: bool,
+    },
     /// Erase deleted volumes or kept data permanently
     Purge {
         /// Deleted volumes as APP/VOLUME, their claims, or HANDLEs or NAMEs from `agent volume ls [--kept]`
@@ -140,6 +152,16 @@ pub(super) fn run(command: Command, connection: &ConnectionArgs, settings_file: 
         Command::Undelete { name, scope, choices } => Nodes::open(agent()?, scope)?.undelete(&name, &choices),
         Command::Acknowledge { names, scope } => Nodes::open(agent()?, scope)?.acknowledge(&names),
         Command::Purge { names, scope, yes, .. } => Nodes::open(agent()?, scope)?.purge(&names, yes),
+        Command::Rm { names, namespace, yes } => {
+            let agent = agent()?;
+            let mut claims = Vec::new();
+            for name in &names {
+                let named = naming::resolve(&agent.client()?, name, namespace.as_deref(), Part::Volume)?;
+                ensure!(named.app.is_none(), "{name:?} is an app: name its volume as {name}/VOLUME");
+                claims.push(find_claim(&agent, name, namespace.as_deref(), false)?);
+            }
+            super::trash::rm::run(&agent.client()?, &claims, yes)
+        }
         Command::Promote { claim, namespace, to, force, yes } => {
             let agent = agent()?;
             let (namespace, claim) = find_claim(&agent, &claim, namespace.as_deref(), true)?;

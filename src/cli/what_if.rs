@@ -263,7 +263,7 @@ fn label(object: &ObjectRef) -> String {
 pub(super) fn table(headers: &[&str], mut rows: Vec<Vec<String>>) -> String {
     let columns: Vec<usize> = (0..headers.len()).filter(|&at| rows.iter().any(|row| !row[at].is_empty())).collect();
     rows.iter_mut().flatten().for_each(|cell| *cell = if cell.is_empty() { "-".into() } else { printable(cell) });
-    rows.insert(0, headers.iter().map(|header| (*header).to_owned()).collect());
+    rows.insert(0, headers.iter().map(|header| crate::words::heading(header)).collect());
     let widths: Vec<usize> =
         columns.iter().map(|&at| rows.iter().map(|row| row[at].chars().count()).max().unwrap_or(0).min(400)).collect();
     let line = |row: &Vec<String>| {

@@ -13,7 +13,7 @@ use skein_object::text::{count, shorten};
 
 use super::connection::ConnectionArgs;
 use super::status::Format;
-use super::{findings, naming};
+use super::{findings, naming, words};
 
 /// Maximum number of crashes whose logs are quoted.
 const MAX_LOGS: usize = 10;
@@ -53,6 +53,9 @@ pub fn run(args: &Args, settings_file: Option<PathBuf>) -> anyhow::Result<()> {
     let mut report =
         if args.object.is_empty() { ask(&client, None, namespace)? } else { explain(&client, &text, namespace)? };
     client::wait(quote_logs(&client, &mut report))?;
+    if args.output == Format::Text {
+        report = words::glossary().report(report);
+    }
     let text = match args.output {
         Format::Json => serde_json::to_string_pretty(&report)? + "\n",
         Format::Text if args.all => render(&report),

@@ -2,9 +2,11 @@
 
 #![allow(clippy::disallowed_methods, clippy::disallowed_types)]
 
+pub mod board;
 pub mod compose;
 pub mod job;
 pub mod manifests;
 pub mod progress;
 pub mod rollback;
+pub mod speech;
 pub mod trash;

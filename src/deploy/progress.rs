@@ -1,11 +1,13 @@
 //! A progress line for long commands. It is drawn on standard error, and only if that is a terminal.
 
-use std::io::Write as _;
 use std::time::Duration;
 
 use indicatif::{ProgressBar, ProgressStyle};
 
 use skein_object::text::printable;
+
+use crate::board;
+use crate::speech::{self, Stream};
 
 /// Interval between redraws.
 const TICK_INTERVAL: Duration = Duration::from_millis(120);
@@ -25,9 +27,10 @@ impl Progress {
     }
 
     fn with_template(template: &str, message: &str, total: u64) -> Self {
+        board::hide();
         let style = ProgressStyle::with_template(template).expect("the templates are constants");
         let bar = ProgressBar::new(total).with_style(style.tick_chars(r"-\|/ ").progress_chars("#-"));
-        let bar = bar.with_message(printable(message));
+        let bar = bar.with_message(speech::reword(Stream::Err, &printable(message)));
         if !bar.is_hidden() {
             bar.tick();
             bar.enable_steady_tick(TICK_INTERVAL);
@@ -38,9 +41,9 @@ impl Progress {
     /// Replaces the message. Without a terminal it is printed as a line, so that a log shows the progress too.
     pub fn update(&self, message: &str) {
         if self.0.is_hidden() {
-            writeln!(std::io::stderr(), "{}", printable(message)).ok();
+            speech::say(&printable(message));
         }
-        self.0.set_message(printable(message));
+        self.0.set_message(speech::reword(Stream::Err, &printable(message)));
     }
 
     /// Counts transferred bytes.

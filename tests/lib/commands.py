@@ -31,7 +31,7 @@ def said(*command, timeout=60, stdin=None):
 def at_terminal(answer, command, is_captured=False):
     """Runs a command whose input is a terminal, where `answer` is typed; returns its exit code and all that it said.
 
-    Its output goes to that terminal too, unless it `is_captured`."""
+    Its output goes to that terminal too, unless it `is_captured`. The words are those of a pipe, so that a test can compare the two."""
     keyboard, terminal = pty.openpty()
     with open(keyboard, "r+b", buffering=0) as user:
         with open(terminal, "r+b", buffering=0) as tty:
@@ -39,7 +39,7 @@ def at_terminal(answer, command, is_captured=False):
             if is_captured:
                 done = subprocess.run(command, stdin=tty, capture_output=True, text=True, timeout=120)
                 return done.returncode, done.stdout + done.stderr
-            code = subprocess.run(command, stdin=tty, stdout=tty, stderr=tty, timeout=120).returncode
+            code = subprocess.run(command, stdin=tty, stdout=tty, stderr=tty, timeout=120, env={**os.environ, "SKEIN_WORDS": "kubernetes"}).returncode
         shown = b""
         # Once the terminal is closed and read to its end, a read fails.
         with contextlib.suppress(OSError):

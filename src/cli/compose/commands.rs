@@ -118,7 +118,7 @@ pub async fn run_restart(
     edits::restart::send(namespace, &session.options, project, &workloads).await?;
     for workload in &workloads {
         restart(namespace, workload).await?;
-        report::progress(&format!("{} restarted", objects::title(workload)));
+        report::changed(workload, "restarted");
     }
     if args.stop.timeout.is_some() {
         let old = snapshot.pods.iter().filter(|pod| workloads.iter().any(|workload| objects::is_pod_of(pod, workload)));

@@ -29,10 +29,12 @@ use anyhow::ensure;
 
 use skein_compose::convert::Target;
 use skein_compose::load::Options;
+use skein_deploy::board;
 use skein_deploy::compose::namespace::Namespace;
 use skein_deploy::compose::selection::Selection;
 use skein_deploy::compose::target::Survey;
 use skein_deploy::compose::{ipv6, report, source, target, values};
+use skein_deploy::speech::{self, Stream};
 
 use self::args::{Command, Convert};
 use self::session::Session;
@@ -52,11 +54,25 @@ pub fn run(args: &Args, settings_file: Option<PathBuf>) -> anyhow::Result<u8> {
         command => {
             let session = connect(args, options, settings_file)?;
             let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build()?;
+            if has_board(command) {
+                board::open();
+            }
             let code = runtime.block_on(Box::pin(dispatch(&session, command)));
+            board::close();
             runtime.shutdown_background();
             code
         }
     }
+}
+
+/// Returns whether the command shows one line of progress for each service. The lines name no project.
+fn has_board(command: &Command) -> bool {
+    let is_of_one_project = match command {
+        Command::Up(up) => up.with.is_empty(),
+        Command::Down(_) | Command::Restart(_) | Command::Start(_) | Command::Stop(_) => true,
+        _ => false,
+    };
+    is_of_one_project && speech::with_glossary(Stream::Err, |_, _| ()).is_some()
 }
 
 fn connect(args: &Args, options: Options, settings_file: Option<PathBuf>) -> anyhow::Result<Session> {

@@ -11,14 +11,18 @@ use skein_deploy::compose::namespace::Namespace;
 use skein_deploy::compose::objects::{self, SERVICE};
 use skein_deploy::compose::snapshot::{Container, Snapshot};
 use skein_deploy::compose::source;
+use skein_deploy::speech::{self, Stream};
 use skein_object::text::{self, printable, string};
 use skein_object::typed::{self, Probe, Running, Service, Terminated};
 
 use super::args::Ps;
-use crate::findings;
+use crate::{findings, words};
 
 /// The template of the default table.
 const TABLE: &str = "{{.Name}}\t{{.Image}}\t{{.Service}}\t{{.Node}}\t{{.Status}}\t{{.Ports}}";
+
+/// The same in Compose's words, without the pods' generated names.
+const COMPOSE_TABLE: &str = "{{.Service}}\t{{.Image}}\t{{.Node}}\t{{.Status}}\t{{.Ports}}";
 
 /// The fields of a row that are text. They have Compose's names, and `Node` is added.
 const TEXT_FIELDS: [&str; 11] =
@@ -177,6 +181,7 @@ fn render(rows: &[Value], args: &Ps) -> anyhow::Result<String> {
     let (template, is_table) = match args.format.as_str() {
         _ if args.services => ("{{.Service}}", false),
         _ if args.quiet => ("{{.Name}}", false),
+        "table" | "pretty" if speech::is_compose(Stream::Out) => return render_for_people(rows),
         "table" | "pretty" => (TABLE, true),
         "json" | "{{json .}}" => return Ok(rows.iter().map(|row| format!("{row}\n")).collect()),
         format => format.strip_prefix("table ").map_or((format, false), |template| (template, true)),
@@ -191,6 +196,18 @@ fn render(rows: &[Value], args: &Ps) -> anyhow::Result<String> {
         lines.dedup();
     }
     Ok(if is_table { align(&lines) } else { lines.into_iter().skip(1).map(|line| line + "\n").collect() })
+}
+
+fn render_for_people(rows: &[Value]) -> anyhow::Result<String> {
+    let mut lines = vec![fill(COMPOSE_TABLE, &|field| words::heading(&field.to_uppercase()))?];
+    for row in rows {
+        let text = |field: &str| match field {
+            "Status" => speech::reword(Stream::Out, &printable(string(&row[field]))),
+            _ => printable(string(&row[field])),
+        };
+        lines.push(fill(COMPOSE_TABLE, &text)?);
+    }
+    Ok(align(&lines))
 }
 
 /// Replaces each `{{.Field}}` of a template.

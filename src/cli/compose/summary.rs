@@ -9,6 +9,7 @@ use skein_app::place::is_on_every_host;
 use skein_app::volume_name_of;
 use skein_compose::Project;
 use skein_compose::convert::{Conversion, shown_path};
+use skein_deploy::board;
 use skein_deploy::compose::namespace::Namespace;
 use skein_deploy::compose::objects::{self, CLAIM};
 use skein_deploy::compose::report;
@@ -27,6 +28,7 @@ const IMAGE_POLL_INTERVAL: Duration = Duration::from_secs(1);
 
 /// Prints what is pinned or has no replica, and the URLs. It is quiet if the server cannot tell.
 pub async fn after_up(namespace: &Namespace<'_>, project: &Project, conversion: &Conversion, has_one_node: bool) {
+    board::close();
     let read = async { tokio::try_join!(fetch(namespace, "false"), namespace.list(&[CLAIM])) };
     let Ok(Ok((summary, mut claims))) = tokio::time::timeout(SUMMARY_TIMEOUT, read).await else { return };
     let mut notes = pins(project, conversion);

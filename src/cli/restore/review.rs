@@ -2,13 +2,19 @@
 
 use skein_backup_engine::restore::{Change, Effect, Summary};
 use skein_backup_policy::restore::Action;
+use skein_deploy::speech;
 
-use crate::console;
+use crate::{console, words};
 
 /// Prints one line for each change, and the warnings.
 pub fn print(summary: &Summary) {
+    speech::focus(&summary.namespace);
+    let glossary = words::glossary();
+    let is_detail =
+        |change: &&Change| change.note.is_empty() && glossary.is_detail(&summary.namespace, &change.subject);
+    let (details, changes): (Vec<&Change>, Vec<&Change>) = summary.changes.iter().partition(is_detail);
     console::say(&format!("From {}:", summary.backup));
-    for Change { effect, subject, note } in &summary.changes {
+    for Change { effect, subject, note } in changes {
         let verb = match effect {
             Effect::Restore(Action::Create) => "create",
             Effect::Restore(Action::Keep) => "keep",
@@ -20,6 +26,11 @@ pub fn print(summary: &Summary) {
         };
         let note = if note.is_empty() { String::new() } else { format!(" ({note})") };
         console::say(&format!("  {verb:<9} {subject}{note}"));
+    }
+    if details.iter().any(|change| change.effect != Effect::Restore(Action::Keep)) {
+        console::say(
+            "  and the project's ports, networks, files and variables; `--words kubernetes` lists each change",
+        );
     }
     summary.risks.iter().chain(&summary.remarks).for_each(|warning| console::complain("warning", warning));
     if let Some(caveat) = summary.caveat {

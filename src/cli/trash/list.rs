@@ -1,6 +1,6 @@
 //! Prints the volume data on all nodes.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
 use serde_json::{Value, json};
@@ -8,10 +8,11 @@ use serde_json::{Value, json};
 use skein_app::kept::{Kept, size};
 use skein_base::time::Wall;
 use skein_object::text::{duration, string};
-use skein_volume_manager::trash::{Item, Survey};
+use skein_volume_manager::trash::{Item, State, Survey};
 
 use super::{Depth, Nodes};
 use crate::what_if::table;
+use crate::{output, words};
 
 /// An item with its node.
 type Row<'a> = (&'a str, &'a Item);
@@ -29,9 +30,9 @@ impl Nodes {
             }
             (false, true) => format!("{:#}\n", Value::from_iter(rows.iter().map(describe))),
             (true, false) => table_of_kept(&Vec::from_iter(&survey.inventory.all), false),
-            (false, false) => table_of_all(&rows),
+            (false, false) => tables(&rows, &survey),
         };
-        print!("{text}");
+        output::to_stdout(text.as_bytes());
         if text.is_empty() {
             let nothing = if only_kept { "Nothing is deleted or set aside" } else { "No volumes found" };
             eprintln!("{nothing}{}", if survey.inventory.silent.is_empty() { "" } else { " on the other nodes" });
@@ -73,6 +74,39 @@ fn describe_kept(row @ &(node, item): &Row<'_>, survey: &Survey) -> Option<Value
     Some(described)
 }
 
+/// Formats the rows. Where Compose's words apply, a volume has one line for all its copies.
+fn tables(rows: &[Row<'_>], survey: &Survey) -> String {
+    let glossary = words::glossary();
+    let is_of_project = |namespace: &str| glossary.project(namespace).is_some();
+    let (mut own, others): (Vec<Row<'_>>, Vec<Row<'_>>) =
+        rows.iter().partition(|it| is_of_project(&it.1.claim.namespace));
+    own.retain(|(_, item)| matches!(item.state, State::Live | State::Checkpoint) && !item.claim.is_replaced());
+    let volumes = own.chunk_by(|a, b| a.1.volume() == b.1.volume()).map(|copies| {
+        let (_, first) = copies[0];
+        let nodes = |state: State, is_replica: bool| {
+            let found = copies.iter().filter(|(_, item)| item.state == state && item.synced.is_some() == is_replica);
+            Vec::from_iter(BTreeSet::from_iter(found.map(|(node, _)| *node))).join(",")
+        };
+        let primary = copies.iter().find(|(_, item)| item.state == State::Live && item.synced.is_none());
+        let checkpoints = copies.iter().filter(|(_, item)| item.state == State::Checkpoint);
+        vec![
+            glossary.project(&first.claim.namespace).unwrap_or_default().to_owned(),
+            first.title(),
+            nodes(State::Live, false),
+            primary.and_then(|(_, item)| item.bytes).map(size).unwrap_or_default(),
+            nodes(State::Live, true),
+            checkpoints.filter_map(|(_, item)| item.bytes).reduce(u64::saturating_add).map(size).unwrap_or_default(),
+        ]
+    });
+    let kept = Vec::from_iter(survey.inventory.all.iter().filter(|kept| is_of_project(&kept.namespace)));
+    let all = [
+        table(&["APP", "VOLUME", "MACHINE", "USED", "REPLICAS", "CHECKPOINTS"], volumes.collect()),
+        table_of_kept(&kept, false),
+        table_of_all(&others),
+    ];
+    Vec::from_iter(all.into_iter().filter(|table| !table.is_empty())).join("\n")
+}
+
 fn table_of_all(rows: &[Row<'_>]) -> String {
     let row = |&(node, item): &Row<'_>| {
         vec![
@@ -93,10 +127,13 @@ fn table_of_all(rows: &[Row<'_>]) -> String {
 
 /// Formats pieces in their owners' words, and if asked `with_names` on disk.
 pub(super) fn table_of_kept(all: &[&Kept], with_names: bool) -> String {
+    let glossary = words::glossary();
     let row = |kept: &&Kept| {
+        let project = glossary.project(&kept.namespace).filter(|_| kept.release.is_none());
+        let has_generated_name = project.is_some() && kept.title == kept.claim;
         vec![
-            kept.app().to_owned(),
-            kept.title.clone(),
+            project.unwrap_or(kept.app()).to_owned(),
+            if has_generated_name { glossary.text(&kept.namespace, &kept.title) } else { kept.title.clone() },
             format!("{}{}", kept.form.word(), detail(kept.is_acknowledged, kept.synced.is_some())),
             kept.node.clone(),
             kept.bytes.map(size).unwrap_or_default(),

@@ -2,6 +2,7 @@
 
 mod list;
 mod purge;
+pub mod rm;
 mod undelete;
 
 use anyhow::{anyhow, bail, ensure};
@@ -14,6 +15,7 @@ use skein_backup_engine::scheduler::WITNESS_ROLE;
 use skein_backup_engine::undelete::poll;
 use skein_client::wait;
 use skein_compose::convert::names;
+use skein_deploy::speech;
 use skein_insight::naming::Part;
 use skein_object::text::{items, printable};
 use skein_object::typed::Metadata;
@@ -134,6 +136,12 @@ impl Nodes {
         for (node, item) in all.extract_if(.., |(_, item)| item.state == State::Unsearched) {
             let volume = format!("{}/{}", item.claim.namespace, item.title());
             gaps.push(format!("node {node} may hold more overwritten files in {volume}, which is too large to search"));
+        }
+        if speech::is_enabled() {
+            // The nodes remember the names of deleted volumes.
+            speech::learn(&Vec::from_iter(
+                all.iter().map(|(_, it)| it.claim.manifest(&it.claim.namespace, &it.claim.name)),
+            ));
         }
         Ok(Answers { survey: Survey::new(all, silent), gaps })
     }

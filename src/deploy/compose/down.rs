@@ -144,11 +144,9 @@ impl<'a> Removal<'a> {
     /// Prints the changes without making them.
     pub fn show(&self) {
         for workload in self.shrunk() {
-            report::progress(&format!("{} recreated with its other services (dry run)", objects::title(workload)));
+            report::planned(workload, "recreated with its other services");
         }
-        self.doomed
-            .iter()
-            .for_each(|object| report::progress(&format!("{} removed (dry run)", objects::title(object))));
+        self.doomed.iter().for_each(|object| report::planned(object, "removed"));
     }
 
     fn shrunk(&self) -> impl Iterator<Item = &Value> {
@@ -182,7 +180,7 @@ impl<'a> Removal<'a> {
         }
         for workload in self.shrunk() {
             sidecars::shrink(namespace, &survey.snapshot, workload, flags.timeout).await?;
-            report::progress(&format!("{} recreated with its other services", objects::title(workload)));
+            report::changed(workload, "recreated with its other services");
         }
         let address = match flags.volumes && kept.is_empty() {
             true => floating::forget(namespace, &survey.contents).await.map(|()| None)?,
@@ -389,7 +387,7 @@ pub async fn remove(namespace: &Namespace<'_>, doomed: Vec<&Value>, grace: Optio
     }
     for object in others {
         lifecycle::await_deletion(namespace, object).await?;
-        report::progress(&format!("{} removed", objects::title(object)));
+        report::changed(object, "removed");
     }
     Ok(())
 }
@@ -413,7 +411,7 @@ async fn remove_namespace(namespace: &Namespace<'_>, object: &Value) -> anyhow::
     }
     namespace.delete(object, None).await?;
     match lifecycle::await_deletion(namespace, object).await {
-        Ok(()) => report::progress(&format!("{} removed", objects::title(object))),
+        Ok(()) => report::changed(object, "removed"),
         Err(error) => report::warn(&format!("{error:#}")),
     }
     Ok(())

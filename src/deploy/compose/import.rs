@@ -146,7 +146,7 @@ pub fn has_volume(claim: &Value) -> bool {
 
 /// Prints a line on standard error, even if the terminal is gone and a rollback has to go on.
 pub fn say(line: &str) {
-    writeln!(io::stderr(), "{}", printable(line)).ok();
+    crate::speech::say(&printable(line));
 }
 
 /// Lists the claims that share a pod with `claim`.

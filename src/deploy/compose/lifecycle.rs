@@ -43,7 +43,7 @@ pub async fn stop(namespace: &Namespace<'_>, mut workloads: Vec<&Value>, grace: 
         request_stop(namespace, &group).await?;
         let is_active = |pod: &Value| !Pod::of(pod).is_finished();
         await_removal(namespace, &|pod| is_active(pod) && is_pod_of_any(pod, &group), grace).await?;
-        group.iter().for_each(|workload| report::progress(&format!("{} stopped", objects::title(workload))));
+        group.iter().for_each(|workload| report::changed(workload, "stopped"));
     }
     Ok(())
 }
@@ -64,7 +64,7 @@ pub async fn remove(namespace: &Namespace<'_>, workloads: Vec<&Value>, grace: Op
         group.iter().for_each(|workload| warn_of_updates(workload));
         try_join_all(group.iter().map(|workload| namespace.delete(workload, None))).await?;
         await_removal(namespace, &|pod| is_pod_of_any(pod, &group), grace).await?;
-        group.iter().for_each(|workload| report::progress(&format!("{} removed", objects::title(workload))));
+        group.iter().for_each(|workload| report::changed(workload, "removed"));
     }
     Ok(())
 }

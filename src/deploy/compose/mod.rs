@@ -10,7 +10,7 @@ pub mod docker;
 pub mod down;
 pub mod edits;
 pub mod floating;
-mod forecast;
+pub mod forecast;
 mod held;
 pub mod import;
 pub mod ipv6;

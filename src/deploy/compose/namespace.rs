@@ -39,6 +39,8 @@ impl<'a> Namespace<'a> {
     /// Fails if it exists and is not this project's, or the user has no rights in it.
     pub async fn object(&self) -> anyhow::Result<Option<Value>> {
         let Self { project, name, .. } = self;
+        // Every command on a project starts here.
+        crate::speech::enter(name, project);
         let path = format!("/api/v1/namespaces/{name}");
         let object: Value = match self.client.raw(Method::GET, &path, JSON, bytes::Bytes::new()).await? {
             (StatusCode::NOT_FOUND, _) => return Ok(None),

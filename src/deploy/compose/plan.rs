@@ -18,6 +18,7 @@ use super::objects::{self, CLAIM};
 use super::target::Survey;
 use super::updates::rolls_back;
 use super::{lifecycle, remember, report};
+use crate::speech::{self, Stream};
 
 /// The number of requests in flight.
 const MAX_CONCURRENT_REQUESTS: usize = 16;
@@ -233,17 +234,16 @@ impl Step<'_> {
         }
     }
 
-    /// Returns the line that reports the change.
-    fn outcome(&self) -> Option<String> {
-        let verb = match self.action {
+    /// Returns the word that reports the change.
+    fn outcome(&self) -> Option<&'static str> {
+        Some(match self.action {
             _ if self.existing.is_some_and(objects::is_stopped) => "started",
             Action::Keep => return None,
             Action::Create => "created",
             Action::Update => "updated",
             Action::Recreate | Action::Replace => "recreated",
             Action::Restart => "restarted",
-        };
-        Some(format!("{} {verb}", objects::title(self.wanted)))
+        })
     }
 
     /// Makes the change. `is_vacated` says that the workloads which are replaced are gone already.
@@ -265,8 +265,8 @@ impl Step<'_> {
                 }
             }
         }
-        if let Some(line) = self.outcome() {
-            report::progress(&line);
+        if let Some(verb) = self.outcome() {
+            report::changed(self.wanted, verb);
         }
         Ok(())
     }
@@ -275,9 +275,10 @@ impl Step<'_> {
 impl Plan<'_> {
     /// Prints the changes without making them.
     pub fn show(&self) {
-        let removals = self.obsolete.iter().map(|object| format!("{} removed", objects::title(object)));
-        for line in self.steps.iter().filter_map(Step::outcome).chain(removals) {
-            report::progress(&format!("{line} (dry run)"));
+        let removals = self.obsolete.iter().map(|object| (*object, "removed"));
+        for (object, verb) in self.steps.iter().filter_map(|step| Some((step.wanted, step.outcome()?))).chain(removals)
+        {
+            report::planned(object, verb);
         }
         self.summarize();
     }
@@ -312,7 +313,7 @@ impl Plan<'_> {
         }
         for object in others {
             namespace.delete(object, None).await?;
-            report::progress(&format!("{} removed", objects::title(object)));
+            report::changed(object, "removed");
         }
         self.summarize();
         Ok(())
@@ -349,7 +350,12 @@ impl Plan<'_> {
 
     fn summarize(&self) {
         let unchanged = self.steps.iter().filter(|step| step.outcome().is_none()).count();
-        if unchanged == self.steps.len() && self.obsolete.is_empty() {
+        let is_up_to_date = unchanged == self.steps.len() && self.obsolete.is_empty();
+        if speech::is_compose(Stream::Err) {
+            if is_up_to_date {
+                report::progress("nothing to change");
+            }
+        } else if is_up_to_date {
             report::progress(&format!("nothing to change: {} up to date", count(unchanged, "object")));
         } else if unchanged > 0 {
             report::progress(&format!("{} unchanged", count(unchanged, "object")));

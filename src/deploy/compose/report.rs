@@ -1,11 +1,18 @@
 //! Progress and warnings, on standard error. A job collects the warnings instead.
 
 use std::cell::RefCell;
-use std::io::Write as _;
 use std::sync::atomic::{AtomicBool, Ordering};
 
+use serde_json::Value;
+
+use skein_app::volume_name_of;
 use skein_compose::{Position, Warning};
 use skein_object::text::printable;
+use skein_object::typed::Metadata;
+
+use super::objects::{self, CLAIM, INGRESS, SERVICE};
+use crate::board::{self, News};
+use crate::speech::{self, Stream};
 
 static QUIET: AtomicBool = AtomicBool::new(false);
 
@@ -27,7 +34,60 @@ pub fn silence() {
 /// Prints a line of progress.
 pub fn progress(line: &str) {
     if !QUIET.load(Ordering::Relaxed) {
-        writeln!(std::io::stderr(), "{}", printable(line)).ok();
+        speech::say(&printable(line));
+    }
+}
+
+/// Reports a change to an object, such as `created`. A person reads only of services and volumes.
+pub fn changed(object: &Value, verb: &str) {
+    report_change(object, verb, "");
+}
+
+/// Like [`changed`], for a change that is not made.
+pub fn planned(object: &Value, verb: &str) {
+    report_change(object, verb, " (dry run)");
+}
+
+fn report_change(object: &Value, verb: &str, suffix: &str) {
+    let change = format!("{verb}{suffix}");
+    if !speech::is_compose(Stream::Err) {
+        progress(&format!("{} {change}", objects::title(object)));
+    } else if objects::is_workload(object) {
+        for (_, service) in objects::members(object) {
+            show(&format!("Service {service}"), News::Changed(&change), &format!("{service} {change}"));
+        }
+    } else if objects::kind(object) == CLAIM.1 {
+        let title = format!("Volume {}", volume_name_of(Metadata::of_object(object)));
+        show(&title, News::Changed(&change), &format!("{title} {change}"));
+    } else {
+        let label = objects::service_label(object).filter(|_| [SERVICE.1, INGRESS.1].contains(&objects::kind(object)));
+        let title = label.and_then(|label| {
+            speech::with_glossary(Stream::Err, |glossary, namespace| {
+                format!("Service {}", glossary.service(namespace, label))
+            })
+        });
+        show(&title.unwrap_or_default(), News::Touched(&format!("updated{suffix}")), "");
+    }
+}
+
+/// Reports the state of `services`, which share their containers, such as `healthy`.
+pub fn state(services: &[String], state: &str) {
+    let line = format!("{} {state}", services.join(", "));
+    let reworded = speech::reword(Stream::Err, state);
+    for (index, service) in services.iter().enumerate() {
+        show(&format!("Service {service}"), News::State(&reworded), if index == 0 { &line } else { "" });
+    }
+}
+
+/// Ends the lines of `services`, whose failure is printed apart from them.
+pub fn failed(services: &[String]) {
+    services.iter().for_each(|service| show(&format!("Service {service}"), News::State("failed"), ""));
+}
+
+/// Updates the board, or without one prints `line`.
+fn show(title: &str, news: News<'_>, line: &str) {
+    if !QUIET.load(Ordering::Relaxed) && !board::update(title, news) && !line.is_empty() {
+        progress(line);
     }
 }
 
@@ -50,6 +110,6 @@ pub fn warnings(warnings: &[Warning]) {
     }
     for warning in warnings {
         let label = if warning.loses_meaning { "warning" } else { "note" };
-        writeln!(std::io::stderr(), "{label}: {}", printable(&warning.to_string())).ok();
+        speech::say(&format!("{label}: {}", printable(&warning.to_string())));
     }
 }

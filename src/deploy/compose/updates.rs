@@ -1,7 +1,6 @@
 //! Follows the updates of services that roll back. Their pods alone mislead: after a rollback they are healthy.
 
 use std::collections::{BTreeMap, BTreeSet};
-use std::io::Write as _;
 use std::time::{Duration, Instant};
 
 use anyhow::{Context as _, bail, ensure};
@@ -21,6 +20,7 @@ use super::views::Version;
 use super::wait::{self, Awaited, OUTAGE_TIMEOUT, SETTLE_TIME, Verdict};
 use super::{held, lifecycle, objects, report};
 use crate::rollback::{BLOCKED_TIMEOUT, POLL_INTERVAL, Subject, describe, loss_of_undo};
+use crate::speech;
 
 /// The time that the cluster gets to roll back a service which `up` would already call failed.
 const VERDICT_TIMEOUT: Duration = Duration::from_secs(20);
@@ -225,6 +225,7 @@ async fn await_old_versions(updates: &mut [Update<'_>], timeout: Duration) -> St
             let now = update.read().await.ok();
             is_open |= now.as_ref().is_none_or(|now| now.phase == Phase::Reverting);
             let Some((failure, now)) = now.and_then(|now| Some((update.failure(&now)?, now))) else { continue };
+            report::failed(&update.services);
             let (service, why) = (update.services.join(", "), update.subject.why());
             outcomes.insert(update.subject.object.clone(), Outcome { service, why, failure, now });
         }
@@ -235,7 +236,7 @@ async fn await_old_versions(updates: &mut [Update<'_>], timeout: Duration) -> St
             if printed.insert(failure.cause.clone()) {
                 let members = outcomes.iter().filter(|(_, it)| it.failure.cause == failure.cause);
                 let members: Vec<_> = members.map(|(object, _)| object.as_str()).collect();
-                writeln!(std::io::stderr(), "{}: {}", members.join(", "), describe(failure)).ok();
+                speech::say(&format!("{}: {}", members.join(", "), describe(failure)));
             }
         }
         if !is_open && !outcomes.values().any(Outcome::is_returning) || start.elapsed() >= timeout {
@@ -295,7 +296,7 @@ impl Update<'_> {
             return Some(failure.clone());
         }
         // An `up` that replaces a watched version withdraws it, which is no failure of its own.
-        writeln!(std::io::stderr(), "{}: {}", self.subject.object, describe(failure)).ok();
+        speech::say(&format!("{}: {}", self.subject.object, describe(failure)));
         self.before = now.clone();
         None
     }
@@ -323,7 +324,7 @@ impl Update<'_> {
         let (state, service) = (printable(&state), self.services.join(", "));
         if state != self.state.0 {
             if limit == Duration::MAX && now.phase != Phase::Idle {
-                report::progress(&format!("{service} {state}"));
+                report::state(&self.services, &state);
             }
             self.state = (state, Instant::now());
         }

@@ -157,7 +157,7 @@ pub async fn prune(namespace: &Namespace<'_>, mut spared: Vec<&Value>) -> anyhow
     }
     for object in spared {
         namespace.delete(object, None).await?;
-        report::progress(&format!("{} removed", objects::title(object)));
+        report::changed(object, "removed");
     }
     Ok(())
 }

@@ -198,6 +198,7 @@ impl History {
                 }
             }
         }
+        crate::board::redraw();
         Ok(open)
     }
 
@@ -209,7 +210,7 @@ impl History {
         }
         let age = now.saturating_sub(*since);
         if !*printed && age >= print_after {
-            report::progress(&format!("{service} {state}"));
+            report::state(&[service.to_owned()], state);
             *printed = true;
         }
         age

@@ -68,6 +68,7 @@ pub fn run(args: &Args, settings_file: Option<PathBuf>) -> anyhow::Result<()> {
         let query =
             [("name", &*name), ("namespace", args.namespace.as_deref().unwrap_or_default()), ("safety", "false")];
         let app = apps::fetch(&session.client, &query).await?.apps.pop().context("the server lists no such app")?.app;
+        crate::words::focus(&app);
         session.options.project_name = Some(app.name.clone());
         protect(&session, &app, args).await
     }));

@@ -14,6 +14,7 @@ use skein_app::{App, Scope};
 use skein_auth::trust::User;
 use skein_base::time::Wall;
 use skein_insight::apps::{self, Summary};
+use skein_insight::words::Glossary;
 use skein_insight::{Report, why};
 use skein_io::{PodHistory, Usage};
 use skein_object::{Key, Kind, kinds};
@@ -187,7 +188,13 @@ impl Viewer {
         } else if survival.is_none() {
             *lock(&self.draft) = Draft::Rendered;
         }
-        self.with_scope(|scope| apps::summarize(scope, apps, Some(&survival.unwrap_or_default()))).apps
+        self.with_scope(|scope| {
+            let mut all = apps::summarize(scope, apps, Some(&survival.unwrap_or_default())).apps;
+            for summary in &mut all {
+                Glossary::of(scope, Some(&summary.app.namespace)).reword_app(summary);
+            }
+            all
+        })
     }
 
     /// Checks that the user is an administrator.

@@ -266,7 +266,7 @@ class Ui(unittest.TestCase):
         browser = self.log_in()
         testnet("cut", "n3")
         try:
-            browser.wait("Node n3 does not work", "main")
+            browser.wait("Machine n3 does not work", "main")
             browser.menu("Overview")
             browser.wait("No contact", "main")
             on("n3", "kubectl", "create", "configmap", "made-apart")

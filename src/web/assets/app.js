@@ -138,7 +138,7 @@ function showLogin(message) {
   app.replaceChildren($("#login-template").content.cloneNode(true));
   syncWidgets();
   document.title = "Log in · Skein";
-  $("#login-error").textContent = message;
+  $("#login-error").replaceChildren(...prose(message));
   $("#login h1").focus();
 }
 
@@ -166,8 +166,12 @@ async function logOut() {
   showLogin("");
 }
 
+// Returns the nodes of a message, with the text between its backticks as code.
+const prose = (text) => text.split("`").map((part, index) => (index % 2 ? element("code", "", part) : part));
+
 function toast(text, kind) {
-  const note = $("#toasts").appendChild(element("p", `toast ${kind}`, text));
+  const note = $("#toasts").appendChild(element("p", `toast ${kind}`));
+  note.append(...prose(text));
   note.onclick = () => note.remove();
   if (kind !== "busy") setTimeout(() => note.remove(), kind === "bad" ? 20000 : 6000);
   return note;
@@ -176,9 +180,9 @@ function toast(text, kind) {
 // `option` is the label of a checkbox, which starts checked.
 function confirmed(text, button, option = "") {
   const dialog = $("#confirm");
-  $("#confirm-text").textContent = text;
+  $("#confirm-text").replaceChildren(...prose(text));
   $("#confirm label").hidden = !option;
-  $("#confirm label span").textContent = option;
+  $("#confirm label span").replaceChildren(...prose(option));
   $("#confirm-option").checked = true;
   $("#confirm-yes").className = button?.classList.contains("danger") ? "danger" : "primary";
   dialog.returnValue = "";

@@ -7,6 +7,7 @@ use skein_app::loss::{HARMLESS_ACTIONS, Operation};
 use skein_app::place::Place;
 use skein_app::{Owner, at_stake};
 use skein_insight::rollback::Progress;
+use skein_insight::words::Glossary;
 use skein_object::Key;
 use skein_object::kinds::{NODE, Subresource};
 use skein_object::text;
@@ -37,6 +38,25 @@ pub async fn act(viewer: &Viewer, path: &str, form: &str) -> Result<String, Fail
         return Err(Failure::new(StatusCode::NOT_FOUND, format!("{path:?} is not an action")));
     }
     let form = Fields::parse(form);
+    // Two answers are not sentences, and the form of a Kubernetes object keeps its words.
+    if [DEPLOY, "/act/join-token"].contains(&path) || !form.get("object").is_empty() {
+        return dispatch(viewer, path, form).await;
+    }
+    let namespace = form.get("ns").to_owned();
+    // The action may delete what its answer names.
+    let glossary = viewer.with_scope(|scope| Glossary::of(scope, Some(namespace.as_str()).filter(|it| !it.is_empty())));
+    let reword = |answer: &str| {
+        // The token of a question comes after its text, and has to return unchanged.
+        let (text, token) = answer.split_at(answer.find('\0').unwrap_or(answer.len()));
+        glossary.text(&namespace, text) + token
+    };
+    match dispatch(viewer, path, form).await {
+        Ok(answer) => Ok(reword(&answer)),
+        Err(failure) => Err(Failure { message: reword(&failure.message), ..failure }),
+    }
+}
+
+async fn dispatch(viewer: &Viewer, path: &str, form: Fields) -> Result<String, Failure> {
     match path {
         DEPLOY => Ok(editor::deploy(viewer, &form).await?.into_string()),
         "/act/delete" => editor::delete(viewer, &form).await,

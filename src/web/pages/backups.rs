@@ -11,7 +11,7 @@ use skein_object::keys;
 use skein_object::kinds::SECRET;
 
 use super::context::{Content, Context, Fields};
-use super::parts::{Badge, Tone, ago, empty, form, heading, section, shorten};
+use super::parts::{Badge, Tone, ago, empty, form, heading, prose, section};
 use super::restore;
 use super::table::{Row, table};
 use crate::backend::{Failure, object_path};
@@ -38,7 +38,7 @@ pub fn page(context: &Context<'_>) -> Result<Content, Failure> {
                 .unwrap_or_default();
             Row::new(
                 &record::entry(name, &app),
-                vec![html! { (app) small { (name) } }, ago(record.last_success), shorten(&verdict).render()],
+                vec![html! { (app) small { (name) } }, ago(record.last_success), prose(&verdict)],
             )
         })
     }));
@@ -87,7 +87,7 @@ fn row(context: &Context<'_>, schedule: &Schedule) -> Row {
     let remarks = outcome.into_iter().flat_map(|it| it.problems.iter().cloned().chain(it.all_warnings()));
     let cells = vec![
         html! { (name) small { (settings.access.location) @if let Some(node) = &settings.node { " on " (node) } } },
-        html! { (badge) @for line in remarks { small { (shorten(&line)) } } },
+        html! { (badge) @for line in remarks { small { (prose(&line)) } } },
         ago(status.last_success),
         ago(Some(settings.next(now))),
         form("backup", &[("schedule", name)], html! { button { "Back up" } }),

@@ -2,11 +2,13 @@
 
 use maud::{Markup, html};
 
+use skein_insight::finding::LOG_PREFIX;
+use skein_insight::words::Glossary;
 use skein_insight::{Finding, Report, Severity};
 use skein_object::text;
 
 use super::context::{Content, Context, reference_url};
-use super::parts::{Badge, Tone, ago_text, heading, shell_command};
+use super::parts::{Badge, Tone, ago_text, heading, shell_command, whole_prose};
 use super::table::{namespace_choice, paginate};
 
 /// Number of findings on a page.
@@ -42,16 +44,25 @@ pub fn verdict(report: &Report) -> String {
 
 /// Renders findings, each of which unfolds to its evidence. With `unfold_first`, the first does if it is a fault.
 pub fn list(context: &Context<'_>, findings: &[Finding], unfold_first: bool) -> Markup {
+    let glossary = glossary(context, findings);
     html! {
         div.panel.findings {
             @for (index, finding) in findings.iter().enumerate() {
-                (one(context, finding, unfold_first && index == 0 && finding.severity != Severity::Info))
+                (one(context, &glossary.finding(finding), &glossary, unfold_first && index == 0 && finding.severity != Severity::Info))
             }
         }
     }
 }
 
-fn one(context: &Context<'_>, finding: &Finding, is_open: bool) -> Markup {
+/// Reads the names that `findings` need. The page of a Kubernetes object keeps Kubernetes' words.
+fn glossary(context: &Context<'_>, findings: &[Finding]) -> Glossary {
+    let Some(first) = findings.first().filter(|_| !context.path.starts_with("/o/")) else { return Glossary::default() };
+    let namespace = first.object.namespace.as_str();
+    let is_common = !namespace.is_empty() && findings.iter().all(|it| it.object.namespace == namespace);
+    context.viewer.with_scope(|scope| Glossary::of(scope, is_common.then_some(namespace)))
+}
+
+fn one(context: &Context<'_>, finding: &Finding, glossary: &Glossary, is_open: bool) -> Markup {
     let badge = match finding.severity {
         Severity::Problem => Badge::new(Tone::Bad, "Problem"),
         Severity::Warning => Badge::new(Tone::Warn, "Warning"),
@@ -60,16 +71,34 @@ fn one(context: &Context<'_>, finding: &Finding, is_open: bool) -> Markup {
     let object = &finding.object;
     let url = reference_url(&object.resource, &object.namespace, &object.name);
     let is_here = context.path == url || object.kind == "Node" && context.path == format!("/nodes/{}", object.name);
+    let evidence = |line: &str| {
+        if line.starts_with(LOG_PREFIX) {
+            html! { (line) }
+        } else {
+            whole_prose(line)
+        }
+    };
+    let title = glossary.text(
+        &object.namespace,
+        &format!(
+            "Open {}",
+            match object.key() {
+                Some(key) if glossary.project(&object.namespace).is_some() || object.kind == "Namespace" =>
+                    text::name(&key),
+                _ => format!("{} {}", object.kind, object.name),
+            }
+        ),
+    );
     html! {
         details data-key={ (finding.cause) (url) } open[is_open] {
-            summary { (badge) span { (finding.summary) } @if let Some(since) = &finding.since { (ago_text(since)) } }
+            summary { (badge) span { (whole_prose(&finding.summary)) } @if let Some(since) = &finding.since { (ago_text(since)) } }
             div.evidence {
                 @if let Some(hop) = &finding.hop { p { "Fails at: " strong { (hop) } } }
-                @if !finding.evidence.is_empty() { ul { @for line in &finding.evidence { li { (line) } } } }
+                @if !finding.evidence.is_empty() { ul { @for line in &finding.evidence { li { (evidence(line)) } } } }
                 @if let Some(command) = &finding.command { (shell_command(command)) }
                 p.muted {
                     @if !object.name.is_empty() && !is_here {
-                        a href=(url) { "Open " (object.kind) " " (object.name) } " · "
+                        a href=(url) { (title) } " · "
                     }
                     (finding.cause)
                 }

@@ -110,7 +110,7 @@ fn failure_page(failure: &Failure) -> Content {
         _ => "Something went wrong",
     };
     let body = html! {
-        (parts::heading(title, parts::shorten(&failure.message)))
+        (parts::heading(title, parts::prose(&failure.message)))
         p { a.button href="/" { "Go to the apps" } }
     };
     Content { status: failure.status, ..Content::new(title, body) }

@@ -72,6 +72,23 @@ pub fn shorten(text: &str) -> String {
     }
 }
 
+/// Renders a message that is not too long for a page, with the text between its backticks as code.
+pub fn prose(text: &str) -> Markup {
+    whole_prose(&shorten(text))
+}
+
+/// Like [`prose`], for a message whose length has another bound.
+pub fn whole_prose(mut text: &str) -> Markup {
+    let mut spans = Vec::new();
+    while let Some((before, rest)) = text.split_once('`') {
+        // A message that was cut may lack the second backtick.
+        let (code, after) = rest.split_once('`').unwrap_or((rest, ""));
+        spans.push((before, code));
+        text = after;
+    }
+    html! { @for (before, command) in spans { (before) code { (command) } } (text) }
+}
+
 /// Renders the placeholder of an absent value.
 pub fn none() -> Markup {
     html! { span.muted { "–" } }
@@ -129,7 +146,7 @@ pub fn empty(title: &str, advice: &str, command: Option<&str>) -> Markup {
     html! {
         div.panel.empty {
             p { strong { (title) } }
-            p.muted { (advice) }
+            p.muted { (prose(advice)) }
             @if let Some(command) = command { (shell_command(command)) }
         }
     }

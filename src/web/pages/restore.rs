@@ -17,7 +17,7 @@ use skein_base::order::Order as _;
 
 use super::backups::valid_schedules;
 use super::context::{Context, Fields};
-use super::parts::{Tone, empty, form, notice, shell_command, shorten};
+use super::parts::{Tone, empty, form, notice, prose, shell_command};
 use crate::backend::Failure;
 use crate::viewer::Viewer;
 
@@ -115,10 +115,9 @@ fn choices(viewer: &Viewer, schedules: &[Schedule], namespace: &str) -> (Vec<Cho
                             format!("The backups of {name} are on the machine {node}: open this page there."),
                         )
                     }
-                    Some(Err(failure)) => notice(
-                        Tone::Bad,
-                        format!("The backups of {name} cannot be read: {}", shorten(&failure.message)),
-                    ),
+                    Some(Err(failure)) => {
+                        notice(Tone::Bad, prose(&format!("The backups of {name} cannot be read: {}", failure.message)))
+                    }
                 });
                 continue;
             }

@@ -22,7 +22,7 @@ pub use skein_app::published::kinds;
 
 use super::addresses::link;
 use super::context::{Content, Context};
-use super::parts::{Badge, Tone, ago, empty, heading, name_cell, none, reference, scalar, shorten};
+use super::parts::{Badge, Tone, ago, empty, heading, name_cell, none, prose, reference, scalar};
 use super::table::{Row, filters, nothing, paged};
 use crate::backend::Failure;
 
@@ -59,7 +59,7 @@ pub fn page(context: &Context<'_>) -> Result<Content, Failure> {
 fn status(context: &Context<'_>, key: &Key, route: &Route) -> Markup {
     let report = context.viewer.explain(key).unwrap_or_default();
     match report.findings.iter().find(|finding| finding.severity == Severity::Problem) {
-        Some(finding) => html! { (Badge::new(Tone::Bad, "Not working")) small { (shorten(&finding.summary)) } },
+        Some(finding) => html! { (Badge::new(Tone::Bad, "Not working")) small { (prose(&finding.summary)) } },
         None if route.services.iter().take(MAX_LINES).any(|it| has_only_unready_pods(context, it)) => {
             Badge::new(Tone::Bad, "No ready pod").render()
         }

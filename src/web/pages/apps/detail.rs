@@ -15,7 +15,7 @@ use skein_object::kinds::PERSISTENT_VOLUME_CLAIM;
 use super::{actions, badge, failure_mark, git, services, terminal, verdict};
 use crate::backend::Failure;
 use crate::pages::context::{Content, Context, app_url, object_url};
-use crate::pages::parts::{Badge, Tone, section, shell_command, shorten};
+use crate::pages::parts::{Badge, Tone, prose, section, shell_command};
 use crate::pages::table::{Row, table};
 use crate::pages::{addresses, editor, findings, restore, volumes};
 
@@ -91,7 +91,7 @@ fn overview(context: &Context<'_>, summary: &Summary, sources: &[SourceSummary])
             (section("From git", html! { @for source in sources { @for app in &source.apps { (git::panel(source, app)) } } }))
         }
         (section("Is it safe?", html! {
-            div.answers { @for (question, it) in Safety::QUESTIONS.into_iter().zip(answers) { (answer(question, it)) } }
+            div.answers { @for (question, it) in super::questions([&summary.app]).into_iter().zip(answers) { (answer(question, it)) } }
             div.buttons { (actions::safeguards(context, summary)) }
         }))
         @if !claims.is_empty() {
@@ -104,9 +104,9 @@ fn answer(question: &str, answer: &Answer) -> Markup {
     html! {
         div.panel.padded data-key=(question) {
             h3 { (question) }
-            p { (verdict(answer)) " " (answer.terms) }
-            @for cause in &answer.causes { p { (shorten(&cause.summary)) } }
-            @for note in &answer.notes { p.muted { (shorten(note)) } }
+            p { (verdict(answer)) " " (prose(&answer.terms)) }
+            @for cause in &answer.causes { p { (prose(&cause.summary)) } }
+            @for note in &answer.notes { p.muted { (prose(note)) } }
             @for command in BTreeSet::from_iter(answer.causes.iter().flat_map(|it| &it.command)) { (shell_command(command)) }
         }
     }

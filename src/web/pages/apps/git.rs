@@ -8,7 +8,7 @@ use skein_git_policy::{Commit, State, stored};
 use skein_object::text::operand;
 use skein_state::store::Snapshot;
 
-use crate::pages::parts::{Badge, Tone, facts, notice, shell_command, shorten};
+use crate::pages::parts::{Badge, Tone, facts, notice, prose, shell_command, shorten};
 use crate::viewer::Viewer;
 
 /// Maximum number of entries in each list.
@@ -70,7 +70,7 @@ pub fn panel(source: &SourceSummary, app: &AppSummary) -> Markup {
             ("Running", html! { @if let Some(running) = running { (commit(source, running)) } }),
         ]))
         @if let Some(question) = &app.question { (list(Tone::Warn, "It needs your consent", &question.reasons)) }
-        @else if !app.message.is_empty() { (notice(verdict.tone, shorten(&app.message))) }
+        @else if !app.message.is_empty() { (notice(verdict.tone, prose(&app.message))) }
         (list(Tone::Bad, "The source takes no new commit", source.problem.as_slice()))
         (list(Tone::Warn, "Changed outside git", &app.drift))
         @if let Some(command) = &app.command { (shell_command(command)) }
@@ -96,7 +96,7 @@ fn list(tone: Tone, title: &str, lines: &[String]) -> Markup {
 
 fn entries(lines: &[String]) -> Markup {
     html! {
-        @for line in lines.iter().take(MAX_ENTRIES) { p { (shorten(line)) } }
+        @for line in lines.iter().take(MAX_ENTRIES) { p { (prose(line)) } }
         @if lines.len() > MAX_ENTRIES { small { "and " (lines.len() - MAX_ENTRIES) " more" } }
     }
 }

@@ -14,7 +14,7 @@ use skein_object::kinds::NODE;
 use skein_object::text;
 
 use super::context::{Content, Context, app_url};
-use super::parts::{Badge, Tone, empty, heading, node_reference, none, shorten};
+use super::parts::{Badge, Tone, empty, heading, node_reference, none, prose};
 use super::table::{PAGE_ROWS, Row, filters, nothing, paginate, table};
 use super::{addresses, editor, nodes};
 
@@ -34,7 +34,7 @@ pub async fn page(context: &Context<'_>) -> Content {
     let (shown, pager) = paginate(context, &all, PAGE_ROWS);
     let troubles = git::Troubles::read(context.viewer);
     let rows = Vec::from_iter(context.viewer.summarize(shown).await.iter().map(|app| row(context, &troubles, app)));
-    let columns = [&["App", "Status", "Addresses"][..], &Safety::QUESTIONS].concat();
+    let columns = [&["App", "Status", "Addresses"][..], &questions(shown)].concat();
     let advice = "Deploy a Compose project, a Helm chart or manifests, and the app appears here.";
     let body = html! {
         div.section-head {
@@ -50,12 +50,21 @@ pub async fn page(context: &Context<'_>) -> Content {
     Content::new("Apps", body)
 }
 
+/// Returns the three questions, in Compose's words if `apps` are all Compose projects.
+fn questions<'a>(apps: impl IntoIterator<Item = &'a skein_app::App>) -> [&'static str; 3] {
+    let mut questions = Safety::QUESTIONS;
+    if apps.into_iter().all(|app| app.source == skein_app::Source::Compose) {
+        questions[0] = "Survives the loss of a machine";
+    }
+    questions
+}
+
 fn failed_nodes(context: &Context<'_>) -> Markup {
     let all = if context.can_list(&NODE) { context.viewer.list(&NODE, None).unwrap_or_default() } else { Vec::new() };
     let badges = all.iter().map(|node| (&node.key.name, nodes::badge(&node.value())));
     html! {
         @for (name, badge) in badges.filter(|(_, badge)| badge.tone == Tone::Bad) {
-            p.panel.clear data-key=(name) { (badge) " Node " (node_reference(context, Some(name))) " does not work." }
+            p.panel.clear data-key=(name) { (badge) " Machine " (node_reference(context, Some(name))) " does not work." }
         }
     }
 }
@@ -71,7 +80,7 @@ fn row(context: &Context<'_>, troubles: &git::Troubles, summary: &Summary) -> Ro
             @if urls.is_empty() { (none()) }
         },
     ];
-    let cell = |answer: &Answer| html! { (verdict(answer)) small { (shorten(answer.causes.first().map_or(&answer.terms, |it| &it.summary))) } };
+    let cell = |answer: &Answer| html! { (verdict(answer)) small { (prose(answer.causes.first().map_or(&answer.terms, |it| &it.summary))) } };
     cells.extend(safety.iter().flat_map(Safety::answers).map(cell));
     Row::new(&app_url(app), cells)
 }

@@ -168,8 +168,8 @@ def resolve(client, server, name):
 class Home:
     """The projects in one machine's Docker. The commands for those in `adopted` go to Skein instead."""
 
-    def __init__(self, node, registry):
-        self.node, self.adopted, self.questions = node, set(), 0
+    def __init__(self, node, registry, terminal=None):
+        self.node, self.terminal, self.adopted, self.questions = node, terminal, set(), 0
         # Further addresses on which each project has to answer.
         self.further = {}
         self.projects = {
@@ -195,8 +195,10 @@ class Home:
         return self.run(["env", "-C", str(self.projects[project].dir), engine, str(place(LISTED) / "env/bin/docker-compose"), *args], **options)
 
     def agent(self, project, *args, **options):
-        """Runs `agent` in the project's folder."""
-        return self.run([*self.projects[project].command()[:-1], *args], **options)
+        """Runs `agent` in the project's folder, at the terminal. Logs are the apps' own words, and go to a pipe."""
+        if args[:2] == ("compose", "logs"):
+            return self.run([*self.projects[project].command()[:-1], *args], **options)
+        return self.terminal.type(self.projects[project], *args, **options)
 
     def compose(self, project, *args, **options):
         """Runs the Compose that the project belongs to."""

@@ -1,7 +1,7 @@
 """A month of a Compose user's ordinary days, taken twice: under real Docker Compose, and on a cluster that adopts the projects.
 
 After each step both must show what is `expected`. The cluster may differ only in what a command has announced beforehand.
-The tests run in order.
+Its commands are typed at a terminal, and the last test counts the words that they have shown. The tests run in order.
 """
 
 import json
@@ -14,6 +14,7 @@ from pathlib import Path
 TESTS = Path(__file__).resolve().parents[1]
 sys.path[:0] = [str(TESTS / "lib"), str(TESTS / "clients")]
 from commands import eventually, sh  # noqa: E402
+from compose_lab import Project  # noqa: E402
 from installed import conda, install  # noqa: E402
 from month_lab import OUTSIDER, OUTSIDER6, SWITCH, Home, load_images, publish, request  # noqa: E402
 from reference_docker import LISTED  # noqa: E402
@@ -21,6 +22,7 @@ from synchronous_lab import MISSING_DEVICES, pull_plug, repair  # noqa: E402
 from testnet import NODES, RUN, boot, docker, function, get, pods, testnet  # noqa: E402
 from traffic import lan  # noqa: E402
 from update_registry import Registry  # noqa: E402
+from words_lab import Mishaps, Terminal  # noqa: E402
 
 # A host without an agent.
 DOCKER_HOST = "n5"
@@ -60,7 +62,8 @@ class Month(unittest.TestCase):
     def setUpClass(cls):
         cls.registry = Registry()
         publish(cls.registry, 1)
-        cls.docker, cls.skein = Home(DOCKER_HOST, cls.registry), Home("n1", cls.registry)
+        cls.terminal = Terminal("month")
+        cls.docker, cls.skein = Home(DOCKER_HOST, cls.registry), Home("n1", cls.registry, cls.terminal)
         cls.homes = cls.docker, cls.skein
         cls.expected = {"rows": [], "thumbnails": [], "files": [], "version": ["1"], "has_first_host_name": True, "neighbour": 200,
                         "outsider": 403, "motto": "one", "ipv6": 200, "nas": "192.0.2.7", "dns_client": OUTSIDER}
@@ -76,6 +79,13 @@ class Month(unittest.TestCase):
                 return True
 
             eventually(f"what is expected of {name}", agrees, SECONDS, every=1, despite=(OSError,))
+
+    def look_around(self, trouble=None):
+        """Asks what a user would. `why` has to name the `trouble`, and without one has no entry."""
+        with self.subTest("why"):
+            self.terminal.why(self.skein.projects["photos"], trouble)
+        for command in (["apps"], ["apps", "photos"], ["compose", "ps"], ["volume", "ls"]):
+            self.skein.agent("photos", *command)
 
     def both(self, project, *args):
         for home in self.homes:
@@ -108,12 +118,14 @@ class Month(unittest.TestCase):
     def test_03_adopt_the_app_and_leave_its_proxy_behind(self):
         self.assertRegex(self.adopt("photos"), "proxy-nginx-1 will be cut off from photos-photos-1")
         self.compare(announced={"neighbour"})
+        self.look_around("proxy-nginx-1")
 
     def test_04_adopt_the_proxy(self):
         self.adopt("proxy")
         self.upload("adopted")
         self.expected["has_old_log"] = True
         self.compare()
+        self.look_around()
 
     def test_05_docker_compose_up_out_of_habit(self):
         self.docker.docker_compose("photos", "up", "-d")
@@ -148,6 +160,7 @@ class Month(unittest.TestCase):
             self.skein.further[project] = [self.skein.floating(project), *(function("address", it) for it in NODES[1:])]
         self.upload("protected")
         self.compare()
+        self.look_around()
 
     def test_09_edit_mounted_files_and_restart(self):
         for home in self.homes:
@@ -168,6 +181,7 @@ class Month(unittest.TestCase):
             self.assertRegex(self.skein.compose("photos", "--dry-run", "up", "-d"), "This gives up .*library")
             self.both("photos", "up", "-d")
             self.compare(announced={"files"})
+            self.look_around(r"\./library")
         finally:
             for home in self.homes:
                 home.projects["photos"].write(".env", variables)
@@ -179,6 +193,7 @@ class Month(unittest.TestCase):
             home.projects["dns"].edit("  dnsmasq:", "  blocker:")
         self.both("dns", "up", "-d", "--remove-orphans")
         self.compare()
+        self.look_around()
 
     def test_12_pull_the_plug(self):
         pull_plug(DOCKER_HOST)
@@ -191,6 +206,10 @@ class Month(unittest.TestCase):
         try:
             self.upload("outage", address)
             self.assertEqual(request(OUTSIDER, address, 80, "/")[0], 403)
+            survivor = next(it for it in NODES[:3] if it != database["spec"]["nodeName"])
+            elsewhere = Project("elsewhere", "", survivor)
+            self.terminal.why(elsewhere, f"Machine {database['spec']['nodeName']} does not respond")
+            self.terminal.type(elsewhere, "apps")
         finally:
             repair()
         self.compare()
@@ -206,6 +225,12 @@ class Month(unittest.TestCase):
         self.compare()
         self.upload("ejected")
         self.compare()
+
+    def test_14_the_mishaps_of_another_project(self):
+        Mishaps(self, self.terminal).all()
+
+    def test_15_all_was_said_in_the_words_of_compose(self):
+        self.terminal.check_words(self)
 
 
 if __name__ == "__main__":

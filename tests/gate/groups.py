@@ -158,14 +158,14 @@ EXCERPTS = {
 FULL = {
     "kubectl": modules("kubectl/kubectl workloads"),
     "clients": modules("clients/clients"),
-    "compose": modules("compose container_options compose_networks images image_push compose_adopt compose_routes compose_logs"),
+    "compose": modules("compose container_options compose_networks images image_push compose_adopt compose_routes compose_logs words"),
     "sources": [python("git", "-k", "a_bad_commit", "-k", "no_rename")],
     "differential": modules("differential/replay nginx/nginx"),
     # `synchronous` runs alone, since another testnet's mount namespaces would keep the disks alive whose power it cuts.
     "e2e": modules("""
         three_nodes one_node traffic volumes tenant pods hosts access ui ui_logins certificates sites sites_paths zones publishing costs
         rollback fencing volume_faults trash examples k3s backup scheduled_backups backup_paths restore recover damage aggregation
-        monitoring node_metrics doctor notifications why what_if host_access image_updates updates update_groups power drills
+        monitoring node_metrics doctor notifications why why_brief what_if host_access image_updates updates update_groups power drills
         manual/commands
     """) + modules("synchronous", lane=Lane.ALONE),
     **{name: [rust(name)] for name in ("sim", "hostile", "scenarios", "formats")},

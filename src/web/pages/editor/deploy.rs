@@ -6,6 +6,7 @@ use hyper::StatusCode;
 use maud::Markup;
 
 use skein_git_policy::job::{Job, Plan, Tree};
+use skein_insight::words::Glossary;
 
 use super::input::Input;
 use super::project::{self, Project};
@@ -32,25 +33,29 @@ pub async fn act(viewer: &Viewer, fields: &Fields) -> Result<Markup, Failure> {
     let tree = if job.revision.is_some() { Tree::new() } else { input.tree() };
     // The plan's digest covers a revision.
     let files = Vec::from_iter(tree.values().map(|file| file.bytes.as_slice())).join(&0xff);
+    let mut glossary = viewer.with_scope(|scope| Glossary::of(scope, Some(&project.namespace)));
+    glossary.add_project(&project.namespace, &project.name);
+    let namespace = project.namespace.as_str();
+    let words = |text: &str| glossary.text(namespace, text);
     let proposal = match project::plan(viewer, job, tree).await {
         Ok(proposal) => proposal,
-        Err(error) => return Ok(review::error(&input, &error)),
+        Err(error) => return Ok(review::error(&input, &words, &error)),
     };
     check_name(&project, &proposal.plan)?;
     concerns.extend(proposal.plan.losses.iter().map(ToString::to_string));
     let token = project.token(&proposal.plan, &concerns, &files);
     if accepted != token || (0..concerns.len()).any(|index| fields.get(&format!("consent:{index}")).is_empty()) {
         let is_again = !accepted.is_empty() && accepted != token;
-        return Ok(review::plan(&input, &proposal.plan, &concerns, &token, is_again));
+        return Ok(review::plan(&input, &words, &proposal.plan, &concerns, &token, is_again));
     }
     project.check_unchanged(viewer)?;
     let shown = proposal.plan.warnings.clone();
     Ok(match proposal.apply().await {
         Ok(mut warnings) => {
             warnings.retain(|it| !shown.contains(it));
-            review::deployed(name, &format!("/apps/{0}/{0}", project.namespace), &warnings)
+            review::deployed(&words, name, &format!("/apps/{0}/{0}", project.namespace), &warnings)
         }
-        Err(error) => review::interrupted(&input, &error, &Project::read(viewer, name)?.resumption()),
+        Err(error) => review::interrupted(&input, &words, &error, &Project::read(viewer, name)?.resumption()),
     })
 }
 

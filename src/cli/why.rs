@@ -13,7 +13,7 @@ use skein_object::text::{count, shorten};
 
 use super::connection::ConnectionArgs;
 use super::status::Format;
-use super::{findings, naming, words};
+use super::{brief, findings, naming, words};
 
 /// Maximum number of crashes whose logs are quoted.
 const MAX_LOGS: usize = 10;
@@ -36,7 +36,7 @@ pub struct Args {
     /// Look in all namespaces, as without this flag
     #[arg(short = 'A', long, hide = true, conflicts_with_all = ["namespace", "object"])]
     all_namespaces: bool,
-    /// Also list each consequence of a dead node, as JSON does
+    /// List each consequence of a cause, and the notes that need no action, as JSON does
     #[arg(long)]
     all: bool,
     /// Output format
@@ -50,8 +50,11 @@ pub struct Args {
 pub fn run(args: &Args, settings_file: Option<PathBuf>) -> anyhow::Result<()> {
     let client = args.connection.client(settings_file)?;
     let (text, namespace) = (args.object.join("/"), args.namespace.as_deref());
+    let is_for_person = args.output == Format::Text && brief::is_wanted();
+    let asker = Asker { client: &client, is_for_person, is_brief: is_for_person && !args.all };
     let mut report =
-        if args.object.is_empty() { ask(&client, None, namespace)? } else { explain(&client, &text, namespace)? };
+        if args.object.is_empty() { asker.list(None, namespace)? } else { asker.explain(&text, namespace)? };
+    let notes = if asker.is_brief { brief::take_notes(&mut report) } else { String::new() };
     client::wait(quote_logs(&client, &mut report))?;
     if args.output == Format::Text {
         report = words::glossary().report(report);
@@ -59,34 +62,54 @@ pub fn run(args: &Args, settings_file: Option<PathBuf>) -> anyhow::Result<()> {
     let text = match args.output {
         Format::Json => serde_json::to_string_pretty(&report)? + "\n",
         Format::Text if args.all => render(&report),
-        Format::Text => render(&report.folded()),
+        Format::Text => render(&report.folded()) + &notes,
     };
     Ok(findings::print(&text)?)
 }
 
-fn explain(client: &Client, text: &str, namespace: Option<&str>) -> anyhow::Result<Report> {
-    let named = naming::resolve(client, text, namespace, Part::Any)?;
-    if let Some(app) = &named.app {
-        return ask(client, Some(("app", &app.name)), Some(&app.namespace));
-    }
-    let Some((first, others)) = named.objects.split_first() else {
-        return ask(client, Some(("object", text)), namespace.or(client.namespace.as_deref()));
-    };
-    let about = |object| ask(client, Some(("object", &naming::reference(object))), Some(&first.namespace));
-    let mut report = about(first)?;
-    // A service and its volume often share a name.
-    for other in others {
-        report.findings.extend(about(other)?.findings);
-    }
-    Ok(report)
+/// Puts the questions to the server.
+struct Asker<'a> {
+    client: &'a Client,
+    is_for_person: bool,
+    is_brief: bool,
 }
 
-fn ask(client: &Client, subject: Option<(&str, &str)>, namespace: Option<&str>) -> anyhow::Result<Report> {
-    let pairs = subject.into_iter().chain(namespace.map(|namespace| ("namespace", namespace)));
-    let query = url::form_urlencoded::Serializer::new(String::new()).extend_pairs(pairs).finish();
-    let path = format!("/skein.dev/why?{query}");
-    let answer = client::wait(client.send(hyper::Method::GET, &path, &serde_json::Value::Null))?;
-    serde_json::from_value(answer).context("the server's answer is not understood")
+impl Asker<'_> {
+    fn explain(&self, text: &str, namespace: Option<&str>) -> anyhow::Result<Report> {
+        let named = naming::resolve(self.client, text, namespace, Part::Any)?;
+        if let Some(app) = &named.app {
+            return self.list(Some(&app.name), Some(&app.namespace));
+        }
+        let Some((first, others)) = named.objects.split_first() else {
+            return self.ask(Some(("object", text)), namespace.or(self.client.namespace.as_deref()));
+        };
+        let about = |object| self.ask(Some(("object", &naming::reference(object))), Some(&first.namespace));
+        let mut report = about(first)?;
+        // A service and its volume often share a name.
+        for other in others {
+            report.findings.extend(about(other)?.findings);
+        }
+        Ok(report)
+    }
+
+    /// Lists what is wrong with an app, a namespace or the cluster.
+    fn list(&self, app: Option<&str>, namespace: Option<&str>) -> anyhow::Result<Report> {
+        let mut report = self.ask(app.map(|name| ("app", name)), namespace)?;
+        if self.is_for_person {
+            let unsent = client::wait(async { Ok(brief::unsent_edits(self.client, namespace).await) });
+            report.findings.extend(unsent.unwrap_or_default());
+        }
+        Ok(report)
+    }
+
+    fn ask(&self, subject: Option<(&str, &str)>, namespace: Option<&str>) -> anyhow::Result<Report> {
+        let pairs = subject.into_iter().chain(namespace.map(|namespace| ("namespace", namespace)));
+        let pairs = pairs.chain(self.is_brief.then_some(("brief", "true")));
+        let query = url::form_urlencoded::Serializer::new(String::new()).extend_pairs(pairs).finish();
+        let path = format!("/skein.dev/why?{query}");
+        let answer = client::wait(self.client.send(hyper::Method::GET, &path, &serde_json::Value::Null))?;
+        serde_json::from_value(answer).context("the server's answer is not understood")
+    }
 }
 
 /// Adds the last lines of crashed containers, as far as the API lets the user read them.

@@ -20,7 +20,7 @@ use super::namespace::Namespace;
 use super::objects::SERVICE;
 use super::snapshot::{Container, Snapshot, is_observed};
 use super::watch::Watch;
-use super::{objects, report};
+use super::{objects, refusals, report};
 
 /// Minimum time between two lists of the scheduler's Events.
 const EVENTS_INTERVAL: Duration = Duration::from_secs(5);
@@ -114,6 +114,7 @@ pub async fn until(namespace: &Namespace<'_>, awaited: &[Awaited], timeout: Opti
                     && let Some(listed) = snapshot.scheduling_events(namespace).await
                 {
                     (events, events_due) = (listed, reached + EVENTS_INTERVAL);
+                    history.refusals = refusals::ask(namespace, &snapshot).await;
                 }
                 history.review(namespace, &Snapshot { events: events.clone(), ..snapshot }, awaited, reached)?
             }
@@ -159,9 +160,14 @@ pub async fn for_ports(namespace: &Namespace<'_>, services: &[String], goal: Goa
     }
 }
 
-/// The latest state of each service: its text, the time when it began, and whether it has been printed.
+/// The news about the awaited services.
 #[derive(Default)]
-struct History(BTreeMap<String, (String, Duration, bool)>);
+struct History {
+    /// The latest state of each: its text, the time when it began, and whether it has been printed.
+    states: BTreeMap<String, (String, Duration, bool)>,
+    /// The server's words on the workloads that fit on no node, by uid.
+    refusals: BTreeMap<String, String>,
+}
 
 impl History {
     /// Prints the news, and returns a sentence for each service that has not reached its goal.
@@ -189,10 +195,13 @@ impl History {
                     open.push(format!("service {service:?} {reason}"));
                 }
                 Verdict::Failing(reason, limit) | Verdict::Exited(reason, limit) => {
-                    if self.observe(service, &reason, now, limit.saturating_add(EXPLAIN_AFTER).min(CLAIM_TIMEOUT))
-                        >= limit
-                    {
-                        return Err(failure(namespace, workload, service, &reason, has_logs));
+                    let age =
+                        self.observe(service, &reason, now, limit.saturating_add(EXPLAIN_AFTER).min(CLAIM_TIMEOUT));
+                    let refusal = self.refusals.get(objects::uid(workload));
+                    let reason =
+                        refusal.filter(|_| !has_logs && refusals::is_refused(snapshot, workload)).unwrap_or(&reason);
+                    if age >= limit {
+                        return Err(failure(namespace, workload, service, reason, has_logs));
                     }
                     open.push(format!("service {service:?} {reason}"));
                 }
@@ -204,7 +213,7 @@ impl History {
 
     /// Records a state, prints it once it is older than `print_after`, and returns its age.
     fn observe(&mut self, service: &str, state: &str, now: Duration, print_after: Duration) -> Duration {
-        let (known, since, printed) = self.0.entry(service.to_owned()).or_default();
+        let (known, since, printed) = self.states.entry(service.to_owned()).or_default();
         if known != state {
             (*known, *since, *printed) = (state.to_owned(), now, false);
         }

@@ -1,6 +1,6 @@
 //! The actions on an app.
 
-use super::{App, Copies, Plan, lifecycle, protect, relocate};
+use super::{App, Copies, Plan, lifecycle, protect, relocate, update};
 use crate::Scope;
 
 /// An action that the command line and the UI offer.
@@ -17,6 +17,10 @@ pub enum Action {
     Stop,
     /// Undoes [`Self::Stop`].
     Start,
+    /// Asks for a check of the Compose services that follow no image, which only reports.
+    CheckUpdates,
+    /// Gives the services the images that the last check has found.
+    Update,
     /// Moves the services and volumes to one node, and loses no write.
     Move {
         /// The node.
@@ -51,6 +55,8 @@ impl Action {
             },
             "stop" => Self::Stop,
             "start" => Self::Start,
+            "check-updates" => Self::CheckUpdates,
+            "update" => Self::Update,
             "move" => Self::Move { to: parameter("to").into() },
             "cancel-move" => Self::CancelMove,
             "failover" => Self::Failover { node: optional("node"), force: parameter("force") == "true" },
@@ -65,6 +71,8 @@ impl Action {
             Self::Protect { copies, members } => protect::plan(scope, app, copies, *members),
             Self::Stop => lifecycle::stop(scope, app),
             Self::Start => lifecycle::start(scope, app),
+            Self::CheckUpdates => update::check(scope, app),
+            Self::Update => update::plan(scope, app),
             Self::Move { to } => relocate::move_to(scope, app, to),
             Self::CancelMove => relocate::cancel_move(scope, app),
             Self::Failover { node, force } => relocate::fail_over(scope, app, node.as_deref(), *force),

@@ -19,6 +19,7 @@ pub mod space;
 pub mod symptoms;
 pub mod template;
 pub mod unidentified_image;
+pub mod update;
 
 mod action;
 mod app;

@@ -12,6 +12,7 @@ use skein_state::store::Entry;
 use crate::loss::{self, Loss};
 
 use super::Outcome;
+use super::update::Update;
 
 /// The characters that are escaped in a segment of a path.
 const SEGMENT: &AsciiSet = &NON_ALPHANUMERIC.remove(b'-').remove(b'.').remove(b'_');
@@ -35,6 +36,9 @@ pub struct Plan {
     /// The state to wait for after a move or a failover.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub outcome: Option<Outcome>,
+    /// The pulls and deployments of an update, which come before the patches.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub update: Option<Update>,
     /// The settings that each volume gains, by the user's name for it, with the keys of `x-skein`.
     #[serde(skip_serializing_if = "BTreeMap::is_empty")]
     pub volume_settings: BTreeMap<String, BTreeMap<String, String>>,

@@ -80,7 +80,15 @@ struct Cli {
     config: Option<PathBuf>,
     /// The words for a Compose app: its file's (service, volume), or Kubernetes' (Deployment, claim). With auto, a
     /// terminal gets the former and a pipe the latter
-    #[arg(long, global = true, env = "SKEIN_WORDS", value_enum, default_value = "auto")]
+    #[arg(
+        id = "vocabulary",
+        long = "words",
+        value_name = "WORDS",
+        global = true,
+        env = "SKEIN_WORDS",
+        value_enum,
+        default_value = "auto"
+    )]
     words: words::Words,
 }
 
@@ -238,9 +246,10 @@ enum Command {
     Ui(ui::Args),
     /// Send a message to a webhook when a problem lasts, and when it ends
     Notify(notify::Args),
-    /// List the workloads whose images are outdated, and update them
+    /// List the apps whose images are outdated, and update them
     ///
-    /// Covers the workloads with the annotation skein.dev/update. Works on any machine with a kubeconfig, within the
+    /// Covers every Compose app, and the workloads with the annotation skein.dev/update. Works on any machine with a
+    /// kubeconfig, within the
     /// rights of its user.
     Updates(updates::Args),
     /// Check this machine and its network paths to the other members

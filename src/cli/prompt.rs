@@ -26,6 +26,26 @@ pub fn consent(operation: Operation, losses: &[Loss], yes: bool) -> anyhow::Resu
     }
 }
 
+/// Asks whether to take a precaution, which is the default. Returns `None` without a terminal.
+///
+/// # Errors
+/// Fails if the answer cannot be read, or the input ends.
+pub fn offer(question: &str) -> anyhow::Result<Option<bool>> {
+    if !matches!(audience(false), Audience::Terminal) {
+        return Ok(None);
+    }
+    loop {
+        eprint!("{question} [Y/n] ");
+        let mut answer = String::new();
+        ensure!(io::stdin().read_line(&mut answer)? > 0, "nothing was changed");
+        match answer.trim().to_ascii_lowercase().as_str() {
+            "" | "y" | "yes" => return Ok(Some(true)),
+            "n" | "no" => return Ok(Some(false)),
+            _ => {}
+        }
+    }
+}
+
 /// Prints `losses` for a dry run, which needs no [`consent`].
 pub fn show(losses: &[Loss]) {
     losses.iter().for_each(|loss| eprintln!("warning: {}", printable(&loss.to_string())));

@@ -1,5 +1,8 @@
-//! `agent updates`: lists followed images, and asks for checks and updates by annotating workloads as the user.
+//! `agent updates`: lists images, and asks for checks and updates by annotating workloads as the user.
 
+mod apps;
+
+use std::io::{self, IsTerminal as _};
 use std::path::PathBuf;
 use std::time::{Duration, Instant};
 
@@ -9,6 +12,7 @@ use hyper::{Method, StatusCode};
 use percent_encoding::{AsciiSet, NON_ALPHANUMERIC, utf8_percent_encode};
 use serde_json::{Value, json};
 
+use skein_app::App;
 use skein_client::{Client, JSON};
 use skein_host::clock;
 use skein_insight::reference;
@@ -17,7 +21,7 @@ use skein_object::custom::Catalog;
 use skein_object::keys;
 use skein_object::text::{self, items, printable, string};
 use skein_update_policy::annotation;
-use skein_update_policy::images::{self, KINDS, Reference, Release, Row, State};
+use skein_update_policy::images::{self, KINDS, Reference, Release, Row, State, survey};
 
 use super::connection::ConnectionArgs;
 use super::status::Format;
@@ -51,18 +55,29 @@ pub struct Args {
 #[derive(clap::Subcommand)]
 enum Command {
     /// Ask the registries now, and list the result
+    ///
+    /// For a Compose service without `update` this only reports: it changes neither the service nor the exit code.
     Check {
-        /// The workload as KIND/NAME, such as deploy/web [default: all]
+        /// An app, or a workload as KIND/NAME, such as deploy/web [default: all]
+        #[arg(value_name = "APP")]
         workload: Option<String>,
     },
     /// Update to the newest release, whatever its age, the window and the mode
+    ///
+    /// For an app it checks, pulls, deploys and waits. It offers rollbacks to a Compose app that has none.
     Apply {
-        /// The workload as KIND/NAME. This also retries a release that was rolled back
-        #[arg(required_unless_present = "all")]
+        /// An app, or a workload as KIND/NAME. This also retries a release that was rolled back
+        #[arg(value_name = "APP", required_unless_present = "all")]
         workload: Option<String>,
-        /// Update every outdated workload, one at a time, except those that were rolled back
+        /// Update every outdated workload that has opted in, one at a time, except those that were rolled back
         #[arg(long, conflicts_with = "workload")]
         all: bool,
+        /// Turn the app's rollbacks on first, without asking
+        #[arg(long, conflicts_with = "all")]
+        rollback: bool,
+        /// Leave the app's rollbacks off, without asking
+        #[arg(long, conflicts_with_all = ["all", "rollback"])]
+        no_rollback: bool,
     },
 }
 
@@ -73,29 +88,80 @@ pub fn run(args: &Args, settings_file: Option<PathBuf>) -> anyhow::Result<()> {
     let client = args.connection.client(settings_file)?;
     let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build()?;
     let workloads = runtime.block_on(async {
-        match &args.command {
-            None => find(&client, args, None).await,
-            Some(Command::Check { workload }) => check(&client, find(&client, args, workload.as_deref()).await?).await,
-            Some(Command::Apply { workload, all }) => {
-                apply(&client, find(&client, args, workload.as_deref()).await?, *all).await
+        let name = match &args.command {
+            Some(Command::Check { workload } | Command::Apply { workload, .. }) => workload.as_deref(),
+            None => None,
+        };
+        let app = match name.filter(|name| !name.contains('/')) {
+            Some(name) => Some(apps::find(&client, name, args.namespace.as_deref()).await?),
+            None => None,
+        };
+        let found = find(&client, args, name, app.as_ref()).await?;
+        match (&args.command, &app) {
+            (None, _) => Ok(found),
+            (Some(Command::Check { .. }), _) => check(&client, found).await,
+            (Some(Command::Apply { all, rollback, no_rollback, .. }), None) => {
+                ensure!(!rollback && !no_rollback, "--rollback and --no-rollback are for an app, not for KIND/NAME");
+                apply(&client, found, *all).await
+            }
+            (Some(Command::Apply { rollback, no_rollback, .. }), Some(app)) => {
+                check(&client, found).await?;
+                apps::update(&client, app, (*rollback || *no_rollback).then_some(*rollback)).await?;
+                find(&client, args, name, Some(app)).await
             }
         }
     })?;
-    let now = clock::now().wall;
-    let rows = workloads.iter().flat_map(|(key, it)| images::rows(it, now).into_iter().map(move |row| (key, row)));
-    let rows: Vec<_> = rows.collect();
-    print(&rows, args.output);
-    let failed = rows.iter().filter(|(_, row)| args.command.is_some() && row.state == State::Failed).count();
+    let lines = lines(&workloads);
+    print(&lines, args.output);
+    if !matches!(args.command, Some(Command::Apply { workload: Some(_), .. })) && matches!(args.output, Format::Text) {
+        apps::advise(&lines);
+    }
+    let failed = lines.iter().filter(|it| args.command.is_some() && it.is_followed && it.row.state == State::Failed);
+    let failed = failed.count();
     ensure!(failed == 0, "failed to check or pull {}", text::count(failed, "image"));
     Ok(())
 }
 
-async fn find(client: &Client, args: &Args, name: Option<&str>) -> anyhow::Result<Workloads> {
-    let own = args.namespace.as_deref().or(client.namespace.as_deref()).unwrap_or("default");
-    if let Some(name) = name {
+/// The state of one container.
+struct Line<'a> {
+    key: &'a Key,
+    /// The Compose service that it runs.
+    service: Option<String>,
+    /// Whether it has opted in to image updates.
+    is_followed: bool,
+    row: Row,
+}
+
+fn lines(workloads: &Workloads) -> Vec<Line<'_>> {
+    let now = clock::now().wall;
+    let mut lines = Vec::new();
+    for (key, object) in workloads {
+        for row in images::rows(object, now) {
+            lines.push(Line { key, service: survey::service_of(object, &row.container), is_followed: true, row });
+        }
+        // A script sees no further rows until somebody has asked for them.
+        if io::stdout().is_terminal() || survey::Survey::of(object).checked.is_some() {
+            for (subject, row) in survey::rows(object) {
+                lines.push(Line { key, service: Some(subject.service), is_followed: false, row });
+            }
+        }
+    }
+    lines
+}
+
+/// Reads the workloads of `app`, or else the one that `name` stands for, or else all that have images to list.
+async fn find(client: &Client, args: &Args, name: Option<&str>, app: Option<&App>) -> anyhow::Result<Workloads> {
+    let namespace = app.map(|it| it.namespace.as_str()).or(args.namespace.as_deref());
+    let own = namespace.or(client.namespace.as_deref()).unwrap_or("default");
+    if let Some(name) = name.filter(|_| app.is_none()) {
         let key = reference::key(name, own, &Catalog::of([]))?;
         ensure!(KINDS.contains(&key.kind), "{name:?} is not a Deployment, StatefulSet or DaemonSet");
         let object = request(client, &key, None).await?;
+        ensure!(
+            images::is_followed(&object) || survey::subjects(&object).is_empty(),
+            "{name:?} follows no image: name its app instead, {}",
+            key.namespace
+        );
         ensure!(
             images::is_followed(&object),
             "{} follows no image: annotate it with {}",
@@ -107,15 +173,19 @@ async fn find(client: &Client, args: &Args, name: Option<&str>) -> anyhow::Resul
     let (mut found, mut refusals) = (Vec::new(), Vec::new());
     for kind in KINDS {
         // A user who may not list everywhere sees the context's namespace.
-        let mut answer = send(client, &Key::new(kind, args.namespace.as_deref().unwrap_or_default(), ""), None).await?;
-        if answer.0 == StatusCode::FORBIDDEN && args.namespace.is_none() {
+        let mut answer = send(client, &Key::new(kind, namespace.unwrap_or_default(), ""), None).await?;
+        if answer.0 == StatusCode::FORBIDDEN && namespace.is_none() {
             answer = send(client, &Key::new(kind, own, ""), None).await?;
         }
         if answer.0 == StatusCode::FORBIDDEN {
             refusals.push(client.refusal(answer.0, &answer.1));
             continue;
         }
-        for object in items(&parse(client, answer)?["items"]).iter().filter(|object| images::is_followed(object)) {
+        let is_listed = |object: &&Value| {
+            (images::is_followed(object) || !survey::subjects(object).is_empty())
+                && app.is_none_or(|app| apps::has(app, object))
+        };
+        for object in items(&parse(client, answer)?["items"]).iter().filter(is_listed) {
             let metadata = &object["metadata"];
             found.push((Key::new(kind, string(&metadata["namespace"]), string(&metadata["name"])), object.clone()));
         }
@@ -126,9 +196,12 @@ async fn find(client: &Client, args: &Args, name: Option<&str>) -> anyhow::Resul
 async fn check(client: &Client, mut workloads: Workloads) -> anyhow::Result<Workloads> {
     let patch = images::check_request(clock::now().wall);
     for (key, object) in &mut workloads {
-        if images::validate(key.kind, object).is_ok() {
+        if images::is_followed(object) && images::validate(key.kind, object).is_ok() {
             *object = request(client, key, Some(&patch)).await?;
         }
+    }
+    if let Err(error) = apps::check(client, &mut workloads).await {
+        eprintln!("warning: not all Compose apps were checked: {}", printable(&format!("{error:#}")));
     }
     let is_answered = wait(client, &mut workloads, keys::UPDATE_CHECK, CHECK_TIMEOUT).await?;
     ensure!(is_answered, "the check did not finish within {CHECK_TIMEOUT:?}; it needs a leader: see `agent status`");
@@ -146,7 +219,10 @@ async fn apply(client: &Client, mut workloads: Workloads, is_all: bool) -> anyho
         match images::apply_request(object, &images::available_digests(&rows), now) {
             Ok(patch) => {
                 *object = request(client, key, Some(&patch)).await?;
-                eprintln!("The update is queued. Follow it with: kubectl rollout status {name}");
+                match annotation::get(object, keys::COMPOSE_SERVICES) {
+                    Some(_) => eprintln!("The update is queued. Follow it with: agent apps {}", key.namespace),
+                    None => eprintln!("The update is queued. Follow it with: kubectl rollout status {name}"),
+                }
             }
             Err(why) if is_all => eprintln!("Skipping {name}: {}", printable(&why)),
             Err(why) => return Err(anyhow!("failed to update {name}: {}", printable(&why))),
@@ -196,23 +272,44 @@ async fn send(client: &Client, key: &Key, patch: Option<&Value>) -> anyhow::Resu
     tokio::time::timeout(REQUEST_TIMEOUT, answer).await.context("the agent did not answer")?
 }
 
-fn print(rows: &[(&Key, Row)], format: Format) {
-    let item = |(key, row): &(&Key, Row)| {
+fn print(lines: &[Line<'_>], format: Format) {
+    let item = |Line { key, service, is_followed, row }: &Line<'_>| {
         let mut item = json!(row);
         item["workload"] = json!({"kind": key.kind.kind, "namespace": key.namespace, "name": key.name});
+        if !is_followed {
+            item["service"] = json!(service);
+            item["followed"] = false.into();
+        }
         item
     };
-    let line = |(key, row): &(&Key, Row)| {
-        let release = |release: &Option<Release>| release.as_ref().map(Release::to_string).unwrap_or_default();
-        let status = format!("{}{}{}", row.state.label(), if row.detail.is_empty() { "" } else { ": " }, row.detail);
-        let image = Reference::parse(&row.image).repository.to_owned();
-        let workload = format!("{}/{}", key.kind.kind.to_lowercase(), key.name);
-        vec![key.namespace.clone(), workload, image, release(&row.current), release(&row.available), status]
-    };
-    let headers = ["NAMESPACE", "WORKLOAD", "IMAGE", "RUNNING", "AVAILABLE", "STATUS"];
     match format {
-        Format::Json => println!("{:#}", rows.iter().map(item).collect::<Value>()),
-        Format::Text if rows.is_empty() => println!("No workload has the annotation {}.", keys::UPDATE),
-        Format::Text => print!("{}", table(&headers, rows.iter().map(line).collect())),
+        Format::Json => println!("{:#}", lines.iter().map(item).collect::<Value>()),
+        Format::Text if lines.is_empty() => println!("No workload has the annotation {}.", keys::UPDATE),
+        Format::Text => print_tables(lines),
     }
+}
+
+/// Prints the followed workloads, and then the Compose services. A script finds those that follow among the former.
+fn print_tables(lines: &[Line<'_>]) {
+    let mut workloads = Vec::new();
+    let mut services = Vec::new();
+    for Line { key, service, is_followed, row } in lines {
+        let status = format!("{}{}{}", row.state.label(), if row.detail.is_empty() { "" } else { ": " }, row.detail);
+        let repository = Reference::parse(&row.image).repository;
+        if let Some(service) = service.as_ref().filter(|_| !is_followed || io::stdout().is_terminal()) {
+            let image = row.current.as_ref().map_or_else(|| row.image.clone(), |it| format!("{repository}:{}", it.tag));
+            let image = image.split('@').next().unwrap_or_default().to_owned();
+            let tag = row.available.as_ref().map(|it| it.tag.clone());
+            let other_tag = tag.filter(|tag| Reference::parse(&image).tag != Some(tag.as_str())).unwrap_or_default();
+            services.push(vec![key.namespace.clone(), service.clone(), image, other_tag, status]);
+        } else {
+            let release = |release: &Option<Release>| release.as_ref().map(Release::to_string).unwrap_or_default();
+            let workload = format!("{}/{}", key.kind.kind.to_lowercase(), key.name);
+            let [running, available] = [&row.current, &row.available].map(release);
+            workloads.push(vec![key.namespace.clone(), workload, repository.to_owned(), running, available, status]);
+        }
+    }
+    let gap = if workloads.is_empty() || services.is_empty() { "" } else { "\n" };
+    let workloads = table(&["NAMESPACE", "WORKLOAD", "IMAGE", "RUNNING", "AVAILABLE", "STATUS"], workloads);
+    print!("{workloads}{gap}{}", table(&["APP", "SERVICE", "IMAGE", "NEW TAG", "STATUS"], services));
 }

@@ -300,7 +300,7 @@ impl Backend {
 
 type HistoryWork = Box<dyn FnOnce(&dyn Histories) -> Result<Value, String> + Send>;
 
-async fn document(response: Response<Body>) -> Result<Value, Failure> {
+pub(crate) async fn document(response: Response<Body>) -> Result<Value, Failure> {
     let bytes = response.into_body().collect().await.map_err(Failure::internal)?.to_bytes();
     serde_json::from_slice(&bytes).map_err(Failure::internal)
 }

@@ -76,6 +76,11 @@ pub fn digest(bytes: &[u8], digits: usize) -> String {
     text
 }
 
+/// Returns the value by which an image's `VOLUME`s are known to be those of `image` with these pulled or built `ids`.
+pub fn image_volumes_version(image: &str, ids: &str) -> String {
+    digest(format!("{image}{ids}").as_bytes(), 8)
+}
+
 /// The names that are taken among the objects of one kind.
 #[derive(Debug, Default)]
 pub struct Names(BTreeSet<String>);

@@ -27,6 +27,7 @@ pub mod preflight;
 pub mod pull;
 pub mod pushed;
 pub mod record;
+pub mod refresh;
 mod refusals;
 pub mod remember;
 pub mod replicas;

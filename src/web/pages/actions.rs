@@ -17,7 +17,9 @@ use skein_update_policy::rollback::template_of;
 use skein_update_policy::views::is_written;
 
 use super::context::Fields;
-use super::{apps, backups, drain, editor, joining, preflight, restore, rollbacks, trash, updates, workloads};
+use super::{
+    app_update, apps, backups, drain, editor, joining, preflight, restore, rollbacks, trash, updates, workloads,
+};
 use crate::backend::{Failure, Undo, object_path};
 use crate::consent::{self, Dialog};
 use crate::viewer::Viewer;
@@ -63,6 +65,8 @@ async fn dispatch(viewer: &Viewer, path: &str, form: Fields) -> Result<String, F
         "/act/backup" => backups::run(viewer, &form).await,
         "/act/restore" => restore::act(viewer, &form).await,
         "/act/app/restart" => apps::restart(viewer, &form).await,
+        "/act/update-app" => app_update::update(viewer, &form).await,
+        "/act/check-apps" => app_update::check(viewer, &form).await,
         "/act/undelete" => trash::undelete(viewer, &form).await,
         "/act/purge" => trash::purge(viewer, &form).await,
         "/act/join-token" => joining::create_token(viewer, &form).await,

@@ -19,16 +19,12 @@ use skein_object::keys;
 use skein_object::text::{self, quote};
 use skein_object::typed::{Data, Metadata, Pod};
 use skein_runtime::docker::local::LocalDocker;
+use skein_update_policy::images::adopted::{IMAGES, NOTES};
 use skein_update_policy::images::catalog::PushedImage;
 use skein_update_policy::rollback::retained;
 
 use crate::compose::build;
 use crate::image::{catalog, origin};
-
-/// The ConfigMap beside the catalog that has the notes.
-const NOTES: &str = "skein-adopted-images";
-/// Its entry, which maps the catalog's names to the IDs of the images that adoptions have pushed.
-const IMAGES: &str = "images";
 
 /// An image that only an adoption keeps in the catalog.
 struct Pin {

@@ -5,7 +5,7 @@ use serde_json::{Value, json};
 use super::process;
 use crate::convert::context::{Context, Pod, Service};
 use crate::convert::conversion::WorkloadKind;
-use crate::convert::names::digest;
+use crate::convert::names::image_volumes_version;
 use crate::convert::report::warn;
 use crate::convert::settings::{REPLICATION, quantity};
 use crate::convert::value::{is_set, scalar};
@@ -25,8 +25,9 @@ pub fn option(cx: &mut Context<'_>, service: &Service<'_>, pod: &Pod<'_>, kind: 
         warn(cx, service, key, &message);
         return json!({});
     }
-    let image = process::image(cx, service) + cx.target.image_ids.get(service.name).map_or("", String::as_str);
-    let mut option = json!({ "claim": service.label, "version": digest(image.as_bytes(), 8) });
+    let ids = cx.target.image_ids.get(service.name).map_or("", String::as_str);
+    let version = image_volumes_version(&process::image(cx, service), ids);
+    let mut option = json!({ "claim": service.label, "version": version });
     let defaults = cx.project.view().settings();
     for key in REPLICATION.into_iter().filter(|key| !scalar(&defaults.json()[key]).is_empty()) {
         option["replication"][key] = scalar(&defaults.json()[key]).into();

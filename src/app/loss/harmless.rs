@@ -76,6 +76,8 @@ pub const HARMLESS_COMMANDS: &[&str] = &[
     "backup run",
     "updates apply",
     "updates check",
+    // It keeps each file that it replaces under another name.
+    "compose save",
     // It removes only its own copy.
     "backup drill",
     // Hidden: the agent or a packager runs them.
@@ -90,4 +92,4 @@ pub const HARMLESS_COMMANDS: &[&str] = &[
 
 /// The web UI's actions, as their paths after `/act/`.
 pub const HARMLESS_ACTIONS: &[&str] =
-    &["app/start", "backup", "check-updates", "cordon", "join-token", "uncordon", "update"];
+    &["app/start", "backup", "check-apps", "check-updates", "cordon", "join-token", "uncordon", "update", "update-app"];

@@ -72,6 +72,10 @@ pub enum Command {
     /// Shows a plan, stops the services, sets Docker's old data aside, and puts verified copies in its place. Then
     /// `docker compose up -d` starts the project. It can be interrupted and repeated.
     Eject(super::eject::Eject),
+    /// Write what was edited in the browser into the project's folder
+    ///
+    /// Replaces the edited Compose files, and changes the edited lines of .env. The former files stay beside them.
+    Save(super::save::Save),
     /// List the project's containers
     Ps(Ps),
     /// Show the output of the project's containers

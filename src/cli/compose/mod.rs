@@ -18,6 +18,7 @@ mod pipe;
 pub(super) mod protect;
 mod ps;
 mod run;
+mod save;
 mod session;
 mod summary;
 mod up;
@@ -92,6 +93,7 @@ async fn dispatch(session: &Session, command: &Command) -> anyhow::Result<u8> {
         Command::Up(args) => up::run(session, args).await,
         Command::Run(args) => run::run(session, args).await,
         Command::Eject(args) => Box::pin(eject::run(session, args)).await.map(|()| 0),
+        Command::Save(args) => Box::pin(save::run(session, args)).await.map(|()| 0),
         Command::Ls(args) => ls::run(&session.client, args).await.map(|()| 0),
         Command::Pull(args) => commands::run_pull(session, args).await.map(|()| 0),
         Command::Build(args) => up::build(session, args).await.map(|()| 0),
@@ -121,6 +123,7 @@ async fn dispatch_by_name(session: &Session, command: &Command) -> anyhow::Resul
         Command::Up(_)
         | Command::Run(_)
         | Command::Eject(_)
+        | Command::Save(_)
         | Command::Ls(_)
         | Command::Pull(_)
         | Command::Build(_)

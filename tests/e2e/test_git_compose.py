@@ -211,14 +211,16 @@ class Compose(Lab):
         self.assertIn("agent sync pause unset", laptop("rollback", "unset/web", "--dry-run"))
         self.assertIn("The source unset will undo this", kubectl("get", "--raw", "/skein.dev/apps/plan?name=unset&action=stop"))
 
-    def test_up_remembers_its_files_without_values(self):
+    def test_up_remembers_its_files_with_only_the_used_values(self):
         project = Project("typed", web("plain"), node=None, files={".env": "WORD=hunter2"})
         project("up", "-d")
-        self.assertEqual(remembered("typed"), {"files": [["compose.yaml", web("plain")]], "variables": {}, "obstacle": None, "origin": "Cli"})
+        self.assertEqual(remembered("typed") | {"folder": None},
+                         {"files": [["compose.yaml", web("plain")]], "variables": {}, "obstacle": None, "origin": "Cli", "folder": None})
+        self.assertNotIn("hunter2", str(remembered("typed")))
         self.assertIn("nothing to change", project("up", "-d"))
         project.edit("plain", "$WORD")
         project("up", "-d")
-        self.assertEqual(remembered("typed")["variables"], {"WORD": ""})
+        self.assertEqual(remembered("typed")["variables"], {"WORD": "hunter2"})
         self.assertIn("variables", remembered("typed")["obstacle"])
         kubectl("delete", "secret", "files.compose.skein.dev", "-n", "typed")
         kubectl("create", "quota", "few", "-n", "typed", "--hard=secrets=2")

@@ -10,7 +10,7 @@ import unittest
 from pathlib import Path
 
 sys.path.insert(0, str(Path(__file__).resolve().parents[1] / "lib"))
-import test_ui_editor as editor
+import editor_lab as editor
 from browser import Browser
 from commands import eventually, sh
 from compose_lab import Project, postgres_image
@@ -290,7 +290,7 @@ class Stale(GitLab):
         function("install", "chromium chromedriver", "chromium", "chromium-driver", timeout=900)
         function("make_host", editor.LAPTOP)
         app = self.protected("gallery", file(app=["./data:/data"]))
-        page = editor.Editor()
+        page = editor.EditorLab()
         page.browser = self.enterContext(Browser(function("ns", editor.LAPTOP)))
         page.origin = f"https://{function('address', 'n1')}:7843"
         page.browser.open(sh(AGENT, "ui", f"--kubeconfig={RUN / 'kubeconfig'}").strip())

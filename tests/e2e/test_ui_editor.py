@@ -6,98 +6,20 @@ from pathlib import Path
 
 sys.path.insert(0, str(Path(__file__).resolve().parents[1] / "lib"))
 from apps_lab import laptop  # noqa: E402
-from browser import ENTER, Browser  # noqa: E402
-from commands import eventually, sh  # noqa: E402
-from git_lab import GitLab, web  # noqa: E402
-from testnet import AGENT, RUN, function, get, kubectl  # noqa: E402
+from browser import ENTER  # noqa: E402
+from commands import eventually  # noqa: E402
+from editor_lab import PASSWORD, SECONDS, EditorLab, names  # noqa: E402
+from git_lab import web  # noqa: E402
+from testnet import get, kubectl  # noqa: E402
 
-# A host without an agent, on which the browser runs.
-LAPTOP = "n5"
 HOSTILE = "</textarea><img src=x id=injected>"
-PASSWORD = 'hunter2 $HOME "x" \\n #y'
-SECONDS = 120
-
-
-def names(kind, namespace):
-    return [it["metadata"]["name"] for it in get("-n", namespace, kind)["items"]]
 
 
 def shell(namespace, script):
     return kubectl("-n", namespace, "exec", "deployment/web", "--", "sh", "-c", script).strip()
 
 
-class Editor(GitLab):
-    @classmethod
-    def setUpClass(cls):
-        function("install", "chromium chromedriver", "chromium", "chromium-driver", timeout=900)
-        super().setUpClass()
-        function("make_host", LAPTOP)
-        cls.browser = cls.enterClassContext(Browser(function("ns", LAPTOP)))
-        cls.origin = f"https://{function('address', 'n1')}:7843"
-
-    def setUp(self):
-        self.browser.open(sh(AGENT, "ui", f"--kubeconfig={RUN / 'kubeconfig'}").strip())
-        self.wait("Apps", "h1")
-
-    def tearDown(self):
-        self.browser.open(self.origin)
-        self.browser.click("[data-logout]")
-        self.wait("Log in", "h1")
-        self.assertEqual(self.browser.run("return Object.keys(localStorage)"), [])
-        self.assertEqual(self.browser.errors(), [])
-
-    def wait(self, text, selector="main"):
-        """Waits for a text. No page may hold a stored value, or a user's text as markup."""
-        self.browser.wait(text, selector, SECONDS)
-        self.assertFalse(self.browser.run("return Boolean(window.injected)"))
-        self.assertNotIn("hunter2", self.browser.run("return document.body.innerHTML"))
-
-    def open(self, app, tab="files"):
-        self.browser.open(f"{self.origin}/apps/{app}/{app}/{tab}")
-        self.wait(app, "h1")
-
-    def paste(self, **fields):
-        script = """const it = document.querySelector(`.w-editor [name=${arguments[0]}]`);
-            it.value = arguments[1]; it.dispatchEvent(new Event("input", {bubbles: true}))"""
-        for field in fields.items():
-            self.browser.run(script, *field)
-
-    def value(self, name):
-        return self.browser.run(f"return document.querySelector('.w-editor [name={name}]').value")
-
-    def review(self, expected="Plan", **fields):
-        self.paste(**fields)
-        self.browser.click("main button", "Review")
-        self.wait("Review", ".w-editor:not([aria-busy])")
-        self.assertIn(expected, self.browser.text(".w-review"))
-
-    def new(self, app, file, variables="", expected="Plan"):
-        self.browser.open(self.origin)
-        self.browser.click("main a", "New app")
-        self.wait("New app", "h1")
-        self.review(expected, app=app, file=file, variables=variables)
-
-    def deploy(self, consents=0):
-        for _ in range(consents):
-            self.browser.click(".w-plan [type=checkbox]:not(:checked)")
-        self.browser.click(".w-plan button", "Deploy")
-        self.wait("Is it safe?")
-
-    def delete(self, app, expected, volumes=False):
-        self.open(app, "delete")
-        if volumes:
-            self.browser.click("[name=volumes]")
-        self.browser.click("main button", "Delete")
-        self.wait(expected, "#confirm[open]")
-        self.browser.click("#confirm-yes")
-        self.wait("Apps", "h1")
-
-    def post(self, action, **fields):
-        """Sends a form without the page's checks. Returns the status and the message."""
-        return self.browser.run("""return fetch(`/-/act?url=/act/${arguments[0]}`, {method: "POST", body: new URLSearchParams(arguments[1]),
-            headers: {Authorization: `Bearer ${localStorage.session}`}}).then(async it => `${it.status} ${(await it.json()).message}`)""",
-                                action, fields)
-
+class Editor(EditorLab):
     def up(self, app, file, env=""):
         directory = self.dir / app
         directory.mkdir(exist_ok=True)
@@ -263,10 +185,11 @@ class Editor(GitLab):
         self.wait_for_page(8108, "one")
         self.assertEqual(shell("path", "echo $A $(cat /data/file)"), "kept precious")
 
-    def test_an_app_whose_variables_are_elsewhere_is_read_only(self):
-        self.up("cli", f"# {HOSTILE}\n" + web("${A}"), "A=hunter2")
+    def test_an_app_that_reads_a_file_too_large_to_remember_is_read_only(self):
+        (self.dir / "large.env").write_text("#" * 400_000)
+        self.up("cli", f"# {HOSTILE}\n" + web("${A}", env_file="../large.env"), "A=hunter2")
         self.open("cli")
-        self.wait("cannot be edited here")
+        self.wait("cannot be edited here: it reads a pipe or a large file")
         self.wait(HOSTILE, "pre")
         self.assertEqual(self.browser.text(".w-editor"), "")
         self.assertRegex(self.post("deploy", app="cli", base="old", file=web("${A}")), "^409 .*cannot be edited")

@@ -165,7 +165,7 @@ FULL = {
     "e2e": modules("""
         three_nodes one_node traffic volumes tenant pods hosts access ui ui_logins certificates sites sites_paths zones publishing costs
         rollback fencing volume_faults trash examples k3s backup scheduled_backups backup_paths restore recover damage aggregation
-        monitoring node_metrics doctor notifications why why_brief what_if host_access image_updates updates update_groups power drills
+        monitoring node_metrics doctor notifications why why_brief what_if host_access image_updates compose_updates updates update_groups power drills
         manual/commands
     """) + modules("synchronous", lane=Lane.ALONE),
     **{name: [rust(name)] for name in ("sim", "hostile", "scenarios", "formats")},
@@ -201,7 +201,7 @@ def long_parts(seed: int) -> dict[str, list[Job]]:
             *modules("apps evidence protect members pairing move replica_images app_names compose_docker first_week first_week_home", lane=Lane.ALONE),
             python("compose_border", lane=Lane.ALONE, builds=(AGENT, "testnet/released 8bae825e"), SKEIN_UPGRADE_FROM="8bae825e"),
         ],
-        "git": modules("git git_access git_compose git_fleet git_manifests git_remotes git_secrets ui_editor stale", lane=Lane.ALONE),
+        "git": modules("git git_access git_compose git_fleet git_manifests git_remotes git_secrets ui_editor ui_folder stale", lane=Lane.ALONE),
         "month": modules("preflight ui_chores month", lane=Lane.ALONE),
         "data": [
             python("random_updates", SKEIN_SEED=str(seed)),

@@ -78,6 +78,8 @@ pub enum Command {
     Save(super::save::Save),
     /// List the project's containers
     Ps(Ps),
+    /// Show the CPU, memory and I/O of the project's containers, on all machines
+    Stats(super::stats::Stats),
     /// Show the output of the project's containers
     Logs(Logs),
     /// Run a command in a service's container

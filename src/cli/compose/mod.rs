@@ -20,6 +20,7 @@ mod ps;
 mod run;
 mod save;
 mod session;
+mod stats;
 mod summary;
 mod up;
 
@@ -111,6 +112,7 @@ async fn dispatch_by_name(session: &Session, command: &Command) -> anyhow::Resul
         Command::Down(args) => commands::run_down(session, namespace, project, args).await?,
         Command::Cp(args) => cp::run(namespace, project, args).await?,
         Command::Ps(args) => ps::run(namespace, project, args).await?,
+        Command::Stats(args) => stats::run(namespace, project, args).await?,
         Command::Logs(args) => logs::run(namespace, project, args, session.colour).await?,
         Command::Acknowledge => {
             skein_deploy::compose::left_behind::acknowledge(namespace).await?;

@@ -187,10 +187,11 @@ fn render(rows: &[Value], args: &Ps) -> anyhow::Result<String> {
         format => format.strip_prefix("table ").map_or((format, false), |template| (template, true)),
     };
     let template = template.replace("\\t", "\t");
-    let mut lines = vec![fill(&template, &str::to_uppercase)?];
+    let known = [&["ExitCode"][..], &TEXT_FIELDS].concat();
+    let mut lines = vec![fill(&template, &known, &str::to_uppercase)?];
     for row in rows {
         let text = |field: &str| row[field].as_str().map_or_else(|| row[field].to_string(), printable);
-        lines.push(fill(&template, &text)?);
+        lines.push(fill(&template, &known, &text)?);
     }
     if args.services || args.quiet {
         lines.dedup();
@@ -199,29 +200,25 @@ fn render(rows: &[Value], args: &Ps) -> anyhow::Result<String> {
 }
 
 fn render_for_people(rows: &[Value]) -> anyhow::Result<String> {
-    let mut lines = vec![fill(COMPOSE_TABLE, &|field| words::heading(&field.to_uppercase()))?];
+    let mut lines = vec![fill(COMPOSE_TABLE, &TEXT_FIELDS, &|field| words::heading(&field.to_uppercase()))?];
     for row in rows {
         let text = |field: &str| match field {
             "Status" => speech::reword(Stream::Out, &printable(string(&row[field]))),
             _ => printable(string(&row[field])),
         };
-        lines.push(fill(COMPOSE_TABLE, &text)?);
+        lines.push(fill(COMPOSE_TABLE, &TEXT_FIELDS, &text)?);
     }
     Ok(align(&lines))
 }
 
-/// Replaces each `{{.Field}}` of a template.
-fn fill(mut template: &str, value_of: &dyn Fn(&str) -> String) -> anyhow::Result<String> {
+/// Replaces each `{{.Field}}` of a template, which must be one of the `known` fields.
+pub(super) fn fill(mut template: &str, known: &[&str], value_of: &dyn Fn(&str) -> String) -> anyhow::Result<String> {
     let mut line = String::new();
     while let Some((before, rest)) = template.split_once("{{") {
         let (action, after) = rest.split_once("}}").context("--format has a {{ without a }}")?;
         let field = action.trim().strip_prefix('.').map(|field| if field == "Names" { "Name" } else { field });
         let field = field.unwrap_or_default();
-        let known = TEXT_FIELDS.join(", .");
-        ensure!(
-            TEXT_FIELDS.contains(&field) || field == "ExitCode",
-            "--format has {action:?}: use .ExitCode, .{known}"
-        );
+        ensure!(known.contains(&field), "--format has {action:?}: use .{}", known.join(", ."));
         line += &(before.to_owned() + &value_of(field));
         template = after;
     }

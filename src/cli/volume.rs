@@ -44,6 +44,18 @@ pub enum Command {
         #[arg(short, long, value_parser = ["json"])]
         output: Option<String>,
     },
+    /// Sum the disk use of volumes, replicas, checkpoints and kept data, by app and by machine
+    ///
+    /// Folders, images and the containers' own files are not counted. A sum with an unknown part reads "at least".
+    Df {
+        /// Count only this app's namespace, even if it is deleted
+        app: Option<String>,
+        #[command(flatten)]
+        scope: Scope,
+        /// The output format [default: tables]
+        #[arg(short, long, value_parser = ["json"])]
+        output: Option<String>,
+    },
     /// Bring back an app's deleted volumes, one volume, or data that was set aside
     ///
     /// An APP gets all volumes of its last deletion. Volumes that are in the way are set aside, and their pods restart.
@@ -64,11 +76,14 @@ pub enum Command {
         #[command(flatten)]
         scope: Scope,
     },
-    /// Delete volumes that no container uses, such as external ones and those that stand for a folder
+    /// Delete volumes that no service uses, such as external ones and those that stand for a folder
     Rm {
         /// The volumes as APP/VOLUME, or their PersistentVolumeClaims
-        #[arg(required = true, value_name = "VOLUME")]
+        #[arg(required_unless_present = "selector", value_name = "VOLUME")]
         names: Vec<String>,
+        /// Delete the claims with this label instead, such as the copies of an interrupted restore
+        #[arg(short = 'l', long, value_name = "KEY=VALUE", requires = "namespace", conflicts_with = "names")]
+        selector: Option<String>,
         /// The claims' namespace [default: the context's]
         #[arg(short, long)]
         namespace: Option<String>,
@@ -149,12 +164,18 @@ pub(super) fn run(command: Command, connection: &ConnectionArgs, settings_file: 
         Command::Ls { app, scope, kept, output } => {
             Nodes::open(agent()?, scope)?.of_app(app.as_deref())?.list(kept, output.is_some())
         }
+        Command::Df { app, scope, output } => {
+            Nodes::open(agent()?, scope)?.of_app(app.as_deref())?.df(app.as_deref(), output.is_some())
+        }
         Command::Undelete { name, scope, choices } => Nodes::open(agent()?, scope)?.undelete(&name, &choices),
         Command::Acknowledge { names, scope } => Nodes::open(agent()?, scope)?.acknowledge(&names),
         Command::Purge { names, scope, yes, .. } => Nodes::open(agent()?, scope)?.purge(&names, yes),
-        Command::Rm { names, namespace, yes } => {
+        Command::Rm { names, selector, namespace, yes } => {
             let agent = agent()?;
-            let mut claims = Vec::new();
+            let mut claims = match selector.as_deref().zip(namespace.as_deref()) {
+                Some((label, namespace)) => super::trash::rm::labelled(&agent.client()?, namespace, label)?,
+                None => Vec::new(),
+            };
             for name in &names {
                 let named = naming::resolve(&agent.client()?, name, namespace.as_deref(), Part::Volume)?;
                 ensure!(named.app.is_none(), "{name:?} is an app: name its volume as {name}/VOLUME");

@@ -1,5 +1,6 @@
-//! `agent volume ls`, `undelete`, `acknowledge` and `purge`: asks the nodes for their volume data.
+//! `agent volume ls`, `df`, `undelete`, `acknowledge` and `purge`: asks the nodes for their volume data.
 
+mod df;
 mod list;
 mod purge;
 pub mod rm;
@@ -61,6 +62,8 @@ enum Depth {
 struct Answers {
     survey: Survey,
     gaps: Vec<String>,
+    /// The nodes that have not listed what is set aside among other files.
+    unsearched: Vec<String>,
 }
 
 /// The nodes that a command asks.
@@ -112,6 +115,7 @@ impl Nodes {
         let mut all = Vec::new();
         let mut silent = Vec::new();
         let mut gaps = Vec::new();
+        let mut unsearched = Vec::new();
         let agent = &self.agent;
         for batch in self.names.chunks(MAX_CONCURRENT_NODES) {
             let answers = std::thread::scope(|scope| {
@@ -122,6 +126,7 @@ impl Nodes {
                 match answer {
                     Ok((items, gap)) => {
                         all.extend(items.into_iter().map(|item| (node.clone(), item)));
+                        unsearched.extend(gap.is_some().then(|| node.clone()));
                         gaps.extend(gap);
                     }
                     Err(error) if silent.len() + 1 == self.names.len() => return Err(error),
@@ -143,7 +148,7 @@ impl Nodes {
                 all.iter().map(|(_, it)| it.claim.manifest(&it.claim.namespace, &it.claim.name)),
             ));
         }
-        Ok(Answers { survey: Survey::new(all, silent), gaps })
+        Ok(Answers { survey: Survey::new(all, silent), gaps, unsearched })
     }
 }
 

@@ -8,6 +8,7 @@ use serde_json::json;
 use tokio::time::Instant;
 
 use skein_api::Caller;
+use skein_app::space::Disk;
 use skein_base::ids::Revision;
 use skein_io::task;
 use skein_object::kinds::PERSISTENT_VOLUME;
@@ -28,6 +29,8 @@ pub struct Listing {
     pub items: Vec<Item>,
     /// The reason that it has not listed its replaced host paths and files.
     pub gap: Option<Failure>,
+    /// Its disk, if it has reported on that.
+    pub disk: Option<Disk>,
 }
 
 /// A node's answer.
@@ -74,7 +77,8 @@ impl Backend {
         let mut items = self.ask_node(caller, node, Request::Measure).await?;
         let found = self.ask_node(caller, node, Request::Search).await;
         let gap = found.map(|found| items.extend(found)).err();
-        Ok(Listing { items, gap })
+        let statistics = self.request(caller, Method::GET, &Disk::path(node), None).await;
+        Ok(Listing { items, gap, disk: statistics.ok().and_then(|it| Disk::of(&it)) })
     }
 
     async fn ask_node(&self, caller: &Caller, node: &str, request: Request) -> Result<Vec<Item>, Failure> {

@@ -2,10 +2,13 @@
 
 mod actions;
 mod addresses;
+mod app_update;
+mod app_usage;
 mod apps;
 mod backups;
 mod chart;
 mod context;
+mod disk;
 mod drain;
 mod editor;
 mod events;
@@ -66,6 +69,7 @@ pub async fn render(viewer: &Viewer, path: &str, query: &str) -> Page {
         [] | ["apps"] => ("/".into(), Ok(apps::page(&context).await)),
         ["apps", namespace, name, tab @ ..] => ("/".into(), apps::detail(&context, namespace, name, tab).await),
         ["new-app"] => ("/".into(), editor::new_page(&context)),
+        ["disk"] => ("/nodes".into(), disk::page(&context)),
         ["add-node"] => ("/nodes".into(), joining::page(&context)),
         ["nodes", name, tab @ ..] => object_page(&context, ["nodes", "", name], tab).await,
         ["o", resource, namespace, name, tab @ ..] => object_page(&context, [resource, namespace, name], tab).await,

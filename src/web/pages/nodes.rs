@@ -17,7 +17,7 @@ use super::parts::{Badge, Tone, action, empty, heading, link, scalar, section};
 use super::pod_state::PodState;
 use super::table::paginate;
 use super::usage::{Amounts, Load, Measurements, Resource};
-use super::{links, partitions, pods};
+use super::{disk, links, partitions, pods};
 use crate::backend::Failure;
 
 /// Number of cards on a page.
@@ -142,7 +142,9 @@ pub fn page(context: &Context<'_>) -> Result<Content, Failure> {
     let ready = nodes.iter().filter(|node| node.is_ready).count();
     let body = html! {
         (heading("Machines", format!("{ready} of {} ready. {}", nodes.len(), leaders.summary())))
-        @if context.viewer.user().is_admin() { p { a.button href="/add-node" { "Add a machine" } } }
+        @if context.viewer.user().is_admin() {
+            p { a.button href="/add-node" { "Add a machine" } " " a.button href="/disk" { "Disk use" } }
+        }
         (partitions::ongoing(context))
         section aria-labelledby="machines" data-key="machines" {
             h2.sr-only #machines { "All machines" }
@@ -207,6 +209,7 @@ pub fn details(context: &Context<'_>, entry: &Arc<Entry>) -> Markup {
     let history = measurements.node_history();
     html! {
         div.tiles data-key="charts" { (load_tiles(&node.load(&measurements), Some(&history))) }
+        (disk::of_machine(context, node.name()))
         @if !node.pods.is_empty() { (section("Pods", pods::list(context, &node.pods))) }
         @else if context.can_list(&POD) { (section("Pods", empty("No pods", "None runs on this node.", None))) }
     }

@@ -20,7 +20,7 @@ use crate::inventory::PATH;
 use crate::viewer::Viewer;
 
 /// The label of a node that holds no volumes.
-const WITNESS: &str = "node-role.kubernetes.io/witness";
+pub const WITNESS: &str = "node-role.kubernetes.io/witness";
 
 /// Renders the page.
 ///

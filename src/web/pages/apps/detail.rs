@@ -17,7 +17,7 @@ use crate::backend::Failure;
 use crate::pages::context::{Content, Context, app_url, object_url};
 use crate::pages::parts::{Badge, Tone, prose, section, shell_command};
 use crate::pages::table::{Row, table};
-use crate::pages::{addresses, editor, findings, restore, volumes};
+use crate::pages::{addresses, app_usage, editor, findings, restore, volumes};
 
 /// Maximum number of findings on the page.
 const MAX_FINDINGS: usize = 10;
@@ -87,6 +87,7 @@ fn overview(context: &Context<'_>, summary: &Summary, sources: &[SourceSummary])
             } } }))
         }
         @if !summary.services.is_empty() { (section("Services", services::list(context, summary))) }
+        (app_usage::section(context, summary))
         @if !sources.is_empty() {
             (section("From git", html! { @for source in sources { @for app in &source.apps { (git::panel(source, app)) } } }))
         }

@@ -4,6 +4,7 @@ mod apps;
 mod chores;
 mod fixture;
 mod losses;
+mod usage;
 
 use std::sync::Arc;
 use std::time::Duration;

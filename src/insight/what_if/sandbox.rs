@@ -12,7 +12,7 @@ use serde_json::Value;
 use skein_base::ids::{Revision, Uid};
 use skein_base::time::{Mono, Now, Wall};
 use skein_object::typed::{Metadata, Object, Pod, Service, ServiceSpec};
-use skein_object::{Key, defaults, kinds};
+use skein_object::{Key, Kind, defaults, kinds};
 use skein_state::storage::protect;
 use skein_state::store::{
     Change, Committed, DeleteOptions, Entry, MAX_OBJECT_BYTES, Precondition, Propagation, Rejected, Snapshot,
@@ -83,7 +83,9 @@ impl Sandbox {
             Change::Update { key, object, when } | Change::Whole { key, object, when, .. } => {
                 let old = self.find(&key, when)?;
                 self.check(&key, &object)?;
-                Ok(self.store(&old, &updated(&old, object)))
+                let before = old.value();
+                let new = updated(old.key.kind, &before, object);
+                Ok(self.store(&old, &before, new))
             }
             Change::Status { key, status, when } => {
                 let old = self.find(&key, when)?;
@@ -106,9 +108,10 @@ impl Sandbox {
 
     /// Changes any field of the current object `old`.
     pub(super) fn edit(&mut self, old: &Arc<Entry>, edit: impl FnOnce(&mut Value)) -> Committed {
-        let mut object = old.value();
+        let before = old.value();
+        let mut object = before.clone();
         edit(&mut object);
-        self.store(old, &object)
+        self.store(old, &before, object)
     }
 
     /// Replaces the status of the current object `old`.
@@ -232,16 +235,16 @@ impl Sandbox {
         Ok(Arc::clone(entry))
     }
 
-    /// Replaces `old`, unless nothing changes. Completes its deletion if nothing holds it any more.
-    fn store(&mut self, old: &Arc<Entry>, new: &Value) -> Committed {
-        let metadata = Metadata::of_object(new);
+    /// Replaces `old`, which parses to `before`, unless nothing changes. Completes its deletion if nothing holds it any more.
+    fn store(&mut self, old: &Arc<Entry>, before: &Value, new: Value) -> Committed {
+        let metadata = Metadata::of_object(&new);
         if metadata.deletion_grace_period_seconds() == Some(0) && metadata.finalizers().is_empty() {
             return self.remove(old);
         }
-        if *new == old.value() {
+        if new == *before {
             return Committed { entry: Arc::clone(old), removed: false };
         }
-        self.put(&old.key, new.clone())
+        self.put(&old.key, new)
     }
 
     fn put(&mut self, key: &Key, mut object: Value) -> Committed {
@@ -265,14 +268,13 @@ impl Sandbox {
 }
 
 /// Returns `new` with the status and the other fields of `old` that an update cannot change.
-fn updated(old: &Entry, mut new: Value) -> Value {
-    let json = old.value();
-    let before = Object::of(&json);
-    keep(&json, &mut new, "status");
+fn updated(kind: &Kind, old: &Value, mut new: Value) -> Value {
+    let before = Object::of(old);
+    keep(old, &mut new, "status");
     for field in SERVER_FIELDS {
         keep(before.metadata().json(), &mut new["metadata"], field);
     }
-    if *old.key.kind == kinds::POD {
+    if *kind == kinds::POD {
         keep(before.spec(), &mut new["spec"], "nodeName");
     }
     if let Some(generation) = before.metadata().generation().filter(|_| before.spec() != Object::of(&new).spec()) {

@@ -165,7 +165,7 @@ FULL = {
     "e2e": modules("""
         three_nodes one_node traffic volumes tenant pods hosts access ui ui_logins certificates sites sites_paths zones publishing costs
         rollback fencing volume_faults trash examples k3s backup scheduled_backups backup_paths restore recover damage aggregation
-        monitoring node_metrics doctor notifications why why_brief what_if host_access image_updates compose_updates updates update_groups power drills
+        monitoring node_metrics stats doctor notifications why why_brief what_if host_access image_updates compose_updates updates update_groups power drills
         manual/commands
     """) + modules("synchronous", lane=Lane.ALONE),
     **{name: [rust(name)] for name in ("sim", "hostile", "scenarios", "formats")},

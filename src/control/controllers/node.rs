@@ -13,7 +13,7 @@ use serde::Deserialize;
 use skein_base::time::Wall;
 use skein_object::time::KubeTime;
 use skein_object::{Key, fit, keys, kinds};
-use skein_state::store::{Entry, Snapshot, UNREACHABLE};
+use skein_state::store::{Derived, Entry, Snapshot, UNREACHABLE};
 
 /// The taint effect that evicts pods.
 pub const NO_EXECUTE: &str = "NoExecute";
@@ -57,8 +57,7 @@ impl<'a> Nodes<'a> {
     pub fn until_lost(&mut self, pod: &Entry) -> Option<Duration> {
         let now = self.now;
         let taint = self.known(pod)?.lost.as_ref()?;
-        let spec = pod.typed::<PartialPod>().unwrap_or_default().spec;
-        time_left(&spec, taint, now)
+        time_left(&pod.derived::<PartialPod>().unwrap_or_default().spec, taint, now)
     }
 
     /// Returns whether the pod is lost.
@@ -107,7 +106,7 @@ pub fn taints(node: &Entry) -> Vec<Taint> {
     if !node.mentions(r#""taints""#) {
         return Vec::new();
     }
-    node.typed::<PartialNode>().unwrap_or_default().spec.taints
+    node.derived::<PartialNode>().map(|it| it.spec.taints.clone()).unwrap_or_default()
 }
 
 /// Returns whether the node is both tainted `out-of-service` and unreachable, so that nothing runs on it.
@@ -150,6 +149,18 @@ struct PartialNode {
 #[serde(default)]
 struct Taints {
     taints: Vec<Taint>,
+}
+
+impl Derived for PartialPod {
+    fn derive(entry: &Entry) -> Option<Self> {
+        entry.typed()
+    }
+}
+
+impl Derived for PartialNode {
+    fn derive(entry: &Entry) -> Option<Self> {
+        entry.typed()
+    }
 }
 
 #[cfg(test)]

@@ -120,7 +120,8 @@ impl VolumeBinding {
     pub fn read(entry: &Arc<Entry>) -> Option<Self> {
         let label = |name: &str| entry.labels.get(name).cloned();
         let kind_label = label(KIND_LABEL).filter(|_| Self::is_key(&entry.key))?;
-        let spec = entry.value()["spec"].take();
+        let object = entry.shared_value();
+        let spec = &object["spec"];
         Some(Self {
             volume: spec["holderIdentity"].as_str()?.to_owned(),
             kind: [VolumeKind::Local, VolumeKind::Nfs, VolumeKind::Foreign]

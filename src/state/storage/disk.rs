@@ -12,7 +12,7 @@ use skein_object::time::KubeTime;
 use skein_object::{Key, Quantity, keys, kinds};
 
 use crate::store::class::NODE_LEASES;
-use crate::store::{Change, Entry, Snapshot, UNREACHABLE};
+use crate::store::{Change, Derived, Entry, Snapshot, UNREACHABLE};
 
 use super::{Claim, Volume, VolumeBinding, VolumeKind, update};
 
@@ -41,7 +41,13 @@ pub struct StorageNode {
     /// The snapshot entry.
     pub entry: Arc<Entry>,
     /// The typed object.
-    pub node: Node,
+    pub node: Arc<Node>,
+}
+
+impl Derived for Node {
+    fn derive(entry: &Entry) -> Option<Self> {
+        entry.typed()
+    }
 }
 
 impl StorageNode {
@@ -52,7 +58,7 @@ impl StorageNode {
 
     /// Reads a Node.
     pub fn read(entry: &Arc<Entry>) -> Option<Self> {
-        Some(Self { entry: Arc::clone(entry), node: entry.typed()? })
+        Some(Self { entry: Arc::clone(entry), node: entry.derived()? })
     }
 
     /// Lists the nodes eligible for data that no pod places, such as replicas: reachable, writable, and neither

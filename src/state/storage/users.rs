@@ -10,7 +10,7 @@ use skein_object::container_options::{self, image_volumes};
 use skein_object::typed::{self, Pod, Workload};
 use skein_object::{fit, keys, kinds};
 
-use crate::store::{Entry, Snapshot};
+use crate::store::{Derived, Entry, Snapshot};
 
 use super::disk::StorageNode;
 use super::image_claims;
@@ -21,16 +21,29 @@ pub struct User {
     pub entry: Arc<Entry>,
     /// The names of all its claims.
     pub claims: Vec<String>,
-    /// The spec of its next pod.
-    spec: PodSpec,
+    next: Arc<NextSpec>,
     is_stopped: bool,
+}
+
+/// The spec of the next pod of a workload, or of a pod's replacement.
+#[derive(Default)]
+struct NextSpec(PodSpec);
+
+impl Derived for NextSpec {
+    fn derive(entry: &Entry) -> Option<Self> {
+        let object = entry.shared_value();
+        Some(Self(match *entry.key.kind == kinds::POD {
+            true => PodSpec { node_name: None, ..parse(Pod::of(&object).spec()) },
+            false => parse(Workload::of(&object).pod_spec()),
+        }))
+    }
 }
 
 impl User {
     /// Returns whether its next pod may run on `host`, once that is ready and not cordoned.
     pub fn may_run_on(&self, host: &StorageNode) -> bool {
-        selects(&self.spec, host)
-            && self.spec.node_name.as_deref().is_none_or(|node| node.is_empty() || node == host.name())
+        let NextSpec(spec) = &*self.next;
+        selects(spec, host) && spec.node_name.as_deref().is_none_or(|node| node.is_empty() || node == host.name())
     }
 }
 
@@ -57,7 +70,7 @@ pub fn of(view: &Snapshot, namespace: &str, claim: &str) -> Vec<User> {
 
 /// Lists the claims that a workload's next pods get for the `VOLUME`s of their images, which no template names.
 fn claims_of_images(view: &Snapshot, workload: &Entry) -> Vec<String> {
-    let object = workload.value();
+    let object = workload.shared_value();
     let template = Workload::of(&object).spec().template();
     let options = template.metadata().annotation(keys::CONTAINERS);
     let mut names = Vec::new();
@@ -73,7 +86,7 @@ fn claims_of_images(view: &Snapshot, workload: &Entry) -> Vec<String> {
 
 fn workloads(view: &Snapshot, namespace: &str, claim: &str) -> Vec<User> {
     let user = |entry: &Arc<Entry>| {
-        let object = entry.value();
+        let object = entry.shared_value();
         let (workload, spec) = (Workload::of(&object), Workload::of(&object).pod_spec());
         let prefix = |template: typed::Claim<'_>| format!("{}-{}-", template.metadata().name(), entry.key.name);
         let prefixes = Vec::from_iter(workload.spec().volume_claim_templates().map(prefix));
@@ -82,7 +95,12 @@ fn workloads(view: &Snapshot, namespace: &str, claim: &str) -> Vec<User> {
         let claims = Vec::from_iter(spec.claims().map(|it| it.claim_name().to_owned()).chain(numbered));
         let is_stopped = workload.spec().replicas() == Some(0);
         let is_user = claims.iter().any(|it| it == claim);
-        is_user.then(|| User { entry: Arc::clone(entry), claims, spec: parse(spec), is_stopped })
+        is_user.then(|| User {
+            entry: Arc::clone(entry),
+            claims,
+            next: entry.derived().unwrap_or_default(),
+            is_stopped,
+        })
     };
     let all = view.list(&kinds::DEPLOYMENT, Some(namespace)).chain(view.list(&kinds::STATEFUL_SET, Some(namespace)));
     all.filter(|it| !it.terminating && (claim.contains(&it.key.name) || it.mentions(claim))).filter_map(user).collect()
@@ -91,16 +109,16 @@ fn workloads(view: &Snapshot, namespace: &str, claim: &str) -> Vec<User> {
 fn pods(view: &Snapshot, namespace: &str, claim: &str) -> Vec<User> {
     // The pod of a lost node outlasts an edit of its template, after which its ReplicaSet wants no replacement.
     let is_superseded = |owner: &Arc<Entry>| {
-        *owner.key.kind == kinds::STATEFUL_SET || Workload::of(&owner.value()).spec().replicas() == Some(0)
+        *owner.key.kind == kinds::STATEFUL_SET || Workload::of(&owner.shared_value()).spec().replicas() == Some(0)
     };
     let user = |entry: &Arc<Entry>| {
-        let object = entry.value();
+        let object = entry.shared_value();
         let spec = Pod::of(&object).spec();
         // A Job's pod must not keep the app down.
         (spec.restart_policy() == "Always").then(|| User {
             entry: Arc::clone(entry),
             claims: entry.ties.to_vec(),
-            spec: PodSpec { node_name: None, ..parse(spec) },
+            next: entry.derived().unwrap_or_default(),
             is_stopped: false,
         })
     };

@@ -115,4 +115,6 @@ pub use skein_packed::Packed;
 pub use state::{Batch, Config, News, Receipt, Store, Ticket};
 pub use tombstones::{Displaced, DisplacedKind, RETAINED_WATERMARKS, Watermark, WatermarkProgress};
 pub(crate) use view::kept_data;
-pub use view::{Entry, NODE_UNREACHABLE, Reach, Snapshot, TooOld, UNREACHABLE, WatchEvent, snapshot, visits};
+pub use view::{
+    Derived, Entry, NODE_UNREACHABLE, Reach, Snapshot, TooOld, UNREACHABLE, WatchEvent, snapshot, visits, with_memo,
+};

@@ -104,7 +104,7 @@ fn node_storage_changed(event: &WatchEvent) -> bool {
         let disk = StorageNode::read(side.as_ref()?)?;
         let failures =
             [disk.wal_failure(), disk.runtime_failure(), disk.damaged_volumes()].map(|why| why.map(str::to_owned));
-        Some((disk::capacity(&disk.node), disk.node.spec, disk.node.metadata.labels, failures))
+        Some((disk::capacity(&disk.node), disk.node.spec.clone(), disk.node.metadata.labels.clone(), failures))
     };
     state(&event.old) != state(&event.new)
 }

@@ -25,6 +25,7 @@ mod entry;
 mod ephemeral;
 mod facets;
 pub(crate) mod kept_data;
+mod memo;
 mod overrides;
 mod projections;
 mod publish;
@@ -39,6 +40,7 @@ mod watch_history;
 
 pub use entry::{Entry, WatchEvent};
 pub(super) use ephemeral::Ephemerals;
+pub use memo::{Derived, with_memo};
 pub(super) use overrides::with_conditions;
 pub(super) use projections::Projections;
 pub(super) use publish_queue::{PublishAction, PublishQueue};

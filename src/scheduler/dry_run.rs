@@ -4,16 +4,19 @@
 //! not cordoned, the pods that are ending or lost are gone, and those of a lower priority can be preempted. Lasting
 //! taints and the place of volumes are left to [`skein_state::storage::pins`].
 
-use k8s_openapi::api::core::v1::{Pod, PodSpec};
+use std::collections::BTreeSet;
+
+use k8s_openapi::api::core::v1::{Node, Pod, PodSpec};
 
 use skein_base::ids::{Revision, Uid};
-use skein_object::{Key, fit, kinds};
+use skein_object::fit::{self, Usage};
+use skein_object::{Key, kinds};
 use skein_state::store::{Entry, Snapshot};
 
 use super::Reason;
 use super::affinity;
 use super::filter::Filter;
-use super::view::{self, NodeView, View};
+use super::view::{self, PodInfo, View};
 
 /// The circumstances of a dry run.
 #[derive(Clone, Copy)]
@@ -26,34 +29,61 @@ pub(super) struct DryRun<'a> {
 }
 
 impl DryRun<'_> {
-    /// Places `pods` on `node` in their order, and returns for each the reason why it does not fit.
-    pub fn misfits(&self, pods: &[Pod], node: &str) -> Vec<Option<Reason>> {
-        let mut view = self.view(pods, node);
+    /// Places `pods` on `node` in their order, after those `ahead`, and returns for each the reason why it does not fit.
+    pub fn misfits(&self, ahead: &[Pod], pods: &[Pod], node: &str) -> Vec<Option<Reason>> {
+        let all = Vec::from_iter(ahead.iter().chain(pods));
+        let specs = Vec::from_iter(all.iter().filter_map(|pod| pod.spec.as_ref()));
+        let are_apart = !specs.iter().any(|spec| looks_at_other_pods(spec));
+        let is_crowded = self.may_be_crowded(&specs, node, are_apart);
+        let mut view = self.view(node, is_crowded, !are_apart);
+        // With room for all and no rule between pods, none can change the fate of another.
+        let interact = is_crowded || !are_apart || self.cluster.repelling().next().is_some();
+        let placed = if interact { &all[..] } else { &all[ahead.len()..] };
         let mut reasons = Vec::new();
-        for (index, pod) in pods.iter().enumerate() {
+        for (index, pod) in placed.iter().enumerate() {
             let reason = misfit(&mut view, pod, node);
-            let takes_room = reason.is_none() && index + 1 < pods.len();
+            let takes_room = interact && reason.is_none() && index + 1 < placed.len();
             if takes_room && let Some(entry) = stand_in(pod, index) {
                 view.assume(&entry, node);
             }
             reasons.push(reason);
         }
-        reasons
+        reasons.split_off(placed.len() - pods.len())
+    }
+
+    /// Returns whether the pods on `node` have to be counted one by one for new ones with these `specs`.
+    fn may_be_crowded(&self, specs: &[&PodSpec], node: &str, are_apart: bool) -> bool {
+        let host = self.cluster.get(&Key::cluster(&kinds::NODE, node)).and_then(|it| it.derived::<Node>());
+        let allocatable = host.map(|it| fit::allocatable(&it)).unwrap_or_default();
+        let count = self.cluster.most_on_node(node) + specs.len();
+        let may_be_full = allocatable.get("pods").is_none_or(|most| most.value() < count as i64);
+        if may_be_full || specs.iter().any(|spec| !fit::host_ports(spec).is_empty()) {
+            return true;
+        }
+        let no_ports = BTreeSet::new();
+        let mut usage = Usage::default();
+        specs.iter().for_each(|spec| usage.add(&fit::requests(spec), &no_ports));
+        if usage.requested.is_empty() {
+            return false;
+        }
+        // A pod that such a rule selects may have to be preempted, which only a counted one can.
+        if !are_apart {
+            return true;
+        }
+        // Ending pods are included, so this is an upper bound.
+        let present = self.cluster.on_node(node).filter(|pod| !pod.is_finished());
+        present.filter_map(|pod| pod.derived::<PodInfo>()).for_each(|pod| usage.add(&pod.requests, &no_ports));
+        usage.requested.iter().any(|(name, amount)| *amount > allocatable.get(name).copied().unwrap_or_default())
     }
 
     /// Builds a view that has read only the nodes and pods which can matter, since `agent apps` asks this for every volume.
-    fn view(&self, pods: &[Pod], node: &str) -> View {
-        let specs = || pods.iter().filter_map(|pod| pod.spec.as_ref());
-        let needs_room = specs().any(|spec| !fit::requests(spec).is_empty() || !fit::host_ports(spec).is_empty());
-        let needs_all = specs().any(looks_at_other_pods);
+    fn view(&self, node: &str, is_crowded: bool, needs_all: bool) -> View {
         let mut counted = Vec::from_iter(self.cluster.repelling());
         let matters =
             |name: &str| needs_all || name == node || counted.iter().any(|pod| pod.node.as_deref() == Some(name));
         let nodes = Vec::from_iter(self.cluster.list(&kinds::NODE, None).filter(|it| matters(&it.key.name)));
         let mut view = View::of_nodes(self.cluster, &nodes);
-        let count = self.cluster.most_on_node(node) + pods.len();
-        let may_be_full = |host: &NodeView| host.allocatable.get("pods").is_none_or(|most| most.value() < count as i64);
-        if needs_room || view.node(node).is_some_and(may_be_full) {
+        if is_crowded {
             counted.extend(self.cluster.on_node(node));
         }
         counted.iter().for_each(|pod| view.count(pod.uid));

@@ -50,13 +50,11 @@ fn misfit(dry_run: DryRun<'_>, group: &Group<'_>, next: &NextPods, primary: &str
         return None;
     }
     // Finding the expected pods is the costly part, and most pods ask for nothing that those could take.
-    let mut pods = if next.compete() { next_pods::expected_on(dry_run.cluster, node, group) } else { Vec::new() };
-    let expected = pods.len();
-    pods.extend(next.pods.iter().cloned());
-    let mut reasons = dry_run.misfits(&pods, node).split_off(expected);
+    let expected = if next.compete() { next_pods::expected_on(dry_run.cluster, node, group) } else { Vec::new() };
+    let mut reasons = dry_run.misfits(&expected, &next.pods, node);
     // A pod that cannot run beside the primary either must not keep down those that can.
     if reasons.iter().any(Option::is_some) && reasons.iter().any(Option::is_none) {
-        let at_home = dry_run.misfits(&next.pods, primary);
+        let at_home = dry_run.misfits(&[], &next.pods, primary);
         reasons.iter_mut().zip(at_home).filter(|(_, at_home)| at_home.is_some()).for_each(|(it, _)| *it = None);
     }
     next.sources.iter().zip(reasons).find_map(|(source, reason)| Some(Pin::Misfit(source.clone(), reason?)))
@@ -74,7 +72,7 @@ pub(super) fn replica_node(view: &View, pod: &Pod, mut filter: Filter<'_>) -> Op
     // A node that restarts or whose pods are ending is worth the wait, and preemption needs no move.
     let is_selected = users::selects(pod.spec.as_ref()?, &home);
     let dry_run = DryRun { cluster, lost: None, replaced: &[] };
-    let will_fit = is_selected && dry_run.misfits(std::slice::from_ref(pod), home.name()) == [None];
+    let will_fit = is_selected && dry_run.misfits(&[], std::slice::from_ref(pod), home.name()) == [None];
     (!will_fit).then_some(target)
 }
 

@@ -72,15 +72,20 @@ pub(super) fn expected_on(cluster: &Snapshot, node: &str, own: &Group<'_>) -> Ve
         Some(to) => to == node && binding.forced && !is_named,
         None => binding.primary == node,
     };
-    let has_pod = |claim: &Claim| claim.users(cluster).any(|(pod, at)| at == node && !pod.terminating);
+    let has_pod = |claim: &Entry| {
+        let mut users = cluster.tied(&kinds::POD, Some(&claim.key.namespace), &claim.key.name);
+        users.any(|pod| pod.node.as_deref() == Some(node) && !pod.terminating && !pod.is_finished())
+    };
+    // Most claims have their pod, and need not be parsed.
+    let lacks_pod = |uid: &Uid| cluster.by_uid(*uid).is_some_and(|claim| !has_pod(claim));
     let mut seen = BTreeSet::from_iter(own.claims().map(|it| it.entry.uid));
     let mut pods = Vec::new();
     for binding in VolumeBinding::of_node(cluster, node).filter(|it| it.kind == VolumeKind::Local && is_there(it)) {
-        let claim = binding.claim.filter(|uid| !seen.contains(uid)).and_then(|uid| Claim::by_uid(cluster, uid));
-        let Some(claim) = claim.filter(|it| !has_pod(it)) else { continue };
+        let uid = binding.claim.filter(|uid| !seen.contains(uid) && lacks_pod(uid));
+        let Some(claim) = uid.and_then(|uid| Claim::by_uid(cluster, uid)) else { continue };
         let group = Group::of(cluster, &claim);
         seen.extend(group.claims().map(|it| it.entry.uid));
-        if group.others.iter().all(|(other, binding)| is_there(binding) && !has_pod(other)) {
+        if group.others.iter().all(|(other, binding)| is_there(binding) && !has_pod(&other.entry)) {
             let next = NextPods::of(cluster, &group);
             let all = next.sources.iter().zip(next.pods);
             pods.extend(all.filter(|(source, _)| wants_pod(cluster, source, &claim)).map(|(_, pod)| pod));
@@ -91,7 +96,7 @@ pub(super) fn expected_on(cluster: &Snapshot, node: &str, own: &Group<'_>) -> Ve
 
 /// Returns whether `source` is not stopped, nor scaled down to below the member that `claim` belongs to.
 fn wants_pod(cluster: &Snapshot, source: &Key, claim: &Claim) -> bool {
-    let Some(object) = cluster.get(source).map(|it| it.value()) else { return false };
+    let Some(object) = cluster.get(source).map(|it| it.shared_value()) else { return false };
     let spec = Workload::of(&object).spec();
     let suffix = claim.entry.key.name.rsplit_once(&format!("-{}-", source.name));
     let ordinal = suffix.filter(|_| *source.kind == kinds::STATEFUL_SET).and_then(|(_, it)| it.parse::<u64>().ok());
@@ -106,14 +111,17 @@ fn will_be_recreated(cluster: &Snapshot, pod: &Arc<Entry>) -> bool {
 }
 
 fn next(cluster: &Snapshot, source: &Entry) -> Option<Pod> {
-    let mut object = source.value();
-    if *source.key.kind != kinds::POD {
-        let template = Workload::of(&object).spec().template();
+    let mut pod: Pod = if *source.key.kind == kinds::POD {
+        source.typed()?
+    } else {
+        let workload = source.shared_value();
+        let template = Workload::of(&workload).spec().template();
         let metadata = json!({"namespace": source.key.namespace, "labels": template.metadata().labels().json()});
-        object = json!({"apiVersion": "v1", "kind": "Pod", "metadata": metadata, "spec": template.spec().json()});
+        let mut object = json!({"apiVersion": "v1", "kind": "Pod", "metadata": metadata});
+        object["spec"] = template.spec().json().clone();
         admit(cluster, &source.key.namespace, &mut object);
-    }
-    let mut pod: Pod = skein_object::json::typed(&object)?;
+        skein_object::json::typed(&object)?
+    };
     pod.spec.as_mut()?.node_name = None;
     pod.metadata.deletion_timestamp = None;
     pod.status = None;

@@ -16,7 +16,7 @@ use skein_base::time::Wall;
 use skein_object::fit::{self, HostPort, Resources, Usage};
 use skein_object::time::KubeTime;
 use skein_object::{Key, Selector, kinds};
-use skein_state::store::{Entry, Snapshot, UNREACHABLE, WatchEvent};
+use skein_state::store::{Derived, Entry, Snapshot, UNREACHABLE, WatchEvent};
 
 use super::Reason;
 use super::architectures::{Architectures, Mismatch};
@@ -85,7 +85,7 @@ pub(super) type Placement = (String, PodInfo);
 #[derive(Clone, Debug, PartialEq)]
 pub(super) struct PodInfo {
     namespace: String,
-    requests: Resources,
+    pub(super) requests: Resources,
     ports: BTreeSet<HostPort>,
     scored: (i64, i64),
     /// The pod's controller, or `None` if it has none or the pod is terminating.
@@ -133,10 +133,10 @@ impl View {
     pub(super) fn of_nodes(snapshot: &Snapshot, nodes: &[&Arc<Entry>]) -> Self {
         let mut view = Self { cluster: snapshot.clone(), ..Self::default() };
         for entry in nodes {
-            let Some(node) = entry.typed::<Node>() else { continue };
+            let Some(node) = entry.derived::<Node>() else { continue };
             let name = &entry.key.name;
             pairs(node.metadata.labels.as_ref()).for_each(|label| view.domains.add(label, name.clone()));
-            view.nodes.insert(name.clone(), NodeView::empty(name, Arc::new(node)));
+            view.nodes.insert(name.clone(), NodeView::empty(name, node));
         }
         view.workers.update_nodes(view.nodes.values());
         view.workers.update_bindings(snapshot);
@@ -250,7 +250,8 @@ impl View {
     fn refresh_pod(&mut self, uid: Uid) {
         let entry = self.cluster.by_uid_of(&kinds::POD, uid).filter(|entry| !entry.is_finished());
         let node = entry.and_then(|entry| entry.node.clone()).filter(|node| self.nodes.contains_key(node));
-        let now = entry.zip(node).and_then(|(entry, node)| Some((node, PodInfo::of(entry)?)));
+        let now =
+            entry.zip(node).and_then(|(entry, node)| Some((node, Arc::unwrap_or_clone(entry.derived::<PodInfo>()?))));
         if self.placements.get(&uid) == now.as_ref() {
             return;
         }
@@ -509,8 +510,8 @@ impl NodeView {
     }
 }
 
-impl PodInfo {
-    fn of(pod: &Entry) -> Option<Self> {
+impl Derived for PodInfo {
+    fn derive(pod: &Entry) -> Option<Self> {
         #[derive(Deserialize)]
         struct PartialPod {
             metadata: PartialMetadata,
@@ -535,7 +536,9 @@ impl PodInfo {
             ..info
         })
     }
+}
 
+impl PodInfo {
     fn new(namespace: &str, spec: &PodSpec, started: Option<&Time>) -> Self {
         Self {
             namespace: namespace.to_owned(),

@@ -128,7 +128,20 @@ impl Plan {
 /// Reconciles the object at `key` against `view`. Returns an empty plan if the object is gone or does not deserialize
 /// as its kind.
 pub fn reconcile(controller: Controller, view: &Snapshot, key: &Key, now: Now) -> Plan {
-    let plan = image_volume::mount_claims(view, (controller.row().reconcile)(view, key, now));
+    complete(view, key, (controller.row().reconcile)(view, key, now), now)
+}
+
+/// Like [`reconcile`], for a caller that drops the Events. The changes are the same, but costly advice is left out.
+pub fn reconcile_without_advice(controller: Controller, view: &Snapshot, key: &Key, now: Now) -> Plan {
+    match controller {
+        Controller::Volume => complete(view, key, volume::reconcile_with(view, key, now, false), now),
+        _ => reconcile(controller, view, key, now),
+    }
+}
+
+/// Applies the rules that hold for the plans of all controllers.
+fn complete(view: &Snapshot, key: &Key, plan: Plan, now: Now) -> Plan {
+    let plan = image_volume::mount_claims(view, plan);
     let plan = image_pins::pin_images(view, plan);
     rollback::gate::restrict(view, key, plan, now.wall)
 }

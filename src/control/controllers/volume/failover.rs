@@ -129,11 +129,18 @@ pub fn promote(view: &Snapshot, binding: &VolumeBinding, claim: &Claim, outage: 
     })
 }
 
-/// Plans an Event that lists the user's options, and a requeue for the next change of the outage.
-pub fn warn(view: &Snapshot, binding: &VolumeBinding, claim: &Claim, outage: &Outage, now: Wall) -> Plan {
+/// Plans an Event, with the user's options if it `advises`, and a requeue for the next change of the outage.
+pub fn warn(
+    view: &Snapshot,
+    binding: &VolumeBinding,
+    claim: &Claim,
+    outage: &Outage,
+    now: Wall,
+    advises: bool,
+) -> Plan {
     let held_back = outage.called_for(view, binding, claim, now);
     let mut plan = outage.state.map_or_else(Plan::default, |state| {
-        let remedy = remedy(view, binding, claim, held_back.clone());
+        let remedy = if advises { remedy(view, binding, claim, held_back.clone()) } else { String::new() };
         let drain = if outage.can_hand_over { ". Draining the node loses no data" } else { "" };
         let message = format!("The volume is on node {}, which {state}. {remedy}{drain}", binding.primary);
         plan_event(&claim.entry, Warning, "VolumeUnavailable", message)

@@ -25,14 +25,14 @@ const REDIRECT_AFTER: Duration = Duration::from_secs(15);
 const RETRY_OTHERS_AFTER: Duration = Duration::from_secs(120);
 
 /// Takes the next step for a local volume that is bound.
-pub fn next(view: &Snapshot, binding: &VolumeBinding, claim: &Claim, now: Wall) -> Plan {
+pub fn next(view: &Snapshot, binding: &VolumeBinding, claim: &Claim, now: Wall, advises: bool) -> Plan {
     let primary = StorageNode::of(view, &binding.primary);
     if let Some(change) = primary.as_ref().and_then(|primary| damage::relay(claim, primary, &binding.volume, now)) {
         return plan_changes([change]);
     }
     if let Some(outage) = Outage::of(view, binding, claim, primary.as_ref(), now) {
         return failover::promote(view, binding, claim, &outage, now).unwrap_or_else(|| {
-            let mut plan = failover::warn(view, binding, claim, &outage, now);
+            let mut plan = failover::warn(view, binding, claim, &outage, now, advises);
             if outage.can_hand_over {
                 let Plan { changes, notes, requeue, .. } = follow_pods(view, binding, claim, now);
                 plan.changes = changes;

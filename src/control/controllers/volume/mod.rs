@@ -19,6 +19,11 @@ use super::{Plan, edit};
 
 /// Reconciles the volume or volume binding at `key`, one step at a time.
 pub fn reconcile(view: &Snapshot, key: &Key, now: Now) -> Plan {
+    reconcile_with(view, key, now, true)
+}
+
+/// Does [`reconcile`]. Unless it `advises`, the Event about an outage lacks the user's options.
+pub fn reconcile_with(view: &Snapshot, key: &Key, now: Now, advises: bool) -> Plan {
     if VolumeBinding::is_key(key) {
         let alone = view
             .get(key)
@@ -37,7 +42,7 @@ pub fn reconcile(view: &Snapshot, key: &Key, now: Now) -> Plan {
     match (change, binding, claim) {
         (Some(change), ..) => plan_changes([change]),
         (None, Some(binding), Some(claim)) if binding.kind == VolumeKind::Local => {
-            migration::next(view, &binding, &claim, now.wall)
+            migration::next(view, &binding, &claim, now.wall, advises)
         }
         (None, Some(binding), None) if binding.kind == VolumeKind::Local && volume.should_delete(view) => {
             await_erasure(view, &volume, &binding, now.wall)

@@ -79,8 +79,11 @@ impl Controllers {
     ) -> Result<bool, ScenarioError> {
         let Some(work) = self.due.pop_first() else { return Ok(false) };
         check_plan_size(sandbox.view(), &work)?;
-        let reconcile =
-            if authority == Authority::Leader { controllers::reconcile } else { controllers::reconcile_as_caretaker };
+        let reconcile = if authority == Authority::Leader {
+            controllers::reconcile_without_advice
+        } else {
+            controllers::reconcile_as_caretaker
+        };
         let plan = reconcile(work.0, sandbox.view(), &work.1, sandbox.now);
         let revision = sandbox.view().revision();
         self.refused.remove(&work);

@@ -66,6 +66,10 @@ class Answers(Case):
     def test_no_yes_comes_while_a_move_has_no_replica_in_sync(self):
         self.play("move'+plug:primary@Preparing2")
 
+    def test_no_yes_comes_while_the_primarys_disk_is_full(self):
+        self.play("fill+plug:replica@end")
+        self.assertEqual(self.tally.noes, 1)
+
     def test_a_plug_during_a_backup_loses_nothing(self):
         self.play("backup+plug:primary@1")
 

@@ -1,10 +1,11 @@
-//! Checks that each claim of an app exists, is bound, and has a volume without damage.
+//! Checks that each claim of an app exists, is bound, and has a volume with room and without damage.
 
 use std::time::Duration;
 
 use skein_app::Scope;
 use skein_app::parts::{Parts, Service, Volume};
 use skein_object::typed::{self, Condition, Object};
+use skein_object::{Key, kinds};
 use skein_state::storage::disk::StorageNode;
 use skein_state::storage::{Claim, VolumeBinding, VolumeKind, damage};
 
@@ -83,4 +84,12 @@ pub(super) fn damage(scope: &Scope<'_>, volume: &Volume, binding: &VolumeBinding
         return None;
     };
     Some(Finding::problem(VOLUME_DAMAGED, &claim.entry.key, summary))
+}
+
+/// Reports a volume whose primary node is short of disk space. The app's writes may fail there, whichever node is lost.
+pub(super) fn full_disk(scope: &Scope<'_>, volume: &Volume, binding: &VolumeBinding) -> Option<Finding> {
+    let node = scope.snapshot.get(&Key::cluster(&kinds::NODE, &binding.primary))?.value();
+    Object::of(&node).condition("DiskPressure").filter(|it| it.is_true())?;
+    let summary = format!("Volume {} is on {}, whose disk is full or nearly so.", volume.name, binding.primary);
+    Some(Finding::problem("VolumeDiskFull", &volume.claim.entry.key, summary))
 }

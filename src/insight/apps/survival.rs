@@ -146,6 +146,8 @@ impl<'a> Tally<'a> {
                 tally.deny(Finding::problem("NodeLost", key, summary), "why");
             } else if let Some(cause) = volume.local.as_ref().and_then(|it| claims::damage(scope, volume, it)) {
                 tally.deny(cause, "why");
+            } else if let Some(cause) = volume.local.as_ref().and_then(|it| claims::full_disk(scope, volume, it)) {
+                tally.deny(cause, "why");
             }
         }
         let services = parts.services.iter().filter(|it| *it.entry.key.kind != kinds::DAEMON_SET && !it.is_finished());

@@ -43,6 +43,14 @@ fn a_damaged_volume_is_a_no() {
 }
 
 #[test]
+fn a_full_disk_under_the_primary_is_a_no() {
+    let mut cluster = Cluster::protected();
+    let conditions = json!([{"type": "Ready", "status": "True"}, {"type": "DiskPressure", "status": "True"}]);
+    cluster.edit(&key(&NODE, "n1"), |node| node["status"]["conditions"] = conditions);
+    check(&cluster, "no", &["VolumeDiskFull"], "Volume data is on n1, whose disk is full");
+}
+
+#[test]
 fn missing_objects_never_give_a_yes() {
     let mut cluster = Cluster::new();
     cluster.stopped(&DEPLOYMENT, "web", json!({"template": template("web", &["data"])}));

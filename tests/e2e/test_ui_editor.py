@@ -44,13 +44,13 @@ class Editor(EditorLab):
 
     def test_variables_stay_hidden_until_they_are_replaced_or_removed(self):
         file = f"\n# {HOSTILE}\n" + web("${A}|${B}|${C:-none}", 8101)
-        self.new("vars", file, f"A='{PASSWORD}'\nB=b\nC=c", "deployment/web")
+        self.new("vars", file, f"A='{PASSWORD}'\nB=b\nC=c", "service web")
         self.deploy()
         self.wait_for_page(8101, f"{PASSWORD}|b|c")
         self.assertEqual(self.browser.run("return Object.keys(localStorage)"), ["session"])
         self.open("vars")
         self.assertEqual([self.value("file"), self.value("variables"), self.browser.text(".w-stored code")], [file, "", "A\nB\nC"])
-        self.review("No object changes")
+        self.review("Nothing that runs changes")
         self.review("[secret]", file=web("x", mem_limit="${A}"))
         self.review("[secret]", file=web("x", labels={"note": "${A}"}))
         self.review("Variables, line 1", file=file, variables="B='open")
@@ -131,7 +131,7 @@ class Editor(EditorLab):
         self.deploy()
         self.assertEqual(names("deployments", "half"), ["other", "web"])
         self.open("half")
-        self.review("deployment/other", file=web("a"))
+        self.review("service other", file=web("a"))
         self.deploy()
         self.assertEqual(names("deployments", "half"), ["web"])
 
@@ -150,9 +150,9 @@ class Editor(EditorLab):
         self.wait_for_page(8105, "one")
         self.assertEqual(shell("keep", "cat /data/file"), "precious")
         volume = get("-n", "keep", "pvc", "data")["spec"]["volumeName"]
-        self.delete("keep", 'the volume "data". The way back: `agent volume undelete keep` within 7 days', volumes=True)
+        self.delete("keep", 'the volume "data". The way back: agent volume undelete keep within 7 days', volumes=True)
         eventually("the namespace is gone", lambda: "keep" not in names("namespaces", "default"), SECONDS)
-        self.new("keep", file, "A=two", expected="claim data starts without its deleted data")
+        self.new("keep", file, "A=two", expected="volume data starts without its deleted data")
         self.browser.menu("Trash")
         self.wait("keep/data")
         self.browser.click(f"tr[data-key*='{volume}.'] button", "Undelete")

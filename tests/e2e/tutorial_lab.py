@@ -46,7 +46,7 @@ class Home:
             self.boot(host)
             inside(f"""echo {node} >/etc/hostname; hostname {node}
                 printf '127.0.0.1 localhost {node}\\n{self.lan}1{GIT_HOST[1]} git.example.org\\n' >/etc/hosts
-                useradd -m ann; echo 'ann ALL=NOPASSWD: ALL' >/etc/sudoers.d/ann; systemctl start ssh""", host)
+                useradd -m ann; printf 'Defaults env_keep += SKEIN_WORDS\\nann ALL=NOPASSWD: ALL\\n' >/etc/sudoers.d/ann; systemctl start ssh""", host)
             # At a terminal, curl shows none.
             self.must(node, "echo no-progress-meter >.curlrc")
         self.must("node1", f"""mkdir -p .cargo/bin; ssh-keygen -q -t ed25519 -N '' -f ~/.ssh/id_ed25519
@@ -76,7 +76,8 @@ class Home:
     def type(self, node, command, stdin=""):
         """Runs a command as the user, in the directory where the last one ended. Returns its exit code and output."""
         script = f'exec 2>&1; [ ! -e .cwd ] || cd "$(cat .cwd)"; trap "pwd >~/.cwd" EXIT; {self.localized(command)}'
-        login = f"cd {HOME}; PATH=/usr/local/bin:/usr/bin /usr/sbin/runuser -u ann -- bash -ec {shlex.quote(script)}"
+        # The page shows the words that a terminal gets.
+        login = f"cd {HOME}; SKEIN_WORDS=compose PATH=/usr/local/bin:/usr/bin /usr/sbin/runuser -u ann -- bash -ec {shlex.quote(script)}"
         code, text = said(*entered(login, HOSTS[node]), stdin=stdin, timeout=600)
         return code, text.replace(self.lan, PAGE_LAN)
 

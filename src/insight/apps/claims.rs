@@ -88,7 +88,7 @@ pub(super) fn damage(scope: &Scope<'_>, volume: &Volume, binding: &VolumeBinding
 
 /// Reports a volume whose primary node is short of disk space. The app's writes may fail there, whichever node is lost.
 pub(super) fn full_disk(scope: &Scope<'_>, volume: &Volume, binding: &VolumeBinding) -> Option<Finding> {
-    let node = scope.snapshot.get(&Key::cluster(&kinds::NODE, &binding.primary))?.value();
+    let node = scope.snapshot.get(&Key::cluster(&kinds::NODE, &binding.primary))?.shared_value();
     Object::of(&node).condition("DiskPressure").filter(|it| it.is_true())?;
     let summary = format!("Volume {} is on {}, whose disk is full or nearly so.", volume.name, binding.primary);
     Some(Finding::problem("VolumeDiskFull", &volume.claim.entry.key, summary))

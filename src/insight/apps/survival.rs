@@ -19,7 +19,7 @@ use skein_object::text::{duration, quote};
 use skein_object::typed::Pod;
 use skein_object::{Key, kinds};
 use skein_state::storage::{VolumeBinding, disk, replicas};
-use skein_state::store::Entry;
+use skein_state::store::{Entry, with_memo};
 
 use super::answer::{displaced_images, in_progress};
 use super::{Answer, claims, held_images, operations, replica, running};
@@ -67,6 +67,10 @@ impl Survival {
         if apps.is_empty() {
             return Self::default();
         }
+        with_memo(|| Self::simulate(scope, apps, server))
+    }
+
+    fn simulate(scope: &Scope<'_>, apps: &[App], server: &mut dyn ApiServer) -> Self {
         let all = Vec::from_iter(apps.iter().map(|app| Parts::of(scope, app)));
         let mut answers = judge(scope, &all, Basis::Real, server);
         // Each on a copy of its own, so that a stopped app takes no room from any other.

@@ -6,7 +6,7 @@ use std::time::Duration;
 use skein_app::Scope;
 use skein_app::quorum::{Authority, Quorum, is_reachable};
 use skein_object::kinds;
-use skein_state::store::{Entry, Snapshot, with_memo};
+use skein_state::store::{Entry, Snapshot};
 
 use super::pod::is_active;
 use super::simulation::Simulation;
@@ -36,14 +36,6 @@ pub(crate) fn started(
 impl Outage<'_> {
     /// Plays the loss of each node that responds now, and passes each outcome to `judge`.
     pub fn for_each(
-        scope: &Scope<'_>,
-        server: &mut dyn ApiServer,
-        judge: &mut dyn FnMut(&Outage<'_>),
-    ) -> Result<(), ScenarioError> {
-        with_memo(|| Self::play_all(scope, server, judge))
-    }
-
-    fn play_all(
         scope: &Scope<'_>,
         server: &mut dyn ApiServer,
         judge: &mut dyn FnMut(&Outage<'_>),

@@ -16,6 +16,7 @@ sys.path[:0] = [str(TESTS / "lib"), str(TESTS / "clients")]
 from commands import eventually, sh  # noqa: E402
 from compose_lab import Project  # noqa: E402
 from installed import conda, install  # noqa: E402
+from month_chores import Subject, do_all, open_browser  # noqa: E402
 from month_lab import OUTSIDER, OUTSIDER6, SWITCH, Home, load_images, publish, request  # noqa: E402
 from reference_docker import LISTED  # noqa: E402
 from synchronous_lab import MISSING_DEVICES, pull_plug, repair  # noqa: E402
@@ -212,6 +213,20 @@ class Month(unittest.TestCase):
             self.terminal.type(elsewhere, "apps")
         finally:
             repair()
+        self.compare()
+
+    def test_12a_the_chores_in_a_browser(self):
+        def release():
+            version = int(self.expected["version"][0]) + 1
+            publish(self.registry, version)
+            self.expected["version"] = [str(version)]
+            return str(version)
+
+        with open_browser() as browser:
+            do_all(self, browser, Subject("photos", self.skein.projects["photos"], "photos", "/library", release))
+        self.docker.compose("photos", "up", "-d", "--pull", "always", "photos", "--no-deps")
+        self.expected.pop("has_first_host_name", None)
+        self.upload("chores")
         self.compare()
 
     def test_13_go_back_to_docker(self):

@@ -7,7 +7,8 @@ use jiff::Timestamp;
 use jiff::tz::TimeZone;
 use maud::{Markup, html};
 use serde::Deserialize;
-use serde_json::json;
+use serde_json::{Value, json};
+use tokio::time::{Instant, timeout_at};
 
 use skein_app::App;
 use skein_app::parts::Parts;
@@ -39,8 +40,15 @@ struct Choice {
     value: String,
     time: Timestamp,
     label: String,
-    /// Whether it is known to lack nothing.
-    is_whole: bool,
+    flaw: Flaw,
+}
+
+/// The part of an app that a backup is known to lack, the least first.
+#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+enum Flaw {
+    None,
+    Incomplete,
+    NoData,
 }
 
 /// Renders an app's tab.
@@ -83,7 +91,8 @@ pub fn of_any_app(context: &Context<'_>) -> Markup {
 }
 
 fn controls(choices: &[Choice]) -> Markup {
-    let default = choices.iter().position(|it| it.is_whole).unwrap_or(0);
+    let best = choices.iter().map(|it| it.flaw).min();
+    let default = choices.iter().position(|it| Some(it.flaw) == best).unwrap_or(0);
     html! {
         select name="backup" aria-label="Date of the backup" {
             // The key keeps the user's choice when a new backup joins the list.
@@ -125,17 +134,17 @@ fn choices(viewer: &Viewer, schedules: &[Schedule], namespace: &str) -> (Vec<Cho
         let zone = schedule.settings.time_zone();
         let has_data = generations.iter().any(|it| it.has_data_of(namespace));
         for generation in generations.iter().rev().take(MAX_CHOICES) {
-            let flaw = match () {
-                () if generation.is_incomplete(namespace) => " (incomplete)",
-                () if has_data && !generation.has_data_of(namespace) => " (without its data)",
-                () => "",
+            let (flaw, remark) = match () {
+                () if has_data && !generation.has_data_of(namespace) => (Flaw::NoData, " (without its data)"),
+                () if generation.is_incomplete(namespace) => (Flaw::Incomplete, " (incomplete)"),
+                () => (Flaw::None, ""),
             };
             let source = if schedules.len() > 1 { format!(", {name}") } else { String::new() };
             choices.push(Choice {
                 value: format!("{name}/{}", generation.id),
                 time: generation.time,
-                label: format!("{}{source}{flaw}", date(generation.time, &zone)),
-                is_whole: flaw.is_empty(),
+                label: format!("{}{source}{remark}", date(generation.time, &zone)),
+                flaw,
             });
         }
     }
@@ -158,26 +167,24 @@ pub async fn act(viewer: &Viewer, fields: &Fields) -> Result<String, Failure> {
     let (schedule, generation) = fields.get("backup").split_once('/').unwrap_or_default();
     let namespace = fields.get("ns").replace('_', "-");
     let app = given(fields.get("app"));
-    let accepted = given(fields.get("accepted"));
-    let request = json!({"object": app, "namespace": namespace, "schedule": given(schedule), "brief": true,
-        "dryRun": accepted.is_none(), "generation": accepted.clone().or(given(generation))});
     let name = app.as_deref().unwrap_or(&namespace);
-    let answer = viewer.request(Method::POST, "/skein.dev/admin/restore", Some(&request));
-    let Ok(answer) = tokio::time::timeout(RESTORE_TIMEOUT, answer).await else {
-        let text = match accepted {
-            Some(_) => {
-                format!("The restore of {name} takes long, and goes on in the background. Do not start another.")
-            }
-            None => "The backup took too long to read. Nothing has changed.".to_owned(),
-        };
-        return Err(Failure::new(StatusCode::GATEWAY_TIMEOUT, text));
-    };
-    let Restored { generation, brief } = serde_json::from_value(answer?).map_err(Failure::internal)?;
+    let mut request = json!({"object": app, "namespace": namespace, "schedule": given(schedule), "brief": true,
+        "dryRun": true, "generation": given(generation)});
+    let deadline = Instant::now() + RESTORE_TIMEOUT;
+    let too_slow = "The backup took too long to read. Nothing has changed.";
+    let Restored { generation, brief } = send(viewer, &request, deadline, too_slow).await?;
     let schedules = valid_schedules(viewer)?;
     let zone = schedules.iter().find(|it| it.name == schedule).map_or(TimeZone::UTC, |it| it.settings.time_zone());
     let time = brief.time.and_then(|it| Timestamp::from_microsecond(it.0).ok());
     let when = time.map_or_else(|| generation.clone(), |time| date(time, &zone));
-    if accepted.is_some() {
+    // The sentences may have ages in them. A loss that has appeared since the question still asks again.
+    let token =
+        format!("{generation} {} {} {}", brief.restored_data.len(), brief.permanent.len(), brief.warnings.len());
+    if fields.get("accepted") == token {
+        request["dryRun"] = false.into();
+        request["generation"] = generation.into();
+        let goes_on = format!("The restore of {name} takes long, and goes on in the background. Do not start another.");
+        send(viewer, &request, deadline, &goes_on).await?;
         return Ok(format!("{name} is restored to {when}."));
     }
     let mut apps = viewer.with_scope(skein_app::list);
@@ -193,7 +200,13 @@ pub async fn act(viewer: &Viewer, fields: &Fields) -> Result<String, Failure> {
         let names = Vec::from_iter(apps.iter().map(|it| it.name.as_str()));
         lines.push(format!("Warning: All apps of the namespace go back: {}.", names.join(", ")));
     }
-    Err(Failure::question(lines.iter().map(String::as_str), &generation))
+    Err(Failure::question(lines.iter().map(String::as_str), &token))
+}
+
+async fn send(viewer: &Viewer, request: &Value, deadline: Instant, if_late: &str) -> Result<Restored, Failure> {
+    let answer = timeout_at(deadline, viewer.request(Method::POST, "/skein.dev/admin/restore", Some(request))).await;
+    let answer = answer.map_err(|_| Failure::new(StatusCode::GATEWAY_TIMEOUT, if_late))??;
+    serde_json::from_value(answer).map_err(Failure::internal)
 }
 
 /// Returns the three lines, and one more for each warning.

@@ -128,6 +128,13 @@ fn ask(viewer: &Viewer, app: &App, restarts: &[Restart<'_>], accepted: &str) -> 
         format!("Restart {}?", names(restarts).join(", ")),
         "Each gets a new container. Volumes and folders stay; files that were written elsewhere are lost.".to_owned(),
     ];
+    for restart in restarts {
+        if restart.is_replacement() {
+            lines.push(format!("{} runs again from its start.", restart.name()));
+        } else if objects::is_stopped(restart.workload) {
+            lines.push(format!("{} is stopped, and starts.", restart.name()));
+        }
+    }
     let is_from_git = !of_app(&viewer.backend().handle.snapshot(), app).is_empty();
     if app.source == Source::Compose && !is_from_git && restarts.iter().any(|it| it.mounts_copies(viewer)) {
         lines.push(

@@ -16,11 +16,12 @@ use skein_io::{EndedLog, EndedLogs};
 use skein_object::typed::{ContainerStatus, Pod, Workload};
 use skein_state::store::Entry;
 
-use super::backend::{Backend, Failure, object_path};
+use super::backend::{Backend, Failure, lock, object_path};
 use super::log_lines::LineSplitter;
-use super::logs::{Sources, tail_of};
+use super::logs::{Seen, Sources, tail_of};
 
 /// The earlier logs of one view.
+#[derive(Clone)]
 pub struct EarlierLogs {
     pub backend: Arc<Backend>,
     pub caller: Caller,
@@ -30,6 +31,7 @@ pub struct EarlierLogs {
     /// The pods that the view follows. Their earlier containers are shown too.
     pub pods: Vec<Arc<Entry>>,
     pub sources: Sources,
+    pub seen: Seen,
     /// The text that lines must contain, in lower case.
     pub search: String,
     /// The number of past lines for the whole view.
@@ -38,20 +40,22 @@ pub struct EarlierLogs {
 }
 
 impl EarlierLogs {
-    /// Sends the lines, and a notice for whatever is missing.
-    pub async fn send(self) {
+    /// Sends the lines of the logs that are not seen yet. The view's first look adds a notice for whatever is missing.
+    pub async fn send(self, is_first: bool) {
         let listed = match self.list().await {
             // The user may read only the logs of some pods.
-            Err(failure) if failure.status == StatusCode::FORBIDDEN => return,
+            Err(failure) if failure.status == StatusCode::FORBIDDEN || !is_first => return,
             Err(failure) => return self.notice("earlier logs", &failure.message).await,
             Ok(listed) => listed,
         };
-        for node in &listed.unreachable {
+        for node in listed.unreachable.iter().filter(|_| is_first) {
             self.notice(node, "this machine does not answer, so any logs that it has are missing").await;
         }
         let mut series = BTreeMap::<_, Vec<&EndedLog>>::new();
         for log in listed.logs.iter().filter(|log| self.sources.shows(&log.container) && self.is_wanted(log)) {
-            series.entry((log.workload, log.container.as_str())).or_default().push(log);
+            if lock(&self.seen).insert(log.id.clone()) {
+                series.entry((log.workload, log.container.as_str())).or_default().push(log);
+            }
         }
         let share = (self.budget / series.len().max(1)).max(1);
         for ((workload, container), logs) in series {

@@ -1,14 +1,14 @@
 //! Follows the logs of all containers of a workload, as pods come, restart and go. The script merges lines by time.
 
-use std::collections::BTreeMap;
-use std::sync::Arc;
+use std::collections::{BTreeMap, BTreeSet};
+use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
 use futures_util::StreamExt as _;
 use hyper::Request;
 use jiff::Timestamp;
 use serde_json::{Value, json};
-use tokio::sync::mpsc;
+use tokio::sync::{mpsc, watch};
 use tokio::task::JoinSet;
 use tokio::time::{sleep, timeout};
 
@@ -21,7 +21,7 @@ use skein_object::typed::Pod;
 use skein_object::{Key, kinds};
 use skein_state::store::{Entry, Snapshot};
 
-use super::backend::{Backend, Failure, field, object_path};
+use super::backend::{Backend, Failure, field, lock, object_path};
 use super::ended_logs::EarlierLogs;
 use super::log_lines::LineSplitter;
 use super::services::{members, replica_suffix};
@@ -40,11 +40,16 @@ const MAX_BATCH_LINES: usize = 500;
 const BATCH_INTERVAL: Duration = Duration::from_millis(100);
 /// Minimum interval between looks for new pods.
 const SCAN_INTERVAL: Duration = Duration::from_secs(1);
+/// Delay between a change of the pods and the next look for the logs of ended containers.
+const ENDED_LOG_DELAY: Duration = Duration::from_secs(2);
 /// Delays before a broken log of a running container is opened again: the first, and the longest.
 const RETRY_DELAYS: (Duration, Duration) = (Duration::from_secs(2), Duration::from_secs(60));
 
 /// The start of a parameter `object` that names an app. No kind has a colon in its name.
 pub const APP_PREFIX: &str = "app:";
+
+/// The ids of the containers whose logs a view has read or passed over.
+pub type Seen = Arc<Mutex<BTreeSet<String>>>;
 
 /// The owner of the pods whose logs are shown.
 enum Subject {
@@ -91,6 +96,7 @@ pub struct LogView {
     viewer: Viewer,
     subject: Subject,
     sources: Sources,
+    seen: Seen,
     /// The text that lines must contain, in lower case.
     search: String,
     is_previous: bool,
@@ -109,7 +115,7 @@ impl LogView {
             Subject::App(app) => viewer.with_scope(|scope| Sources::of_app(scope, app, field(query, "service"))),
             Subject::Object(_) => Sources::default(),
         };
-        let view = Self { viewer, subject, sources, search, is_previous };
+        let view = Self { viewer, subject, sources, seen: Seen::default(), search, is_previous };
         view.pods().map(|_| view)
     }
 
@@ -123,17 +129,25 @@ impl LogView {
                 sleep(BATCH_INTERVAL).await;
             }
         };
-        let earlier = self.earlier(&sender);
+        let (changes, mut latest) = watch::channel(None::<EarlierLogs>);
+        // A container that goes just as the view opens is neither followed nor listed as ended yet.
         let earlier = async {
-            if let Some(earlier) = earlier {
-                earlier.send().await;
+            let mut is_first = true;
+            while latest.changed().await.is_ok() {
+                if !is_first {
+                    sleep(ENDED_LOG_DELAY).await;
+                }
+                let earlier = latest.borrow_and_update().clone();
+                if let Some(earlier) = earlier {
+                    earlier.send(is_first).await;
+                }
+                is_first = false;
             }
-            std::future::pending::<()>().await;
         };
         tokio::select! {
             () = forward => {}
             () = earlier => {}
-            failure = self.follow_pods(&sender, &events) => events.send(json!({"error": failure.message})).await,
+            failure = self.follow_pods(&sender, &events, &changes) => events.send(json!({"error": failure.message})).await,
         }
     }
 
@@ -154,6 +168,7 @@ impl LogView {
             workloads,
             pods: self.pods().ok()?,
             sources: self.sources.clone(),
+            seen: Arc::clone(&self.seen),
             search: self.search.clone(),
             budget: self.budget(),
             lines: lines.clone(),
@@ -165,7 +180,13 @@ impl LogView {
     }
 
     /// Keeps one follower running for each container, until the object or the right to read it is gone.
-    async fn follow_pods(&mut self, lines: &mpsc::Sender<Value>, events: &Events) -> Failure {
+    async fn follow_pods(
+        &mut self,
+        lines: &mpsc::Sender<Value>,
+        events: &Events,
+        changes: &watch::Sender<Option<EarlierLogs>>,
+    ) -> Failure {
+        let mut known = None;
         let (mut followed, mut reported) = (BTreeMap::<Uid, JoinSet<()>>::new(), None);
         let mut snapshots = self.viewer.backend().handle.snapshots();
         loop {
@@ -173,6 +194,11 @@ impl LogView {
                 Ok(pods) => pods,
                 Err(failure) => return failure,
             };
+            let uids = BTreeSet::from_iter(pods.iter().map(|pod| pod.uid));
+            if known.as_ref() != Some(&uids) {
+                changes.send_replace(self.earlier(lines));
+                known = Some(uids);
+            }
             followed.retain(|uid, _| pods.iter().any(|pod| pod.uid == *uid));
             for pod in &pods {
                 if !followed.contains_key(&pod.uid)
@@ -244,6 +270,7 @@ impl LogView {
             is_previous: self.is_previous,
             tail,
             last: None,
+            seen: Arc::clone(&self.seen),
             lines: lines.clone(),
         };
         names.iter().filter(|it| self.sources.shows(it)).take(MAX_CONTAINERS).map(follower).map(Follower::run).collect()
@@ -297,6 +324,7 @@ struct Follower {
     tail: usize,
     /// The time of the last line that was read.
     last: Option<Timestamp>,
+    seen: Seen,
     lines: mpsc::Sender<Value>,
 }
 
@@ -351,16 +379,17 @@ impl Follower {
         let from = from.map_or_else(|| format!("tailLines={}", self.tail), |from| format!("sinceTime={from}"));
         let mode = if self.is_previous { "previous" } else { "follow" };
         let path = object_path(&self.pod);
+        let id = instance.id.rsplit('/').next().unwrap_or_default();
         let uri = format!("{path}/log?container={}&timestamps=true&{mode}=true&{from}", self.container);
         let response = match self.backend.send(&self.caller, Request::get(uri), Body::empty()).await {
             Ok(response) => response,
             // The container may be removed before its pod's status says so.
             Err(failure) => {
-                let id = instance.id.rsplit('/').next().unwrap_or_default();
                 let uri = format!("/skein.dev/logs/{}?node={}&id={id}&{from}", self.pod.namespace, instance.node);
                 self.backend.send(&self.caller, Request::get(uri), Body::empty()).await.map_err(|_| failure)?
             }
         };
+        lock(&self.seen).insert(id.to_owned());
         let (mut chunks, mut splitter) = (response.into_body().into_data_stream(), LineSplitter::default());
         while let Some(Ok(chunk)) = chunks.next().await {
             self.pass_on(splitter.feed(&chunk), resumed).await;

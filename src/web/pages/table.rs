@@ -76,10 +76,14 @@ pub fn nothing(context: &Context<'_>, otherwise: Markup) -> Markup {
 
 /// Renders the search field and the choice of a namespace, followed by `more` controls.
 pub fn filters(context: &Context<'_>, more: impl Render) -> Markup {
+    search(context, html! { (namespace_choice(context)) (more) })
+}
+
+/// Renders the search field, followed by `more` controls.
+pub fn search(context: &Context<'_>, more: impl Render) -> Markup {
     html! {
         form.filters #filters method="get" action=(context.path) role="search" data-auto {
             (search_field(context))
-            (namespace_choice(context))
             (more)
         }
     }

@@ -15,7 +15,7 @@ use skein_object::text;
 
 use super::context::{Content, Context, app_url};
 use super::parts::{Badge, Tone, empty, heading, node_reference, none, prose};
-use super::table::{PAGE_ROWS, Row, filters, nothing, paginate, table};
+use super::table::{PAGE_ROWS, Row, filters, nothing, paginate, search, table};
 use super::{addresses, editor, nodes};
 
 pub use actions::act;
@@ -28,6 +28,9 @@ const MAX_URLS: usize = 3;
 /// Renders the list of apps.
 pub async fn page(context: &Context<'_>) -> Content {
     let mut all = context.viewer.with_scope(skein_app::list);
+    // Each Compose project is its own namespace, so a choice of those would only repeat the list.
+    let offers_namespaces =
+        context.namespace().is_some() || all.iter().any(|app| app.source != skein_app::Source::Compose);
     all.retain(|app| {
         context.namespace().is_none_or(|it| it == app.namespace) && context.matches(&[&app.name, &app.namespace])
     });
@@ -43,7 +46,7 @@ pub async fn page(context: &Context<'_>) -> Content {
         }
         @for notice in &troubles.notices { (notice) }
         (failed_nodes(context))
-        (filters(context, ""))
+        @if offers_namespaces { (filters(context, "")) } @else { (search(context, "")) }
         @if rows.is_empty() { (nothing(context, empty("No apps yet", advice, Some("agent compose up -d")))) }
         @else { div.apps { (table("Apps", &columns, &rows)) } (pager) }
     };

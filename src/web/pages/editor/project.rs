@@ -22,7 +22,7 @@ use skein_object::typed::Data;
 use crate::backend::{Backend, Failure, lock};
 use crate::viewer::Viewer;
 
-/// The key of the digests of plans. It lasts as long as the sessions do.
+/// The key of the digests of plans. After a restart of the agent, a plan has to be reviewed again.
 static KEY: LazyLock<[u8; 32]> = LazyLock::new(rand::random);
 
 /// A project, which need not exist.

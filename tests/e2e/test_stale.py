@@ -305,9 +305,9 @@ class Stale(GitLab):
         notes.write("compose.yaml", text("first"))
         notes("up", "-d")
         page.open("notes")
-        page.review("stays in claim first", file=text("third"))
+        page.review("stays in volume first", file=text("third"))
         page.open("notes")
-        page.review("stays in claim first", file=text("second"))
+        page.review("stays in volume first", file=text("second"))
 
 
 if __name__ == "__main__":

@@ -112,6 +112,7 @@ mod tests {
                 | Move
                 | Protect
                 | Repair
+                | RemoveVolume
                 | SyncApprove => ["ask", "refuse"],
                 ComposeUp | ComposeRestart | DiscardFiles | Undo | UndoToFailed | SyncAdd => ["ask", "go"],
                 _ => ["go", "go"],

@@ -269,7 +269,7 @@ operations! {
         way_back: "`volume undelete APP` while they are in the trash; none without a trash",
         asks: IfPermanent,
         question: GO_AHEAD,
-        unattended: GoesOn,
+        unattended: NEEDS_YES,
     }
     /// Erases deleted volumes or kept data.
     Purge {

@@ -14,7 +14,7 @@ use skein_deploy::compose::objects::{self, CLAIM, Kind, POD, WORKLOADS};
 use skein_deploy::trash;
 use skein_object::keys;
 use skein_object::text::printable;
-use skein_object::typed::{CronJob, Metadata};
+use skein_object::typed::{CronJob, Metadata, Workload};
 
 use crate::prompt;
 
@@ -76,12 +76,7 @@ async fn plan(namespace: &Namespace<'_>, name: &str) -> anyhow::Result<(Value, V
 /// start again without its data.
 async fn ensure_unused(namespace: &Namespace<'_>, claim: &Value) -> anyhow::Result<()> {
     let users = namespace.list(&[&WORKLOADS[..], &OTHER_USERS].concat()).await?;
-    let mounts = |user: &&Value| {
-        let job = CronJob::of(user).spec().job_template();
-        let templates = [*user, objects::template(user), job.spec().template().json()];
-        templates.into_iter().any(|pod| objects::volume_of(pod, claim).is_some())
-    };
-    if let Some(user) = users.iter().find(mounts) {
+    if let Some(user) = users.iter().find(|user| needs(user, claim)) {
         let name = volume_name_of(Metadata::of_object(claim));
         bail!(
             "the volume {name:?} is in use by {}: remove that first, as with `agent compose down`",
@@ -89,4 +84,39 @@ async fn ensure_unused(namespace: &Namespace<'_>, claim: &Value) -> anyhow::Resu
         );
     }
     Ok(())
+}
+
+/// Whether a pod or a workload mounts `claim`, or will once it runs.
+fn needs(user: &Value, claim: &Value) -> bool {
+    let job = CronJob::of(user).spec().job_template();
+    let is_mounted =
+        [user, job.spec().template().json()].into_iter().any(|pod| objects::volume_of(pod, claim).is_some());
+    is_mounted || objects::uses(user, claim) || has_made(user, claim)
+}
+
+/// Whether `claim` comes from a template of a StatefulSet, which mounts it again when it is scaled up.
+fn has_made(workload: &Value, claim: &Value) -> bool {
+    let mut templates = Workload::of(workload).spec().volume_claim_templates();
+    templates.any(|template| {
+        let prefix = format!("{}-{}-", template.metadata().name(), objects::name(workload));
+        objects::name(claim).strip_prefix(&prefix).is_some_and(|ordinal| ordinal.parse::<u32>().is_ok())
+    })
+}
+
+#[cfg(test)]
+mod tests {
+    use serde_json::json;
+
+    use super::*;
+
+    #[test]
+    fn a_stopped_workload_needs_the_claims_that_its_template_does_not_name() {
+        let spec = json!({"replicas": 0, "volumeClaimTemplates": [{"metadata": {"name": "data"}}],
+            "template": {"spec": {"containers": [{"name": "db"}]}}});
+        let workload = json!({"kind": "StatefulSet", "metadata": {"name": "db"}, "spec": spec});
+        let claim = |name: &str, owner: &str| json!({"kind": CLAIM.1, "metadata": {"name": name, "labels": {keys::IMAGE_VOLUME: owner}}});
+        assert!(needs(&workload, &claim("anonymous", "db")));
+        assert!(needs(&workload, &claim("data-db-0", "web")));
+        assert!(!needs(&workload, &claim("data-db-old", "web")));
+    }
 }

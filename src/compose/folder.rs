@@ -48,6 +48,9 @@ pub struct Folder {
     /// The used variables that came from elsewhere, such as the shell. They overrule those of the file.
     pub inherited: BTreeMap<String, String>,
     recording: Recording,
+    /// The files of variables of which only the used ones are remembered.
+    #[serde(default, skip_serializing_if = "BTreeSet::is_empty")]
+    excerpts: BTreeSet<PathBuf>,
     mounts: BTreeSet<PathBuf>,
     sent: Vec<Sent>,
 }
@@ -183,6 +186,11 @@ impl Folder {
         path.starts_with(&self.dir) || self.compose_files.contains(&path)
     }
 
+    /// Returns an `env_file` of `project` that would give a service only some of the variables that it has in the folder.
+    pub fn partial_env_file(&self, project: &Project) -> Option<&Path> {
+        self.excerpts.iter().find(|path| project.inputs.env_files.contains(*path)).map(PathBuf::as_path)
+    }
+
     /// Whether the project needs no files but its Compose files and its variables.
     pub fn is_self_contained(&self) -> bool {
         !self.recording.has_contents() && self.sent.is_empty()
@@ -215,9 +223,11 @@ impl Folder {
         let mut own = file.map(|it| it.1.clone()).unwrap_or_default();
         // As an `env_file`, it gives a container all of its values, also those that the shell overrules.
         if !project.inputs.env_files.contains(&self.env_file) {
+            let count = own.len();
             own.retain(|name, value| {
                 (used.contains(name.as_str()) || name == PROJECT_NAME) && project.environment.get(name) == Some(&*value)
             });
+            self.excerpts.extend((own.len() < count).then(|| self.env_file.clone()));
         }
         self.inherited.clone_from(&project.environment);
         self.inherited.retain(|name, value| {
@@ -231,6 +241,7 @@ impl Folder {
         for (path, own) in project.inputs.included_files.iter().filter(|it| !project.inputs.env_files.contains(&it.0)) {
             let mut kept = own.clone();
             kept.retain(|name, _| used.contains(name.as_str()) && !project.environment.contains_key(name));
+            self.excerpts.extend((kept.len() < own.len()).then(|| path.clone()));
             self.recording.insert(path, variables::print(&kept).as_bytes());
         }
     }

@@ -133,3 +133,14 @@ fn a_folder_lacks_an_edit_until_it_has_it_or_was_saved_to() {
     assert_eq!(lacking(&edited, &disk(FILE)).len(), 2);
     assert!(edit(&edited, &file, "TAG=4").has_unsaved_edit());
 }
+
+#[test]
+fn a_file_of_variables_that_is_remembered_in_part_is_no_env_file() {
+    let (last, _) = up(&disk(FILE), &Target::default());
+    for (env_file, expected) in [("web.env", None), (".env", Some("/shop/.env")), ("db/.env", Some("/shop/db/.env"))] {
+        let revised = edit(&last, &FILE.replace("web.env", env_file), "");
+        let folder = revised.folder.as_ref().unwrap();
+        let project = load(&folder.options(), &folder.files(&revised)).unwrap();
+        assert_eq!(folder.partial_env_file(&project).and_then(|path| path.to_str()), expected);
+    }
+}

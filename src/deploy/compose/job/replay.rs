@@ -31,6 +31,11 @@ pub fn render<'a>(cx: &Context<'a>, revision: &Revision) -> Result<Rendered<'a>,
     let mut project = load(&options, &folder.files(&revised)).map_err(invalid)?;
     render::check_services(&project).map_err(invalid)?;
     check_relative_paths(&project, folder, &folder.replay(&revised, &[])).map_err(invalid)?;
+    if let Some(path) = folder.partial_env_file(&project) {
+        let shown = shown_path(&project, path);
+        let message = format!("the app remembers only the variables of {shown:?} that its files use: {REMEDY}");
+        return Err(invalid(Error::new(place_of(&project, path), message)));
+    }
     project.warnings.extend(warnings);
     let digest = names::digest(json!([hex::encode(cx.job.salt), revised]).to_string().as_bytes(), 32);
     Ok(Rendered { options, project, digest, secrets: Secrets::new(cx, &BTreeSet::new()), revised: Some(revised) })

@@ -48,6 +48,9 @@ pub struct Args {
     /// Output format
     #[arg(short, long, global = true, value_enum, default_value_t)]
     output: Format,
+    /// Also list the Compose services that have not opted in, as at a terminal or for a named app
+    #[arg(long, global = true)]
+    all_apps: bool,
     #[command(flatten)]
     connection: ConnectionArgs,
 }
@@ -111,7 +114,10 @@ pub fn run(args: &Args, settings_file: Option<PathBuf>) -> anyhow::Result<()> {
             }
         }
     })?;
-    let lines = lines(&workloads);
+    let is_named =
+        matches!(args.command, Some(Command::Check { workload: Some(_) } | Command::Apply { workload: Some(_), .. }));
+    // A script that was written for the followed workloads must not meet rows that `apply --all` never clears.
+    let lines = lines(&workloads, args.all_apps || is_named || io::stdout().is_terminal());
     print(&lines, args.output);
     if !matches!(args.command, Some(Command::Apply { workload: Some(_), .. })) && matches!(args.output, Format::Text) {
         apps::advise(&lines);
@@ -132,15 +138,14 @@ struct Line<'a> {
     row: Row,
 }
 
-fn lines(workloads: &Workloads) -> Vec<Line<'_>> {
+fn lines(workloads: &Workloads, has_unfollowed: bool) -> Vec<Line<'_>> {
     let now = clock::now().wall;
     let mut lines = Vec::new();
     for (key, object) in workloads {
         for row in images::rows(object, now) {
             lines.push(Line { key, service: survey::service_of(object, &row.container), is_followed: true, row });
         }
-        // A script sees no further rows until somebody has asked for them.
-        if io::stdout().is_terminal() || survey::Survey::of(object).checked.is_some() {
+        if has_unfollowed {
             for (subject, row) in survey::rows(object) {
                 lines.push(Line { key, service: Some(subject.service), is_followed: false, row });
             }
@@ -219,7 +224,7 @@ async fn apply(client: &Client, mut workloads: Workloads, is_all: bool) -> anyho
         match images::apply_request(object, &images::available_digests(&rows), now) {
             Ok(patch) => {
                 *object = request(client, key, Some(&patch)).await?;
-                match annotation::get(object, keys::COMPOSE_SERVICES) {
+                match annotation::get(object, keys::COMPOSE_SERVICES).filter(|_| io::stderr().is_terminal()) {
                     Some(_) => eprintln!("The update is queued. Follow it with: agent apps {}", key.namespace),
                     None => eprintln!("The update is queued. Follow it with: kubectl rollout status {name}"),
                 }

@@ -23,7 +23,7 @@ DATA = "$(/busybox ls /data)"
 
 
 def states(app):
-    text = laptop("updates", "-n", app, "-o", "json")
+    text = laptop("updates", "--all-apps", "-n", app, "-o", "json")
     return {row["service"]: row["state"] for row in json.JSONDecoder().raw_decode(text[text.index("["):])[0]}
 
 
@@ -89,7 +89,8 @@ class Updates(GitLab):
         self.assertIn("No workload has the annotation", laptop("updates", "-n", "report"))
         self.assertEqual(self.asked(), set())
 
-        self.assertIn("agent updates apply report", laptop("updates", "check"))
+        self.assertIn("agent updates apply report", laptop("updates", "check", "--all-apps"))
+        self.assertIn("No workload has the annotation", laptop("updates", "-n", "report"))
         self.assertEqual(states("report"), {"old": "Available", "same": "UpToDate", "gone": "Failed", "local": "Unchecked"})
         self.assertEqual(self.asked(), {"old", "same", "gone"})
         laptop("updates", "apply", "--all")

@@ -246,7 +246,7 @@ class Preflight(Case):
         pinned.write("compose.yaml", web("1", 8101, **ON_N1).replace("  web:", "  site:"))
         self.assertIn(NO_DISK, pinned.refused("up", "-d", "--remove-orphans"))
         self.assertRegex(self.act("restart", object="deployment/web", ns="pinned"), f"^409 .*{NO_DISK}")
-        self.assertIn(NO_DISK, self.deploy_in_browser("stored", web("2", 8102, volume=True)))
+        self.assertIn(NO_DISK.replace("node", "machine"), self.deploy_in_browser("stored", web("2", 8102, volume=True)))
         self.assertEqual({it: running(it) for it in before}, before)
 
         # A service that can go elsewhere does.

@@ -7,7 +7,7 @@ use maud::{Markup, Render as _, html};
 use skein_app::space::{Disk, Figure, Gap, Role, Space};
 use skein_insight::apps::{self, AppSpace, Summary, holds_volumes};
 use skein_object::kinds::NODE;
-use skein_state::storage::disk::is_reachable;
+use skein_state::storage::disk::StorageNode;
 use skein_volume_manager::trash::Survey;
 
 use super::context::{Content, Context, app_url};
@@ -45,7 +45,7 @@ impl Answers {
                 continue;
             }
             // The last answer of a lost node would stay for minutes.
-            let is_up = viewer.with_scope(|scope| is_reachable(scope.snapshot, name));
+            let is_up = StorageNode::read(node).is_some_and(|host| host.is_reachable());
             let answer = is_up.then(|| viewer.inventory(name)).flatten();
             let (gap, disk) = match answer.as_deref() {
                 Some(Ok(listing)) => {

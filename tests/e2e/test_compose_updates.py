@@ -91,7 +91,7 @@ class Updates(GitLab):
 
         self.assertIn("agent updates apply report", laptop("updates", "check", "--all-apps"))
         self.assertIn("No workload has the annotation", laptop("updates", "-n", "report"))
-        self.assertEqual(states("report"), {"old": "Available", "same": "UpToDate", "gone": "Failed", "local": "Unchecked"})
+        self.assertEqual(states("report"), {"old": "Available", "same": "UpToDate", "gone": "Failed", "local": "Unchecked", "held": "Unchecked"})
         self.assertEqual(self.asked(), {"old", "same", "gone"})
         laptop("updates", "apply", "--all")
         self.assertEqual(uid(runs("report", "old", "one")), uid(before))
@@ -111,7 +111,7 @@ class Updates(GitLab):
         self.publish("daily:1", "two")
         self.addCleanup(on, "n1", "agent", "settings", "unset", "check-updates")
         on("n1", "agent", "settings", "set", "check-updates", "daily")
-        eventually("the daily check", lambda: states("daily") == {"web": "Available"}, WAIT, despite=(ValueError,))
+        eventually("the daily check", lambda: states("daily") == {"web": "Available", "held": "Unchecked"}, WAIT, despite=(ValueError,))
         self.assertIn("held of daily has `update: false`", laptop("updates", "apply", "daily", code=1))
 
     def test_an_update_is_a_pull_and_an_up(self):

@@ -41,6 +41,13 @@ pub struct Header {
     /// A random number that names the file of its checksums. A build that does not keep them up to date drops it.
     #[n(8)]
     pub checksums: Option<u64>,
+    /// Whether the record may still name the replica of its previous pair. It then completes no flush.
+    #[cbor(n(9), default, skip_if = "std::ops::Not::not")]
+    pub is_unrecorded: bool,
+    /// Whether it is a checkpoint that has not been linked. All copies of one have the same pair, so the first link
+    /// replaces that. Otherwise a third copy could take the place of the replica on record.
+    #[cbor(n(10), default, skip_if = "std::ops::Not::not")]
+    pub is_checkpoint: bool,
     /// The regions in which the other disk of the pair may differ.
     #[cbor(skip)]
     pub dirty: Regions,

@@ -6,6 +6,7 @@
 //! Invariants:
 //! * *No synced write is lost*: the primary is alone only while the quorum's record names no replica, and a replica is
 //!   recorded only after the primary has durably stopped being alone.
+//!   After a [switch](Primary::switch) to another replica, no flush completes until the record names that one.
 //! * *The bitmaps cover every difference*: a region is durably marked before it is written, and cleared only once both
 //!   disks have flushed it. Two disks of one *pair* are equal elsewhere, whichever of them is the primary.
 //! * *A replica is a state after a power cut*, unless it is marked as torn. It differs from a primary that is not alone
@@ -17,6 +18,7 @@
 //! * *No repair destroys the last good copy*: a piece is overwritten only if a checksum or a later write proves it wrong,
 //!   or after the replica has [set it aside](Disk::set_aside). The checksums also repair the primary from its replica.
 
+mod changes;
 mod checksums;
 mod evidence;
 mod header;
@@ -29,6 +31,7 @@ pub mod supervise;
 #[cfg(test)]
 mod tests;
 
+pub use changes::Changes;
 pub use header::{HEADER_BYTES, Header, STATE_BYTES};
 pub use message::{Hash, Reply, Request};
 pub use primary::{Error, Findings, Phase, Primary, Status};
@@ -39,6 +42,8 @@ pub use replica::Replica;
 pub trait Disk {
     /// A failure of the disk.
     type Error;
+    /// The unit in which [`Changes`] are tracked.
+    const BLOCK_BYTES: u64 = 4 << 10;
     /// The unit that is compared and sent again.
     const PIECE_BYTES: u64 = 256 << 10;
     /// The number of pieces in a region, which is the unit of the bitmap. At most 32.

@@ -34,7 +34,8 @@ impl Replica {
                     disk.clear_checksums()?;
                 }
                 // The bitmap stays until the disk has left its old pair, whose primary does not have those regions.
-                self.header = Header { pair, epoch, generation, is_alone: false, is_torn, is_unlimited, ..old };
+                let header = Header { is_alone: false, is_unrecorded: false, is_checkpoint: false, ..old };
+                self.header = Header { pair, epoch, generation, is_torn, is_unlimited, ..header };
                 disk.save(&self.header)?;
                 // A longer replica would keep data where the primary later grows into zeros.
                 if self.header.length > length {

@@ -34,7 +34,8 @@ pub enum Step {
     /// Write to the quorum that no replica is in sync, even if it says so already: an earlier write may be under way.
     /// Only if that succeeds, call [`Primary::go_alone`](crate::Primary::go_alone).
     Release,
-    /// Write to the quorum that the linked replica is in sync.
+    /// Write to the quorum that the linked replica is in sync. Only if that succeeds, call
+    /// [`Primary::confirm`](crate::Primary::confirm).
     Record,
 }
 
@@ -43,11 +44,13 @@ pub fn next(status: &Status, record: Record, target: Target, is_overdue: bool) -
     match (status.phase, record) {
         (_, Record::Frozen) => None,
         (Phase::InSync, _) if target == Target::Other => Some(Step::Release),
-        (Phase::InSync, record) => (record != Record::Linked).then_some(Step::Record),
+        (Phase::InSync, record) => (record != Record::Linked || status.is_switching()).then_some(Step::Record),
         // A person has let it go on without a quorum.
         (_, record) if status.is_alone => (record != Record::None).then_some(Step::Release),
         (phase, _) => {
-            let is_hopeless = phase == Phase::Unlinked && (status.is_blocked || target == Target::None);
+            // A switch has ended the link on purpose, and the next one follows at once.
+            let has_failed = status.is_blocked && !status.is_switching();
+            let is_hopeless = phase == Phase::Unlinked && (has_failed || target == Target::None);
             (is_hopeless || is_overdue).then_some(Step::Release)
         }
     }
@@ -60,4 +63,15 @@ pub fn should_link(status: &Status, target: Target) -> bool {
         Target::Linked => status.phase == Phase::Unlinked,
         Target::Other => status.phase == Phase::Unlinked || status.is_alone,
     }
+}
+
+/// Returns whether the primary may [switch](crate::Primary::switch) to a seed on the target. The record must be true until
+/// then, or another replica would hide that the primary is ahead of the one on record.
+pub fn may_switch(status: &Status, record: Record, target: Target) -> bool {
+    let is_true = match record {
+        Record::None => status.is_alone,
+        Record::Linked => status.phase == Phase::InSync && !status.is_switching(),
+        Record::Other | Record::Frozen => false,
+    };
+    target == Target::Other && is_true
 }

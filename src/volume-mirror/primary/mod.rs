@@ -4,14 +4,15 @@
 //! Unlinked -> Greeting -> Sweeping (compares the dirty regions) -> Settling (a commit) -> InSync
 //! ```
 
+mod seeding;
 mod sweep;
 
-use std::collections::VecDeque;
+use std::collections::{BTreeMap, VecDeque};
 
 use minicbor::{Decode, Encode};
 
 use crate::evidence::{Claim, Evidence};
-use crate::{Disk, Header, Regions, Reply, Request};
+use crate::{Changes, Disk, Header, Regions, Reply, Request};
 
 /// The regions that are marked along with one that continues a sequential write. Each marking waits for the disk.
 const REGIONS_AHEAD: u64 = 3;
@@ -88,6 +89,9 @@ pub struct Status {
     /// The regions in which a replica that catches up saves whatever differs. A helper of level 10 does not say.
     #[n(7)]
     pub suspect_regions: Option<u64>,
+    /// See [`Header::is_unrecorded`]. A helper of level 10 does not say, and tracks no changes.
+    #[n(8)]
+    pub is_unrecorded: Option<bool>,
 }
 
 /// The bytes that have differed for another reason than a damaged replica.
@@ -111,7 +115,17 @@ pub struct Findings {
 impl Status {
     /// Returns whether a flush would complete.
     pub fn can_flush(&self) -> bool {
-        self.is_alone || self.phase == Phase::InSync
+        self.is_alone || self.phase == Phase::InSync && !self.is_switching()
+    }
+
+    /// Returns whether it is between a [switch](Primary::switch) and the record of the new replica.
+    pub fn is_switching(&self) -> bool {
+        self.is_unrecorded == Some(true)
+    }
+
+    /// Returns whether the helper knows [`Primary::track`].
+    pub fn can_track(&self) -> bool {
+        self.is_unrecorded.is_some()
     }
 }
 
@@ -147,6 +161,8 @@ pub struct Primary {
     waiting: VecDeque<(u64, u64)>,
     /// The regions written since the last [`clean`](Self::clean).
     touched: Regions,
+    /// The changes that each copy lacks, by its ID.
+    tracked: BTreeMap<u64, Changes>,
     evidence: Evidence,
     repaired_bytes: u64,
     resent_bytes: u64,
@@ -167,6 +183,7 @@ impl Primary {
             flushes: 0,
             waiting: VecDeque::new(),
             touched: Regions::default(),
+            tracked: BTreeMap::new(),
             repaired_bytes: 0,
             resent_bytes: 0,
             findings: Findings::default(),
@@ -181,7 +198,8 @@ impl Primary {
     /// Returns the state for the agent.
     pub fn status(&self) -> Status {
         let (repaired_bytes, resent_bytes, phase) = (self.repaired_bytes, self.resent_bytes, self.link.phase);
-        let is_blocked = !self.waiting.is_empty() && phase != Phase::InSync && !self.header.is_alone;
+        let has_replica = phase == Phase::InSync && !self.header.is_unrecorded;
+        let is_blocked = !self.waiting.is_empty() && !has_replica && !self.header.is_alone;
         let (is_alone, is_comparing) = (self.header.is_alone, self.link.comparison.is_some());
         Status {
             phase,
@@ -192,6 +210,7 @@ impl Primary {
             resent_bytes,
             findings: Some(self.findings),
             suspect_regions: Some(self.evidence.suspect_count()),
+            is_unrecorded: Some(self.header.is_unrecorded),
         }
     }
 
@@ -211,6 +230,7 @@ impl Primary {
     ) -> Result<(), Error<D::Error>> {
         self.mark(disk, offset, data.len() as u64)?;
         self.evidence.note_write(disk, offset..offset + data.len() as u64, self.is_sending())?;
+        self.note_change::<D>(&(offset..offset + data.len() as u64));
         self.send(Request::Write(offset, data), send);
         Ok(disk.write(offset, data)?)
     }
@@ -225,6 +245,7 @@ impl Primary {
     ) -> Result<(), Error<D::Error>> {
         self.mark(disk, offset, length)?;
         self.evidence.note_write(disk, offset..offset + length, self.is_sending())?;
+        self.note_change::<D>(&(offset..offset + length));
         self.send(Request::Discard(offset, length), send);
         Ok(disk.discard(offset, length)?)
     }
@@ -243,7 +264,7 @@ impl Primary {
         let is_complete = |(_, number): &mut (u64, u64)| match self.link.phase {
             Phase::Unlinked | Phase::Greeting | Phase::Sweeping => self.header.is_alone,
             Phase::Settling => false,
-            Phase::InSync => *number <= self.link.flushed,
+            Phase::InSync => *number <= self.link.flushed && !self.header.is_unrecorded,
         };
         self.waiting.front_mut().is_some_and(is_complete).then(|| self.waiting.pop_front())?.map(|(id, _)| id)
     }
@@ -263,6 +284,7 @@ impl Primary {
             self.unlink();
         }
         self.header.is_alone = true;
+        self.header.is_unrecorded = false;
         disk.save(&self.header)
     }
 
@@ -338,6 +360,9 @@ impl Primary {
             header.pair = self.new_pair;
         } else {
             return Err(Error::Unknown);
+        }
+        if std::mem::take(&mut header.is_checkpoint) {
+            header.pair = self.new_pair;
         }
         // A hole that is not durable could turn back into data, in a region that is not marked.
         disk.flush()?;

@@ -130,6 +130,7 @@ impl Primary {
         disk.set_aside(&[offset], Doubt::Repair)?;
         // The region stays unmarked, so that its checksums still count if a crash interrupts this write.
         let length = self.piece_length::<D>(offset);
+        self.note_change::<D>(&(offset..offset + length));
         disk.write(offset, &piece[..length as usize])?;
         disk.flush()?;
         self.findings.healed_bytes += length;

@@ -185,8 +185,20 @@ fn header_fits_a_sector_and_any_damage_is_noticed() {
     let (length, pair, epoch, generation, compared_at) = (u64::MAX, u64::MAX, u64::MAX, u32::MAX, i64::MIN);
     let (is_alone, is_torn, is_unlimited, dirty) = (true, true, true, Regions::default());
     let checksums = Some(u64::MAX);
-    let header =
-        Header { length, pair, epoch, generation, is_alone, is_torn, is_unlimited, compared_at, checksums, dirty };
+    let header = Header {
+        length,
+        pair,
+        epoch,
+        generation,
+        is_alone,
+        is_torn,
+        is_unlimited,
+        compared_at,
+        checksums,
+        is_unrecorded: true,
+        is_checkpoint: true,
+        dirty,
+    };
     let sector = header.encode();
     assert_eq!((sector.len(), Header::decode(&sector)), (STATE_BYTES, Some(header)));
     for at in 0..sector.len() {

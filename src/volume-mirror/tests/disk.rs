@@ -101,6 +101,7 @@ impl Memory {
 
 impl Disk for Memory {
     type Error = Cut;
+    const BLOCK_BYTES: u64 = 1;
     const PIECE_BYTES: u64 = 1;
     const REGION_PIECES: u64 = 2;
 

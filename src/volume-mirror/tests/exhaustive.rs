@@ -1,10 +1,11 @@
-//! A breadth-first search of all orders of events on two nodes, within budgets.
+//! A breadth-first search of all orders of events on two or three nodes, within budgets.
 
 use std::collections::{BTreeSet, VecDeque};
 use std::hash::{DefaultHasher, Hash as _, Hasher as _};
 
 use super::world::Event::{self, *};
 use super::world::{Flaw, PROGRESS, Violation, World};
+use crate::Phase;
 
 /// Stands in a budget for a helper that dies in the middle of any event.
 const CUT: Event = Start;
@@ -66,7 +67,7 @@ fn search(start: World, budgets: Budgets<'_>) -> Result<usize, (Violation, Strin
     let (mut seen, mut queue) = (BTreeSet::new(), VecDeque::from([(start, [0; 6], 0)]));
     let mut steps = vec![(0, 0, Start, None)];
     while let Some((world, spent, index)) = queue.pop_front() {
-        for (at, event) in (0..2).flat_map(|at| events.iter().map(move |event| (at, *event))) {
+        for (at, event) in (0..world.nodes.len()).flat_map(|at| events.iter().map(move |event| (at, *event))) {
             let is_free = PROGRESS.contains(&event);
             let Some(spent) =
                 if is_free { Some(spent) } else { spend(spent, event) }.filter(|_| world.allows(at, event))
@@ -78,8 +79,10 @@ fn search(start: World, budgets: Budgets<'_>) -> Result<usize, (Violation, Strin
                 let mut world = world.clone();
                 next.push((world.apply(at, event, choose), world, spent, None));
             });
-            let uses_disk =
-                matches!(event, Start | Request | Reply | Sweep | GoAlone | Write | Discard | Flush | Clean | Grow);
+            let uses_disk = matches!(
+                event,
+                Start | Request | Reply | Sweep | GoAlone | Confirm | Write | Discard | Flush | Clean | Grow | Switch
+            );
             if let Some(spent) = spend(spent, CUT).filter(|_| uses_disk) {
                 for changes in 0.. {
                     let count = next.len();
@@ -177,6 +180,94 @@ fn outdated_checksums_undo_no_write() {
     holds(cold(), &[(&[Write], 1), (&[Flush], 1), (CRASHES, 1), (&[Failover], 1)]);
 }
 
+/// Returns a volume on three nodes whose replica is in sync, and a copy of it that has had one round.
+fn copied(flaw: Option<Flaw>) -> World {
+    let mut world = World::new(3, 4, 2);
+    for event in [Write, Flush, Clean, Clean, Track, Fill, Fill, Fill, Fill] {
+        world.settle().and_then(|()| world.force(0, event)).unwrap();
+    }
+    World { flaw, ..world }
+}
+
+/// Returns the same after the app has written twice more, and the target has become the third node.
+fn switched(flaw: Option<Flaw>, events: &[Event]) -> Result<World, Violation> {
+    let mut world = copied(flaw);
+    for event in [Write, Flush, Clean, Clean] {
+        world.force(0, event).and_then(|()| world.settle())?;
+    }
+    world.target = 2;
+    events.iter().try_for_each(|event| world.force(0, *event)).map(|()| world)
+}
+
+#[test]
+fn a_switch_keeps_a_true_record_at_all_times() {
+    let mut world = switched(None, &[Switch, Write, Flush]).unwrap();
+    while world.binding.in_sync != Some(2) || world.nodes[0].disk.header.is_unrecorded {
+        let mut events = (0..3).flat_map(|at| PROGRESS.map(|event| (at, event)));
+        let (at, event) = events.find(|(at, event)| world.allows(*at, *event)).unwrap();
+        world.force(at, event).unwrap();
+        assert!(world.binding.in_sync.is_some(), "after {event:?}");
+    }
+    assert_eq!(world.nodes[0].helper.as_ref().unwrap().primary.status().resent_bytes, 1);
+
+    holds(switched(None, &[]).unwrap(), &[(&[Switch], 1), (&[CUT], 1)]);
+    holds(switched(None, &[Switch, Write, Flush]).unwrap(), &[(CRASHES, 1), (&[Failover], 1)]);
+}
+
+/// Returns a volume with a checkpoint on all three nodes, and later writes.
+fn updated(flaw: Option<Flaw>) -> World {
+    let mut world = copied(flaw);
+    for event in [Checkpoint, Write, Flush] {
+        world.force(0, event).and_then(|()| world.settle()).unwrap();
+    }
+    world
+}
+
+#[test]
+fn a_rollback_links_the_copies_of_a_checkpoint_and_sends_nothing() {
+    let mut world = updated(None);
+    let before = world.nodes[0].checkpoint.as_ref().unwrap().bytes;
+    assert_ne!(world.nodes[1].disk.bytes, before);
+    world.force(0, Rollback).and_then(|()| world.settle()).unwrap();
+    assert_eq!(world.nodes[1].disk.bytes, before);
+    assert_eq!(world.nodes[0].helper.as_ref().unwrap().primary.status().resent_bytes, 0);
+
+    holds(updated(None), &[(&[Rollback], 1), (CRASHES, 1), (&[Failover], 1)]);
+}
+
+#[test]
+fn a_third_copy_of_a_checkpoint_cannot_replace_the_replica_on_record() {
+    let mut world = updated(None);
+    world.force(0, Rollback).unwrap();
+    // The third node commits, and the primary dies before it hears of that.
+    world.target = 2;
+    for (at, event) in
+        [(2, Refresh), (0, Start), (0, Link), (0, Reply), (0, Sweep), (2, Request), (2, Request), (0, Kill)]
+    {
+        world.force(at, event).unwrap();
+    }
+    world.target = 1;
+    world.settle().unwrap();
+    world.target = 2;
+    [Kill, Start, Link, Reply].into_iter().for_each(|event| world.force(0, event).unwrap());
+    assert_eq!(world.binding.in_sync, Some(1));
+    assert_eq!(world.nodes[0].helper.as_ref().unwrap().primary.status().phase, Phase::Unlinked);
+}
+
+#[test]
+fn a_checkpoint_has_the_writes_made_while_it_was_copied() {
+    holds(in_sync(None), &[(&[Track], 1), (&[Fill], 6), (&[Write, Discard], 2), (&[Checkpoint], 3)]);
+}
+
+#[test]
+fn flaws_of_switches_are_found() {
+    let found = |world, budgets: Budgets<'_>| search(world, budgets).map_err(|it| it.0);
+    assert_eq!(found(switched(Some(Flaw::ForgetsChanges), &[Switch]).unwrap(), &[]), Err(Violation::Diverged));
+    let early = switched(Some(Flaw::ConfirmsEarly), &[Switch, Write, Flush]).unwrap();
+    assert_eq!(found(early, &[]), Err(Violation::LostWrite));
+    assert_eq!(found(updated(Some(Flaw::RollsBackOnRecord)), &[(&[Rollback], 1)]), Err(Violation::LostWrite));
+}
+
 #[test]
 fn flaws_of_repairs_are_found() {
     let hot = World { flaw: Some(Flaw::SetsNothingAside), ..after(&[(0, Write), (0, Flush)]) };
@@ -218,4 +309,9 @@ fn long_invariants_hold_with_larger_budgets() {
     holds(after(&[(0, Write), (0, Clean)]), &[(&[Write], 1), (&[Clean], 1), (CRASHES, 2), (&[Failover], 1)]);
     holds(after(&[(0, Write), (0, Clean)]), &[(&[Discard, Grow], 1), (&[Clean], 1), (CRASHES, 1), (&[Failover], 1)]);
     holds(cold(), &[(&[Rot], 1), (&[Compare], 1), (&[Write], 1), (CRASHES, 1)]);
+    holds(switched(None, &[Write, Flush, Switch]).unwrap(), &[(&[Forget, Overdue, Person, Recover], 1), (&[Move], 1)]);
+    holds(switched(None, &[Switch]).unwrap(), &[(&[Write], 1), (&[Flush], 1), (CRASHES, 1), (&[Failover], 1)]);
+    let mut restored = updated(None);
+    restored.force(0, Rollback).unwrap();
+    holds(restored, &[(&[Write], 1), (&[Flush], 1), (&[LoseLink, Move], 1), (&[Failover], 1)]);
 }

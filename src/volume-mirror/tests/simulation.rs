@@ -9,9 +9,11 @@ use super::world::Event::{self, *};
 use super::world::{Flaw, PROGRESS, Violation, World};
 
 const WORK: &[Event] = &[Write, Write, Write, Discard, Flush, Flush, Clean, Clean, Verify];
+/// They are drawn as often as progress, since a copy takes many of them.
+const COPYING: &[Event] = &[Track, Fill, Round, Switch, Checkpoint];
 const FAULTS: &[Event] = &[
     Compare, Grow, Backup, LoseLink, Overdue, Forget, Kill, PowerCut, Blackout, Failover, Rot, Move, Replace, Restore,
-    Recover, Person,
+    Recover, Person, Rollback,
 ];
 const ROUNDS: usize = 4;
 const STEPS: usize = 500;
@@ -25,10 +27,13 @@ fn run(seed: u64, flaw: Option<Flaw>, trace: &mut Vec<(usize, Event, bool)>) -> 
         // Each round has its own mix, so that some faults come in bursts and others stay out of the way.
         let faults = Vec::from_iter(FAULTS.iter().copied().filter(|_| choose(2) == 0));
         let (fault_percent, slow) = (2 + choose(20), PROGRESS[choose(PROGRESS.len())]);
+        let copying = if choose(2) == 0 { COPYING } else { &PROGRESS };
         for _ in 0..STEPS {
             let roll = choose(100);
             let events = if roll < fault_percent {
                 &faults
+            } else if roll < 35 {
+                copying
             } else if roll < 80 {
                 &PROGRESS[..]
             } else {
@@ -47,6 +52,12 @@ fn run(seed: u64, flaw: Option<Flaw>, trace: &mut Vec<(usize, Event, bool)>) -> 
             } else {
                 world.apply(at, event, choose)?;
             }
+            // The model's agent does not wait for a seed, and would release the old replica first.
+            let primary = world.binding.primary;
+            if event == Move && world.allows(primary, Switch) {
+                trace.push((primary, Switch, false));
+                world.apply(primary, Switch, choose)?;
+            }
         }
         world.heal()?;
     }
@@ -59,10 +70,13 @@ fn holds(seeds: Range<u64>) {
         let mut trace = Vec::new();
         let result = run(seed, None, &mut trace);
         assert_eq!(result, Ok(()), "seed {seed}, after {:?}", &trace[trace.len().saturating_sub(70)..]);
-        seen.extend(trace.iter().map(|step| step.1).filter(|_| seed % 16 == 0));
-        seen.truncate(100_000);
+        for (_, event, _) in trace {
+            if !seen.contains(&event) {
+                seen.push(event);
+            }
+        }
     }
-    for event in PROGRESS.iter().chain(WORK).chain(FAULTS) {
+    for event in PROGRESS.iter().chain(WORK).chain(COPYING).chain(FAULTS) {
         assert!(seen.contains(event), "{event:?} never happened");
     }
 }

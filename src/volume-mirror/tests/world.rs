@@ -4,9 +4,11 @@
 //! * It accepts a link only from the primary of its own binding, and from no generation before its header's.
 //! * It sets a replica aside that is alone or ahead, and starts an empty one.
 //! * It ends its replica's helper before it takes over, and refuses if the replica is torn.
+//! * It puts a seed or a checkpoint in the place of its replica if a link offers that copy's pair.
 
 use std::collections::VecDeque;
 
+use super::copies::Copying;
 use super::disk::{BYTES, Choose, Cut, Memory, ROTTEN, Values};
 use crate::supervise::{self, Record, Step, Target};
 use crate::{Error, Header, Phase, Primary, Replica, Reply, Request};
@@ -38,6 +40,9 @@ pub enum Flaw {
     NeverReleases,
     SetsNothingAside,
     KeepsChecksums,
+    ForgetsChanges,
+    ConfirmsEarly,
+    RollsBackOnRecord,
 }
 
 /// An event at one node.
@@ -57,6 +62,7 @@ pub enum Event {
     Commit,
     CommitLate,
     GoAlone,
+    Confirm,
     TakeOver,
     Write,
     Discard,
@@ -80,21 +86,32 @@ pub enum Event {
     Restore,
     Recover,
     Person,
+    /// A copy of the primary's disk begins, gets one more byte, or takes the changes for another round.
+    Track,
+    Fill,
+    Round,
+    /// It becomes the seed of the target, or a checkpoint.
+    Switch,
+    Checkpoint,
+    Rollback,
 }
 
 /// The events that happen by themselves.
-pub const PROGRESS: [Event; 13] = {
+pub const PROGRESS: [Event; 14] = {
     use Event::*;
-    [Refresh, TakeOver, Start, Hangup, Request, Reply, Sweep, Commit, CommitLate, GoAlone, Supervise, Mount, Link]
+    [
+        Refresh, TakeOver, Start, Hangup, Request, Reply, Sweep, Commit, CommitLate, GoAlone, Confirm, Supervise,
+        Mount, Link,
+    ]
 };
 
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Hash)]
 pub struct Binding {
     pub primary: usize,
-    generation: u32,
+    pub generation: u32,
     pub in_sync: Option<usize>,
     pub is_before_recovery: bool,
-    is_forced: bool,
+    pub is_forced: bool,
 }
 
 /// A compare-and-swap of the record.
@@ -114,6 +131,7 @@ pub struct Helper {
     pub is_mounted: bool,
     /// For each open flush, the values that are allowed once it completes.
     pub flushes: VecDeque<Values>,
+    pub copying: Option<Copying>,
 }
 
 /// A running replica.
@@ -129,13 +147,17 @@ struct Receiver {
 pub struct Node {
     pub disk: Memory,
     pub backup: Option<Box<Memory>>,
+    pub seed: Option<Box<Memory>>,
+    pub checkpoint: Option<Box<Memory>>,
     pub helper: Option<Helper>,
     receiver: Option<Receiver>,
     view: Binding,
-    is_view_current: bool,
+    pub is_view_current: bool,
     awaited: Option<Proposal>,
     timed_out: Vec<Proposal>,
     is_released: bool,
+    /// Whether the quorum has recorded the replica that the primary has switched to, and the primary does not know yet.
+    is_recorded: bool,
     /// The values that its app may find after a crash.
     pub promised: Values,
     /// The disk of its successor, at the failover.
@@ -178,7 +200,7 @@ impl World {
         #[rustfmt::skip]
         let node = Node {
             disk, backup, helper, receiver, view, is_view_current, awaited, timed_out, is_released, promised, inherited,
-            is_permitted, is_restored,
+            is_permitted, is_restored, is_recorded: false, seed: None, checkpoint: None,
         };
         let mut nodes = vec![node; nodes];
         nodes[0].disk.header = Header { length, is_alone: true, ..Header::default() };
@@ -192,7 +214,7 @@ impl World {
         let (helper, is_primary) = (node.helper.as_ref(), binding.primary == at);
         let status = helper.map(|helper| helper.primary.status());
         let phase = status.map_or(Phase::Unlinked, |status| status.phase);
-        let is_idle = node.awaited.is_none() && !node.is_released;
+        let is_idle = node.awaited.is_none() && !node.is_released && !node.is_recorded;
         match event {
             Event::Start => node.view.primary == at && helper.is_none(),
             Event::Mount => helper.is_some_and(|it| {
@@ -214,6 +236,7 @@ impl World {
             Event::Commit => node.awaited.is_some(),
             Event::CommitLate => !node.timed_out.is_empty(),
             Event::GoAlone => node.is_released,
+            Event::Confirm => node.is_recorded,
             Event::TakeOver => binding.is_forced && binding.in_sync == Some(at) && node.is_view_current,
             Event::Write | Event::Discard | Event::Flush => helper.is_some_and(|it| it.is_mounted),
             Event::Clean | Event::Compare | Event::Verify => phase == Phase::InSync,
@@ -235,6 +258,9 @@ impl World {
             }),
             Event::Recover => is_primary && self.previous.is_some(),
             Event::Person => status.is_some_and(|status| !status.can_flush()),
+            Event::Track | Event::Fill | Event::Round | Event::Switch | Event::Checkpoint | Event::Rollback => {
+                is_idle && self.allows_copying(at, event)
+            }
         }
     }
 
@@ -272,7 +298,8 @@ impl World {
                 let header = node.disk.header.clone();
                 let (peer, replies, is_mounted, flushes) = Default::default();
                 let opened = Primary::open(&mut node.disk, header, node.view.generation).ok();
-                node.helper = opened.map(|primary| Helper { primary, peer, replies, is_mounted, flushes });
+                node.helper =
+                    opened.map(|primary| Helper { primary, peer, replies, is_mounted, flushes, copying: None });
             }
             Event::Mount => {
                 // The file system acts on what it reads, so that must not change any more.
@@ -290,6 +317,7 @@ impl World {
             Event::Commit => {
                 let proposal = node.awaited.take().unwrap();
                 node.is_released = proposal.is_current && proposal.in_sync.is_none();
+                node.is_recorded = proposal.is_current && proposal.in_sync.is_some() && node.disk.header.is_unrecorded;
                 self.commit(at, proposal);
             }
             Event::CommitLate => {
@@ -301,6 +329,12 @@ impl World {
                 node.is_released &= event == Event::Person;
                 if node.helper.is_some() {
                     self.run(at, |primary, disk, _| Ok(primary.go_alone(disk)?))?;
+                }
+            }
+            Event::Confirm => {
+                node.is_recorded = false;
+                if node.helper.is_some() {
+                    self.run(at, |primary, disk, _| Ok(primary.confirm(disk)?))?;
                 }
             }
             Event::TakeOver => self.take_over(at),
@@ -354,6 +388,9 @@ impl World {
                 self.store(Binding { is_before_recovery, ..self.previous.unwrap() });
                 self.previous = None;
             }
+            Event::Track | Event::Fill | Event::Round | Event::Switch | Event::Checkpoint | Event::Rollback => {
+                self.copy(at, event, choose)?;
+            }
         }
         Ok(())
     }
@@ -364,7 +401,7 @@ impl World {
         (self.nodes[peer].receiver.as_ref()?.from == Some(at)).then_some(peer)
     }
 
-    fn target_of(&self, at: usize) -> Target {
+    pub fn target_of(&self, at: usize) -> Target {
         match self.nodes[at].helper.as_ref().and_then(|helper| helper.peer) {
             _ if self.target == at => Target::None,
             Some(peer) if peer == self.target => Target::Linked,
@@ -372,15 +409,19 @@ impl World {
         }
     }
 
-    fn next_step(&self, at: usize, is_overdue: bool) -> Option<Step> {
+    pub fn record_of(&self, at: usize) -> Record {
         let Node { helper, view, .. } = &self.nodes[at];
-        let (status, peer) = helper.as_ref().map(|helper| (helper.primary.status(), helper.peer))?;
-        let record = match view.in_sync {
+        match view.in_sync {
             _ if view.is_forced => Record::Frozen,
             None => Record::None,
-            named if named == peer && !view.is_before_recovery => Record::Linked,
+            named if named == helper.as_ref().and_then(|it| it.peer) && !view.is_before_recovery => Record::Linked,
             Some(_) => Record::Other,
-        };
+        }
+    }
+
+    fn next_step(&self, at: usize, is_overdue: bool) -> Option<Step> {
+        let status = self.nodes[at].helper.as_ref()?.primary.status();
+        let record = self.record_of(at);
         let step = supervise::next(&status, record, self.target_of(at), is_overdue && !status.can_flush());
         step.filter(|step| *step == Step::Record || self.flaw != Some(Flaw::NeverReleases))
     }
@@ -410,7 +451,7 @@ impl World {
         }
     }
 
-    fn store(&mut self, binding: Binding) {
+    pub fn store(&mut self, binding: Binding) {
         self.previous = Some(self.binding).filter(|old| old.generation == binding.generation);
         self.binding = binding;
         for node in &mut self.nodes {
@@ -420,7 +461,7 @@ impl World {
         }
     }
 
-    fn refresh(&mut self, at: usize) {
+    pub fn refresh(&mut self, at: usize) {
         if self.nodes[at].view.generation != self.binding.generation {
             self.kill(at);
             self.forget(at);
@@ -451,6 +492,7 @@ impl World {
         if theirs.is_alone || theirs.is_ahead_of(own.pair, own.epoch) {
             self.replace(to, Memory::new(Header::default()));
         }
+        self.use_copy(to, self.nodes[at].disk.header.pair);
         let mut header = self.nodes[to].disk.header.clone();
         match self.flaw {
             Some(Flaw::ForgetsBitmap) => header.dirty = Default::default(),
@@ -478,15 +520,16 @@ impl World {
         }
     }
 
-    fn kill(&mut self, at: usize) {
+    pub fn kill(&mut self, at: usize) {
         self.unlink(at);
         (self.nodes[at].helper, self.nodes[at].receiver) = (None, None);
     }
 
-    fn forget(&mut self, at: usize) {
+    pub fn forget(&mut self, at: usize) {
         let node = &mut self.nodes[at];
         node.timed_out.extend(node.awaited.take().filter(|proposal| proposal.is_current));
         node.is_released = false;
+        node.is_recorded = false;
     }
 
     fn cut_power(&mut self, at: usize, choose: Choose<'_>) {
@@ -495,7 +538,7 @@ impl World {
         self.nodes[at].disk.cut_power(choose);
     }
 
-    fn replace(&mut self, at: usize, disk: Memory) {
+    pub fn replace(&mut self, at: usize, disk: Memory) {
         self.kill(at);
         // Answers of the old disk say nothing about this one.
         for other in 0..self.nodes.len() {
@@ -507,7 +550,7 @@ impl World {
     }
 
     /// Calls the primary, and sends its messages.
-    fn run(
+    pub fn run(
         &mut self,
         at: usize,
         call: impl FnOnce(&mut Primary, &mut Memory, Send<'_>) -> Result<(), Error<Cut>>,
@@ -591,7 +634,7 @@ impl World {
         Ok(())
     }
 
-    fn promise(&mut self, at: usize, values: Values) {
+    pub fn promise(&mut self, at: usize, values: Values) {
         let old = std::mem::replace(&mut self.nodes[at].promised, values);
         if !values.allow(&old) && !self.past.contains(&old) {
             self.past.push(old);

@@ -38,6 +38,22 @@ pub enum Command {
     /// Starts a full comparison, at this time in seconds since 1970.
     #[n(4)]
     Compare(#[n(0)] i64),
+    /// Starts to track the changes for a copy. This and the later commands need a helper that
+    /// [can](Status::can_track). Tracking ends with the connection.
+    #[n(5)]
+    Track(#[n(0)] u64),
+    /// Writes the changes that a copy lacks into the file that comes with the message, in CBOR, if they are known.
+    #[n(6)]
+    TakeChanges(#[n(0)] u64),
+    /// Stops tracking for a copy.
+    #[n(7)]
+    Untrack(#[n(0)] u64),
+    /// Leaves the replica for the seed that a copy has made, if its changes are known.
+    #[n(8)]
+    Switch(#[n(0)] u64),
+    /// Lets flushes complete with the replica that it has switched to.
+    #[n(9)]
+    Confirm,
 }
 
 /// The state of a helper. It is also sent unasked, whenever the link or the ability to flush changes.

@@ -256,11 +256,12 @@ impl Helper {
             self.agent = rustix::net::accept_with(listener, SocketFlags::CLOEXEC | SocketFlags::NONBLOCK).ok();
             self.watch = self.agent.as_ref().map(AgentWatch::of).or(self.watch.take());
             self.report.commands = 0;
+            self.primary.untrack(None);
             return Ok(());
         };
         match control::receive(agent) {
             Err(error) if error.kind() == ErrorKind::WouldBlock => return Ok(()),
-            Err(_) | Ok((Command::Link(..), None)) => self.agent = None,
+            Err(_) | Ok((Command::Link(..) | Command::TakeChanges(_), None)) => self.agent = None,
             Ok((Command::Report, _)) => {}
             Ok((Command::GoAlone, _)) => {
                 self.primary.go_alone(&mut self.file)?;
@@ -276,6 +277,18 @@ impl Helper {
                 self.primary.grow(&mut self.file, length.min(crate::MAX_LENGTH), &mut sender(&mut self.link))?;
             }
             Ok((Command::Compare(now), _)) => self.primary.compare::<VolumeFile>(now),
+            Ok((Command::Track(id), _)) => self.primary.track(id),
+            Ok((Command::TakeChanges(id), Some(file))) => {
+                let encoded = self.primary.take_changes(id).and_then(|changes| minicbor::to_vec(changes).ok());
+                // The agent cannot decode a part of them, and then gives the copy up.
+                File::from(file).write_all(&encoded.unwrap_or_default()).ok();
+            }
+            Ok((Command::Untrack(id), _)) => self.primary.untrack(Some(id)),
+            Ok((Command::Switch(id), _)) => {
+                self.primary.switch(&mut self.file, id)?;
+                self.link.take_if(|_| self.primary.status().phase == Phase::Unlinked);
+            }
+            Ok((Command::Confirm, _)) => self.primary.confirm(&mut self.file)?,
         }
         (self.report.commands, self.is_reported) = (self.report.commands + 1, false);
         Ok(())

@@ -17,7 +17,7 @@
 //! | 8 | [`Feature::RemovalDigests`] to [`Feature::JoinProofs`] |
 //! | 9 | [`Feature::Kubernetes137`], [`Feature::Updates`], [`Feature::DeferredSandboxes`] |
 //! | 10 | [`Feature::Grants`], [`Feature::ConditionalWrites`], [`Feature::Relocation`] |
-//! | 11 | [`Feature::ReplicaImages`], [`Feature::SigningTokens`], [`Feature::SavedBlocks`], [`Feature::EndedLogs`], [`Feature::OtherWriters`], [`Feature::ImageSurveys`], [`Feature::Browsing`], [`Feature::SourceVariables`], [`Feature::TieBreaker`], [`Feature::Rehearsals`]; records of deleted projects and of kept data, which older builds ignore |
+//! | 11 | [`Feature::ReplicaImages`], [`Feature::SigningTokens`], [`Feature::SavedBlocks`], [`Feature::EndedLogs`], [`Feature::OtherWriters`], [`Feature::ImageSurveys`], [`Feature::Browsing`], [`Feature::SourceVariables`], [`Feature::TieBreaker`], [`Feature::Rehearsals`], [`Feature::BlockCopies`]; records of deleted projects and of kept data, which older builds ignore |
 //!
 //! Level 10 is released (0.3.0, commit 8bae825e), so nothing may be added to it: a new format takes level 11.
 
@@ -94,6 +94,8 @@ pub enum Feature {
     TieBreaker,
     /// The records of rehearsals, which an older build's restore would take for an app's Secrets.
     Rehearsals,
+    /// Checkpoints that are volume files, and seeds of synchronous replicas. An older node closes the call.
+    BlockCopies,
 }
 
 impl Feature {
@@ -121,6 +123,7 @@ impl Feature {
             | Self::SourceVariables
             | Self::TieBreaker
             | Self::Rehearsals
+            | Self::BlockCopies
             | Self::ImageSurveys => 11,
         }
     }

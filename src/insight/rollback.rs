@@ -19,7 +19,7 @@ use skein_object::text;
 use skein_object::typed::{Container, Metadata, Pod, Workload};
 use skein_state::storage::{Claim, VolumeBinding};
 use skein_state::store::Entry;
-use skein_update_policy::checkpoint::replicas::was_restored;
+use skein_update_policy::checkpoint::replicas::{Unprepared, was_restored};
 use skein_update_policy::images::pin_pod;
 use skein_update_policy::rollback::loss::{self, Warning, WayBack};
 use skein_update_policy::rollback::{self, Failure, History, Phase, Policy, Record, UPDATE_BLOCKED, UnixTime};
@@ -309,6 +309,17 @@ impl Proposal {
         }
         if with_data && !manual.uncovered.is_empty() {
             self.effects.push(format!("This is not restored: {}.", manual.uncovered.join(", ")));
+        }
+        for (claim, unprepared) in manual.unprepared.iter().filter(|_| with_data) {
+            self.effects.push(match unprepared {
+                Unprepared::Primary => format!(
+                    "The pods stay stopped while all of claim {claim} is copied, and it cannot fail over until its replica \
+                     has that too."
+                ),
+                Unprepared::Replica => format!(
+                    "The replica of claim {claim} is not ready for this, so it cannot fail over until that has caught up."
+                ),
+            });
         }
         // The controller holds a version that it has taken back, whoever applies it again.
         if !manual.is_request {

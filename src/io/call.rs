@@ -152,6 +152,11 @@ pub enum VolumeOp {
     /// Lists, reads or writes files for a user. `skein_app::files::wire` defines what the stream carries. Needs feature
     /// level 11.
     Browse,
+    /// Receives one round of the checkpoint with this serial number, as a volume file.
+    /// `skein_volume_manager::synchronous` defines what the stream carries. Needs feature level 11.
+    CheckpointFile(i64),
+    /// The same for the file that is to become the local synchronous replica.
+    Seed,
 }
 
 /// The first byte of a connection to the mesh's port that carries the writes of a synchronous volume.

@@ -7,7 +7,7 @@ use std::path::PathBuf;
 use std::sync::Arc;
 use std::time::Duration;
 
-use tokio::io::{AsyncRead, AsyncReadExt as _, AsyncWrite, AsyncWriteExt as _};
+use tokio::io::{AsyncRead, AsyncReadExt as _, AsyncWrite, AsyncWriteExt as _, BufReader};
 use tokio::sync::{OwnedSemaphorePermit, Semaphore};
 use tokio::time::{Instant, sleep_until, timeout};
 
@@ -36,6 +36,8 @@ pub(super) const SYNC_NICENESS: i32 = 19;
 /// Maximum concurrent syncs per destination node. The limit is per node, so that one slow disk does not delay other
 /// replicas.
 const MAX_SYNCS_PER_NODE: usize = 2;
+/// The most that a relay moves at once.
+const CHUNK_BYTES: usize = 64 << 10;
 /// Burst allowance of the bandwidth limiter.
 const BANDWIDTH_BURST: Duration = Duration::from_millis(50);
 /// A sync is aborted if the peer accepts no data for this long, since it holds the volume's lock and blocks its other
@@ -122,8 +124,9 @@ impl VolumeManager {
             VolumeOp::Trash => return self.serve_trash(stream).await,
             VolumeOp::Directory => return self.serve_directory(stream).await,
             VolumeOp::Receive | VolumeOp::Send | VolumeOp::Discard | VolumeOp::Checkpoint(_) | VolumeOp::Link => {}
+            VolumeOp::CheckpointFile(_) | VolumeOp::Seed => {}
         }
-        let (_lock, volume_dir) = (self.locks.lock(volume).await, self.volume_dir(volume)?);
+        let (lock, volume_dir) = (self.locks.lock(volume).await, self.volume_dir(volume)?);
         let checked = {
             let view = self.handle.snapshot();
             let binding = VolumeBinding::of(&view, volume).ok_or("it does not know the volume");
@@ -137,6 +140,10 @@ impl VolumeManager {
         };
         match (checked, volume_op) {
             (checked, VolumeOp::Link) => self.serve_link(checked.map(|(binding, _)| binding), stream).await,
+            (checked, VolumeOp::Seed) => self.serve_seed(checked.map(|(binding, _)| binding), lock, stream).await,
+            (checked, VolumeOp::CheckpointFile(serial)) => {
+                self.serve_checkpoint_file(checked.map(|(binding, _)| binding), serial, lock, stream).await
+            }
             (Err(why), _) => refuse(stream, &format!("node {} refuses: {why}", self.config.node)).await,
             (Ok((binding, _)), VolumeOp::Send) => {
                 let data = volume_dir.files(binding.generation);
@@ -259,9 +266,12 @@ impl VolumeManager {
         let (local_end, thread_end) = UnixStream::pair()?;
         let volume_dir = self.volume_dir(&binding.volume)?;
         // The socket's directory is in memory. No pod writes during a move, so only the index goes there.
-        let spool =
+        let in_memory =
             self.config.socket.parent().filter(|_| index.is_none() && binding.to.is_some() && volume_dir.is_full());
-        let work = self.sync_task(dir, spool.map(PathBuf::from), index, move |job| job.send(&thread_end));
+        // The files of a checkpoint that is a volume file have no directory around them.
+        let in_volume_dir = Some(&*volume_dir.0).filter(|own| !dir.starts_with(own));
+        let spool = in_memory.or(in_volume_dir).map(PathBuf::from);
+        let work = self.sync_task(dir, spool, index, move |job| job.send(&thread_end));
         self.relay(end, local_end, stream, run_detached(work)).await
     }
 
@@ -300,17 +310,29 @@ impl VolumeManager {
         far: Stream,
         work: impl Future<Output = io::Result<T>>,
     ) -> io::Result<T> {
+        self.relay_within(self.config.bandwidth, end, near, far, work).await
+    }
+
+    /// Like [`Self::relay`], with a `bandwidth` of its own. 0 is no limit.
+    pub(super) async fn relay_within<T>(
+        &self,
+        bandwidth: u64,
+        end: impl Future<Output = ()>,
+        near: UnixStream,
+        far: Stream,
+        work: impl Future<Output = io::Result<T>>,
+    ) -> io::Result<T> {
         near.set_nonblocking(true)?;
         let near = tokio::net::UnixStream::from_std(near)?;
         let forward = async move {
-            let ((from_near, mut to_near), (mut from_far, to_far)) = (near.into_split(), tokio::io::split(far));
+            let ((from_near, mut to_near), (from_far, to_far)) = (near.into_split(), tokio::io::split(far));
             let inward = async {
-                tokio::io::copy(&mut from_far, &mut to_near).await.ok();
+                tokio::io::copy_buf(&mut BufReader::with_capacity(CHUNK_BYTES, from_far), &mut to_near).await.ok();
                 drop(to_near);
                 std::future::pending::<()>().await;
             };
             tokio::select! {
-                _ = self.copy_throttled(from_near, to_far) => {}
+                _ = self.copy_throttled(bandwidth, from_near, to_far) => {}
                 () = inward => {}
                 () = end => {}
             }
@@ -325,17 +347,18 @@ impl VolumeManager {
 
     async fn copy_throttled(
         &self,
+        bandwidth: u64,
         mut from: impl AsyncRead + Unpin,
         mut to: impl AsyncWrite + Unpin,
     ) -> io::Result<()> {
-        let mut chunk = vec![0; 64 << 10];
+        let mut chunk = vec![0; CHUNK_BYTES];
         loop {
             let length = from.read(&mut chunk).await.unwrap_or_default();
             if length == 0 {
                 return to.shutdown().await;
             }
             write_with_timeout(&chunk[..length], &mut to, WRITE_TIMEOUT).await?;
-            if let Some(nanos) = (length as u64 * 1_000_000_000).checked_div(self.config.bandwidth) {
+            if let Some(nanos) = (length as u64 * 1_000_000_000).checked_div(bandwidth) {
                 let mut until = self.throttled_until.lock().await;
                 *until = (*until).max(Instant::now()) + Duration::from_nanos(nanos);
                 if *until > Instant::now() + BANDWIDTH_BURST {

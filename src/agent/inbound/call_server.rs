@@ -368,6 +368,8 @@ mod tests {
             volume(VolumeOp::Files),
             volume(VolumeOp::Browse),
             volume(VolumeOp::Checkpoint(1)),
+            volume(VolumeOp::CheckpointFile(1)),
+            volume(VolumeOp::Seed),
         ] {
             assert!(forbidden(&view, "w", &call).is_some(), "{call:?}");
         }

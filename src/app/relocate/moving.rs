@@ -3,11 +3,12 @@
 use k8s_openapi::api::core::v1::{Pod, PodSpec};
 use serde_json::json;
 
+use skein_base::features::Feature;
 use skein_object::{Quantity, fit, keys, kinds};
 use skein_scheduler::{Reason, View};
 use skein_state::storage::disk::{self, StorageNode};
 use skein_state::storage::requests::Move;
-use skein_state::storage::{Claim, VolumeBinding, pairing, replicas, synchronous, users};
+use skein_state::storage::{Claim, VolumeBinding, limits, pairing, replicas, synchronous, users};
 
 use super::{Departure, Outcome, check_rights, lasting, pins, request_holder};
 use crate::parts::{Parts, Service, Volume};
@@ -28,7 +29,11 @@ pub fn cancel_move(scope: &Scope<'_>, app: &App) -> Plan {
         (Ok(namespace), Some(request)) => {
             plan.effects.push(format!("Ends the move to {}. What is already there stays there.", request.to));
             let mut claims = request.claims.iter().filter_map(|uid| Claim::by_uid(scope.snapshot, *uid));
-            if claims.any(|it| synchronous::is_wanted(scope.snapshot, &it)) {
+            let stays = |claim: &Claim| {
+                let is_there = replicas::known(claim).iter().any(|it| it.node == request.to && it.is_synchronous);
+                synchronous::is_wanted(scope.snapshot, claim) && (is_there || !can_seed(scope, claim))
+            };
+            if claims.any(|it| stays(&it)) {
                 plan.warnings.push(format!(
                     "A synchronous replica that has begun to move stays on {}, or is built again if it may not be \
                      there. `agent apps {}` says when it can take over.",
@@ -104,6 +109,11 @@ fn moved(binding: &VolumeBinding, to: &str) -> VolumeBinding {
 fn next_replica(scope: &Scope<'_>, claim: &Claim, binding: &VolumeBinding, to: &str) -> Option<String> {
     replicas::wanted_synchronous(scope.snapshot, claim, &moved(binding, to), scope.now)
         .filter(|node| disk::is_reachable(scope.snapshot, node))
+}
+
+/// Returns whether the next replica of a synchronous volume is filled while the present one stays in sync.
+fn can_seed(scope: &Scope<'_>, claim: &Claim) -> bool {
+    Feature::BlockCopies.is_enabled(scope.trust.level) && !replicas::has(claim, limits::OLDER_HELPER)
 }
 
 fn stays_synchronous(scope: &Scope<'_>, claim: &Claim, binding: &VolumeBinding, to: &str) -> bool {
@@ -233,7 +243,14 @@ impl Planner<'_> {
             .then(|| format!("Each commit to the volume {name} will wait for {}, at another site.", replica.name()))
     }
 
-    /// Names the times in which a synchronous volume has no replica in sync, since it can link only one.
+    /// Returns whether the target is sure to be filled beside the present replica. An older replica there is overwritten
+    /// in place if its disk has no room for two.
+    fn is_seeded(&self, claim: &Claim) -> bool {
+        let has_older = replicas::known(claim).iter().any(|it| it.node == self.request.to && it.is_synchronous);
+        can_seed(self.scope, claim) && !has_older
+    }
+
+    /// Names the times in which a synchronous volume has no replica in sync.
     fn unprotected_times(&self, name: &str, claim: &Claim, binding: &VolumeBinding) -> Vec<String> {
         let (from, to) = (&binding.primary, &self.request.to);
         let risk = |primary: &str, old: &str| {
@@ -243,7 +260,7 @@ impl Planner<'_> {
             )
         };
         let before = match &binding.sync.in_sync {
-            Some(old) if old == to => None,
+            Some(old) if old == to || self.is_seeded(claim) => None,
             Some(old) if self.parts.services.iter().all(|it| it.pods.is_empty()) => Some(format!(
                 "The synchronous replica of {name} first moves from {old} to {to}. Start the app only after the move."
             )),
@@ -258,7 +275,11 @@ impl Planner<'_> {
                 )
             }),
         };
-        let after = next_replica(self.scope, claim, binding, to).filter(|next| next != from).map(|next| {
+        // A worker may not name itself as in sync when it hands over.
+        let is_trusted = StorageNode::of(self.scope.snapshot, from).is_some_and(|it| !fit::is_worker(&it.node));
+        let stays_in_sync = is_trusted && Feature::BlockCopies.is_enabled(self.scope.trust.level);
+        let next = next_replica(self.scope, claim, binding, to).filter(|next| next != from && !stays_in_sync);
+        let after = next.map(|next| {
             format!("After the move, the synchronous replica of {name} is built on {next}. {}", risk(to, from))
         });
         before.into_iter().chain(after).collect()
@@ -269,6 +290,9 @@ impl Planner<'_> {
         let to = &self.request.to;
         for (Volume { name, claim, .. }, binding) in self.volumes.iter().copied() {
             plan.effects.push(format!("Moves the volume {name} from {} to {to}, with every write.", binding.primary));
+            if let Some(old) = binding.sync.in_sync.as_ref().filter(|old| *old != to && self.is_seeded(claim)) {
+                plan.effects.push(format!("Its replica on {old} stays in sync until {to} has all of it."));
+            }
             plan.warnings.extend(self.replica_warning(name, claim, binding));
             plan.warnings.extend(self.unprotected_times(name, claim, binding));
             if synchronous::is_wanted(self.scope.snapshot, claim) {

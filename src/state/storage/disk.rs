@@ -64,11 +64,13 @@ impl StorageNode {
     /// Lists the nodes eligible for data that no pod places, such as replicas: reachable, writable, and neither
     /// cordoned nor tainted.
     pub fn eligible(view: &Snapshot) -> impl Iterator<Item = Self> {
-        let all = view.list(&kinds::NODE, None).filter_map(Self::read);
-        all.filter(|host| {
-            let is_plain = !host.is_cordoned() && host.taints().all(|t| t.effect == "PreferNoSchedule");
-            capacity(&host.node) > 0 && is_plain && host.wal_failure().is_none()
-        })
+        view.list(&kinds::NODE, None).filter_map(Self::read).filter(Self::is_eligible)
+    }
+
+    /// Returns whether the node is [eligible](Self::eligible).
+    pub fn is_eligible(&self) -> bool {
+        let is_plain = !self.is_cordoned() && self.taints().all(|t| t.effect == "PreferNoSchedule");
+        capacity(&self.node) > 0 && is_plain && self.wal_failure().is_none()
     }
 
     /// Returns the node's name.

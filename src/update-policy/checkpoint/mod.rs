@@ -89,7 +89,7 @@ pub fn request(binding: &VolumeBinding, id: &str, step: Step, now: Wall) -> Opti
     let (id, serial, expires) = (id.to_owned(), record.serial, seconds(now + MAX_AGE));
     record.checkpoints.extend(previous);
     let (holders, detail) = (Vec::new(), String::new());
-    record.checkpoints.push(Checkpoint { id, serial, phase, expires, taken: None, holders, detail });
+    record.checkpoints.push(Checkpoint { id, serial, phase, expires, taken: None, holders, is_file: false, detail });
     record.write(binding)
 }
 

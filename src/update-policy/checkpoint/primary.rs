@@ -11,7 +11,7 @@ use skein_state::storage::{Claim, VolumeBinding};
 use skein_state::store::{Change, Entry, Snapshot};
 
 use super::record::{Checkpoint, MAX_DETAIL_BYTES, MAX_NAME_BYTES, Phase, Record, Taken, seconds};
-use super::spare;
+use super::{replicas, spare};
 
 /// Maximum number of holders that are remembered. A forgotten one is added again by its next sync.
 const MAX_HOLDERS: usize = 6;
@@ -27,6 +27,8 @@ pub struct Host<'a> {
     pub is_primary: bool,
     /// Whether the cluster's feature level lets it send checkpoints to other nodes.
     pub can_send: bool,
+    /// Its checkpoints that are volume files, and could take the place of its synchronous replica.
+    pub linkable: &'a [CheckpointKey],
 }
 
 /// The identity of a checkpoint on a disk.
@@ -90,6 +92,8 @@ pub enum Answer {
     Prepared,
     /// The checkpoint is durable.
     Taken,
+    /// The checkpoint is a durable volume file, and the given node of the synchronous replica has it too.
+    TakenAsFile(Option<String>),
     /// The checkpoint is durable on the given node too.
     Copied(String),
     /// The checkpoint of a former primary is durable on this one.
@@ -135,6 +139,11 @@ pub fn next(
         let action = match *stage {
             Stage::Spare(since) => spare::next(view, binding, since, record.serial > key.serial, now),
             stage => clean_up(binding, &record, host.name, *key, stage),
+        };
+        // A rollback may have restored this one, in which case the next link makes it the replica.
+        let awaits_link = || host.linkable.contains(key) && replicas::is_outdated(binding, host.name);
+        if action == Some(CheckpointAction::Delete) && !host.is_primary && awaits_link() {
+            return None;
         };
         Some((*key, action?))
     };
@@ -275,8 +284,14 @@ pub(super) fn answered(binding: &VolumeBinding, key: CheckpointKey, answer: &Ans
             holders.extend([binding.primary.clone(), node.clone()]);
         }
         (Phase::Preparing, Answer::Prepared) => checkpoint.phase = Phase::Prepared,
-        (Phase::Taking, Answer::Taken) => {
+        (_, Answer::TakenAsFile(Some(node))) if node.len() > MAX_NAME_BYTES || *node == binding.primary => return None,
+        (Phase::Taking, Answer::Taken | Answer::TakenAsFile(_)) => {
             (checkpoint.phase, checkpoint.taken) = (Phase::Taken, Some(Taken { generation: key.generation, at: now }));
+            if let Answer::TakenAsFile(holder) = answer {
+                checkpoint.is_file = true;
+                // In the same write, so that no new version starts before a failover would keep the checkpoint.
+                checkpoint.holders.extend(holder.iter().flat_map(|node| [binding.primary.clone(), node.clone()]));
+            }
         }
         (Phase::Preparing | Phase::Taking, Answer::Failed(why)) => {
             (checkpoint.phase, checkpoint.detail) = (Phase::Failed, bounded(why));

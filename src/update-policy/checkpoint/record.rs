@@ -45,6 +45,9 @@ pub(super) struct Checkpoint {
     /// The nodes that have had it on their disks, once there is more than one.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub holders: Vec<String>,
+    /// Whether it is a volume file, which a synchronous volume takes over without a conversion.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub is_file: bool,
     /// The cause of a failure, or the place of the data that a restore replaced.
     #[serde(default, skip_serializing_if = "String::is_empty")]
     pub detail: String,

@@ -5,6 +5,8 @@
 
 use std::time::Duration;
 
+use serde::{Deserialize, Serialize};
+
 use skein_state::storage::VolumeBinding;
 use skein_state::store::Change;
 
@@ -35,6 +37,37 @@ pub fn holds(binding: &VolumeBinding, key: CheckpointKey, node: &str) -> bool {
 pub fn is_only_on_primary(binding: &VolumeBinding, id: &str) -> bool {
     let checkpoint = Record::of(binding).and_then(|record| record.into_checkpoint(id));
     checkpoint.is_some_and(|it| it.is_restorable(binding) && it.holders.iter().all(|node| *node == binding.primary))
+}
+
+/// Returns whether a checkpoint has ever been on another node.
+pub fn was_copied(binding: &VolumeBinding, key: CheckpointKey) -> bool {
+    Record::of(binding).is_some_and(|record| record.numbered(key.serial).is_some_and(|it| !it.holders.is_empty()))
+}
+
+/// Returns whether a request may still need the checkpoint with this serial number, or the binding is too old to tell.
+pub fn is_needed(binding: &VolumeBinding, serial: i64) -> bool {
+    Record::of(binding).is_none_or(|record| {
+        serial > record.serial || record.numbered(serial).is_some_and(|it| it.phase != Phase::Restored)
+    })
+}
+
+/// The work that the rollback of a synchronous volume has beyond two renames.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub enum Unprepared {
+    /// The checkpoint is a directory, which is copied into a volume file while the app is stopped.
+    Primary,
+    /// The replica's node lacks the checkpoint, or is not in sync. It catches up while the app runs.
+    Replica,
+}
+
+/// Returns what is not prepared for restoring the checkpoint of the update `id` to a synchronous volume.
+pub fn unprepared(binding: &VolumeBinding, id: &str) -> Option<Unprepared> {
+    let checkpoint = Record::of(binding)?.into_checkpoint(id).filter(|it| it.is_restorable(binding))?;
+    if !checkpoint.is_file {
+        return Some(Unprepared::Primary);
+    }
+    let has_it = binding.sync.in_sync.as_ref().is_some_and(|node| checkpoint.holders.contains(node));
+    (!has_it).then_some(Unprepared::Replica)
 }
 
 /// Returns the time for which a move, and so its pod, waits until the target has a checkpoint.

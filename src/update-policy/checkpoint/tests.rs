@@ -4,7 +4,7 @@ use serde_json::{Value, json};
 
 use skein_base::ids::{Revision, Uid};
 use skein_object::keys;
-use skein_state::storage::VolumeKind;
+use skein_state::storage::{VolumeKind, synchronous};
 use skein_state::store::{Entry, Snapshot};
 
 use super::primary::{Answer, CheckpointAction, CheckpointKey, Host, Stage};
@@ -58,7 +58,7 @@ fn action_of(
     local: (CheckpointKey, Stage),
     now: Wall,
 ) -> Option<CheckpointAction> {
-    let host = Host { name, is_primary: name == binding.primary, can_send: true };
+    let host = Host { name, is_primary: name == binding.primary, can_send: true, linkable: &[] };
     primary::next(&Snapshot::default(), binding, host, &[local].into(), now).map(|(_, action)| action)
 }
 
@@ -219,6 +219,39 @@ fn replica_is_outdated_from_a_restore_until_its_next_sync() {
     assert!(is_answer(&restored, &synced));
     synced["metadata"]["labels"]["to"] = "n3".into();
     assert!(!is_answer(&restored, &synced));
+}
+
+/// Returns a synchronous volume whose replica on n2 is in sync, after this answer to the request to take a checkpoint.
+fn taken_as(answer: &Answer) -> VolumeBinding {
+    let in_sync = stored(lease(synchronous::record(&new(), Some("n2"), None)));
+    reply(&ask(&in_sync, "a", Step::Take), FIRST, answer)
+}
+
+#[test]
+fn checkpoint_that_is_taken_on_both_nodes_survives_an_immediate_failover() {
+    let both = taken_as(&Answer::TakenAsFile(Some("n2".into())));
+    assert_eq!(outcome(&moved(&both, "n2"), "a", Step::Restore), Outcome::Unrequested);
+    let alone = taken_as(&Answer::TakenAsFile(None));
+    assert!(matches!(outcome(&moved(&alone, "n2"), "a", Step::Restore), Outcome::Lost(_)));
+    let unprepared = [both, alone, taken_as(&Answer::Taken)].map(|it| replicas::unprepared(&it, "a"));
+    assert_eq!(unprepared, [None, Some(replicas::Unprepared::Replica), Some(replicas::Unprepared::Primary)]);
+    let own = Answer::TakenAsFile(Some("n1".into()));
+    assert!(primary::answer(&ask(&new(), "a", Step::Take), FIRST, &own, NOW).is_none());
+}
+
+#[test]
+fn replica_keeps_a_restored_file_for_its_link_and_uses_it_only_once_it_knows_of_the_restore() {
+    let asked = ask(&taken_as(&Answer::TakenAsFile(Some("n2".into()))), "a", Step::Restore);
+    let restored = reply(&asked, FIRST, &Answer::Restored(String::new()));
+    let dropped = stored(lease(discard(&restored, "a")));
+    let caught_up = stored(lease(replicas::synced(&dropped, "n2")));
+    let needed = [&new(), &asked, &restored, &dropped].map(|it| replicas::is_needed(it, FIRST.serial));
+    assert_eq!(needed, [true, true, false, false]);
+
+    let host = Host { name: "n2", is_primary: false, can_send: true, linkable: &[FIRST] };
+    let local = [(FIRST, Stage::Replica)].into();
+    let next = |binding| primary::next(&Snapshot::default(), binding, host, &local, NOW).map(|(_, action)| action);
+    assert_eq!([&restored, &dropped, &caught_up].map(next), [None, None, Some(CheckpointAction::Delete)]);
 }
 
 #[test]

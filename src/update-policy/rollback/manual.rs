@@ -6,8 +6,10 @@ use serde_json::{Value, json};
 use skein_object::keys;
 use skein_object::keys::ROLLBACK;
 use skein_object::typed::Workload;
+use skein_state::storage::{Claim, VolumeBinding, synchronous};
 use skein_state::store::{Entry, Snapshot};
 
+use crate::checkpoint::replicas::Unprepared;
 use crate::checkpoint::{self, Outcome, Step};
 
 use super::{Checkpoints, History, Phase, Record, claims, group, loss, template_of, version};
@@ -29,6 +31,9 @@ pub struct Manual {
     pub since: Option<i64>,
     /// The writable data that has no checkpoint.
     pub uncovered: Vec<String>,
+    /// The synchronous claims for which a restore is more than two renames.
+    #[serde(default)]
+    pub unprepared: Vec<(String, Unprepared)>,
     /// Whether the patch asks the rollback controller, instead of replacing the template itself.
     pub is_request: bool,
 }
@@ -79,6 +84,7 @@ pub fn manual(view: &Snapshot, workload: &Entry, with_data: bool) -> Result<Manu
         claims: claims.map(|claim| claim.name.clone()).collect(),
         since,
         uncovered,
+        unprepared: checkpoints.map(|saved| unprepared(view, saved)).unwrap_or_default(),
         is_request: target.is_some(),
     })
 }
@@ -91,6 +97,14 @@ pub fn annotation_patch(workload: &Value, name: &str, value: &str) -> Value {
             json!({"op": "add", "path": format!("/metadata/annotations/{}", name.replace('/', "~1")), "value": value})
         }
     }
+}
+
+fn unprepared(view: &Snapshot, saved: &Checkpoints) -> Vec<(String, Unprepared)> {
+    let describe = |binding: VolumeBinding| {
+        let claim = Claim::by_uid(view, binding.claim?).filter(|claim| synchronous::is_wanted(view, claim))?;
+        Some((claim.entry.key.name.clone(), checkpoint::replicas::unprepared(&binding, &saved.id)?))
+    };
+    saved.bindings(view).into_iter().filter_map(describe).collect()
 }
 
 fn check_restore(view: &Snapshot, workload: &Entry, template: &Value, saved: &Checkpoints) -> Result<(), String> {

@@ -1,29 +1,37 @@
 //! Sends checkpoints to the volume's replicas, and receives them there.
 //!
 //! A checkpoint is synced into a directory of its own, so the replica never goes back in time. That directory starts as a
-//! local copy of the replica, so only the differences cross the network.
+//! local copy of the replica, so only the differences cross the network. One that is a volume file goes to a synchronous
+//! replica as that, and to any other as its files.
 
 use std::collections::BTreeMap;
 use std::io::{self, Error, ErrorKind};
 use std::os::unix::net::UnixStream;
+use std::path::PathBuf;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
+use futures_util::FutureExt as _;
+use futures_util::future::FusedFuture as _;
 use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
 use tokio::time::{Instant, sleep_until, timeout};
 
 use skein_base::features::Feature;
 use skein_io::{Stream, VolumeOp};
 use skein_object::NoteType::Warning;
+use skein_state::storage::replicas::known;
 use skein_state::storage::{Claim, VolumeBinding, disk};
 use skein_state::store::Rejected;
 use skein_update_policy::checkpoint::primary::{self, Answer, CheckpointKey, Stage};
 use skein_update_policy::checkpoint::{is_urgent, replicas};
+use skein_volume_blockdev::VolumeFile;
 
 use crate::manager::VolumeManager;
 use crate::replication::Replica;
 use crate::run_detached;
+use crate::synchronous::Reader;
+use crate::synchronous::blocks::{Outcome, Round, Transfer};
 use crate::transfer::{SYNC_NICENESS, answer, is_unchanged, set_niceness};
 
 use super::CheckpointDir;
@@ -185,6 +193,11 @@ impl VolumeManager {
                 () = sleep_until(deadline.unwrap_or_else(Instant::now)), if deadline.is_some() => {}
             }
         };
+        let dir = CheckpointDir(self.volume_dir(&binding.volume)?);
+        let source = dir.data(key, Stage::Taken);
+        if source.is_file() && self.has_synchronous_replica(binding, node) {
+            return self.send_checkpoint_file(binding, (node, key), source, may_send, end()).await;
+        }
         // The receiver renames the copy after the sync has ended, so only its next reply says that it has it.
         for is_first in [true, false] {
             let ask = async {
@@ -197,21 +210,60 @@ impl VolumeManager {
             };
             match reply {
                 HAS_IT => return Ok(()),
-                SEND_IT if !may_send => {
-                    return Err(Error::new(
-                        ErrorKind::StorageFull,
-                        "it has deleted its copy, probably for lack of room",
-                    ));
+                SEND_IT if !may_send => return Err(deleted_for_room()),
+                SEND_IT if is_first && source.is_file() => {
+                    let files = Reader::open(&self.config, &source).await?;
+                    let sent = self.send(binding, files.path(), None, stream, end()).await;
+                    // Its helper has the file's lock, which a rollback needs next.
+                    let source = source.clone();
+                    run_detached(move || files.close(&source)).await.and(sent)?;
                 }
                 SEND_IT if is_first => {
-                    let source = CheckpointDir(self.volume_dir(&binding.volume)?).data(key, Stage::Taken);
-                    self.send(binding, source, None, stream, end()).await?;
+                    self.send(binding, source.clone(), None, stream, end()).await?;
                 }
                 NO_ROOM => return Err(Error::new(ErrorKind::StorageFull, "its disk has no room for it")),
                 _ => break,
             }
         }
         Err(Error::other(format!("node {node} has not accepted the checkpoint")))
+    }
+
+    fn has_synchronous_replica(&self, binding: &VolumeBinding, node: &str) -> bool {
+        let claim = binding.claim.and_then(|uid| Claim::by_uid(&self.handle.snapshot(), uid));
+        let is_reported = |claim: Claim| known(&claim).iter().any(|it| it.node == node && it.is_synchronous);
+        binding.sync.in_sync.as_deref() == Some(node) || claim.is_some_and(is_reported)
+    }
+
+    /// Like [`Self::send_checkpoint`], for the volume file at `source`.
+    async fn send_checkpoint_file(
+        &self,
+        binding: &VolumeBinding,
+        (node, key): (&str, CheckpointKey),
+        source: PathBuf,
+        may_send: bool,
+        end: impl Future<Output = ()>,
+    ) -> io::Result<()> {
+        let file = source.clone();
+        let header = run_detached(move || VolumeFile::header(&file)).await?;
+        let id = rand::random::<u64>().max(1);
+        let round = Round::Changed(Vec::new());
+        let question = Transfer { source, id, round, checkpoint: Some(header.pair), header: None };
+        let mut end = std::pin::pin!(end.fuse());
+        let mut send = async |transfer| {
+            if end.is_terminated() {
+                return Err(ErrorKind::Interrupted.into());
+            }
+            self.send_round(binding, (node, VolumeOp::CheckpointFile(key.serial)), transfer, &mut end).await
+        };
+        match send(question.clone()).await? {
+            Outcome::Lacks if may_send => {}
+            Outcome::Lacks => return Err(deleted_for_room()),
+            outcome => return outcome.require(Outcome::HasIt),
+        }
+        send(Transfer { round: Round::First, header: Some(header), ..question.clone() })
+            .await?
+            .require(Outcome::Sent)?;
+        send(question).await?.require(Outcome::HasIt)
     }
 
     /// Serves [`VolumeOp::Checkpoint`] from the volume's primary. The caller holds the volume's lock.
@@ -253,6 +305,10 @@ impl VolumeManager {
     }
 }
 
+fn deleted_for_room() -> Error {
+    Error::new(ErrorKind::StorageFull, "it has deleted its copy, probably for lack of room")
+}
+
 /// Returns the first byte of the reply, having prepared a draft if it is [`SEND_IT`].
 pub(super) fn prepare(dir: &CheckpointDir, key: CheckpointKey, cancelled: &AtomicBool) -> io::Result<u8> {
     let (local, replica) = (dir.list()?, dir.0.replica());
@@ -264,9 +320,10 @@ pub(super) fn prepare(dir: &CheckpointDir, key: CheckpointKey, cancelled: &Atomi
         return dir.flush().map(|()| HAS_IT);
     }
     // A sync reads all of a draft, so whatever an interruption has left is a valid start.
-    if local.get(&key) == Some(&Stage::Draft) {
+    if local.get(&key) == Some(&Stage::Draft) && !dir.data(key, Stage::Draft).is_file() {
         return Ok(SEND_IT);
     }
+    dir.delete(key, Stage::Draft)?;
     // A synchronous replica has no files to start from.
     if replica.file().is_some() {
         return Replica(dir.path(key, Stage::Draft)).prepare().map(|_| SEND_IT);

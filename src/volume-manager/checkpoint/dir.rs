@@ -1,7 +1,7 @@
 //! The on-disk layout of a volume's checkpoints. A rename moves one from each [`Stage`] to the next.
 //!
 //! ```text
-//! VOLUME/checkpoint-GENERATION-SERIAL.STAGE/data/   the copy
+//! VOLUME/checkpoint-GENERATION-SERIAL.STAGE/data    the copy: a directory, or the file of a synchronous volume
 //! VOLUME/checkpoint-*.restored/spare/               an untouched copy of what was restored
 //! VOLUME/checkpoint-spare/                          a spare while it is being made
 //! VOLUME/checkpoint-busy                            present while no pod may mount the volume

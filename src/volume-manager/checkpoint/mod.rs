@@ -2,6 +2,8 @@
 
 mod copies;
 mod dir;
+mod file;
+mod file_replica;
 mod spare;
 
 #[cfg(test)]
@@ -14,15 +16,18 @@ use std::time::Duration;
 
 use tokio::time::Instant;
 
+use skein_base::features::Feature;
 use skein_object::NoteType::{self, Normal, Warning};
 use skein_state::storage::{Claim, VolumeBinding};
-use skein_update_policy::checkpoint::is_urgent;
 use skein_update_policy::checkpoint::primary::{self, Answer, CheckpointAction, CheckpointKey, Host, Stage};
+use skein_update_policy::checkpoint::{is_urgent, replicas};
 
 use super::manager::VolumeManager;
 use super::replication::Mirror;
 use super::run_detached;
 use super::volume_dir::VolumeDir;
+
+use file::FileDraft;
 
 pub use copies::CheckpointSender;
 pub use dir::{CheckpointDir, SPARE};
@@ -35,6 +40,24 @@ const STOP_TIMEOUT: Duration = Duration::from_secs(30);
 const WARNING_INTERVAL: Duration = Duration::from_secs(30);
 /// Time for which a failing adoption holds up a move.
 const ADOPTION_TIMEOUT: Duration = Duration::from_secs(60);
+
+/// Time in which a replica's node hears of a request that its primary has begun to serve.
+const REQUEST_LAG: Duration = Duration::from_secs(2);
+
+/// A checkpoint that is being made.
+enum Draft {
+    Directory(Mirror),
+    File(Box<FileDraft>),
+}
+
+/// The part of the copy to make.
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum Pass {
+    /// Most of it, while the volume is in use.
+    Live,
+    /// The rest, while it is not.
+    Final,
+}
 
 /// The result of [`Checkpointer::step`].
 pub enum Progress {
@@ -54,7 +77,9 @@ pub struct Checkpointer {
     volume: String,
     dir: CheckpointDir,
     /// The prepared copy. A draft without it, as after a restart, is started over.
-    draft: Option<(CheckpointKey, Mirror)>,
+    draft: Option<(CheckpointKey, Draft)>,
+    /// The node that has got the checkpoint that was just taken, until that is answered.
+    holder: Option<(CheckpointKey, String)>,
     /// Whether the disk is known to hold no checkpoint.
     is_clean: bool,
     /// The start of the wait for pods to stop.
@@ -72,6 +97,7 @@ impl Checkpointer {
             volume,
             dir,
             draft: None,
+            holder: None,
             is_clean: false,
             waiting_since: None,
             warned_at: None,
@@ -115,11 +141,12 @@ impl Checkpointer {
             if is_over {
                 spare::delete_unfinished(dir).ok();
             }
-            Ok(local)
+            Ok((dir.linkable(&local), local))
         };
-        let local = self.with_dir(list).await?;
+        let (linkable, local) = self.with_dir(list).await?;
         self.draft.take_if(|(key, _)| local.get(key) != Some(&Stage::Draft));
-        let host = Host { name: &self.manager.config.node, is_primary, can_send: self.manager.can_send_checkpoints() };
+        let can_send = self.manager.can_send_checkpoints();
+        let host = Host { name: &self.manager.config.node, is_primary, can_send, linkable: &linkable };
         let next = primary::next(&self.manager.handle.snapshot(), binding, host, &local, (self.manager.clock)());
         self.is_clean = is_over && local.is_empty() && next.is_none();
         let waiting_since = self.waiting_since.take().unwrap_or_else(Instant::now);
@@ -132,7 +159,7 @@ impl Checkpointer {
                 }
                 return self.report_user(binding, key, action == CheckpointAction::Take).await;
             }
-            CheckpointAction::Prepare => match self.copy(binding, key, Mirror::catch_up).await {
+            CheckpointAction::Prepare => match self.copy(binding, key, Pass::Live).await {
                 Ok(()) => self.answer(key, &Answer::Prepared).await?,
                 Err(error) => self.fail(key, &error).await?,
             },
@@ -141,14 +168,19 @@ impl Checkpointer {
                     self.fail(key, &error).await?;
                 }
             }
-            CheckpointAction::Restore => self.restore(binding, key).await?,
+            CheckpointAction::Restore => {
+                self.restore(binding, key).await?;
+                // The worker would mount a file first, and its replica's node links only once it has this answer.
+                return self.report_restored(binding, key).await;
+            }
             CheckpointAction::FinishRestore => {
                 self.manager.give_up_file(binding).await?;
                 self.with_dir(move |dir| dir.finish_restore(key)).await?;
             }
-            CheckpointAction::ReportRestored => {
-                let kept = format!("{} on node {}", self.dir.kept(key).display(), binding.primary);
-                return self.answer(key, &Answer::Restored(kept)).await.map(|()| Progress::Restored);
+            CheckpointAction::ReportRestored => return self.report_restored(binding, key).await,
+            CheckpointAction::Report(Answer::Taken) if linkable.contains(&key) => {
+                let holder = self.holder.clone().filter(|(of, _)| *of == key).map(|(_, node)| node);
+                self.answer(key, &Answer::TakenAsFile(holder)).await?;
             }
             CheckpointAction::Report(answer) => self.answer(key, &answer).await?,
             CheckpointAction::Adopt => {
@@ -199,11 +231,14 @@ impl Checkpointer {
 
     async fn take(&mut self, binding: &VolumeBinding, key: CheckpointKey) -> io::Result<()> {
         let started = Instant::now();
-        self.copy(binding, key, Mirror::finish).await?;
+        self.copy(binding, key, Pass::Final).await?;
         if self.has_container(binding).await? {
             return Err(Error::other("a container started during the copy"));
         }
         self.with_dir(move |dir| dir.advance(key, Stage::Draft, Stage::Taken)).await?;
+        if let Some((_, Draft::File(draft))) = self.draft.take() {
+            self.holder = draft.confirm().await.map(|node| (key, node));
+        }
         let (millis, path) = (started.elapsed().as_millis(), self.dir.path(key, Stage::Taken));
         let message = format!("Took a checkpoint in {millis} ms: {} on node {}", path.display(), binding.primary);
         self.emit_event(Normal, "CheckpointTaken", message);
@@ -218,7 +253,15 @@ impl Checkpointer {
         }
         self.manager.give_up_file(binding).await?;
         let quota_bytes = self.quota_bytes().unwrap_or_default();
-        self.with_dir(move |dir| dir.restore(key, quota_bytes)).await?;
+        let was_copied = replicas::was_copied(binding, key);
+        let restore = move |dir: &CheckpointDir| {
+            if !was_copied {
+                // This only spares the replica some work, which must not hold up a rollback.
+                dir.unpair(key).ok();
+            }
+            dir.restore(key, quota_bytes)
+        };
+        self.with_dir(restore).await?;
         if let Err(why) = spared {
             let message = format!("The restored checkpoint is the volume, and no untouched copy of it is kept: {why}");
             self.emit_event(Normal, "CheckpointUsedUp", message);
@@ -226,28 +269,82 @@ impl Checkpointer {
         Ok(())
     }
 
+    async fn report_restored(&self, binding: &VolumeBinding, key: CheckpointKey) -> io::Result<Progress> {
+        let kept = format!("{} on node {}", self.dir.kept(key).display(), binding.primary);
+        self.answer(key, &Answer::Restored(kept)).await?;
+        if self.binding().is_some_and(|now| !is_urgent(&now)) {
+            // The next step would do this only after the mount, for which a pod waits longer than for this marker.
+            self.with_dir(|dir| dir.set_busy(false)).await?;
+        }
+        Ok(Progress::Restored)
+    }
+
     /// Updates the draft. Fails with [`ErrorKind::Interrupted`] once the copy is no longer wanted.
-    async fn copy(
-        &mut self,
-        binding: &VolumeBinding,
-        key: CheckpointKey,
-        update: fn(&Mirror, &AtomicBool) -> io::Result<()>,
-    ) -> io::Result<()> {
-        let (draft, cancelled) = (self.draft.take().filter(|(of, _)| *of == key), Arc::new(AtomicBool::new(false)));
-        let flag = Arc::clone(&cancelled);
-        let work = self.with_dir(move |dir| {
-            let mirror = draft.map_or_else(|| dir.begin(key, &flag), |(_, mirror)| Ok(mirror))?;
-            update(&mirror, &flag).map(|()| mirror)
-        });
+    async fn copy(&mut self, binding: &VolumeBinding, key: CheckpointKey, pass: Pass) -> io::Result<()> {
+        let draft = self.draft.take().filter(|(of, _)| *of == key).map(|(_, draft)| draft);
+        let cancelled = Arc::new(AtomicBool::new(false));
         // The thread works under the volume's lock, so it is awaited even after it is cancelled.
         let cancel = async {
             self.manager.wait_while(binding, |now| now.claim == binding.claim && primary::is_wanted(now, key)).await;
             cancelled.store(true, Ordering::Relaxed);
             std::future::pending().await
         };
-        let mirror = tokio::select! { done = work => done, never = cancel => never }?;
-        self.draft = Some((key, mirror));
+        let work = self.update(binding, key, draft, pass, &cancelled);
+        let draft = tokio::select! { done = work => done, never = cancel => never }?;
+        self.draft = Some((key, draft));
         Ok(())
+    }
+
+    async fn update(
+        &self,
+        binding: &VolumeBinding,
+        key: CheckpointKey,
+        draft: Option<Draft>,
+        pass: Pass,
+        cancelled: &Arc<AtomicBool>,
+    ) -> io::Result<Draft> {
+        let (mirror, file) = match draft {
+            Some(Draft::Directory(mirror)) => (Some(mirror), None),
+            Some(Draft::File(file)) => (None, Some(file)),
+            None => (None, self.begin_file(binding, key).await),
+        };
+        if let Some(mut file) = file {
+            match pass {
+                Pass::Live => file.catch_up(cancelled).await?,
+                Pass::Final => file.finish(cancelled).await?,
+            }
+            return Ok(Draft::File(file));
+        }
+        let cancelled = Arc::clone(cancelled);
+        self.with_dir(move |dir| {
+            let mirror = mirror.map_or_else(|| dir.begin(key, &cancelled), Ok)?;
+            if pass == Pass::Live {
+                mirror.catch_up(&cancelled)?
+            } else {
+                mirror.finish(&cancelled)?
+            }
+            Ok(Draft::Directory(mirror))
+        })
+        .await
+    }
+
+    /// Starts the checkpoint of a synchronous volume as a file. If it cannot, says that it becomes a directory.
+    async fn begin_file(&self, binding: &VolumeBinding, key: CheckpointKey) -> Option<Box<FileDraft>> {
+        if !self.dir.0.data(binding.generation).is_file() {
+            return None;
+        }
+        let begun = match Feature::BlockCopies.is_enabled(self.manager.handle.trust_state().level) {
+            true => FileDraft::begin(&self.manager, binding, &self.dir, key).await,
+            false => Err(Error::other("that needs a newer Skein on every node")),
+        };
+        let report = |error: &Error| {
+            let message = format!(
+                "Failed to copy the volume's file: {error}. Its files are copied instead, so a rollback would keep the app \
+                 stopped while it copies them back"
+            );
+            self.emit_event(Normal, "CheckpointAsDirectory", message);
+        };
+        begun.inspect_err(report).ok().map(Box::new)
     }
 
     async fn fail(&self, key: CheckpointKey, error: &Error) -> io::Result<()> {
@@ -266,7 +363,7 @@ impl Checkpointer {
     }
 
     async fn answer(&self, key: CheckpointKey, answer: &Answer) -> io::Result<()> {
-        if matches!(answer, Answer::Taken | Answer::Adopted | Answer::Restored(_)) {
+        if matches!(answer, Answer::Taken | Answer::TakenAsFile(_) | Answer::Adopted | Answer::Restored(_)) {
             self.with_dir(CheckpointDir::flush).await?;
         }
         let (volume, now) = (&self.volume, (self.manager.clock)());
@@ -283,7 +380,8 @@ impl Checkpointer {
                 let message = format!("The checkpoint {} is gone", self.dir.path(key, Stage::Taken).display());
                 self.emit_event(Warning, "CheckpointLost", message);
             }
-            Answer::Prepared | Answer::Taken | Answer::Copied(_) | Answer::Adopted | Answer::Expired => {}
+            Answer::Prepared | Answer::Taken | Answer::TakenAsFile(_) => {}
+            Answer::Copied(_) | Answer::Adopted | Answer::Expired => {}
         }
         Ok(())
     }

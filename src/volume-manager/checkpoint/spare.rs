@@ -1,9 +1,9 @@
 //! Copies a checkpoint before its restore, as far as that does not delay the rollback.
 
-use std::fs;
+use std::fs::{self, File};
 use std::io::{self, Error};
 use std::os::unix::fs::DirBuilderExt as _;
-use std::path::PathBuf;
+use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
@@ -11,8 +11,10 @@ use std::time::Duration;
 use skein_io::safe_fs;
 use skein_update_policy::checkpoint::primary::{CheckpointKey, Stage};
 
-use crate::replication::Mirror;
+use crate::replication::{Mirror, can_reflink, check_room};
 use crate::run_detached;
+use crate::synchronous::blocks::stored_bytes;
+use crate::synchronous::copy_sparse;
 
 use super::dir::{CheckpointDir, SPARE};
 
@@ -59,12 +61,14 @@ pub async fn make(dir: &CheckpointDir, key: CheckpointKey) -> io::Result<()> {
     let copy = run_detached(move || {
         let (data, scratch) = (path.join("data"), Scratch(path));
         scratch.clear()?;
+        if source.is_file() {
+            fs::DirBuilder::new().mode(0o700).create(&scratch.0)?;
+            return copy_file(&source, &data, &scratch.0).map(|()| scratch);
+        }
         fs::DirBuilder::new().recursive(true).mode(0o700).create(&data)?;
         // A precaution is no reason to purge the trash.
         let mirror = Mirror::new(source, data, Box::new(|_| false), &flag)?;
-        if mirror.bytes() > MAX_BYTES {
-            return Err(Error::other(format!("copying {} MiB would delay the rollback", mirror.bytes() >> 20)));
-        }
+        check_size(mirror.bytes())?;
         mirror.finish(&flag).map(|()| scratch)
     });
     let Ok(copied) = tokio::time::timeout(TIMEOUT, copy).await else {
@@ -73,4 +77,19 @@ pub async fn make(dir: &CheckpointDir, key: CheckpointKey) -> io::Result<()> {
     };
     let scratch = copied?;
     run_detached(move || safe_fs::rename(&scratch.0.join("data"), &spare)).await
+}
+
+/// Copies the checkpoint of a synchronous volume into `dir`.
+fn copy_file(source: &Path, copy: &Path, dir: &Path) -> io::Result<()> {
+    let bytes = if can_reflink(dir)? { 0 } else { stored_bytes(&File::open(source)?)? };
+    check_size(bytes)?;
+    check_room(dir, bytes)?;
+    copy_sparse(source, copy)
+}
+
+fn check_size(bytes: u64) -> io::Result<()> {
+    if bytes > MAX_BYTES {
+        return Err(Error::other(format!("copying {} MiB would delay the rollback", bytes >> 20)));
+    }
+    Ok(())
 }

@@ -3,9 +3,14 @@
 use std::fs;
 use std::path::Path;
 
+use skein_state::storage::VolumeKind;
+use skein_volume_blockdev::VolumeFile;
+use skein_volume_mirror::Header;
+
 use super::*;
 use crate::precopy::Thaw;
 use crate::replication::{Index, SyncJob};
+use crate::synchronous::blocks::{Begin, Reply};
 
 const KEY: CheckpointKey = CheckpointKey { generation: 0, serial: 7 };
 
@@ -133,6 +138,44 @@ async fn spare_goes_with_the_replica_of_a_former_primary_unless_set_aside() {
         let left = fs::read_dir(&dir.0.0).into_iter().flatten().map(|it| note(&it.unwrap().path()));
         assert_eq!(left.collect::<Vec<_>>(), ["old"][..usize::from(is_kept)]);
     }
+}
+
+/// Returns a node with a synchronous replica of the pair 1, and a draft of this pair whose header is complete.
+fn with_draft_file(top: &Path, pair: u64) -> CheckpointDir {
+    let dir = CheckpointDir(VolumeDir::of(top, "pvc-checkpoint").unwrap());
+    fs::create_dir_all(dir.0.replica().0).and_then(|()| fs::create_dir(dir.path(KEY, Stage::Draft))).unwrap();
+    VolumeFile::create(&dir.0.replica().data(), &Header { pair: 1, ..Header::default() }).unwrap();
+    VolumeFile::create(&dir.data(KEY, Stage::Draft), &Header { pair, is_checkpoint: true, ..Header::default() })
+        .unwrap();
+    dir
+}
+
+#[test]
+fn complete_draft_counts_only_if_the_primary_has_taken_the_same() {
+    let top = tempfile::tempdir().unwrap();
+    let dir = with_draft_file(top.path(), 5);
+    let ask = |checkpoint| {
+        let begin = Begin { id: 9, is_first: false, length: 0, stored_bytes: 0, checkpoint };
+        dir.accept(KEY, &begin).map(Result::err)
+    };
+    assert_eq!([ask(None).unwrap(), ask(Some(6)).unwrap()], [Some(Reply::Lacks), Some(Reply::Lacks)]);
+    assert_eq!([ask(Some(5)).unwrap(), ask(Some(5)).unwrap()], [Some(Reply::HasIt), Some(Reply::HasIt)]);
+    assert_eq!(dir.list().unwrap(), [(KEY, Stage::Replica)].into());
+    ask(Some(6)).unwrap_err();
+}
+
+#[test]
+fn link_leaves_the_replica_alone_unless_it_offers_a_checkpoint_that_is_known_to_be_restored() {
+    let top = tempfile::tempdir().unwrap();
+    let dir = with_draft_file(top.path(), 5);
+    // It has never heard of this checkpoint.
+    let binding = VolumeBinding::new("pvc-checkpoint", VolumeKind::Local, None, "n1");
+    dir.become_replica(&binding, 5).unwrap();
+    dir.advance(KEY, Stage::Draft, Stage::Replica).unwrap();
+    dir.become_replica(&binding, 6).unwrap();
+    dir.become_replica(&binding, 5).unwrap_err();
+    assert_eq!(VolumeFile::header(&dir.0.replica().data()).unwrap().pair, 1);
+    assert_eq!(dir.pair(KEY, Stage::Replica), Some(5));
 }
 
 #[test]

@@ -2,6 +2,7 @@
 
 use std::io::{self, Error, Read as _};
 use std::os::unix::net::UnixStream;
+use std::path::Path;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
@@ -19,11 +20,13 @@ use skein_object::kinds;
 use skein_object::typed::Pod;
 use skein_runtime::{Users, Writers};
 use skein_state::store::{Entry, Snapshot};
+use skein_volume_blockdev::VolumeFile;
 
 use super::place::{Opened, is_content};
 use super::{Request, disks, read_line, write_line};
 use crate::import::Chunks;
 use crate::manager::{POLL_INTERVAL, VolumeManager};
+use crate::synchronous::Reader;
 use crate::volume_dir::VolumeDir;
 use crate::{Config, capture, run_detached, transfer};
 
@@ -32,6 +35,8 @@ const IDLE_TIMEOUT: Duration = Duration::from_secs(1_200);
 /// The longest that a swap waits for the directory's pods to stop.
 const STOP_TIMEOUT: Duration = Duration::from_secs(120);
 const STOP_POLL_INTERVAL: Duration = Duration::from_millis(100);
+/// Time in which a synchronous replica notices that its primary is gone.
+const UNLINK_TIMEOUT: Duration = Duration::from_secs(25);
 /// The most that is read after the last answer. Closing a stream with unread data could discard that answer.
 const MAX_DRAINED_BYTES: u64 = 64 << 20;
 /// Maximum number of pods that a probe names.
@@ -157,17 +162,30 @@ impl Server {
 
     fn read_replica(&self, volume: &str) -> io::Result<()> {
         let replica = VolumeDir::of(&self.config.dir, volume)?.replica();
-        if replica.data().is_file() {
-            return Err(Error::other("a synchronous replica is read only once it has been promoted"));
-        }
         if !replica.is_whole() {
             return Err(Error::other(format!("node {} has no complete replica", self.config.node)));
         }
+        let file = Some(replica.data()).filter(|data| data.is_file());
+        let reader = file.map(|file| self.open_unlinked(&file)).transpose()?;
+        let root = reader.as_ref().map_or_else(|| replica.data(), Reader::path);
         self.answer(&())?;
         // A sync cannot be frozen, and its primary is the better source.
         let freeze = || Err(Error::other("the replica has changed during the backup"));
-        capture::server::serve(&self.stream, &replica.data(), &|_| true, &self.config.dir, &freeze).ok();
+        capture::server::serve(&self.stream, &root, &|_| true, &self.config.dir, &freeze).ok();
         Ok(())
+    }
+
+    /// Opens a synchronous replica once its link has ended. A backup must not end that: the primary's helper outlives
+    /// its agent, and the app may be writing.
+    fn open_unlinked(&self, file: &Path) -> io::Result<Reader> {
+        let started = Instant::now();
+        while VolumeFile::helper(file).is_some() {
+            if started.elapsed() > UNLINK_TIMEOUT {
+                return Err(Error::other("the volume is still writing to it, or another backup reads it"));
+            }
+            std::thread::sleep(STOP_POLL_INTERVAL);
+        }
+        self.executor.block_on(Reader::open(&self.config, file))
     }
 
     /// A pod that runs would go on writing to the former contents, or into the middle of the new ones.

@@ -7,6 +7,7 @@
 //! committed/   the journal after its commit, until it is applied
 //! slot         instead of those two, the journal of a small sync
 //! next         a synchronous replica's volume file, until it is whole and takes the place of `data`
+//! seed         a volume file that is filled beside the link, until a link puts it in one of those two places
 //! stage/       temporary: used to test whether this disk supports an operation
 //! ```
 //!
@@ -55,6 +56,17 @@ pub fn reserve_bytes(disk_bytes: u64) -> u64 {
 pub fn free_and_reserve(dir: &Path) -> io::Result<(u64, u64)> {
     let disk = rustix::fs::statvfs(dir)?;
     Ok((disk.f_bavail * disk.f_frsize, reserve_bytes(disk.f_blocks * disk.f_frsize)))
+}
+
+/// Fails with [`ErrorKind::StorageFull`] unless the disk of `dir` can take so many bytes beyond its reserve.
+pub fn check_room(dir: &Path, needed: u64) -> io::Result<()> {
+    let (free, reserve) = free_and_reserve(dir)?;
+    if free >= needed.saturating_add(reserve) {
+        return Ok(());
+    }
+    let [needed, free, reserve] = [needed, free, reserve].map(|bytes| bytes.div_ceil(1 << 20));
+    let why = format!("no room: it needs {needed} MiB, and {free} are left, of which {reserve} are kept free");
+    Err(io::Error::new(ErrorKind::StorageFull, why))
 }
 
 /// The state file of a complete replica.
@@ -125,6 +137,24 @@ impl Replica {
         self.file().map_or_else(|| VolumeFile::create(&next, &header).map(|()| next), Ok)
     }
 
+    /// Returns the path that the volume file has, or would get.
+    pub fn file_place(&self) -> PathBuf {
+        self.file().unwrap_or_else(|| self.0.join(NEXT))
+    }
+
+    /// Returns the path of the seed.
+    pub fn seed(&self) -> PathBuf {
+        self.0.join("seed")
+    }
+
+    /// Makes the seed the volume file if it is of `pair`, and deletes any other. No helper may have that file.
+    pub fn use_seed(&self, pair: u64) -> io::Result<()> {
+        if pair != 0 && VolumeFile::header(&self.seed()).is_ok_and(|header| header.pair == pair) {
+            return safe_fs::rename(&self.seed(), &self.file_place());
+        }
+        ignore_not_found(fs::remove_file(self.seed())).map(drop)
+    }
+
     /// Puts a new volume file in the place of the files, once it is whole.
     pub fn settle(&self) -> io::Result<()> {
         let Some(next) = self.whole_file().filter(|file| *file != self.data()) else { return Ok(()) };
@@ -136,6 +166,7 @@ impl Replica {
     /// Deletes the volume file, so that syncs can fill the replica.
     pub fn remove_file(&self) -> io::Result<()> {
         self.stop_helper()?;
+        ignore_not_found(fs::remove_file(self.seed()))?;
         self.file().map_or(Ok(()), fs::remove_file)
     }
 

@@ -29,6 +29,7 @@ use skein_object::NoteType::{Normal, Warning};
 use skein_object::typed::{Object, Pod};
 use skein_state::storage::conversion::{self, Obstacle, Stage};
 use skein_state::storage::{Claim, VolumeBinding, limits, synchronous};
+use skein_state::store::Snapshot;
 use skein_volume_blockdev::{VolumeFile, ext4};
 use skein_volume_mirror::Header;
 
@@ -77,10 +78,25 @@ impl From<Obstacle> for Setback {
 
 /// The limit on the size of a new volume file.
 #[derive(Clone, Copy)]
-struct Limit {
-    bytes: i64,
-    /// Whether the data has been under it before, although the directory is not.
-    has_held: bool,
+enum Limit {
+    None,
+    /// The claim's size, which the data may never have been under.
+    Claimed(i64),
+    /// The data has been under it before, although the directory is not.
+    Held(i64),
+    /// The volume that the data comes from had none, so a claim that gets it later enforces none either.
+    Lifted,
+}
+
+impl Limit {
+    fn of(view: &Snapshot, claim: &Claim) -> Self {
+        match limits::Staged::of(claim) {
+            Some(limits::Staged(limit)) => limit.map_or(Self::Lifted, Self::Held),
+            None if !claim.is_size_enforced(view) => Self::None,
+            None if limits::is_used_to_its_size(&claim.object) => Self::Held(claim.size()),
+            None => Self::Claimed(claim.size()),
+        }
+    }
 }
 
 fn form(is_file: bool) -> &'static str {
@@ -231,8 +247,7 @@ impl Served {
         began: i64,
     ) -> io::Result<(Mirror, PathBuf)> {
         let (dir, from) = (self.dir.clone(), self.dir.files(binding.generation));
-        let limit = Limit { bytes: claim.size(), has_held: limits::is_used_to_its_size(&claim.object) };
-        let limit = claim.is_size_enforced(&self.manager.handle.snapshot()).then_some(limit);
+        let limit = Limit::of(&self.manager.handle.snapshot(), claim);
         self.cancellable(binding, move |cancelled| {
             let target = if to_file { create_file(&dir, &from, limit, began)? } else { create_directory(&dir)? };
             let volumes = dir.0.with_file_name("");
@@ -339,7 +354,7 @@ fn prepare(dir: &VolumeDir, to_file: bool, is_idle: bool) -> io::Result<()> {
 }
 
 /// Creates and mounts an empty volume file that `source` fits into. Returns the directory for its files.
-fn create_file(dir: &VolumeDir, source: &std::path::Path, limit: Option<Limit>, now: i64) -> io::Result<PathBuf> {
+fn create_file(dir: &VolumeDir, source: &std::path::Path, limit: Limit, now: i64) -> io::Result<PathBuf> {
     use std::os::unix::fs::MetadataExt as _;
     let sizes = scanner::inodes(walkdir::WalkDir::new(source)).map(|found| found.blocks() * 512);
     let (entries, bytes) = sizes.fold((0, 0), |(entries, bytes), size| (entries + 1, bytes + size));
@@ -350,9 +365,15 @@ fn create_file(dir: &VolumeDir, source: &std::path::Path, limit: Option<Limit>, 
         ));
     }
     // An app that has never met its claim's size must not meet it here.
-    let has_held = |limit: Limit| limit.has_held || quota::set_limit(source, limit.bytes.unsigned_abs()).is_ok();
-    let is_unlimited = entries > 1 && !limit.is_some_and(has_held);
-    let limit = limit.filter(|_| !is_unlimited).map(|limit| limit.bytes);
+    let is_empty = entries <= 1;
+    let (limit, is_unlimited) = match limit {
+        Limit::Held(bytes) => (Some(bytes), false),
+        Limit::Claimed(bytes) if is_empty || quota::set_limit(source, bytes.unsigned_abs()).is_ok() => {
+            (Some(bytes), false)
+        }
+        Limit::None => (None, !is_empty),
+        Limit::Claimed(_) | Limit::Lifted => (None, true),
+    };
     let length = size::length(limit, volume_dir::capacity(&dir.0)).max(size::length_for(entries, bytes));
     let (file, mounted) = (scratch(dir).join("data"), scratch(dir).join("mount"));
     VolumeFile::create(&file, &Header { length, is_unlimited, compared_at: now, ..Header::default() })?;

@@ -29,7 +29,9 @@ use skein_volume_blockdev::link::Key;
 use skein_volume_blockdev::{VolumeFile, ext4, has_room};
 use skein_volume_mirror::Header;
 
+use crate::checkpoint::CheckpointDir;
 use crate::manager::VolumeManager;
+use crate::replication::Replica;
 use crate::run_detached;
 use crate::transfer::answer;
 use crate::volume_dir::VolumeDir;
@@ -155,23 +157,17 @@ impl VolumeManager {
         answer(stream, &[]).await
     }
 
-    /// Returns the replica's file, which is created if need be, and the volume's directory.
+    /// Returns the replica's file and the volume's directory. That file is a seed or a checkpoint of the offered pair if
+    /// there is one, and is created if need be.
     async fn prepare_file(&self, binding: &VolumeBinding, offer: Offer) -> io::Result<(PathBuf, VolumeDir)> {
-        // Otherwise a worker could have this kernel mount a file system of its making.
-        let view = self.handle.snapshot();
-        if !binding.claim.and_then(|uid| Claim::by_uid(&view, uid)).is_some_and(|it| synchronous::is_wanted(&view, &it))
-        {
-            return Err(Error::other("the claim does not ask for a synchronous replica"));
-        }
-        drop(view);
-        if let Some(why) = run_detached(|| Ok(ext4::missing_support())).await? {
-            return Err(Error::other(why));
-        }
+        self.check_support(binding).await?;
         self.end_link(binding, Some(offer)).await?;
-        let uid = Volume::named(&self.handle.snapshot(), &binding.volume).map(|volume| volume.entry.uid);
+        let replica = self.prepare_linked_replica(binding).await?;
         let dir = self.volume_dir(&binding.volume)?;
-        let replica = self.prepare_replica(binding, dir.clone(), uid).await?;
+        let binding = binding.clone();
         run_detached(move || {
+            replica.use_seed(offer.pair)?;
+            CheckpointDir(dir.clone()).become_replica(&binding, offer.pair)?;
             let file = replica.prepare_file()?;
             if offer.is_alone == Some(true) {
                 check_room(&file, offer)?;
@@ -179,6 +175,23 @@ impl VolumeManager {
             Ok((file, dir))
         })
         .await
+    }
+
+    /// Fails unless this node may and can keep the volume's synchronous replica.
+    pub(super) async fn check_support(&self, binding: &VolumeBinding) -> io::Result<()> {
+        // Otherwise a worker could have this kernel mount a file system of its making.
+        let view = self.handle.snapshot();
+        if !binding.claim.and_then(|uid| Claim::by_uid(&view, uid)).is_some_and(|it| synchronous::is_wanted(&view, &it))
+        {
+            return Err(Error::other("the claim does not ask for a synchronous replica"));
+        }
+        drop(view);
+        run_detached(|| Ok(ext4::missing_support())).await?.map_or(Ok(()), |why| Err(Error::other(why)))
+    }
+
+    pub(super) async fn prepare_linked_replica(&self, binding: &VolumeBinding) -> io::Result<Replica> {
+        let uid = Volume::named(&self.handle.snapshot(), &binding.volume).map(|volume| volume.entry.uid);
+        self.prepare_replica(binding, self.volume_dir(&binding.volume)?, uid).await
     }
 
     /// Stops the helper of a synchronous replica, which is about to be overwritten or deleted. It is set aside instead

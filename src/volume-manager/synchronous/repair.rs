@@ -195,7 +195,8 @@ fn keep_copy(dir: &VolumeDir, generation: u32) -> io::Result<PathBuf> {
     copied.map(|()| kept).inspect_err(|_| drop(fs::remove_file(partial)))
 }
 
-fn copy_sparse(from: &Path, to: &Path) -> io::Result<()> {
+/// Copies a file durably, with its holes.
+pub fn copy_sparse(from: &Path, to: &Path) -> io::Result<()> {
     let mut from = File::open(from)?;
     let mut to = File::options().write(true).create_new(true).mode(0o600).open(to)?;
     to.set_len(from.metadata()?.len())?;

@@ -13,7 +13,7 @@ use skein_app::tie_breaker;
 use skein_object::NoteType::{self, Warning};
 use skein_state::storage::damage::Cause;
 use skein_state::storage::replicas::{self, Synchrony};
-use skein_state::storage::{Claim, Volume, VolumeBinding, growth, synchronous};
+use skein_state::storage::{Claim, Volume, VolumeBinding, growth, limits, synchronous};
 use skein_state::store::Snapshot;
 use skein_volume_blockdev::control::Command;
 use skein_volume_blockdev::{VolumeFile, check, ext4};
@@ -222,6 +222,10 @@ impl Served {
     async fn grow(&mut self, binding: &VolumeBinding, supervised: &Supervised) {
         let (header, view) = (supervised.seen.borrow().report.header.clone(), self.manager.handle.snapshot());
         let Some((claim, volume)) = self.claim(binding).zip(Volume::named(&view, &binding.volume)) else { return };
+        // Its size is that of the claim which is to get it.
+        if limits::Staged::of(&claim).is_some() {
+            return;
+        }
         let limit = (claim.is_size_enforced(&view) && !header.is_unlimited).then(|| volume.size());
         drop(view);
         let length = super::size::grown_length(header.length, limit, volume_dir::capacity(&self.dir.0));

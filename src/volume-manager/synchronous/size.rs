@@ -46,10 +46,13 @@ fn with_metadata(bytes: i64, divisor: u64) -> u64 {
 }
 
 impl Served {
-    /// Reports in the claim whether the volume's size is enforced, and whether it has run out of inodes.
+    /// Reports in the claim whether the volume's size is enforced, whether it has run out of inodes, and whether its
+    /// helper is an older one.
     pub async fn report_limits(&self, binding: &VolumeBinding, claim: &Claim) -> io::Result<()> {
         let manager = &self.manager;
-        let header = manager.supervisors.get(&binding.volume).map(|it| it.seen.borrow().report.header.clone());
+        let report = manager.supervisors.get(&binding.volume).map(|it| it.seen.borrow().report.clone());
+        let is_older = report.as_ref().is_some_and(|it| !it.status.can_track());
+        let header = report.map(|it| it.header);
         let mut exhausted = None;
         let is_enforced = match header {
             // The helper has yet to report.
@@ -66,7 +69,8 @@ impl Served {
         let plan = |claim: &Claim| -> Option<Change> {
             let now = (manager.clock)();
             let size = is_enforced.and_then(|is_enforced| limits::report_size(claim, is_enforced, now));
-            size.or_else(|| limits::report_inodes(claim, exhausted, now))
+            let inodes = || limits::report_inodes(claim, exhausted, now);
+            size.or_else(inodes).or_else(|| limits::report_helper(claim, is_older, now))
         };
         if plan(claim).is_none() {
             return Ok(());

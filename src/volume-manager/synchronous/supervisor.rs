@@ -35,9 +35,11 @@ use crate::replicator::report_resynced;
 use crate::run_detached;
 use crate::transfer::answer;
 
+use super::blocks::Tracker;
 use super::damage::stop_on_error;
 use super::link::Offer;
 use super::room::limit_room;
+use super::seed::Seeding;
 use super::{comparison, helper};
 
 /// The start of the line with which a client of the volume socket lets a volume go on alone. Its name follows.
@@ -51,6 +53,8 @@ const GRACE: Duration = Duration::from_secs(1);
 /// going on alone would leave its replica unusable meanwhile.
 const HANDOVER_LINK_GRACE: Duration = Duration::from_secs(10);
 const HANDOVER_GRACE: Duration = Duration::from_secs(300);
+/// Time in which a seed may catch up after the switch to it. Flushes wait, since the old replica is still on record.
+const SWITCH_GRACE: Duration = Duration::from_secs(4);
 /// Time from a replica's announced shutdown to its release. If this machine follows within it, the replica stays in sync.
 const RELEASE_DELAY: Duration = Duration::from_secs(1);
 /// The failures in a row after which a replica is reported as failing.
@@ -71,8 +75,28 @@ pub struct Seen {
     pub is_stalled: bool,
 }
 
-type Link = (OwnedFd, Key);
-type Request = (Command, oneshot::Sender<()>);
+/// The requests that may wait for a supervisor.
+const MAX_REQUESTS: usize = 8;
+
+/// A command, the descriptor that goes with it, and the receiver of its completion.
+type Request = (Command, Option<OwnedFd>, oneshot::Sender<()>);
+
+/// The purpose of a call to the replica's node.
+#[derive(Clone, Copy)]
+enum Approach {
+    Link,
+    /// The present replica is in sync, so the node must first show that it can keep one.
+    Probe,
+    /// It shows that by receiving the data, after which the present replica can stay until the switch.
+    Seed,
+}
+
+/// The result of an [`Approach`].
+enum Reached {
+    Linked(OwnedFd, Key),
+    Probed,
+    Seeded(Seeding),
+}
 
 /// The means to reach a supervisor. It has ended if `requests` is closed.
 #[derive(Clone)]
@@ -91,9 +115,19 @@ impl Supervised {
 
     /// Gives the helper a command, between two of the supervisor's own steps.
     pub async fn ask(&self, command: Command) -> io::Result<()> {
+        self.ask_with(command, None).await
+    }
+
+    /// Like [`Self::ask`], and passes a descriptor.
+    pub async fn ask_with(&self, command: Command, passed: Option<OwnedFd>) -> io::Result<()> {
         let (done, answer) = oneshot::channel();
-        self.requests.send((command, done)).await.ok();
+        self.requests.send((command, passed, done)).await.ok();
         timeout(STALL_TIMEOUT, answer).await?.map_err(|_| Error::other("the volume's helper has exited"))
+    }
+
+    /// Gives the helper a command that may be lost.
+    pub fn notify(&self, command: Command) {
+        self.requests.try_send((command, None, oneshot::channel().0)).ok();
     }
 }
 
@@ -150,7 +184,7 @@ impl VolumeManager {
     /// Connects to a volume's helper, and supervises it until it exits.
     pub(super) fn supervise(self: &Arc<Self>, binding: &VolumeBinding) -> io::Result<Supervised> {
         let [_, socket] = helper::paths(&self.config, &binding.volume);
-        let ((seen_tx, seen), (requests, inbox)) = (watch::channel(Seen::default()), mpsc::channel(1));
+        let ((seen_tx, seen), (requests, inbox)) = (watch::channel(Seen::default()), mpsc::channel(MAX_REQUESTS));
         let supervisor = Supervisor {
             manager: Arc::clone(self),
             binding: binding.clone(),
@@ -163,6 +197,7 @@ impl VolumeManager {
             commit_timeout: MIN_COMMIT_TIMEOUT,
             link_target: None,
             is_probed: false,
+            seed: None,
             link_at: Instant::now(),
             link_failures: 0,
             link_failure: None,
@@ -187,15 +222,17 @@ struct Supervisor {
     seen: watch::Sender<Seen>,
     commands: u64,
     report: Report,
-    /// The link that is being opened. It yields nothing if it was only a probe.
-    linking: JoinSet<(String, io::Result<Option<Link>>)>,
+    /// The call to the next replica's node that is under way.
+    linking: JoinSet<(String, io::Result<Reached>)>,
     /// The reports and checks that may be slow.
     background: JoinSet<()>,
     commit_timeout: Duration,
-    /// The node that the next four fields are about.
+    /// The node that the next five fields are about.
     link_target: Option<String>,
     /// Whether it has accepted a link that was only a probe.
     is_probed: bool,
+    /// The changes that its seed lacks, until the switch.
+    seed: Option<Tracker>,
     link_at: Instant,
     link_failures: u32,
     /// The reason why the last link could not be opened.
@@ -223,7 +260,10 @@ impl Supervisor {
                 let is_urgent = !self.report.status.can_flush() || self.leaving_since.is_some();
                 tokio::select! {
                     unasked = receive(&self.socket) => drop(unasked?),
-                    Some((command, done)) = inbox.recv() => self.ask(&command, None).await.map(|()| _ = done.send(()))?,
+                    Some((command, passed, done)) = inbox.recv() => {
+                        self.ask(&command, passed.as_ref()).await?;
+                        done.send(()).ok();
+                    }
                     Some(Ok((node, link))) = self.linking.join_next() => self.hand_over_link(node, link).await?,
                     _ = changes.changed() => {}
                     () = sleep(if is_urgent { URGENT_POLL_INTERVAL } else { POLL_INTERVAL }) => {}
@@ -274,30 +314,42 @@ impl Supervisor {
         let stays = (is_working && !disk::is_reachable(&view, &peer)).then(|| peer.clone());
         // The pods would wait for a replica that is about to go, or leave it half overwritten.
         let stays_up = |it: StorageNode| it.is_reachable() && !it.is_shutting_down();
-        let node = binding.to.clone().or(stays).or_else(wanted);
+        let can_seed = status.can_track() && Feature::BlockCopies.is_enabled(manager.handle.trust_state().level);
+        let predecessor = synchronous::predecessor(&binding);
+        // It is in sync, and can stay so while the replica that is wanted gets its seed.
+        let interim = predecessor.filter(|node| can_seed && synchronous::is_in_sync(&binding, node, recovery));
+        let interim = interim.filter(|node| StorageNode::of(&view, node).is_some_and(stays_up)).map(str::to_owned);
+        let node = binding.to.clone().or(stays).or(interim).or_else(wanted);
         let node = node.filter(|node| StorageNode::of(&view, node).is_some_and(stays_up));
         let is_leaving = self.is_replica_leaving(&view, is_working);
         drop(view);
         if node.is_some() && node != self.link_target {
             self.link_target.clone_from(&node);
             (self.is_probed, self.link_at, self.link_failures, self.link_failure) = (false, Instant::now(), 0, None);
+            // A seed may take hours.
+            self.linking = JoinSet::new();
+            self.seed = None;
         }
         let target = node.as_ref().map_or(Target::None, |it| if *it == peer { Target::Linked } else { Target::Other });
+        let seeded = if self.seed.is_some() { target } else { Target::None };
         // A replica that is in sync is given up only for a node that has shown that it can keep one.
         let is_probing = is_working && target == Target::Other && !self.is_probed;
         let target = if is_probing { Target::Linked } else { target };
         let target = if is_leaving && target == Target::None { Target::Other } else { target };
-        let predecessor = synchronous::predecessor(&binding);
         let record = match &binding.sync.in_sync {
             _ if binding.forced => Record::Frozen,
             None => Record::None,
             Some(_) if predecessor.is_none() && synchronous::is_in_sync(&binding, &peer, recovery) => Record::Linked,
             Some(_) => Record::Other,
         };
+        if supervise::may_switch(&status, record, seeded) && self.switch(&binding).await? {
+            return Ok(true);
+        }
         self.waiting_since = (!status.can_flush()).then(|| self.waiting_since.unwrap_or_else(Instant::now));
         let excused = match predecessor.filter(|it| node.as_deref() == Some(*it) && !status.is_blocked) {
             Some(_) if status.phase >= Phase::Sweeping => HANDOVER_GRACE,
             Some(_) => HANDOVER_LINK_GRACE,
+            None if status.is_switching() && self.link_failures == 0 => SWITCH_GRACE,
             None => Duration::ZERO,
         };
         let waited = self.waiting_since.map_or(Duration::ZERO, |since| since.elapsed().saturating_sub(excused));
@@ -312,7 +364,12 @@ impl Supervisor {
         // After `go-alone` the record is false. Another replica would hide that this file is ahead of the one on record.
         let is_held = binding.forced || status.is_alone && record != Record::None && node != binding.sync.in_sync;
         if let Some(node) = node.filter(|_| (is_probing || supervise::should_link(&status, target)) && !is_held) {
-            self.start_link(&binding, node, is_probing);
+            let approach = match is_probing {
+                true if can_seed => Approach::Seed,
+                true => Approach::Probe,
+                false => Approach::Link,
+            };
+            self.start_link(&binding, node, approach);
         }
         if let Some(step) = supervise::next(&status, record, target, is_overdue) {
             let change = synchronous::record(&binding, (step == Step::Record).then_some(&peer), recovery);
@@ -322,6 +379,8 @@ impl Supervisor {
                 if step == Step::Release {
                     self.ask(&Command::GoAlone, None).await?;
                     self.link_at = self.link_at.min(Instant::now() + URGENT_POLL_INTERVAL);
+                } else if status.is_switching() {
+                    self.ask(&Command::Confirm, None).await?;
                 }
                 return Ok(true);
             }
@@ -332,6 +391,20 @@ impl Supervisor {
         }
         self.start_background(binding, is_protected, failing);
         Ok(false)
+    }
+
+    /// Leaves the replica for the seed. Returns false if there is no quorum, which would have to record the new one.
+    async fn switch(&mut self, binding: &VolumeBinding) -> io::Result<bool> {
+        let unchanged = synchronous::record(binding, binding.sync.in_sync.as_deref(), binding.sync.recovery);
+        let has_quorum = match unchanged {
+            Some(change) => self.commit(change).await,
+            None => false,
+        };
+        let Some(seed) = self.seed.take_if(|_| has_quorum) else { return Ok(false) };
+        self.ask(&Command::Switch(seed.id()), None).await?;
+        self.link_at = Instant::now();
+        self.link_failures = 0;
+        Ok(true)
     }
 
     /// Returns whether to release the replica because its machine shuts down and this one does not. Afterwards the quorum
@@ -360,8 +433,8 @@ impl Supervisor {
         matches!(committed, Ok(Ok(true)))
     }
 
-    fn start_link(&mut self, binding: &VolumeBinding, node: String, is_probe: bool) {
-        if !self.linking.is_empty() || Instant::now() < self.link_at {
+    fn start_link(&mut self, binding: &VolumeBinding, node: String, approach: Approach) {
+        if !self.linking.is_empty() || self.seed.is_some() || Instant::now() < self.link_at {
             return;
         }
         let header = &self.report.header;
@@ -369,21 +442,39 @@ impl Supervisor {
         let offer = Offer { pair: header.pair, epoch: header.epoch, is_alone: Some(header.is_alone), suspect_bytes };
         let (manager, binding) = (Arc::clone(&self.manager), binding.clone());
         self.linking.spawn(async move {
-            let link = manager.open_link(&binding, &node, offer).await;
-            (node, link.map(|link| (!is_probe).then_some(link)))
+            let link = || manager.open_link(&binding, &node, offer);
+            let reached = match approach {
+                Approach::Link => link().await.map(|(socket, key)| Reached::Linked(socket, key)),
+                Approach::Probe => link().await.map(|_| Reached::Probed),
+                Approach::Seed => manager.seed(&binding, &node).await.map(Reached::Seeded),
+            };
+            (node, reached)
         });
     }
 
-    async fn hand_over_link(&mut self, node: String, link: io::Result<Option<Link>>) -> io::Result<()> {
+    async fn hand_over_link(&mut self, node: String, link: io::Result<Reached>) -> io::Result<()> {
         // A link that opens and then fails counts too. The count ends when the replica is in sync.
         let backoff = MAX_LINK_BACKOFF.min(URGENT_POLL_INTERVAL * (1 << self.link_failures.min(10)));
         self.link_at = Instant::now() + backoff;
         match link {
-            Ok(None) => {
-                self.is_probed = self.link_target == Some(node);
+            Ok(Reached::Probed) => {
+                self.is_probed = true;
                 Ok(())
             }
-            Ok(Some((socket, key))) => {
+            Ok(Reached::Seeded(Seeding::Done(tracker))) => {
+                self.seed = Some(tracker);
+                Ok(())
+            }
+            Ok(Reached::Seeded(Seeding::NoRoomBeside)) => {
+                let message = format!(
+                    "Node {node} has no room for a new replica beside its old one, so that is overwritten. No replica is \
+                     in sync meanwhile"
+                );
+                self.emit(Warning, "CopyNotSeeded", message);
+                self.is_probed = true;
+                Ok(())
+            }
+            Ok(Reached::Linked(socket, key)) => {
                 self.link_failure = None;
                 self.is_replica_upgraded = self.do_replicas_save_blocks();
                 self.link_failures = if self.report.peer == node { self.link_failures + 1 } else { 0 };
@@ -454,7 +545,7 @@ impl Supervisor {
         if self.is_replica_upgraded || !has_old_helper {
             self.ask(&Command::Compare(now), None).await?;
         } else if self.do_replicas_save_blocks() {
-            self.start_link(binding, peer, false);
+            self.start_link(binding, peer, Approach::Link);
         }
         Ok(())
     }
@@ -491,7 +582,9 @@ impl Supervisor {
                 }
                 // One that has failed keeps its reason until it is linked, so that it is not chosen again.
                 let known = replicas::known(&claim).into_iter().filter(|it| it.is_synchronous && !it.is_failing);
-                known.map(|it| it.node).chain(linked.clone()).filter(|node| *node != binding.primary).find_map(|node| {
+                // The new replica first, so that one is reported as in sync throughout a switch.
+                let nodes = linked.clone().into_iter().chain(known.map(|it| it.node));
+                nodes.filter(|node| *node != binding.primary).find_map(|node| {
                     let state = state_of(&node, binding.sync.in_sync.as_deref())?;
                     replicas::synchronous(&claim, &node, state, (manager.clock)())
                 })

@@ -210,7 +210,7 @@ impl FakeVolumes {
             let is_primary = matches!(action, Some(VolumeAction::Maintain(..) | VolumeAction::HandOver(..)));
             let local = self.checkpoints[host].iter().map(|(key, (stage, _))| (*key, *stage)).collect();
             // These disks model a cluster that is being upgraded. Those of `rollbacks` send their checkpoints.
-            let me = Host { name: NODES[host], is_primary, can_send: false };
+            let me = Host { name: NODES[host], is_primary, can_send: false, linkable: &[] };
             if let Some((key, action)) = primary::next(view, binding, me, &local, fault.1) {
                 let answer = self.checkpoint(host, key, action, runs || primary::user(view, binding).is_some());
                 return Ok(answer.and_then(|answer| primary::answer(binding, key, &answer, fault.1)));

@@ -83,7 +83,7 @@ impl Disk {
         let &Step { view, host, claim, binding, now, .. } = step;
         let action = actions::next(view, NODES[host], &binding.volume, &self.local(host));
         let is_primary = matches!(action, Some(VolumeAction::Maintain(..) | VolumeAction::HandOver(..)));
-        let me = Host { name: NODES[host], is_primary, can_send: true };
+        let me = Host { name: NODES[host], is_primary, can_send: true, linkable: &[] };
         let local = self.checkpoints_on(host).iter().map(|(key, (stage, _))| (*key, *stage)).collect();
         if let Some((key, action)) = primary::next(view, binding, me, &local, now) {
             return primary::answer(binding, key, &self.checkpoint(step, key, action)?, now);

@@ -102,6 +102,8 @@ pub enum Notice {
     VolumeNotRestored { claim: Claim, reason: String },
     /// The data of a claim or a directory is on its node.
     DataCopied(String),
+    /// Staged data has not got its synchronous replica. The text says why, and what follows.
+    NoStandby(String),
     /// An image is in the cluster.
     ImageCopied(String),
     /// After a failure, the claims with this label `selector` hold data for the next attempt.

@@ -110,6 +110,7 @@ fn print_notice(notice: Notice) {
             fail(&format!("failed to restore the data of claim {claim}: {reason}"));
         }
         Notice::DataCopied(owner) => say(&format!("copied the data of {owner}")),
+        Notice::NoStandby(warning) => warn(&warning),
         Notice::ImageCopied(name) => say(&format!("copied the image {name}")),
         Notice::CopiesKept { selector } => say(&format!(
             "the copied data is kept for another attempt: `kubectl delete pvc -n kube-system -l {selector}` removes it"

@@ -3,6 +3,7 @@
 use std::fs::File;
 use std::io::Write as _;
 use std::os::unix::fs::OpenOptionsExt as _;
+use std::time::Instant;
 
 use anyhow::{Context as _, ensure};
 use hyper::{Method, StatusCode};
@@ -18,7 +19,7 @@ use skein_object::kinds;
 use skein_object::typed::{Metadata, Object, OwnerReference, Workload};
 
 use super::volumes::{self, Staged};
-use super::{Planned, Restored, directories};
+use super::{Planned, Restored, directories, standby};
 use crate::cluster::{Cluster, MANAGER, POLL_INTERVAL, collection, invalid_field, path, status_of, wait};
 use crate::report::{Notice, Reporter};
 
@@ -44,7 +45,9 @@ impl Planned {
         }
         let copy = || {
             source.images.send(Change::Create, reporter)?;
+            let began = Instant::now();
             let staged = volumes::stage_all(cluster, plan, source, reporter)?;
+            standby::wait(cluster, plan, began.elapsed(), reporter)?;
             nodes.stage(plan, source, reporter)?;
             let checked = volumes::check_nodes(cluster, &staged);
             checked

@@ -17,6 +17,7 @@ mod execute;
 mod images;
 mod naming;
 mod room;
+mod standby;
 mod summary;
 
 use std::path::{Path, PathBuf};
@@ -103,7 +104,7 @@ pub struct Restored {
     pub object: String,
     /// The object in the cluster, if it is a copy.
     pub copy: Option<Key>,
-    /// The claims that have got data, of which no replica has any yet.
+    /// The claims that have got data. Only a synchronous replica may have it yet.
     pub claims: Vec<Key>,
 }
 
@@ -141,6 +142,7 @@ pub fn plan(dir: &Path, request: &Request, reporter: &Reporter) -> anyhow::Resul
     source.images = Images::plan((dir, &cluster), &resolved, &source, &live, &mut plan)?;
     check::check(&cluster, &mut plan, &live)?;
     policy::check_quotas(&plan, &resolved.to, &live)?;
+    standby::plan(dir, &mut plan, &source, &live);
     Ok(Planned { request: resolved, plan, source, live, cluster, nodes, reporter: reporter.clone(), _opened: opened })
 }
 

@@ -71,7 +71,8 @@ fn stage(
     let query = [("class", Claim::of(&item.manifest).spec().storage_class_name()), ("node", node)]
         .map(|(name, value)| value.map(|value| format!("{name}={value}")).unwrap_or_default());
     let placed = cluster.send(Method::GET, &format!("{import}?{}", query.join("&")), &Value::Null)?;
-    cluster.create(&key, &staging::claim(&item.key, &item.manifest, &origin, Placement::of(&placed).node()))?;
+    let plain = staging::claim(&item.key, &item.manifest, &origin, Placement::of(&placed).node());
+    cluster.create(&key, &transfer.standby.iter().fold(plain, staging::with_standby))?;
     let own = |claim: Option<Value>| {
         let claim = claim.filter(|claim| Metadata::of_object(claim).annotation(keys::IMPORT) == Some(origin.as_str()));
         claim.context("another restore of this claim is running")
@@ -110,20 +111,25 @@ fn resume(cluster: &Cluster, key: &Key, origin: &str, reporter: &Reporter) -> an
     delete_claims(cluster, &[(key, &claim)], reporter).map(|()| None)
 }
 
-/// Fails if a copy's node is going away. The copy has no replica yet, whereas the present volume may fail over.
+/// Fails if a copy's node is going away. The copy may have no replica yet, whereas the present volume may fail over.
 pub fn check_nodes(cluster: &Cluster, staged: &[Staged<'_>]) -> anyhow::Result<()> {
-    for claim in staged.iter().map(Staged::claim) {
+    staged.iter().map(Staged::claim).try_for_each(|claim| {
         let copy = cluster.get(&staging::key(claim))?.with_context(|| format!("the copy for {claim} was deleted"))?;
-        let Some(name) = staging::node(&copy) else { continue };
-        let key = Key::cluster(&kinds::NODE, name);
-        let entry = cluster.get(&key)?.map(|node| Arc::new(Entry::of(key, Revision(0), &node)));
-        let node = entry.as_ref().and_then(StorageNode::read);
-        ensure!(
-            node.is_some_and(|it| it.is_reachable() && !it.is_shutting_down()),
-            "the data for {claim} was copied to node {name}, which is shutting down or unreachable. Run this again once \
-             the app has failed over, or the node is back"
-        );
-    }
+        check_node(cluster, claim, &copy)
+    })
+}
+
+/// Like [`check_nodes`], for the staging claim `copy` of `claim`.
+pub fn check_node(cluster: &Cluster, claim: &Key, copy: &Value) -> anyhow::Result<()> {
+    let Some(name) = staging::node(copy) else { return Ok(()) };
+    let key = Key::cluster(&kinds::NODE, name);
+    let entry = cluster.get(&key)?.map(|node| Arc::new(Entry::of(key, Revision(0), &node)));
+    let node = entry.as_ref().and_then(StorageNode::read);
+    ensure!(
+        node.is_some_and(|it| it.is_reachable() && !it.is_shutting_down()),
+        "the data for {claim} was copied to node {name}, which is shutting down or unreachable. Run this again once the \
+         app has failed over, or the node is back"
+    );
     Ok(())
 }
 

@@ -12,6 +12,7 @@ use skein_update_policy::views::claim_ref;
 
 use super::references::Workload;
 use super::select::Policy;
+use super::standby::Standby;
 use super::{Action, Item, Objects, Request, RestoreError, Step};
 use super::{list, manifest, namespace_key};
 
@@ -24,6 +25,8 @@ pub struct Transfer {
     pub reclaim_policy: String,
     /// The node for the new volume; `None` leaves the choice to the server.
     pub node: Option<String>,
+    /// The synchronous replica that the new volume gets before it replaces the present one.
+    pub standby: Option<Standby>,
 }
 
 /// Returns the PersistentVolume of a claim. A claim's author can name any volume, so the volume has to agree.
@@ -148,6 +151,7 @@ impl ClaimPlanner<'_> {
             volume: volume.metadata().name().into(),
             reclaim_policy: volume.spec().reclaim_policy().unwrap_or_default().into(),
             node: self.node(&step.item)?.map(str::to_owned),
+            standby: None,
         });
         step.item.note = "with its data".into();
         // The data arrives as a directory, whose conversion must know that it had a limit. A manifest has no status.

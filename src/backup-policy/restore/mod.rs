@@ -22,6 +22,7 @@ mod references;
 mod request;
 mod select;
 pub mod staging;
+pub mod standby;
 mod users;
 mod versions;
 

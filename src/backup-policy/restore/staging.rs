@@ -10,7 +10,11 @@ use skein_app::kept::names;
 use skein_base::ids::Uid;
 use skein_object::typed::{Claim, Metadata, Volume};
 use skein_object::{Key, keys, kinds};
+use skein_state::storage::synchronous::SYNC;
+use skein_update_policy::edit::annotate;
 use skein_update_policy::views::{Verbatim, claim_ref};
+
+use super::standby::Standby;
 
 const SELECTED_NODE: &str = "volume.kubernetes.io/selected-node";
 
@@ -37,6 +41,17 @@ pub fn claim(target: &Key, manifest: &Value, source: &str, node: &str) -> Value 
             "resources": {"requests": {"storage": "1Mi"}},
         },
     })
+}
+
+/// Makes a staging claim ask for a synchronous replica, so that its volume is ready for use as it is.
+pub fn with_standby(mut claim: Value, standby: &Standby) -> Value {
+    annotate(&mut claim, keys::COPIES, "1");
+    annotate(&mut claim, keys::COPY_MODE, SYNC);
+    annotate(&mut claim, keys::COPIES_ON, format!("kubernetes.io/hostname={}", standby.node));
+    if let Some(bytes) = standby.limit {
+        claim["spec"]["resources"]["limits"] = json!({"storage": bytes.to_string()});
+    }
+    claim
 }
 
 /// Returns the node that has the data of a staging claim.

@@ -2,11 +2,20 @@
 
 use std::io;
 use std::path::Path;
+use std::sync::Arc;
+
+use serde_json::Value;
 
 use skein_backup_repository::order::VolumeGeneration;
+use skein_base::ids::Revision;
+use skein_base::time::Wall;
 use skein_client as client;
+use skein_host::clock;
+use skein_object::{Key, kinds};
 use skein_pki::node_dir;
 use skein_state::storage::VolumeBinding;
+use skein_state::storage::disk::StorageNode;
+use skein_state::store::Entry;
 
 use super::updated::entry;
 use crate::cluster::{local_client, path};
@@ -21,9 +30,7 @@ pub struct Known {
 impl Known {
     /// Reads a volume's binding from the agent of `dir`. `None` if it has none.
     pub fn read(dir: &Path, volume: &str) -> anyhow::Result<Option<Self>> {
-        let path = path(&VolumeBinding::key(volume), &serde_json::Value::Null);
-        let lease = client::wait(local_client(dir)?.find(&path))?;
-        let Some(binding) = lease.and_then(|lease| VolumeBinding::read(&entry(&lease))) else { return Ok(None) };
+        let Some(binding) = binding(dir, volume)? else { return Ok(None) };
         let recoveries = node_dir::recoveries(dir)?;
         let generation = VolumeGeneration { volume: binding.volume, generation: binding.generation, recoveries };
         Ok(Some(Self { primary: binding.primary, generation }))
@@ -40,4 +47,27 @@ impl Known {
         }
         Ok((opened, before))
     }
+}
+
+/// Returns the time up to which the replica on `node` has every synced write, if the binding names it as in sync. After
+/// this node has lost touch with the primary, that may have gone on alone.
+pub fn in_sync_until(dir: &Path, volume: &str, node: &str) -> anyhow::Result<Option<Wall>> {
+    let Some(binding) = binding(dir, volume)?.filter(|it| it.sync.in_sync.as_deref() == Some(node)) else {
+        return Ok(None);
+    };
+    // A recovery may have discarded a later record.
+    if node_dir::recoveries(dir)? != u64::from(binding.sync.recovery.is_some()) {
+        return Ok(None);
+    }
+    let key = Key::cluster(&kinds::NODE, &binding.primary);
+    let primary = find(dir, &key)?.and_then(|it| StorageNode::read(&Arc::new(Entry::of(key, Revision(0), &it))));
+    Ok(primary.map(|it| it.lost_since().unwrap_or_else(|| clock::now().wall)))
+}
+
+fn binding(dir: &Path, volume: &str) -> anyhow::Result<Option<VolumeBinding>> {
+    Ok(find(dir, &VolumeBinding::key(volume))?.and_then(|lease| VolumeBinding::read(&entry(&lease))))
+}
+
+fn find(dir: &Path, key: &Key) -> anyhow::Result<Option<Value>> {
+    Ok(client::wait(local_client(dir)?.find(&path(key, &Value::Null)))?)
 }

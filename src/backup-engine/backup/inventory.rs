@@ -19,16 +19,17 @@ use skein_backup_policy::backups::{self, Location};
 use skein_backup_policy::restore::{Objects, volume_of};
 use skein_backup_repository::capture::{self, Limits, Meter};
 use skein_backup_repository::{Backup, Claim, Error};
+use skein_base::order::Order as _;
 use skein_base::time::Wall;
 use skein_host::pod_fencer::volumes_socket;
 use skein_object::typed::Metadata;
 use skein_object::{Key, keys, kinds};
-use skein_state::storage::replicas;
+use skein_state::storage::replicas::{self, ReplicaStatus};
 use skein_volume_manager::capture::Capture;
 use skein_volume_manager::directory::Connection;
 
 use super::Input;
-use super::bindings::Known;
+use super::bindings::{Known, in_sync_until};
 use crate::generation::snapshot_name;
 
 /// The time by which a replica's reported age may exceed the true one, since an idle one is reported seldom.
@@ -67,8 +68,8 @@ pub struct LocalVolume {
     generation: Option<u32>,
     /// The binding under which the last read began.
     read: Option<Known>,
-    /// The nodes with a complete replica, and the time that each reflects, the newest first.
-    replicas: Vec<(String, Wall)>,
+    /// The nodes with a complete replica. A synchronous one that is catching up is none.
+    replicas: Vec<ReplicaStatus>,
 }
 
 /// Lists the local volumes of the claims that have not opted out.
@@ -78,8 +79,7 @@ pub fn volumes(objects: &Objects) -> Vec<LocalVolume> {
         let namespace = objects.get(&Key::cluster(&kinds::NAMESPACE, &key.namespace))?;
         let primary = volume.label(keys::PRIMARY_NODE).filter(|_| backups::is_included(claim, namespace))?.to_owned();
         let known = replicas::from_json(claim).into_iter().filter(|it| !it.is_missing && it.node != primary);
-        // A synchronous replica is a block device, which only a primary mounts.
-        let replicas = known.filter(|it| !it.is_synchronous).filter_map(|it| Some((it.node, it.as_of?))).collect();
+        let replicas = known.filter(|it| it.as_of.is_some()).collect();
         let (namespace, claim) = (key.namespace.clone(), key.name.clone());
         Some(LocalVolume {
             saved: SavedVolume { namespace, claim, volume: volume.name().into(), replica: None },
@@ -123,6 +123,19 @@ impl LocalVolume {
         backup.rank(&self.claim(), read.clone(), is_confirmed);
     }
 
+    /// Lists the nodes of the replicas with the time that each reflects, the newest first.
+    fn dated_replicas(&self, dir: &Path) -> Vec<(String, Wall)> {
+        let date = |replica: &ReplicaStatus| {
+            // Its condition has only the time at which it came into sync.
+            let is_in_sync = replica.is_synchronous && replica.is_healthy;
+            let until = is_in_sync.then(|| in_sync_until(dir, &self.saved.volume, &replica.node).ok()?).flatten();
+            Some((replica.node.clone(), until.max(replica.as_of)?))
+        };
+        let mut all = Vec::from_iter(self.replicas.iter().filter_map(date));
+        all.order_by_key(|(_, as_of)| std::cmp::Reverse(*as_of));
+        all
+    }
+
     /// Returns the replica, if one was saved. `read` gets the binding of each attempt.
     fn save_any_copy(
         &self,
@@ -151,7 +164,7 @@ impl LocalVolume {
             saved => return saved.map(|_| None),
         };
         let newest = backup.newest_from_primary(&claim).map(|it| it.time);
-        for (node, as_of) in &self.replicas {
+        for (node, as_of) in &self.dated_replicas(dir) {
             if newest.is_some_and(|time| (*as_of + REPLICA_REPORT_LAG).whole_seconds() < time) {
                 why = format!("{why}; the replica on node {node} is older than the last backup");
                 continue;

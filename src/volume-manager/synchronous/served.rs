@@ -24,7 +24,7 @@ use crate::volume_dir::{self, VolumeDir};
 
 use super::damage::Damage;
 use super::room::limit_room;
-use super::supervisor::Supervised;
+use super::supervised::Supervised;
 use super::{convert, helper};
 
 const START_TIMEOUT: Duration = Duration::from_secs(30);

@@ -2,17 +2,15 @@
 //!
 //! It takes no lock and never waits for the volume's file system, since that may be waiting for it.
 
-use std::collections::BTreeMap;
 use std::fs::File;
-use std::io::{self, Error, Read as _};
+use std::io::{self, Error};
 use std::os::fd::{AsFd as _, OwnedFd};
-use std::path::Path;
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::Arc;
 use std::time::Duration;
 
 use tokio::io::Interest;
 use tokio::io::unix::AsyncFd;
-use tokio::sync::{mpsc, oneshot, watch};
+use tokio::sync::{mpsc, watch};
 use tokio::task::JoinSet;
 use tokio::time::{Instant, sleep, timeout};
 
@@ -33,17 +31,15 @@ use skein_volume_mirror::{Disk as _, Phase, Status};
 use crate::manager::VolumeManager;
 use crate::replicator::report_resynced;
 use crate::run_detached;
-use crate::transfer::answer;
 
 use super::blocks::Tracker;
 use super::damage::stop_on_error;
 use super::link::Offer;
 use super::room::limit_room;
 use super::seed::Seeding;
+use super::supervised::{Request, STALL_TIMEOUT, Seen, Supervised};
 use super::{comparison, helper};
 
-/// The start of the line with which a client of the volume socket lets a volume go on alone. Its name follows.
-pub const ALONE_COMMAND: &str = "alone ";
 const POLL_INTERVAL: Duration = Duration::from_secs(1);
 /// Poll interval while no flush can complete, or the replica is about to go.
 const URGENT_POLL_INTERVAL: Duration = Duration::from_millis(100);
@@ -61,25 +57,10 @@ const RELEASE_DELAY: Duration = Duration::from_secs(1);
 const MAX_LINK_FAILURES: u32 = 6;
 const MIN_COMMIT_TIMEOUT: Duration = Duration::from_millis(750);
 const MAX_LINK_BACKOFF: Duration = Duration::from_secs(8);
-/// Time without an answer after which the helper counts as stalled.
-const STALL_TIMEOUT: Duration = Duration::from_secs(30);
-/// Time after which a volume that cannot flush is reported.
-const WARNING_DELAY: Duration = Duration::from_secs(5);
-
-/// The state of a helper as its supervisor last saw it.
-#[derive(Clone, Default)]
-pub struct Seen {
-    pub report: Report,
-    /// Whether a replica is on record, or none can be for now.
-    pub is_settled: bool,
-    pub is_stalled: bool,
-}
-
 /// The requests that may wait for a supervisor.
 const MAX_REQUESTS: usize = 8;
-
-/// A command, the descriptor that goes with it, and the receiver of its completion.
-type Request = (Command, Option<OwnedFd>, oneshot::Sender<()>);
+/// Time after which a volume that cannot flush is reported.
+const WARNING_DELAY: Duration = Duration::from_secs(5);
 
 /// The purpose of a call to the replica's node.
 #[derive(Clone, Copy)]
@@ -98,89 +79,7 @@ enum Reached {
     Seeded(Seeding),
 }
 
-/// The means to reach a supervisor. It has ended if `requests` is closed.
-#[derive(Clone)]
-pub struct Supervised {
-    pub seen: watch::Receiver<Seen>,
-    requests: mpsc::Sender<Request>,
-    task: tokio::task::AbortHandle,
-}
-
-impl Supervised {
-    /// Returns whether an app's `fsync` would wait.
-    pub fn is_waiting(&self) -> bool {
-        let seen = self.seen.borrow();
-        seen.is_stalled || !seen.report.status.can_flush()
-    }
-
-    /// Gives the helper a command, between two of the supervisor's own steps.
-    pub async fn ask(&self, command: Command) -> io::Result<()> {
-        self.ask_with(command, None).await
-    }
-
-    /// Like [`Self::ask`], and passes a descriptor.
-    pub async fn ask_with(&self, command: Command, passed: Option<OwnedFd>) -> io::Result<()> {
-        let (done, answer) = oneshot::channel();
-        self.requests.send((command, passed, done)).await.ok();
-        timeout(STALL_TIMEOUT, answer).await?.map_err(|_| Error::other("the volume's helper has exited"))
-    }
-
-    /// Gives the helper a command that may be lost.
-    pub fn notify(&self, command: Command) {
-        self.requests.try_send((command, None, oneshot::channel().0)).ok();
-    }
-}
-
-/// The supervisors of a node, by volume.
-#[derive(Default)]
-pub struct Supervisors(Mutex<BTreeMap<String, Supervised>>);
-
-impl Supervisors {
-    pub fn get(&self, volume: &str) -> Option<Supervised> {
-        self.lock().get(volume).filter(|it| !it.requests.is_closed()).cloned()
-    }
-
-    /// Waits until the helper that serves a volume now has exited, and for ever if there is none.
-    pub async fn exited(&self, volume: &str) {
-        match self.get(volume) {
-            Some(supervised) => supervised.requests.closed().await,
-            None => std::future::pending().await,
-        }
-    }
-
-    /// Ends a supervisor. It writes nothing more once this returns.
-    pub async fn end(&self, volume: &str) {
-        let Some(supervised) = self.lock().remove(volume) else { return };
-        supervised.task.abort();
-        supervised.requests.closed().await;
-    }
-
-    fn lock(&self) -> MutexGuard<'_, BTreeMap<String, Supervised>> {
-        self.0.lock().unwrap_or_else(PoisonError::into_inner)
-    }
-}
-
-/// Lets a volume of the agent at `socket` complete its flushes without its replica, and without a quorum.
-///
-/// # Errors
-/// Fails if that agent does not serve the volume.
-pub fn go_alone(socket: &Path, volume: &str) -> io::Result<()> {
-    let mut refusal = String::new();
-    crate::socket::connect(socket, &format!("{ALONE_COMMAND}{volume}"))?.read_to_string(&mut refusal)?;
-    if refusal == "\n" { Ok(()) } else { Err(Error::other(refusal)) }
-}
-
 impl VolumeManager {
-    /// Serves [`ALONE_COMMAND`]. The answer is an empty line or a refusal.
-    pub(crate) async fn serve_alone(&self, volume: &str, stream: tokio::net::UnixStream) -> io::Result<()> {
-        let done = match self.supervisors.get(volume) {
-            None => Err(Error::other(format!("node {} does not serve it as a synchronous volume", self.config.node))),
-            Some(it) if it.seen.borrow().report.status.can_flush() => Err(Error::other("its writes are not waiting")),
-            Some(it) => it.ask(Command::GoAlone).await,
-        };
-        answer(stream, done.map_or_else(|error| error.to_string(), |()| "\n".into()).as_bytes()).await
-    }
-
     /// Connects to a volume's helper, and supervises it until it exits.
     pub(super) fn supervise(self: &Arc<Self>, binding: &VolumeBinding) -> io::Result<Supervised> {
         let [_, socket] = helper::paths(&self.config, &binding.volume);
@@ -209,7 +108,7 @@ impl VolumeManager {
         };
         let task = task::spawn(supervisor.run(inbox)).abort_handle();
         let supervised = Supervised { seen, requests, task };
-        self.supervisors.lock().insert(binding.volume.clone(), supervised.clone());
+        self.supervisors.insert(&binding.volume, supervised.clone());
         Ok(supervised)
     }
 }

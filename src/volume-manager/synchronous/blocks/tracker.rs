@@ -8,7 +8,7 @@ use rustix::fs::MemfdFlags;
 use skein_volume_blockdev::control::Command;
 use skein_volume_mirror::Changes;
 
-use crate::synchronous::supervisor::Supervised;
+use crate::synchronous::supervised::Supervised;
 
 /// The tracking for one copy. It ends when this is dropped, or when the helper or the agent restarts.
 pub struct Tracker {

@@ -255,7 +255,7 @@ operations! {
     Failover {
         commands: &["failover"],
         actions: &["app/failover"],
-        gives_up: "the writes since each replica's last sync",
+        gives_up: "the writes since each replica was last updated",
         way_back: "none; they are set aside if the node comes back",
         asks: Always,
         question: GO_AHEAD,
@@ -265,7 +265,7 @@ operations! {
     Promote {
         commands: &["volume promote"],
         actions: &[],
-        gives_up: "the writes since the replica's last sync",
+        gives_up: "the writes since the replica was last updated",
         way_back: "none; they are set aside if the node comes back",
         asks: IfPermanent,
         question: GO_AHEAD,
@@ -425,7 +425,7 @@ operations! {
     Schedule {
         commands: &["backup schedule"],
         actions: &[],
-        gives_up: "at its next run, the generations that a new `--keep` does not keep",
+        gives_up: "at its next run, the backups that a new `--keep` does not keep",
         way_back: "none after that run",
         asks: IfPermanent,
         question: GO_AHEAD,

@@ -14,8 +14,10 @@ use minicbor::{Decode, Encode};
 use crate::evidence::{Claim, Evidence};
 use crate::{Changes, Disk, Header, Regions, Reply, Request};
 
-/// The regions that are marked along with one that continues a sequential write. Each marking waits for the disk.
-const REGIONS_AHEAD: u64 = 3;
+/// The bounds on the regions that are marked along with one that continues a sequential write. Each marking waits for
+/// all that the disk has queued, but each marked region is compared after a crash, without its checksums.
+const MIN_REGIONS_AHEAD: u64 = 3;
+const MAX_REGIONS_AHEAD: u64 = 32;
 
 /// A function that sends a message to the replica.
 type Send<'a> = &'a mut dyn FnMut(Request<'_>);
@@ -406,11 +408,32 @@ impl Primary {
         let (regions, dirty) = (offset / D::REGION_BYTES..end.div_ceil(D::REGION_BYTES), &mut self.header.dirty);
         self.touched.insert(regions.clone());
         if regions.clone().any(|region| !dirty.contains(region)) {
-            let is_sequential = regions.start.checked_sub(1).is_some_and(|before| self.touched.contains(before));
-            let end = regions.end + if is_sequential { REGIONS_AHEAD } else { 0 };
+            let end = regions.end + regions_ahead(&self.touched, regions.start);
             dirty.insert(regions.start..end.min(self.header.length.div_ceil(D::REGION_BYTES)));
             disk.save(&self.header)?;
         }
         Ok(())
+    }
+}
+
+/// Returns the number of regions to mark after a write in `region`: half as many as were written just before it.
+fn regions_ahead(touched: &Regions, region: u64) -> u64 {
+    let before = (0..region).rev().take(2 * MAX_REGIONS_AHEAD as usize);
+    match before.take_while(|region| touched.contains(*region)).count() as u64 {
+        0 => 0,
+        run => (run / 2).max(MIN_REGIONS_AHEAD),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_longer_sequential_write_marks_further_ahead() {
+        let mut touched = Regions::default();
+        touched.insert(10..500);
+        let ahead = [0, 10, 11, 17, 30, 74, 500, 501].map(|region| regions_ahead(&touched, region));
+        assert_eq!(ahead, [0, 0, 3, 3, 10, 32, 32, 0]);
     }
 }

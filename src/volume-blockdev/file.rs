@@ -15,8 +15,10 @@ use rustix::process::{Flock, FlockType, Pid, Signal};
 use skein_volume_mirror::{Disk, Doubt, HEADER_BYTES, Hash, Header, Regions, STATE_BYTES};
 
 use crate::checksums::Checksums;
+use crate::fuse::{Fuse, MAX_IO_BYTES, MIN_BULK_BYTES};
 use crate::reserve::Reserve;
 use crate::set_aside::SetAside;
+use crate::splice::Pipe;
 
 /// The largest volume: ext4's limit for the file, less the header.
 pub const MAX_LENGTH: u64 = (16 << 40) - (1 << 30);
@@ -56,6 +58,7 @@ pub struct VolumeFile {
     pub(crate) reserve: Option<Reserve>,
     checksums: Checksums,
     set_aside: Option<SetAside>,
+    pipe: Option<Pipe>,
 }
 
 impl VolumeFile {
@@ -103,8 +106,16 @@ impl VolumeFile {
         header.dirty = Regions::from_bytes(&bitmap);
         // A killed helper's last header may not be durable yet.
         file.sync_data()?;
-        let checksums = Checksums::default();
-        Ok((Self { file, durable, saved: header.clone(), reserve: None, checksums, set_aside: None }, header))
+        let opened = Self {
+            file,
+            durable,
+            saved: header.clone(),
+            reserve: None,
+            checksums: Checksums::default(),
+            set_aside: None,
+            pipe: None,
+        };
+        Ok((opened, header))
     }
 
     /// Like [`open`](Self::open), with the checksums and the place for saved pieces in the volume's directory. The caller
@@ -114,6 +125,27 @@ impl VolumeFile {
         file.checksums = Checksums::open(volume_dir, &mut header.checksums);
         file.set_aside = Some(SetAside::new(volume_dir));
         Ok((file, header))
+    }
+
+    /// Answers a read of the device. `buffer` is only scratch space.
+    pub(crate) fn serve_read(
+        &mut self,
+        fuse: &Fuse,
+        id: u64,
+        offset: u64,
+        length: usize,
+        buffer: &mut Vec<u8>,
+    ) -> io::Result<()> {
+        let length = length.min(MAX_IO_BYTES);
+        let start = HEADER_BYTES + offset;
+        // A small read is copied faster than the further calls of a splice are made.
+        let is_answered = length >= MIN_BULK_BYTES && fuse.reply_from(id, &self.file, start, length, &mut self.pipe)?;
+        if !is_answered {
+            buffer.resize(length, 0);
+            self.read(offset, buffer)?;
+            fuse.reply(id, Ok(buffer))?;
+        }
+        Ok(())
     }
 
     /// Starts to read a region in the background, unless it is a hole, which would fill the cache with zeros.

@@ -14,9 +14,12 @@ use nix::mount::{MsFlags, mount};
 use rustix::io::Errno;
 
 use crate::MAX_LENGTH;
+use crate::splice::Pipe;
 
 /// The largest read or write.
 pub const MAX_IO_BYTES: usize = 256 << 10;
+/// The smallest read or write that counts as bulk data.
+pub const MIN_BULK_BYTES: usize = 128 << 10;
 const PAGE_BYTES: usize = 4_096;
 /// The sizes of `fuse_in_header`, `fuse_write_in` and `fuse_out_header`.
 const IN_BYTES: usize = 40;
@@ -91,14 +94,37 @@ impl Fuse {
     }
 
     pub fn reply(&self, id: u64, result: Result<&[u8], Errno>) -> io::Result<()> {
-        let (data, mut header) = (result.unwrap_or_default(), [0; OUT_BYTES]);
-        put(&mut header, 0, &((OUT_BYTES + data.len()) as u32).to_ne_bytes());
-        put(&mut header, 4, &result.err().map_or(0, |errno| -errno.raw_os_error()).to_ne_bytes());
-        put(&mut header, 8, &id.to_ne_bytes());
+        let data = result.unwrap_or_default();
+        let header = out_header(id, data.len(), result.err());
         match (&self.0).write_vectored(&[IoSlice::new(&header), IoSlice::new(data)]) {
             Err(error) if error.kind() != ErrorKind::NotFound => Err(error),
             _ => Ok(()),
         }
+    }
+
+    /// Answers a read with a range of a file, through the caller's `pipe`, which is created as needed.
+    ///
+    /// Returns false without an answer if the range cannot be spliced: it may end after the file, the disk may have
+    /// failed, or its file system may not splice. An ordinary read tells those apart.
+    pub fn reply_from(
+        &self,
+        id: u64,
+        file: &File,
+        offset: u64,
+        length: usize,
+        pipe: &mut Option<Pipe>,
+    ) -> io::Result<bool> {
+        let empty = pipe.take().map_or_else(|| Pipe::new(MAX_IO_BYTES), Ok);
+        let filled = empty.and_then(|empty| empty.fill(&out_header(id, length, None), file, offset, length));
+        let Ok(message) = filled else { return Ok(false) };
+        match message.send(&self.0) {
+            Ok(emptied) => *pipe = Some(emptied),
+            Err(error) if error.kind() == ErrorKind::NotFound => {}
+            // The request is still open, since the device has not read the header.
+            Err(error) if error.kind() == ErrorKind::OutOfMemory => return Ok(false),
+            Err(error) => return Err(error),
+        }
+        Ok(true)
     }
 
     /// Returns `fuse_write_out`.
@@ -107,6 +133,15 @@ impl Fuse {
         put(&mut out, 0, &(length as u32).to_ne_bytes());
         out
     }
+}
+
+/// Returns `fuse_out_header` for a reply with `length` bytes after it.
+fn out_header(id: u64, length: usize, error: Option<Errno>) -> [u8; OUT_BYTES] {
+    let mut header = [0; OUT_BYTES];
+    put(&mut header, 0, &((OUT_BYTES + length) as u32).to_ne_bytes());
+    put(&mut header, 4, &error.map_or(0, |errno| -errno.raw_os_error()).to_ne_bytes());
+    put(&mut header, 8, &id.to_ne_bytes());
+    header
 }
 
 fn fixed_reply(opcode: u32) -> Option<Vec<u8>> {

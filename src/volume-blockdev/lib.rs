@@ -25,6 +25,7 @@ mod file;
 mod fuse;
 mod overlay;
 mod reserve;
+mod splice;
 mod stuck_agent;
 mod sysfs;
 

@@ -10,7 +10,7 @@ use nix::libc;
 use rustix::io::Errno;
 use rustix::net::SocketFlags;
 
-use skein_volume_mirror::{Disk as _, Error, Header, Phase, Primary, Regions, Request};
+use skein_volume_mirror::{Error, Header, Phase, Primary, Regions, Request};
 
 use crate::VolumeFile;
 use crate::control::{self, Command, Report};
@@ -202,10 +202,7 @@ impl Helper {
         data.clear();
         let done = match operation {
             Operation::Flush => return self.primary.flush(file, id, send),
-            Operation::Read(offset, length) => {
-                data.resize(length.min(MAX_IO_BYTES), 0);
-                file.read(offset, data).map_err(Error::Disk)
-            }
+            Operation::Read(offset, length) => return file.serve_read(&self.fuse, id, offset, length, data),
             Operation::Write(offset, written) => {
                 data.extend(Fuse::written(written.len()));
                 self.primary.write(file, offset, written, send)

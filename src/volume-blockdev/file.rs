@@ -15,10 +15,12 @@ use rustix::process::{Flock, FlockType, Pid, Signal};
 use skein_volume_mirror::{Disk, Doubt, HEADER_BYTES, Hash, Header, Regions, STATE_BYTES};
 
 use crate::checksums::Checksums;
+use crate::drop_behind::DropBehind;
 use crate::fuse::{Fuse, MAX_IO_BYTES, MIN_BULK_BYTES};
 use crate::reserve::Reserve;
 use crate::set_aside::SetAside;
 use crate::splice::Pipe;
+use crate::writeback::{self, Writeback};
 
 /// The largest volume: ext4's limit for the file, less the header.
 pub const MAX_LENGTH: u64 = (16 << 40) - (1 << 30);
@@ -58,6 +60,8 @@ pub struct VolumeFile {
     pub(crate) reserve: Option<Reserve>,
     checksums: Checksums,
     set_aside: Option<SetAside>,
+    writeback: Writeback,
+    drop_behind: DropBehind,
     pipe: Option<Pipe>,
 }
 
@@ -113,6 +117,8 @@ impl VolumeFile {
             reserve: None,
             checksums: Checksums::default(),
             set_aside: None,
+            writeback: Writeback::default(),
+            drop_behind: DropBehind::default(),
             pipe: None,
         };
         Ok((opened, header))
@@ -145,6 +151,7 @@ impl VolumeFile {
             self.read(offset, buffer)?;
             fuse.reply(id, Ok(buffer))?;
         }
+        self.drop_behind.advance(&self.file, start, length);
         Ok(())
     }
 
@@ -197,7 +204,12 @@ impl Disk for VolumeFile {
     }
 
     fn write(&mut self, offset: u64, data: &[u8]) -> io::Result<()> {
-        self.with_room(|| self.file.write_all_at(data, HEADER_BYTES + offset))
+        self.with_room(|| self.file.write_all_at(data, HEADER_BYTES + offset))?;
+        if self.writeback.note_write(data.len()) {
+            writeback::start(&self.file);
+        }
+        self.drop_behind.advance(&self.file, HEADER_BYTES + offset, data.len());
+        Ok(())
     }
 
     fn discard(&mut self, offset: u64, length: u64) -> io::Result<()> {
@@ -209,6 +221,7 @@ impl Disk for VolumeFile {
         if self.file.metadata()?.nlink() == 0 {
             return Err(Error::other("the volume's file was deleted"));
         }
+        self.writeback.note_flush();
         self.file.sync_data()
     }
 

@@ -21,6 +21,7 @@ pub mod replica;
 pub mod set_aside;
 
 mod checksums;
+mod drop_behind;
 mod file;
 mod fuse;
 mod overlay;
@@ -28,6 +29,7 @@ mod reserve;
 mod splice;
 mod stuck_agent;
 mod sysfs;
+mod writeback;
 
 #[cfg(test)]
 mod guest;

@@ -252,6 +252,8 @@ fn direct_socket(socket: TcpStream) -> io::Result<OwnedFd> {
     sockopt::set_tcp_keepidle(&socket, KEEPALIVE_INTERVAL)?;
     sockopt::set_tcp_keepintvl(&socket, KEEPALIVE_INTERVAL)?;
     sockopt::set_tcp_keepcnt(&socket, KEEPALIVE_PROBES)?;
+    // Keepalive rests while data is unacknowledged, as the last reply to a dead primary is, for a quarter of an hour.
+    sockopt::set_tcp_user_timeout(&socket, (KEEPALIVE_INTERVAL * (KEEPALIVE_PROBES + 1)).as_millis() as u32)?;
     Ok(socket.into_std()?.into())
 }
 

@@ -69,5 +69,5 @@ fn binding(dir: &Path, volume: &str) -> anyhow::Result<Option<VolumeBinding>> {
 }
 
 fn find(dir: &Path, key: &Key) -> anyhow::Result<Option<Value>> {
-    Ok(client::wait(local_client(dir)?.find(&path(key, &Value::Null)))?)
+    client::wait(local_client(dir)?.find(&path(key, &Value::Null)))
 }

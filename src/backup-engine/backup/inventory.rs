@@ -124,10 +124,10 @@ impl LocalVolume {
     }
 
     /// Lists the nodes of the replicas with the time that each reflects, the newest first.
-    fn dated_replicas(&self, dir: &Path) -> Vec<(String, Wall)> {
+    fn dated_replicas(&self, dir: &Path, has_leader: bool) -> Vec<(String, Wall)> {
         let date = |replica: &ReplicaStatus| {
-            // Its condition has only the time at which it came into sync.
-            let is_in_sync = replica.is_synchronous && replica.is_healthy;
+            // Its condition has only the time at which it came into sync. Without a leader that may have ended long ago.
+            let is_in_sync = replica.is_synchronous && replica.is_healthy && has_leader;
             let until = is_in_sync.then(|| in_sync_until(dir, &self.saved.volume, &replica.node).ok()?).flatten();
             Some((replica.node.clone(), until.max(replica.as_of)?))
         };
@@ -164,7 +164,7 @@ impl LocalVolume {
             saved => return saved.map(|_| None),
         };
         let newest = backup.newest_from_primary(&claim).map(|it| it.time);
-        for (node, as_of) in &self.dated_replicas(dir) {
+        for (node, as_of) in &self.dated_replicas(dir, !backup.notes().without_leader) {
             if newest.is_some_and(|time| (*as_of + REPLICA_REPORT_LAG).whole_seconds() < time) {
                 why = format!("{why}; the replica on node {node} is older than the last backup");
                 continue;

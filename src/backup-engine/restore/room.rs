@@ -17,7 +17,9 @@ use super::source::Source;
 /// Lists a loss for each node that has a trash, and lacks the room for the data that it may get.
 pub fn losses(socket: &Path, plan: &Plan, source: &Source, live: &Objects) -> Vec<Loss> {
     let transfers = plan.steps.iter().filter_map(|step| step.transfer.as_ref());
-    let volumes = transfers.map(|it| (it.node.as_deref(), source.volume_size(&it.volume)));
+    // A synchronous volume is on its node twice while it is converted.
+    let copies = transfers.flat_map(|it| std::iter::repeat_n(it, 1 + usize::from(it.standby.is_some())));
+    let volumes = copies.map(|it| (it.node.as_deref(), source.volume_size(&it.volume)));
     // A host path may be on the disk of the volumes.
     let paths = plan.directories.iter().filter(|it| it.writes() && it.target.place.host_path().is_some());
     let paths = paths.map(|it| (Some(it.target.node.as_str()), source.directory_size(&it.source)));

@@ -47,7 +47,7 @@ pub fn claim(target: &Key, manifest: &Value, source: &str, node: &str) -> Value 
 pub fn with_standby(mut claim: Value, standby: &Standby) -> Value {
     annotate(&mut claim, keys::COPIES, "1");
     annotate(&mut claim, keys::COPY_MODE, SYNC);
-    annotate(&mut claim, keys::COPIES_ON, format!("kubernetes.io/hostname={}", standby.node));
+    annotate(&mut claim, keys::COPIES_ON, standby.selector());
     if let Some(bytes) = standby.limit {
         claim["spec"]["resources"]["limits"] = json!({"storage": bytes.to_string()});
     }

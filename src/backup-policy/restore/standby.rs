@@ -27,6 +27,13 @@ pub struct Standby {
     pub limit: Option<i64>,
 }
 
+impl Standby {
+    /// Returns the `copies-on` that selects its node.
+    pub fn selector(&self) -> String {
+        format!("kubernetes.io/hostname={}", self.node)
+    }
+}
+
 /// The state of a staged volume's replica.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Readiness {
@@ -72,8 +79,8 @@ pub fn readiness(staged: &Value, standby: &Standby, node: Option<&Value>) -> Rea
     let name = &standby.node;
     let nodes = Objects::from_iter(node.map(|it| (Key::cluster(&kinds::NODE, name), it.clone())));
     let replica = replicas::from_json(staged).into_iter().find(|it| it.node == *name && it.is_synchronous);
-    if annotation::get(staged, keys::COPY_MODE) != Some(SYNC) {
-        Readiness::Failed("an earlier attempt has copied it without one".into())
+    if annotation::get(staged, keys::COPIES_ON) != Some(&standby.selector()) {
+        Readiness::Failed("an earlier attempt has copied it without that one".into())
     } else if let Some(report) = Report::of(staged).filter(|it| it.stage.is_failure()) {
         Readiness::Failed(format!("its conversion has failed ({})", report.message))
     } else if !host(&nodes, name).is_some_and(|it| it.is_eligible()) {
@@ -124,7 +131,7 @@ mod tests {
     }
 
     fn synchronous() -> Value {
-        json!({keys::COPY_MODE: "sync", keys::COPIES: "1"})
+        json!({keys::COPY_MODE: "sync", keys::COPIES: "1", keys::COPIES_ON: "kubernetes.io/hostname=n2"})
     }
 
     fn planned(saved: &Value, replica: &str, to: &str, is_cordoned: bool) -> Option<Result<Standby, String>> {

@@ -291,7 +291,10 @@ impl Planner<'_> {
         for (Volume { name, claim, .. }, binding) in self.volumes.iter().copied() {
             plan.effects.push(format!("Moves the volume {name} from {} to {to}, with every write.", binding.primary));
             if let Some(old) = binding.sync.in_sync.as_ref().filter(|old| *old != to && self.is_seeded(claim)) {
-                plan.effects.push(format!("Its replica on {old} stays in sync until {to} has all of it."));
+                plan.effects.push(format!(
+                    "Its replica on {old} stays in sync while {to} gets the data. If the last writes then take over 5 s, \
+                     it cannot fail over by itself until {to} has them."
+                ));
             }
             plan.warnings.extend(self.replica_warning(name, claim, binding));
             plan.warnings.extend(self.unprotected_times(name, claim, binding));

@@ -98,6 +98,8 @@ pub enum Answer {
     Copied(String),
     /// The checkpoint of a former primary is durable on this one.
     Adopted,
+    /// The same, but this node has got the files of a checkpoint that was a volume file.
+    AdoptedAsDirectory,
     /// The checkpoint is the volume again, and the replaced data is at the given place.
     Restored(String),
     /// The copy failed for the given reason.
@@ -268,7 +270,8 @@ pub(super) fn answered(binding: &VolumeBinding, key: CheckpointKey, answer: &Ans
             record.checkpoints.remove(at);
         }
         _ if checkpoint.is_left_behind(binding) => return None,
-        (_, Answer::Adopted) if checkpoint.awaits_adoption(binding) => {
+        (_, Answer::Adopted | Answer::AdoptedAsDirectory) if checkpoint.awaits_adoption(binding) => {
+            checkpoint.is_file &= *answer == Answer::Adopted;
             checkpoint.taken.as_mut()?.generation = key.generation;
             record.adopted.retain(|serial| *serial != key.serial);
             record.adopted.drain(..record.adopted.len().saturating_sub(MAX_ADOPTED - 1));

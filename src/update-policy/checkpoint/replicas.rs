@@ -44,6 +44,11 @@ pub fn was_copied(binding: &VolumeBinding, key: CheckpointKey) -> bool {
     Record::of(binding).is_some_and(|record| record.numbered(key.serial).is_some_and(|it| !it.holders.is_empty()))
 }
 
+/// Returns whether a checkpoint is recorded as a volume file.
+pub fn is_file(binding: &VolumeBinding, key: CheckpointKey) -> bool {
+    Record::of(binding).is_some_and(|record| record.numbered(key.serial).is_some_and(|it| it.is_file))
+}
+
 /// Returns whether a request may still need the checkpoint with this serial number, or the binding is too old to tell.
 pub fn is_needed(binding: &VolumeBinding, serial: i64) -> bool {
     Record::of(binding).is_none_or(|record| {

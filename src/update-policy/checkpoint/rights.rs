@@ -32,7 +32,8 @@ fn replay(binding: &VolumeBinding, lease: &Value) -> Option<Record> {
     let key = CheckpointKey { generation: binding.generation, serial: changed.serial };
     let Some(claimed) = new.numbered(key.serial) else { return answered(binding, key, &Answer::Expired, 0) };
     let answer = match claimed.phase {
-        _ if claimed.is_file != changed.is_file => Answer::TakenAsFile(claimed.holders.last().cloned()),
+        _ if claimed.is_file && !changed.is_file => Answer::TakenAsFile(claimed.holders.last().cloned()),
+        _ if changed.is_file && !claimed.is_file => Answer::AdoptedAsDirectory,
         _ if claimed.holders != changed.holders => Answer::Copied(claimed.holders.last()?.clone()),
         phase if phase == changed.phase => Answer::Adopted,
         Phase::Prepared => Answer::Prepared,

@@ -233,6 +233,8 @@ fn checkpoint_that_is_taken_on_both_nodes_survives_an_immediate_failover() {
     assert_eq!(outcome(&moved(&both, "n2"), "a", Step::Restore), Outcome::Unrequested);
     let alone = taken_as(&Answer::TakenAsFile(None));
     assert!(matches!(outcome(&moved(&alone, "n2"), "a", Step::Restore), Outcome::Lost(_)));
+    let adopted = reply(&moved(&both, "n2"), CheckpointKey { generation: 1, ..FIRST }, &Answer::AdoptedAsDirectory);
+    assert_eq!(replicas::unprepared(&adopted, "a"), Some(replicas::Unprepared::Primary));
     let unprepared = [both, alone, taken_as(&Answer::Taken)].map(|it| replicas::unprepared(&it, "a"));
     assert_eq!(unprepared, [None, Some(replicas::Unprepared::Replica), Some(replicas::Unprepared::Primary)]);
     let own = Answer::TakenAsFile(Some("n1".into()));

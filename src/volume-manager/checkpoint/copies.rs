@@ -189,6 +189,7 @@ impl VolumeManager {
         let end = || async move {
             tokio::select! {
                 () = self.wait_while(binding, |now| may_go_on(binding, now, key)) => {}
+                () = self.supervisors.exited(&binding.volume), if deadline.is_none() => {}
                 () = self.handover_due(&binding.volume), if deadline.is_none() => {}
                 () = sleep_until(deadline.unwrap_or_else(Instant::now)), if deadline.is_some() => {}
             }

@@ -21,7 +21,7 @@ use skein_volume_blockdev::{VolumeFile, ext4, open_noatime};
 use skein_volume_mirror::{HEADER_BYTES, Header};
 
 use crate::manager::VolumeManager;
-use crate::replication::{can_reflink, check_room};
+use crate::replication::check_room;
 use crate::run_detached;
 use crate::synchronous::blocks::{Convergence, DraftFile, Outcome, Round, Tracker, Transfer, stored_bytes};
 use crate::synchronous::is_mounted;
@@ -150,6 +150,8 @@ impl FileDraft {
         let end = async {
             tokio::select! {
                 () = self.manager.wait_while(&self.binding, goes_on) => {}
+                () = self.manager.supervisors.exited(&self.binding.volume) => {}
+                () = self.manager.handover_due(&self.binding.volume) => {}
                 () = sleep(limit) => {}
             }
         };
@@ -176,7 +178,8 @@ impl FileDraft {
 fn create(dir: &CheckpointDir, key: CheckpointKey) -> io::Result<()> {
     dir.delete(key, Stage::Draft)?;
     let live = File::open(dir.0.data(key.generation))?;
-    let needed = if can_reflink(&dir.0.0)? { 0 } else { stored_bytes(&live)? };
+    // Also where the copy shares its blocks: the app's overwrites then take room, and ext4 inside cannot refuse them.
+    let needed = stored_bytes(&live)?;
     make_room(&volumes(dir), needed);
     check_room(&dir.0.0, needed)?;
     fs::DirBuilder::new().mode(0o700).create(dir.path(key, Stage::Draft))?;

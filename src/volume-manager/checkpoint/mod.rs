@@ -46,7 +46,7 @@ const REQUEST_LAG: Duration = Duration::from_secs(2);
 
 /// A checkpoint that is being made.
 enum Draft {
-    Directory(Mirror),
+    Directory(Box<Mirror>),
     File(Box<FileDraft>),
 }
 
@@ -182,6 +182,11 @@ impl Checkpointer {
                 let holder = self.holder.clone().filter(|(of, _)| *of == key).map(|(_, node)| node);
                 self.answer(key, &Answer::TakenAsFile(holder)).await?;
             }
+            CheckpointAction::Report(Answer::Adopted)
+                if !linkable.contains(&key) && replicas::is_file(binding, key) =>
+            {
+                self.answer(key, &Answer::AdoptedAsDirectory).await?;
+            }
             CheckpointAction::Report(answer) => self.answer(key, &answer).await?,
             CheckpointAction::Adopt => {
                 let generation = binding.generation;
@@ -285,7 +290,12 @@ impl Checkpointer {
         let cancelled = Arc::new(AtomicBool::new(false));
         // The thread works under the volume's lock, so it is awaited even after it is cancelled.
         let cancel = async {
-            self.manager.wait_while(binding, |now| now.claim == binding.claim && primary::is_wanted(now, key)).await;
+            let is_wanted = |now: &VolumeBinding| now.claim == binding.claim && primary::is_wanted(now, key);
+            tokio::select! {
+                () = self.manager.wait_while(binding, is_wanted) => {}
+                // The app is down until the worker has mounted the volume again.
+                () = self.manager.supervisors.exited(&self.volume) => {}
+            }
             cancelled.store(true, Ordering::Relaxed);
             std::future::pending().await
         };
@@ -317,11 +327,10 @@ impl Checkpointer {
         }
         let cancelled = Arc::clone(cancelled);
         self.with_dir(move |dir| {
-            let mirror = mirror.map_or_else(|| dir.begin(key, &cancelled), Ok)?;
-            if pass == Pass::Live {
-                mirror.catch_up(&cancelled)?
-            } else {
-                mirror.finish(&cancelled)?
+            let mirror = mirror.map_or_else(|| dir.begin(key, &cancelled).map(Box::new), Ok)?;
+            match pass {
+                Pass::Live => mirror.catch_up(&cancelled)?,
+                Pass::Final => mirror.finish(&cancelled)?,
             }
             Ok(Draft::Directory(mirror))
         })
@@ -363,7 +372,8 @@ impl Checkpointer {
     }
 
     async fn answer(&self, key: CheckpointKey, answer: &Answer) -> io::Result<()> {
-        if matches!(answer, Answer::Taken | Answer::TakenAsFile(_) | Answer::Adopted | Answer::Restored(_)) {
+        use Answer::{Adopted, AdoptedAsDirectory, Restored, Taken, TakenAsFile};
+        if matches!(answer, Taken | TakenAsFile(_) | Adopted | AdoptedAsDirectory | Restored(_)) {
             self.with_dir(CheckpointDir::flush).await?;
         }
         let (volume, now) = (&self.volume, (self.manager.clock)());
@@ -381,7 +391,7 @@ impl Checkpointer {
                 self.emit_event(Warning, "CheckpointLost", message);
             }
             Answer::Prepared | Answer::Taken | Answer::TakenAsFile(_) => {}
-            Answer::Copied(_) | Answer::Adopted | Answer::Expired => {}
+            Answer::Copied(_) | Answer::Adopted | Answer::AdoptedAsDirectory | Answer::Expired => {}
         }
         Ok(())
     }

@@ -11,7 +11,7 @@ use std::time::Duration;
 use skein_io::safe_fs;
 use skein_update_policy::checkpoint::primary::{CheckpointKey, Stage};
 
-use crate::replication::{Mirror, can_reflink, check_room};
+use crate::replication::{Mirror, check_room};
 use crate::run_detached;
 use crate::synchronous::blocks::stored_bytes;
 use crate::synchronous::copy_sparse;
@@ -81,7 +81,7 @@ pub async fn make(dir: &CheckpointDir, key: CheckpointKey) -> io::Result<()> {
 
 /// Copies the checkpoint of a synchronous volume into `dir`.
 fn copy_file(source: &Path, copy: &Path, dir: &Path) -> io::Result<()> {
-    let bytes = if can_reflink(dir)? { 0 } else { stored_bytes(&File::open(source)?)? };
+    let bytes = stored_bytes(&File::open(source)?)?;
     check_size(bytes)?;
     check_room(dir, bytes)?;
     copy_sparse(source, copy)

@@ -6,7 +6,7 @@
 use std::fs::{File, Metadata};
 use std::io::{self, ErrorKind};
 use std::os::unix::fs::MetadataExt as _;
-use std::path::{Path, PathBuf};
+use std::path::PathBuf;
 use std::sync::atomic::{AtomicBool, Ordering};
 
 use skein_io::safe_fs;
@@ -23,11 +23,6 @@ const METADATA_BYTES: u64 = 1 << 10;
 
 /// A callback that tries to free the given number of bytes beyond the disk's reserve.
 pub type MakeRoom = Box<dyn Fn(u64) -> bool + Send + Sync>;
-
-/// Returns whether copies within a directory share their blocks, and so need no room at first.
-pub fn can_reflink(dir: &Path) -> io::Result<bool> {
-    Ok(rustix::fs::ioctl_ficlone(temp_file(dir)?, temp_file(dir)?).is_ok())
-}
 
 /// A copy in progress.
 pub struct Mirror {
@@ -46,7 +41,7 @@ impl Mirror {
     /// [`ErrorKind::StorageFull`] if the copy would not fit.
     pub fn new(from: PathBuf, to: PathBuf, make_room: MakeRoom, cancelled: &AtomicBool) -> io::Result<Self> {
         let spool = to.parent().unwrap_or(&to);
-        let can_reflink = can_reflink(spool)?;
+        let can_reflink = rustix::fs::ioctl_ficlone(temp_file(spool)?, temp_file(spool)?).is_ok();
         let bytes = |it: Metadata| METADATA_BYTES + if can_reflink && it.is_file() { 0 } else { it.blocks() * 512 };
         let sizes = scanner::inodes(walkdir::WalkDir::new(&from)).map(|it| check(cancelled).map(|()| bytes(it)));
         let needed = sizes.sum::<io::Result<u64>>()?;

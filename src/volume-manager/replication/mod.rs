@@ -40,7 +40,7 @@ mod wire;
 pub(crate) mod tests;
 
 pub(crate) use apply::Tree;
-pub(crate) use mirror::{MakeRoom, Mirror, can_reflink};
+pub(crate) use mirror::{MakeRoom, Mirror};
 pub(crate) use replica::{check_room, reserve_bytes};
 pub(crate) use tracking::has_mounts;
 pub(crate) use wire::FileOp;

@@ -18,7 +18,7 @@ use crate::transfer::answer;
 /// The start of the line with which a client of the volume socket lets a volume go on alone. Its name follows.
 pub const ALONE_COMMAND: &str = "alone ";
 /// Time without an answer after which the helper counts as stalled.
-pub(super) const STALL_TIMEOUT: Duration = Duration::from_secs(30);
+pub const STALL_TIMEOUT: Duration = Duration::from_secs(30);
 
 /// The state of a helper as its supervisor last saw it.
 #[derive(Clone, Default)]

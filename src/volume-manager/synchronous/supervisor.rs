@@ -218,11 +218,12 @@ impl Supervisor {
         // It is in sync, and can stay so while the replica that is wanted gets its seed.
         let interim = predecessor.filter(|node| can_seed && synchronous::is_in_sync(&binding, node, recovery));
         let interim = interim.filter(|node| StorageNode::of(&view, node).is_some_and(stays_up)).map(str::to_owned);
-        let node = binding.to.clone().or(stays).or(interim).or_else(wanted);
+        let node = binding.to.clone().or(stays.clone()).or(interim).or_else(wanted);
         let node = node.filter(|node| StorageNode::of(&view, node).is_some_and(stays_up));
         let is_leaving = self.is_replica_leaving(&view, is_working);
         drop(view);
-        if node.is_some() && node != self.link_target {
+        // A replica that merely stays for a while needs no link, and must not cost the next one its seed.
+        if node.is_some() && node != stays && node != self.link_target {
             self.link_target.clone_from(&node);
             (self.is_probed, self.link_at, self.link_failures, self.link_failure) = (false, Instant::now(), 0, None);
             // A seed may take hours.

@@ -16,7 +16,7 @@ use skein_volume_mirror::{HEADER_BYTES, Header};
 
 use crate::replication::MakeRoom;
 
-use super::{Round, is_hole};
+use super::{MAX_RANGE_BYTES, Round, is_hole};
 
 /// The data between two checks of the free space.
 const SPACE_CHECK_BYTES: u64 = 1 << 20;
@@ -99,6 +99,10 @@ impl DraftFile {
     /// Lets a range be written.
     fn admit(&mut self, range: &Range<u64>) -> io::Result<()> {
         self.check(range)?;
+        // The room is checked only between two ranges.
+        if range.end - range.start > MAX_RANGE_BYTES {
+            return Err(Error::new(ErrorKind::InvalidData, format!("the bytes {range:?} are too many at once")));
+        }
         self.unchecked_bytes += range.end - range.start;
         self.unflushed_bytes += range.end - range.start;
         if self.unchecked_bytes >= SPACE_CHECK_BYTES {

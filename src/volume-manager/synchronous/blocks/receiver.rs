@@ -16,7 +16,7 @@ use skein_volume_blockdev::{VolumeFile, open_noatime};
 use skein_volume_mirror::Header;
 
 use crate::manager::{POLL_INTERVAL, VolumeManager};
-use crate::replication::{MakeRoom, can_reflink};
+use crate::replication::MakeRoom;
 use crate::run_detached;
 use crate::transfer::answer;
 
@@ -47,8 +47,7 @@ impl Receiver {
         let replica = replica.map(|file| open_noatime(file, O_NOFOLLOW)).transpose()?;
         if begin.is_first {
             DraftFile::create(path)?;
-            let shares_blocks = replica.is_some() && can_reflink(path.parent().unwrap_or(path))?;
-            if !has_room(if shares_blocks { 0 } else { begin.stored_bytes }) {
+            if !has_room(begin.stored_bytes) {
                 return fs::remove_file(path).map(|()| Err(Reply::NoRoom(replica.is_some())));
             }
         } else if !VolumeFile::header(path).is_ok_and(|it| it.is_torn && it.pair != 0 && it.pair == begin.id) {
@@ -82,7 +81,7 @@ impl Receiver {
             let body = wire::read(&mut input)?;
             match wire::decode(&body)? {
                 Request::Offer(offered) => {
-                    wire::write(&mut stream, &Reply::Missing(self.take_from_replica(&offered)?))?
+                    wire::write(&mut stream, &Reply::Missing(self.take_from_replica(&offered)?))?;
                 }
                 Request::Write(offset, data) => self.draft.write(offset, data)?,
                 Request::Discard(range) => self.draft.discard(&range)?,

@@ -12,7 +12,7 @@ use rustix::fs::FallocateFlags;
 use skein_volume_blockdev::VolumeFile;
 use skein_volume_mirror::{Changes, HEADER_BYTES, Header};
 
-use super::wire::{self, Request};
+use super::wire::{self, Offered, Request};
 use super::{Begin, Convergence, DraftFile, Outcome, Receiver, Reply, Round, Transfer, stored_bytes};
 
 const LENGTH: u64 = 64 << 20;
@@ -149,17 +149,23 @@ fn a_copy_without_room_leaves_nothing() {
 }
 
 #[test]
-fn a_sender_cannot_write_beyond_the_volume_or_into_its_header() {
+fn a_sender_cannot_write_beyond_the_volume_or_past_the_checks_of_the_room() {
     let lab = Lab::new();
     let begin = Begin { id: 7, is_first: true, length: LENGTH, stored_bytes: 0, checkpoint: None };
-    for request in [Request::Write(LENGTH, b"x"), Request::Write(u64::MAX, b"x"), Request::Discard(0..u64::MAX)] {
+    let all_at_once = Request::Offer(vec![Offered { range: 0..LENGTH, hash: [0; _] }]);
+    for request in
+        [Request::Write(LENGTH, b"x"), Request::Write(u64::MAX, b"x"), Request::Discard(0..u64::MAX), all_at_once]
+    {
         let (near, far) = UnixStream::pair().unwrap();
         wire::write(&mut &near, &request).unwrap();
         near.shutdown(std::net::Shutdown::Write).unwrap();
-        let receiver = Receiver::open(&begin, &lab.path("copy"), None, Box::new(|_| true)).unwrap().unwrap();
+        let opened = Receiver::open(&begin, &lab.path("copy"), Some(&lab.path("source")), Box::new(|_| true));
+        let receiver = opened.unwrap().unwrap();
+        let copy = File::open(lab.path("copy")).unwrap();
         assert_eq!(receiver.receive(&far).unwrap_err().kind(), ErrorKind::InvalidData);
         let replies = [(); 2].map(|()| wire::decode::<Reply>(&wire::read(&mut &near).unwrap()).unwrap());
-        assert!(matches!(replies, [Reply::Ready(false), Reply::Failed(_)]));
+        assert!(matches!(replies, [Reply::Ready(true), Reply::Failed(_)]));
+        assert!(stored_bytes(&copy).unwrap() < 1 << 20);
         assert!(!lab.path("copy").exists());
     }
 }

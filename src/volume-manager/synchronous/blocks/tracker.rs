@@ -4,11 +4,12 @@ use std::fs::File;
 use std::io::{self, Error, Read as _, Seek as _};
 
 use rustix::fs::MemfdFlags;
+use tokio::time::timeout;
 
 use skein_volume_blockdev::control::Command;
 use skein_volume_mirror::Changes;
 
-use crate::synchronous::supervised::Supervised;
+use crate::synchronous::supervised::{STALL_TIMEOUT, Supervised};
 
 /// The tracking for one copy. It ends when this is dropped, or when the helper or the agent restarts.
 pub struct Tracker {
@@ -19,7 +20,12 @@ pub struct Tracker {
 impl Tracker {
     /// Starts tracking. Whatever is read from the volume's file afterwards is current, or among the next changes.
     pub async fn start(helper: Supervised) -> io::Result<Self> {
-        if !helper.seen.borrow().report.status.can_track() {
+        // A new supervisor has no report yet.
+        let mut seen = helper.seen.clone();
+        let reported = async { seen.wait_for(|it| it.report.header.length != 0).await.map(|it| it.report.status) };
+        let status =
+            timeout(STALL_TIMEOUT, reported).await?.map_err(|_| Error::other("the volume's helper has exited"))?;
+        if !status.can_track() {
             return Err(Error::other("an older Skein has mounted it, which lasts until its next move or reboot"));
         }
         let tracker = Self { id: rand::random::<u64>().max(1), helper };

@@ -22,7 +22,7 @@ use skein_state::store::{Change, Entry, Rejected, Snapshot};
 
 use super::locks::Locks;
 use super::stats::VolumeStats;
-use super::synchronous::{PendingLinks, Supervisors};
+use super::synchronous::{PendingLinks, Seeded, Supervisors};
 use super::trash::Sizes;
 use super::volume_dir::{self, VolumeDir};
 use super::worker::VolumeWorker;
@@ -68,6 +68,7 @@ pub struct VolumeManager {
     pub(super) paths_replaced: Arc<Notify>,
     pub(super) supervisors: Supervisors,
     pub(super) pending_links: PendingLinks,
+    pub(super) seeded: Seeded,
     /// The volumes to hand over because the machine is shutting down, each with its next primary.
     pub(super) handovers: watch::Receiver<BTreeMap<String, String>>,
     /// The volumes that cannot be used here, as last reported to the node.
@@ -106,6 +107,7 @@ impl VolumeManager {
             paths_replaced: Arc::default(),
             supervisors: Supervisors::default(),
             pending_links: PendingLinks::default(),
+            seeded: Seeded::default(),
             handovers,
             damaged: Mutex::default(),
         }

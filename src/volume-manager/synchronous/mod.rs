@@ -40,5 +40,6 @@ pub(crate) use link::PendingLinks;
 pub(crate) use reader::Reader;
 pub(crate) use repair::{REPAIR_COMMAND, copy_sparse};
 pub(crate) use saved_blocks::SavedBlocks;
+pub(crate) use seed::Seeded;
 pub(crate) use served::{Served, is_mounted};
 pub(crate) use supervised::{ALONE_COMMAND, Supervisors};

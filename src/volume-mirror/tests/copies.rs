@@ -82,7 +82,10 @@ impl World {
                 primary.take_changes(copying.id);
             }
             primary.switch(disk, copying.id)?;
-            Ok(if flaw == Some(Flaw::ConfirmsEarly) { primary.confirm(disk)? } else { () })
+            if flaw == Some(Flaw::ConfirmsEarly) {
+                primary.confirm(disk)?;
+            }
+            Ok(())
         })
     }
 

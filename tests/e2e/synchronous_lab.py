@@ -6,26 +6,32 @@ A writer gives each write a name of its own, and once it is synced, notes that n
 
 import contextlib
 import fcntl
+import http.client
 import itertools
+import json
 import os
 import re
 import shutil
 import signal
+import socket
 import struct
+import threading
 import time
 from pathlib import Path
 from typing import NamedTuple
 
 import agents
+from api import Api
 from commands import eventually, said, sh
 from shop import apply
-from testnet import NAME, NODES, ROOT, RUN, all_ready, function, get, kubectl, testnet
+from testnet import NAME, NODES, ROOT, RUN, all_ready, function, get, kubectl, on, testnet
 from volumes import claim, copies, inside, of, shelf
 
 STORAGE_NODES = ("n2", "n3")
 OUTSIDE = RUN / "outside"
 HEADER_BYTES = 1 << 20
 SYNC = {"skein.dev/copies": "1", "skein.dev/copy-mode": "sync"}
+BINDINGS = "/apis/coordination.k8s.io/v1/namespaces/kube-system/leases?labelSelector=deed"
 MISSING_DEVICES = [path for path in ("/dev/fuse", "/dev/loop-control") if not os.path.exists(path)]
 
 # `repeat KIND PAUSE` calls the function KIND with one new name after another.
@@ -167,6 +173,98 @@ def repair():
     all_ready(seconds=90)
 
 
+@contextlib.contextmanager
+def throttled(node, megabits):
+    """Limits what a host receives, so that a copy to it lasts long enough for a fault to hit it."""
+    port = ("dev", f"v{node[1:]}", "root")
+    sh("tc", "-n", f"{NAME}-lab", "qdisc", "add", *port, "tbf", "rate", f"{megabits}mbit", "burst", "256kb", "latency", "20ms")
+    try:
+        yield
+    finally:
+        sh("tc", "-n", f"{NAME}-lab", "qdisc", "del", *port)
+
+
+def received_bytes(node):
+    [link] = json.loads(sh("ip", "-n", f"{NAME}-{node}", "-j", "-s", "link", "show", "eth0"))
+    return link["stats64"]["rx"]["bytes"]
+
+
+def replica_files(node, volume):
+    """A node's synchronous replica of a volume, and the seed from which a move makes one."""
+    return [path for name in ("data", "seed") if (path := disk(node) / volume / "copy" / name).exists()]
+
+
+def purge():
+    """Erases kept data and the trash."""
+    if kept := set(re.findall(r"pvc-[\w-]+/kept-[\w-]+", on("n1", "agent", "volume", "ls"))):
+        on("n1", "agent", "volume", "purge", "--yes", *kept)
+    on("n1", "agent", "volume", "purge", "--yes", "--all")
+
+
+class Binding(NamedTuple):
+    """What the quorum has recorded of a volume."""
+
+    volume: str
+    primary: str
+    in_sync: str | None
+    # Of its newest checkpoint.
+    phase: str | None
+    holders: tuple[str, ...]
+
+    @classmethod
+    def of(cls, lease):
+        labels = lease["metadata"]["labels"]
+        record = json.loads(lease["metadata"].get("annotations", {}).get("skein.dev/checkpoints", "{}"))
+        newest = (record.get("checkpoints") or [{}])[-1]
+        return cls(lease["spec"]["holderIdentity"], labels.get("skein.dev/home"), labels.get("in-sync"), newest.get("phase"),
+                   tuple(newest.get("holders", ())))
+
+
+class Change(NamedTuple):
+    time: float
+    type: str
+    object: dict
+
+
+class Watch:
+    """Collects each version of the objects at a path, since a poll would miss a short state. The path must have a query and an object."""
+
+    def __init__(self, path, node="n1"):
+        self.api = Api(node)
+        self.events = self.api.stream(f"{path}&watch=true")
+        self.changes = []
+        self.thread = threading.Thread(target=self.follow, daemon=True)
+
+    def __enter__(self):
+        self.note(next(self.events))
+        self.socket = self.api.connection.sock
+        self.socket.settimeout(None)
+        self.thread.start()
+        return self
+
+    def __exit__(self, *_):
+        with contextlib.suppress(OSError):
+            self.socket.shutdown(socket.SHUT_RDWR)
+
+    def note(self, event):
+        self.changes.append(Change(time.time(), event["type"], event["object"]))
+
+    def follow(self):
+        with contextlib.suppress(OSError, ValueError, http.client.HTTPException):
+            for event in self.events:
+                self.note(event)
+
+    def bindings(self, volume=None):
+        """For a watch of BINDINGS: the versions so far, each with the time at which it came."""
+        found = [(it.time, Binding.of(it.object)) for it in list(self.changes)]
+        return [(moment, it) for moment, it in found if volume in (None, it.volume)]
+
+    def records(self, volume):
+        """The successive values of a binding's label `in-sync`."""
+        assert self.thread.is_alive(), "the watch has ended, and may have missed a change"
+        return [node for node, _ in itertools.groupby(it.in_sync for _, it in self.bindings(volume))]
+
+
 class Ack(NamedTuple):
     name: str
     time: float
@@ -180,6 +278,9 @@ class Ack(NamedTuple):
 
 class Writer:
     """A StatefulSet of one that runs `script`, and its claim of the same name."""
+
+    # The path by which the pod mounts OUTSIDE.
+    host_path = OUTSIDE
 
     def __init__(self, name, script=RECORDS, kinds=("records",), settings=SYNC, annotations=(), size="100Mi", nodes=STORAGE_NODES, grace=2):
         self.name, self.pod, self.script, self.kinds, self.annotations = name, f"{name}-0", script, kinds, dict(annotations)
@@ -198,7 +299,7 @@ class Writer:
                      "volumeMounts": [{"name": it, "mountPath": f"/{it}"} for it in ("data", "outside")]}
         term = {"matchExpressions": [{"key": "kubernetes.io/hostname", "operator": "In", "values": self.nodes}]}
         pod = {"containers": [container], "terminationGracePeriodSeconds": self.grace, "securityContext": {"runAsUser": 999},
-               "volumes": [{"name": "data", **of(self.name)}, {"name": "outside", "hostPath": {"path": str(OUTSIDE)}}],
+               "volumes": [{"name": "data", **of(self.name)}, {"name": "outside", "hostPath": {"path": str(self.host_path)}}],
                "affinity": {"nodeAffinity": {"requiredDuringSchedulingIgnoredDuringExecution": {"nodeSelectorTerms": [term]}}}}
         labels = {"app": self.name}
         apply({"apiVersion": "apps/v1", "kind": "StatefulSet", "metadata": {"name": self.name, "annotations": self.annotations},
@@ -256,6 +357,11 @@ class Writer:
     def primary(self):
         return get("pv", self.volume())["metadata"]["labels"]["skein.dev/home"]
 
+    def binding(self):
+        volume = self.volume()
+        leases = get("leases", "-n", "kube-system", "-l", "deed")["items"]
+        return {it.volume: it for it in map(Binding.of, leases)}[volume]
+
     def replica_is(self, node, reason, seconds=60):
         self.wait(f"the replica on {node} to be {reason}", lambda: copies(self.name)[node]["reason"] == reason, seconds)
 
@@ -263,8 +369,9 @@ class Writer:
         """Waits until the replica is in sync. Returns the nodes of the primary and the replica."""
         def look():
             primary = self.primary()
-            [replica] = set(self.nodes) - {primary}
-            return copies(self.name)[replica]["reason"] == "InSync" and helpers(replica, self.volume()) and (primary, replica)
+            in_sync = {node for node, it in copies(self.name).items() if it["reason"] == "InSync"}
+            replica = min(in_sync & set(self.nodes) - {primary}, default=None)
+            return replica and helpers(replica, self.volume()) and (primary, replica)
 
         return self.wait("a replica in sync", look, seconds)
 

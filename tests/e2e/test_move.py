@@ -4,6 +4,7 @@ Each service appends lines to its volumes, so a lost write is a line that was re
 """
 
 import contextlib
+import itertools
 import json
 import os
 import signal
@@ -18,7 +19,7 @@ import agents
 from commands import check_bound, eventually, said, sh
 from compose_lab import Project, web_image
 from shop import apply
-from synchronous_lab import MISSING_DEVICES, pull_plug, repair
+from synchronous_lab import BINDINGS, MISSING_DEVICES, Watch, pull_plug, repair, replica_files, throttled
 from testnet import AGENT, NODES, ROOT, RUN, address, all_ready, boot, container_of, docker, get, kubectl, on
 
 # On SIGTERM it writes once more, which only a sync after the stop can carry.
@@ -92,6 +93,10 @@ def states(app):
     """The state of each replica of the volume data, by node."""
     conditions = get("pvc", "data", "-n", app.name)["status"]["conditions"]
     return {it["type"].removeprefix("CopyOn-"): it["reason"] for it in conditions}
+
+
+def volume_of(app, claim="data"):
+    return get("pvc", claim, "-n", app.name)["spec"]["volumeName"]
 
 
 @contextlib.contextmanager
@@ -306,7 +311,7 @@ class Relocation(Case):
 
 @unittest.skipIf(MISSING_DEVICES, "synchronous volumes need FUSE and loop devices")
 class PastTheReplica(Case):
-    """Moves from n2 to n3 while the synchronous replicas are on n1. A second node has a complete copy at all times."""
+    """Moves from n2 to n3 while the synchronous replicas are on n1. A second node has every synced write at all times."""
 
     def protected(self, name, mebibytes=100):
         app = self.deploy(name, DATABASE, 'copy-mode: sync, copies-on: "kubernetes.io/hostname=n1"')
@@ -325,16 +330,37 @@ class PastTheReplica(Case):
             self.assertLess(time.monotonic() - began, 400, states(app))
             time.sleep(0.1)
 
+    @contextlib.contextmanager
+    def copying(self, app):
+        """Yields the command of a move while n3 has a part of the volume data, whose replica on n1 is still in sync."""
+        def is_partly_copied():
+            files = replica_files("n3", volume_of(app))
+            return states(app).get("n3") == "Copying" and any(it.stat().st_blocks * 512 > 10 << 20 for it in files)
+
+        with throttled("n3", 40), moving(app, "n3") as command:
+            self.watch(app, lambda: is_partly_copied() or command.poll() is not None)
+            self.assertEqual(states(app), {"n1": "InSync", "n3": "Copying"})
+            yield command
+
     def assert_has(self, app, node, lines):
         runs_on(app, node)
         self.assertEqual(log(app)[:len(lines)], lines)
         app("exec", "-T", "db", "md5sum", "-c", "/v/b/sum")
 
+    def assert_has_not_moved(self, app, bindings):
+        eventually("the partial copy to go", lambda: not replica_files("n3", volume_of(app)) and states(app) == {"n1": "InSync"}, 60)
+        self.assertEqual(bindings.records(volume_of(app)), ["n1"])
+        runs_on(app, "n2")
+        self.assertNotIn("stopped", log(app))
+
     def test_1_a_plug_right_after_the_move_needs_no_command(self):
         app = self.protected("after")
-        self.assertIn("replica of data first moves from n1 to n3", agent("move", "after", "--to", "n3", "--dry-run"))
-        with moving(app, "n3") as command:
+        self.assertNotRegex(agent("move", "after", "--to", "n3", "--dry-run"), "To risk no write|it takes `agent failover`")
+        with Watch(BINDINGS) as bindings, moving(app, "n3") as command:
             self.watch(app, lambda: command.poll() is not None)
+        for claim in ("data", "logs"):
+            records = [it.in_sync for _, it in bindings.bindings(volume_of(app, claim)) if it.primary == "n2"]
+            self.assertEqual([node for node, _ in itertools.groupby(records)], ["n1", "n3"])
         self.assertEqual((command.returncode, in_sync(app)), (0, {"n2"}))
         lines = app("exec", "-T", "db", "sh", "-c", "echo moved >>/v/a/log; cat /v/a/log; sync -f /v/a").split()
         pull_plug("n3")
@@ -349,26 +375,32 @@ class PastTheReplica(Case):
         self.assert_has(app, "n2", lines)
         self.assertIn("stopped", log(app))
 
-    def test_3_a_plug_during_the_copy_leaves_the_old_replica(self):
-        app = self.protected("during", 400)
-        lines = log(app)[:-1]
-        with moving(app, "n3"):
-            self.watch(app, lambda: states(app).get("n3") == "CatchingUp")
-            lose("n2")
-        self.assertRegex(agent("failover", "during", "--yes"), "data over from n2 to n1, as it was at .* gives up the writes to volume during/data since")
-        [node] = primaries(app)
+    def test_3_a_plug_during_the_copy_needs_no_command(self):
+        app = self.protected("during")
+        with self.copying(app):
+            lines = app("exec", "-T", "db", "sh", "-c", "echo copying >>/v/a/log; cat /v/a/log; sync -f /v/a").split()
+            pull_plug("n2")
+        # The small volume may have its replica on n3 already, so the two can meet on either node.
+        [node] = eventually("the failover", lambda: len(found := primaries(app)) == 1 and found - {"n2"}, 120)
         self.assert_has(app, node, lines)
 
-    def test_4_a_cancelled_move_completes_the_new_replica(self):
-        app = self.protected("cancelled", 400)
-        with moving(app, "n3") as command:
-            self.watch(app, lambda: states(app).get("n3") == "CatchingUp")
-            self.assertIn("Ends the move to n3", agent("move", "cancelled", "--cancel", "--yes"))
-            self.watch(app, lambda: in_sync(app) == {"n3"})
-            self.assertEqual(command.wait(60), 1)
+    def test_4_a_cancelled_move_leaves_the_old_replica_in_sync(self):
+        app = self.protected("cancelled")
+        with Watch(BINDINGS) as bindings:
+            with self.copying(app) as command:
+                self.assertIn("Ends the move to n3", agent("move", "cancelled", "--cancel", "--yes"))
+                self.assertEqual(command.wait(60), 1)
+            self.assert_has_not_moved(app, bindings)
         self.assertIn("is not being moved", agent("move", "cancelled", "--cancel"))
-        runs_on(app, "n2")
-        self.assertNotIn("stopped", log(app))
+
+    def test_4b_a_plug_of_the_target_leaves_the_old_replica_in_sync(self):
+        app = self.protected("abandoned")
+        with Watch(BINDINGS) as bindings:
+            with self.copying(app) as command:
+                pull_plug("n3")
+                self.assertEqual(command.wait(120), 1)
+            repair()
+            self.assert_has_not_moved(app, bindings)
 
     def test_5_a_target_that_cannot_keep_a_replica_leaves_the_old_one_in_sync(self):
         def restart(*wrapper):

@@ -224,13 +224,15 @@ def long_parts(seed: int) -> dict[str, list[Job]]:
             python("comparison", lane=Lane.ALONE),
             python("conversion", lane=Lane.ALONE, SKEIN_LONG="1"),
             python("synchronous_damage", lane=Lane.ALONE),
+            python("switches", lane=Lane.ALONE),
             replace(python("kernel/power_cuts", builds=()), reads=EVERYTHING),
             # It can outlast the time limit of the other lane.
             replace(python("synchronous", "RandomFaults", lane=Lane.ALONE, SKEIN_LONG="1", SKEIN_SEED=str(seed)), name="random_faults"),
         ],
         "promise": [
             *(replace(python("promise/aimed_steps", it, lane=Lane.ALONE), name=name)
-              for name, it in (("control", "Control"), ("damage", "Damage"), ("answers", "Answers"), ("backups", "Backups"), ("moved_tag", "MovedTag"))),
+              for name, it in (("control", "Control"), ("damage", "Damage"), ("answers", "Answers"), ("switches", "Switches"),
+                               ("backups", "Backups"), ("moved_tag", "MovedTag"))),
             python("promise/drawn_steps", lane=Lane.ALONE, SKEIN_SEED=str(seed)),
             python("promise/pair_stories", lane=Lane.ALONE),
             *(replace(python("promise/pair_faults", "-k", it, lane=Lane.ALONE, SKEIN_SEED=str(seed)), name=f"pair_{it}")

@@ -18,6 +18,8 @@ class Operation:
     weight = 1
     # A fault is drawn within this many seconds of its start. None: it gets no fault.
     window = None
+    # The moments of switches.py that it passes, at which a fault is drawn too.
+    switches = ()
 
     def __init__(self, trial, step):
         self.trial = trial
@@ -57,6 +59,7 @@ class Move(Operation):
 
     weight = 3
     window = 10
+    switches = ("copying", "relink")
 
     def prepare(self):
         self.target = self.user.node_in_role("third" if self.step.is_variant else "replica")
@@ -92,6 +95,7 @@ class Good(Operation):
 
     weight = 3
     window = 15
+    switches = ("draft", "taking")
 
     def run(self):
         self.user.version = self.user.next_version(Kind.GOOD)
@@ -110,6 +114,7 @@ class Bad(Operation):
 
     weight = 4
     window = 22
+    switches = ("draft", "taking", "rename")
 
     def run(self):
         version = self.user.next_version(Kind.SERVES_AND_CRASHES if self.step.is_variant else Kind.CRASHES_AT_ONCE)
@@ -149,6 +154,7 @@ class Restore(Operation):
 
     weight = 2
     window = 9
+    switches = ("staged", "swap")
 
     def prepare(self):
         self.need_backup()

@@ -4,7 +4,8 @@ OPERATION  a class of operations.py, in lower case. With `'`, its variant.
 FAULT      a class of faults.py, in lower case.
 ROLE       the node that it hits: see `User.node_in_role`.
 WHEN       seconds after the operation's start, or after one of these: `end`, its end; `yes`, the moment at which the answer of
-           `agent apps` turns from no to yes; any other word, the moment at which a command prints that.
+           `agent apps` turns from no to yes; a name in switches.py, that moment of a switch; any other word, the moment at which a
+           command prints that. At a switch without seconds, the fault comes at once, and `agent apps` is not asked.
 !          if the app stays down, the user runs `agent failover` before the node returns.
 """
 
@@ -59,4 +60,6 @@ def draw_one(source):
     fault = pick({name: it.weight for name, it in FAULTS.items() if is_idle or name != "rot"})
     # The answer never turns while nothing is done.
     cues = {"end": 1, "yes": 0 if is_idle else 1, f"{source.uniform(0, window):.1f}": 3}
+    for switch in OPERATIONS[name].switches:
+        cues |= {switch: 1, f"{switch}{source.uniform(0.1, 1):.1f}": 0.5}
     return f"{operation}+{fault}:{pick(FAULTS[fault].roles)}@{pick(cues)}{source.choice(('', '!'))}"

@@ -32,6 +32,12 @@ class Tally:
     yeses: int = 0
     false_yeses: int = 0
     noes: int = 0
+    # The losses of a node in a switch, before which there was no time to ask.
+    unasked: int = 0
+    # The losses of a node after which the app stayed down, whatever the answer was.
+    outages: int = 0
+    # The faults that were aimed at a moment of a switch, and came later because the operation had no such moment.
+    missed_switches: int = 0
     # Bad updates that a fault has left to the user's decision.
     rollbacks_by_hand: int = 0
     # Those of them that could not be undone, since the volume had failed over without its checkpoint.

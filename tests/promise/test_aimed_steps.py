@@ -63,7 +63,7 @@ class Answers(Case):
         self.play("bad'+plug:primary@watch1.5")
         self.assertEqual(self.tally.rollbacks_by_hand, 0)
 
-    def test_no_yes_comes_while_a_move_has_no_replica_in_sync(self):
+    def test_no_yes_is_false_while_a_move_prepares(self):
         self.play("move'+plug:primary@Preparing2")
 
     def test_no_yes_comes_while_the_primarys_disk_is_full(self):
@@ -76,6 +76,31 @@ class Answers(Case):
     def test_the_app_serves_while_its_node_is_cut_from_its_peers_but_not_from_clients(self):
         self.play("idle+apart:web", "idle+apart:primary")
         self.assertEqual(self.tally.yeses, 2)
+
+
+class Switches(Case):
+    def hit(self, *steps):
+        self.play(*steps)
+        self.assertEqual(self.tally.missed_switches, 0)
+
+    def test_a_plug_while_a_checkpoint_is_made_loses_nothing(self):
+        self.hit("bad+plug:replica@draft", "bad+plug:primary@taking")
+        self.assertEqual(self.tally.lost_checkpoints, 0)
+
+    def test_a_plug_at_a_rollbacks_rename_leaves_no_migrated_data(self):
+        self.hit("bad+plug:primary@rename", "bad+plug:replica@rename", "bad+blackout:primary@rename")
+        self.assertEqual(self.tally.lost_checkpoints, 0)
+
+    def test_a_plug_at_a_restores_swap_loses_only_what_the_restore_gives_up(self):
+        self.hit("restore+plug:replica@staged", "restore+plug:primary@swap")
+
+    def test_a_plug_while_a_move_fills_the_new_replica_needs_no_person(self):
+        self.hit("move'+plug:primary@copying", "move'+plug:third@copying")
+        self.assertEqual(self.tally.outages, 0)
+
+    def test_a_plug_as_a_move_changes_the_replica_needs_no_person(self):
+        self.hit("move'+plug:primary@relink", "move'+plug:third@relink")
+        self.assertEqual(self.tally.outages, 0)
 
 
 class Backups(Case):

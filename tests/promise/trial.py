@@ -1,6 +1,7 @@
 """One cluster with the protected app. It plays steps, and holds each answer of `agent apps` against what then happens."""
 
 import collections
+import contextlib
 import functools
 import itertools
 import os
@@ -19,10 +20,11 @@ from faults import FAULTS
 from hosts import Hosts
 from operations import OPERATIONS
 from steps import Step
+from switches import SWITCHES, Switch
 from tally import Problem
 from testnet import NODES, RUN, testnet
 from traffic import lan
-from user import PASSWORD, PATIENCE, User, shorten
+from user import PASSWORD, PATIENCE, Answer, User, shorten
 from waiting import in_background, log, require, wait_for
 from workload import APP
 
@@ -32,6 +34,9 @@ SECONDS_AFTER_NO = 30
 OPERATION_SECONDS = 45
 # The margin of an announced loss, for a sync that was under way.
 LOSS_MARGIN_SECONDS = 5
+# A switch may come this long after its operation has ended, as a rollback does after `up` has failed.
+LATE_SWITCH_SECONDS = 20
+NOT_ASKED = Answer(words="not asked")
 
 
 class Stuck(Exception):
@@ -89,9 +94,10 @@ class Trial:
         self.user.preferred_node = self.spared_node(fault)
         log(f"== {text}, load {os.getloadavg()[0]:.0f}:", *(f"{name} on {it.primary} {it.replicas}" for name, it in self.user.places().items()))
         self.user.heard.clear()
-        running = in_background(operation.run)
-        if fault:
-            self.strike(step, fault, running)
+        with Switch(step.cue, self.user) if step.cue in SWITCHES else contextlib.nullcontext() as switch:
+            running = in_background(operation.run)
+            if fault:
+                self.strike(step, fault, running, switch)
         running.result()
         # A node with a full disk is not ready.
         self.user.wait_for_nodes(20 if step.operation == "fill" else PATIENCE)
@@ -143,8 +149,8 @@ class Trial:
         others = [it for it in self.hosts.members if not fault or it != fault.node]
         return min(others, key=lambda it: it == primary)
 
-    def strike(self, step, fault, running):
-        answer = self.answer_at_cue(step, running)
+    def strike(self, step, fault, running, switch):
+        answer = self.answer_at_cue(step, running, switch)
         moment = fault.begin()
         log(f"  {step.fault} {fault.node}, after {'yes' if answer.is_yes else 'no'}: {shorten(answer.words, 300)}")
         if answer.loss_seconds and self.excuses_announced_loss:
@@ -160,9 +166,17 @@ class Trial:
         if announced and not answer.is_yes:
             self.excuses.append(Excuse("a failover by hand", min(announced) - LOSS_MARGIN_SECONDS, moment + LOSS_MARGIN_SECONDS))
 
-    def answer_at_cue(self, step, running):
+    def answer_at_cue(self, step, running, switch):
         """Waits for the moment of the fault, and returns what `agent apps` says then."""
-        if step.cue == "yes":
+        if switch:
+            wait_for(lambda: running.done() or switch.has_come(), 3 * PATIENCE, every=0.005)
+            if not wait_for(switch.has_come, LATE_SWITCH_SECONDS, every=0.005):
+                log(f"  the operation has no moment {step.cue!r}")
+                self.tally.missed_switches += 1
+            elif not step.delay:
+                # A switch is over sooner than the command answers.
+                return NOT_ASKED
+        elif step.cue == "yes":
             wait_for(lambda: running.done() or not self.user.answer().is_yes, 20, every=0.05)
             answer = wait_for(lambda: (it := self.user.answer()).is_yes and it, PATIENCE, every=0.05)
             if answer and not step.delay:
@@ -185,14 +199,16 @@ class Trial:
             return is_over and self.client.is_served(4)
 
         self.tally.yeses += answer.is_yes
-        self.tally.noes += not answer.is_yes
+        self.tally.unasked += answer is NOT_ASKED
+        self.tally.noes += not answer.is_yes and answer is not NOT_ASKED
         self.standing_yes = answer if answer.is_yes else None
-        if wait_for(is_back, PATIENCE if answer.is_yes else SECONDS_AFTER_NO):
+        if wait_for(is_back, PATIENCE if answer.is_yes or answer is NOT_ASKED else SECONDS_AFTER_NO):
             pause = self.client.longest_pause(moment)
             log(f"  back, after a pause of {pause:.0f} s")
             self.tally.pauses += [pause] * answer.is_yes
             return True
         log("  stays down")
+        self.tally.outages += 1
         if answer.is_yes:
             self.user.investigate()
             self.refute_yes(f"no good version serves {time.time() - moment:.0f} s later")

@@ -245,6 +245,8 @@ class Watch:
     def __exit__(self, *_):
         with contextlib.suppress(OSError):
             self.socket.shutdown(socket.SHUT_RDWR)
+        self.thread.join()
+        self.api.connection.close()
 
     def note(self, event):
         self.changes.append(Change(time.time(), event["type"], event["object"]))

@@ -152,7 +152,8 @@ class Trial:
     def strike(self, step, fault, running, switch):
         answer = self.answer_at_cue(step, running, switch)
         moment = fault.begin()
-        log(f"  {step.fault} {fault.node}, after {'yes' if answer.is_yes else 'no'}: {shorten(answer.words, 300)}")
+        asked = "without asking" if answer is NOT_ASKED else f"after {'yes' if answer.is_yes else 'no'}: {shorten(answer.words, 300)}"
+        log(f"  {step.fault} {fault.node}, {asked}")
         if answer.loss_seconds and self.excuses_announced_loss:
             self.excuses.append(Excuse("the announced loss", moment - answer.loss_seconds - LOSS_MARGIN_SECONDS, time.time()))
         if fault.is_loss_of_node and not self.survives(answer, moment, running) and step.is_impatient:

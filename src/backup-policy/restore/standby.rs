@@ -54,7 +54,8 @@ pub fn plan(live: &Objects, item: &Item, node: Option<&str>) -> Option<Result<St
     if known.is_empty() {
         return None;
     }
-    let Some(replica) = known.iter().find(|it| it.is_healthy) else {
+    // A promoted replica keeps its condition until the volume is in use again, which a damaged one never is.
+    let Some(replica) = known.iter().find(|it| it.is_healthy && it.node != primary) else {
         return Some(Err("it has no replica in sync".into()));
     };
     let other = if node == Some(&replica.node) { primary } else { &replica.node };
@@ -135,8 +136,19 @@ mod tests {
     }
 
     fn planned(saved: &Value, replica: &str, to: &str, is_cordoned: bool) -> Option<Result<Standby, String>> {
+        planned_on("n1", saved, replica, to, is_cordoned)
+    }
+
+    fn planned_on(
+        primary: &str,
+        saved: &Value,
+        replica: &str,
+        to: &str,
+        is_cordoned: bool,
+    ) -> Option<Result<Standby, String>> {
         let key = Key::new(&kinds::PERSISTENT_VOLUME_CLAIM, "shop", "db");
-        let volume = json!({"metadata": {"labels": {keys::PRIMARY_NODE: "n1"}}, "spec": {"claimRef": {"uid": "u"}}});
+        let labels = json!({keys::PRIMARY_NODE: primary});
+        let volume = json!({"metadata": {"labels": labels}, "spec": {"claimRef": {"uid": "u"}}});
         let live = Objects::from([
             (key.clone(), claim(&synchronous(), replica)),
             (Key::cluster(&kinds::PERSISTENT_VOLUME, "v"), volume),
@@ -161,6 +173,11 @@ mod tests {
         assert_eq!(planned(&synchronous(), "Copied", "n1", false), None);
         assert!(matches!(planned(&synchronous(), "Stale", "n1", false), Some(Err(_))));
         assert!(matches!(planned(&synchronous(), "InSync", "n1", true), Some(Err(_))));
+    }
+
+    #[test]
+    fn a_promoted_replica_is_not_its_own_standby() {
+        assert!(matches!(planned_on("n2", &synchronous(), "InSync", "n2", false), Some(Err(_))));
     }
 
     #[test]

@@ -85,7 +85,7 @@ impl VolumeManager {
         for SavedBlocks { dir, doubt, age } in all {
             let is_sound = || overwritten::is_sound(&self.handle.snapshot(), volume, age, (self.clock)());
             if doubt == Doubt::Resync && !is_sound() {
-                let why = "The volume overwrote blocks of its replica after a crash, and has not proved sound since";
+                let why = "The volume overwrote blocks of its replica in a resync, and has not proved sound since";
                 self.keep_blocks(volume, dir, why).await?;
             }
         }

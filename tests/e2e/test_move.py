@@ -380,9 +380,9 @@ class PastTheReplica(Case):
         with self.copying(app):
             lines = app("exec", "-T", "db", "sh", "-c", "echo copying >>/v/a/log; cat /v/a/log; sync -f /v/a").split()
             pull_plug("n2")
-        # The small volume may have its replica on n3 already, so the two can meet on either node.
-        [node] = eventually("the failover", lambda: len(found := primaries(app)) == 1 and found - {"n2"}, 120)
-        self.assert_has(app, node, lines)
+        # The small volume has waited for the large one, so both go to the same node.
+        self.assertEqual(eventually("the failover", lambda: "n2" not in (found := primaries(app)) and found, 120), {"n1"})
+        self.assert_has(app, "n1", lines)
 
     def test_4_a_cancelled_move_leaves_the_old_replica_in_sync(self):
         app = self.protected("cancelled")

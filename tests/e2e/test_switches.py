@@ -445,7 +445,8 @@ class Moves(Case):
         self.assertEqual(app.lost(), [])
         self.assert_undisturbed(app)
         app.check_files()
-        self.assertEqual(app.kept(), [])
+        # n1 has saved blocks in its first sync, and keeps them if it goes before the pod has been ready for a minute.
+        self.assertEqual([it for it in app.kept() if it != shelf(app.name, "n1") / "kept-blocks"], [])
 
     def test_1_the_record_goes_straight_from_the_old_replica_to_the_new_one(self):
         app = self.placed("straight")

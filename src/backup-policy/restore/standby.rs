@@ -127,7 +127,8 @@ mod tests {
     }
 
     fn node(name: &str, is_cordoned: bool) -> Value {
-        let metadata = json!({"name": name, "annotations": {keys::VOLUME_CAPACITY: "10Gi"}});
+        let uid = "7c9e6679-7425-40de-944b-e07fc1f90ae7";
+        let metadata = json!({"name": name, "uid": uid, "annotations": {keys::VOLUME_CAPACITY: "10Gi"}});
         json!({"apiVersion": "v1", "kind": "Node", "metadata": metadata, "spec": {"unschedulable": is_cordoned}})
     }
 

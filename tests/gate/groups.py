@@ -240,7 +240,7 @@ def long_parts(seed: int) -> dict[str, list[Job]]:
         ],
         "upgrade": [*upgrades("mixed_builds", RELEASES), *upgrades("upgrade", RELEASES), *upgrades("upgrade_level", RELEASES[1:]),
                     *upgrades("upgrade_rollback", RELEASES[2:]), *upgrades("upgrade_synchronous", RELEASES[3:]),
-                    *upgrades("upgrade_pair", RELEASES[3:]),
+                    *upgrades("upgrade_switches", RELEASES[3:]), *upgrades("upgrade_pair", RELEASES[3:]),
                     *upgrades("published_ports", RELEASES[3:]), *upgrades("upgrade_folders", RELEASES[3:]), *whole_modules("hosts")],
         "sites": whole_modules("sites_faults sites_paths zones publishing sites addresses sites_sample"),
         "upstream": [

@@ -3,9 +3,10 @@
 //! The volume binding is written first. Only then does the volume's `claimRef` name the claim.
 
 use skein_object::NoteType::{Normal, Warning};
-use skein_object::Quantity;
+use skein_object::{Quantity, keys};
 use skein_state::storage::class::Class;
 use skein_state::storage::disk::{self, StorageNode};
+use skein_state::storage::limits::Staged;
 use skein_state::storage::{self, Claim, Volume, VolumeBinding, VolumeKind, text};
 use skein_state::store::Snapshot;
 
@@ -74,18 +75,28 @@ fn waiting(claim: &Claim) -> Plan {
 
 /// Binds a claim to the volume in its `spec.volumeName`.
 fn bind_by_name(view: &Snapshot, claim: &Claim, name: &str) -> Plan {
-    let is_taken =
-        VolumeBinding::of(view, name).and_then(|binding| binding.claim).is_some_and(|uid| uid != claim.entry.uid);
+    let holder = VolumeBinding::of(view, name).and_then(|binding| binding.claim);
+    let is_taken = holder.is_some_and(|uid| uid != claim.entry.uid);
+    let has_interim_holder = || holder.and_then(|uid| Claim::by_uid(view, uid)).is_some_and(|it| is_interim(&it));
     let (reason, message) = match Volume::named(view, name) {
         Some(volume) if volume.is_for(claim) && !is_taken => match claim.mismatch(&volume) {
             None => return bind(view, claim, &volume),
             Some(why) => ("VolumeMismatch", format!("Cannot bind to requested volume {name:?}: {why}")),
         },
+        // The two sides of a handover. The data is intact, and the volume binding is about to follow `claimRef`.
+        Some(volume) if !volume.is_for(claim) && is_interim(claim) => return Plan::default(),
+        Some(volume) if volume.is_reserved() && volume.is_for(claim) && has_interim_holder() => return Plan::default(),
         _ if edit::annotation(&claim.object, BIND_COMPLETED).is_some() => return lost(claim),
         Some(_) => ("FailedBinding", format!("volume {name:?} already bound to a different claim.")),
         None => ("FailedBinding", format!("persistentvolume {name:?} not found")),
     };
     plan_event(&claim.entry, Warning, reason, message)
+}
+
+/// Returns whether a claim only holds staged or replaced data. A restore or an undelete hands volumes to and from such
+/// claims while both claims exist, so that no volume is ever released.
+fn is_interim(claim: &Claim) -> bool {
+    Staged::of(claim).is_some() || claim.entry.labels.contains_key(keys::REPLACED)
 }
 
 fn lost(claim: &Claim) -> Plan {

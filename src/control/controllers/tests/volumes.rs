@@ -198,6 +198,46 @@ fn objects_in_use_are_protected_and_retained_volume_can_be_rebound() {
     assert!(!c.exists(&volume) && VolumeBinding::count(&c.view) == 0);
 }
 
+/// Binds a claim with `label`, and gives its volume to the claim `data`, as a restore does. Returns the first claim.
+fn hand_over(c: &mut Cluster, namespace: &str, label: &str) -> Key {
+    c.create(json!({"apiVersion": "v1", "kind": "Namespace", "metadata": {"name": "kube-system"}}));
+    let volume = volume(c, "one", "1Gi", json!({}));
+    let metadata = json!({"metadata": {"namespace": namespace, "labels": {label: "shop"}}});
+    let holder = c.create(merged(stored("holder", "1Gi", json!({"storageClassName": ""})), metadata));
+    c.settle();
+    assert_eq!(phase(c, &holder), "Bound");
+    c.edit(&volume, |volume| volume["spec"]["claimRef"] = json!({"namespace": "shop", "name": "data"}));
+    let heir = claim(c, "data", "1Gi", json!({"storageClassName": "", "volumeName": "one"}));
+    c.settle();
+    assert_eq!(phase(c, &heir), "Bound");
+    holder
+}
+
+#[test]
+fn staged_or_replaced_data_is_lost_only_with_its_volume() {
+    for seed in 0..10 {
+        for (namespace, label) in [("kube-system", keys::RESTORING), ("shop", keys::REPLACED)] {
+            let mut c = Cluster::new(seed);
+            let holder = hand_over(&mut c, namespace, label);
+            assert_eq!(phase(&c, &holder), "Bound");
+            assert!(c.messages("ClaimLost").is_empty() && c.messages("FailedBinding").is_empty(), "{:?}", c.notes);
+            c.delete(&Key::new(&kinds::PERSISTENT_VOLUME_CLAIM, "shop", "data"), Background);
+            c.settle();
+            c.delete(&Key::cluster(&kinds::PERSISTENT_VOLUME, "one"), Background);
+            c.settle();
+            assert_eq!(phase(&c, &holder), "Lost");
+        }
+    }
+}
+
+#[test]
+fn ordinary_claim_is_lost_when_its_volume_is_given_away() {
+    let mut c = Cluster::new(1);
+    // Outside `kube-system`, the label makes no staging claim.
+    let holder = hand_over(&mut c, "shop", keys::RESTORING);
+    assert_eq!(phase(&c, &holder), "Lost");
+}
+
 #[test]
 fn unreplicated_claim_is_not_treated_as_deleted() {
     let (c, key, name) = with_local();

@@ -173,6 +173,13 @@ fn external(scope: &Scope<'_>, claim: &Claim, provisioner: &str) -> Finding {
 /// Explains a claim whose binding is about to be written, or whose node has yet to create the directory.
 fn provisioning(scope: &Scope<'_>, claim: &Claim) -> Finding {
     let (key, name) = (&claim.entry.key, text::name(&claim.entry.key));
+    let named = claim.volume_name().and_then(|name| Volume::named(scope.snapshot, name));
+    if let Some(volume) = named.filter(|volume| !volume.is_for(claim)) {
+        let summary = format!("{name} names the volume {}, which is reserved for another claim.", volume.name());
+        return Finding::info("VolumeChangesClaim", key, summary).evidence(
+            "A restore or an undelete hands a volume over in this way. If it was interrupted, run it again.",
+        );
+    }
     let binding = VolumeBinding::of_claim(scope.snapshot, claim.entry.uid);
     if binding.is_none() && lacks_leader(scope) {
         return waiting_for_leader(key);

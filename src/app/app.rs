@@ -9,6 +9,8 @@ use serde::{Deserialize, Serialize};
 use crate::project::RECORD;
 use skein_object::typed::{Data, Metadata, Workload};
 use skein_object::{Key, Kind, keys, kinds};
+use skein_state::storage::Claim;
+use skein_state::storage::limits::Staged;
 use skein_state::store::Entry;
 
 use super::names::service_name;
@@ -103,7 +105,7 @@ pub fn of_namespace(scope: &Scope<'_>, namespace: &str) -> Vec<App> {
         return Vec::new();
     }
     let workloads = top_workloads(scope, namespace);
-    let claims = scope.list(&kinds::PERSISTENT_VOLUME_CLAIM, Some(namespace));
+    let claims = claims_in(scope, namespace);
     let mut owners = BTreeSet::from_iter(workloads.iter().map(|it| release_of(it)));
     owners.extend(claims.iter().map(|claim| release_of_claim(claim, &workloads)));
     let is_composed = workloads.iter().chain(&claims).any(|it| is_managed_by(it, COMPOSE_MANAGER));
@@ -136,6 +138,18 @@ fn top_workloads<'a>(scope: &Scope<'a>, namespace: &str) -> Vec<&'a Arc<Entry>> 
     let is_foreign = |uid| scope.snapshot.by_uid(uid).is_some_and(|owner| !WORKLOADS.contains(&owner.key.kind));
     let all = WORKLOADS.into_iter().flat_map(|kind| scope.list(kind, Some(namespace)));
     all.filter(|it| it.controller.is_none_or(is_foreign)).collect()
+}
+
+/// Lists the claims of a namespace, except those in which a restore stages the data of another.
+fn claims_in<'a>(scope: &Scope<'a>, namespace: &str) -> Vec<&'a Arc<Entry>> {
+    let is_staging = |entry: &Entry| {
+        // The label spares parsing all other claims.
+        entry.labels.contains_key(keys::RESTORING)
+            && Claim::by_uid(scope.snapshot, entry.uid).is_some_and(|claim| Staged::of(&claim).is_some())
+    };
+    let mut claims = scope.list(&kinds::PERSISTENT_VOLUME_CLAIM, Some(namespace));
+    claims.retain(|it| !is_staging(it));
+    claims
 }
 
 pub(crate) fn is_managed_by(entry: &Entry, manager: &str) -> bool {
@@ -200,7 +214,7 @@ impl App {
 
     /// Lists the claims, whether or not a pod mounts them now. The data that a restore has set aside is no part of the app.
     pub fn claims<'a>(&self, scope: &Scope<'a>) -> Vec<&'a Arc<Entry>> {
-        let mut claims = scope.list(&kinds::PERSISTENT_VOLUME_CLAIM, Some(&self.namespace));
+        let mut claims = claims_in(scope, &self.namespace);
         if !claims.is_empty() {
             let (workloads, pods) = (top_workloads(scope, &self.namespace), self.pods(scope));
             let mounted = BTreeSet::from_iter(pods.iter().flat_map(|pod| pod.ties.iter()));

@@ -207,6 +207,20 @@ fn a_restore_is_not_now_from_its_copy_to_its_new_claim() {
     check(&cluster, "not now", &["InProgress"], "A restore");
 }
 
+#[test]
+fn a_staging_claim_is_a_note_and_no_app() {
+    let mut cluster = Cluster::protected();
+    let claim = key(&CLAIM, "data");
+    cluster.put(&staging::key(&claim), staging::claim(&claim, &cluster.claim("data").object, "a backup", "n1"));
+    let apps = cluster.with_scope(skein_app::list);
+    assert_eq!(Vec::from_iter(apps.iter().map(|app| app.name.as_str())), ["shop"]);
+    for (namespace, is_noted) in [(None, true), (Some("shop"), true), (Some("other"), false)] {
+        let notes = cluster.with_scope(|scope| crate::why::overview(scope, namespace)).notes;
+        let advice = notes.iter().find(|it| it.cause == "RestoreStaged").map(|it| it.evidence.concat());
+        assert_eq!(advice.is_some_and(|it| it.contains("-l skein.dev/restoring=shop")), is_noted, "{notes:#?}");
+    }
+}
+
 /// Gives `web` a record that has gone through `transitions`.
 fn record(cluster: &mut Cluster, transitions: &[Transition], edit: impl FnOnce(&mut Record)) {
     let web = key(&DEPLOYMENT, "web");

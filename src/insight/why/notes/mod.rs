@@ -21,6 +21,7 @@ pub fn list(scope: &Scope<'_>, namespace: Option<&str>) -> Vec<Finding> {
     notes.extend(namespaces.iter().flat_map(|it| root::notes(scope, it, &cluster_wide)));
     notes.extend(scope.list(&RESOURCE_QUOTA, namespace).into_iter().filter_map(|it| cluster::kept_data(scope, it)));
     notes.extend(storage::kept::notes(scope, namespace));
+    notes.extend(storage::staged::notes(scope, namespace));
     notes.extend(namespaces.iter().filter_map(|it| grants::of_namespace(scope, &it.key)));
     if notes.len() > MAX_FINDINGS {
         let more = text::count(notes.drain(MAX_FINDINGS..).count(), "more note");

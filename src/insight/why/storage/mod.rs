@@ -5,6 +5,7 @@ mod file_system;
 pub mod kept;
 mod pending;
 mod replicas;
+pub mod staged;
 mod synchronous;
 mod volume;
 

@@ -67,8 +67,11 @@ pub fn explain(scope: &Scope<'_>, key: &Key) -> Option<Report> {
     let locks = scope.get(key).found().into_iter().flat_map(|entry| locks::explain(scope, entry));
     let writers = scope.get(key).found().into_iter().flat_map(|entry| other_writers::explain(scope, entry));
     let left = scope.get(key).found().into_iter().flat_map(|entry| left_behind::explain(scope, entry));
+    // For a claim, `Healthy` says only where the volume and its replicas are, which these findings do not contradict.
+    let is_claim = *key.kind == kinds::PERSISTENT_VOLUME_CLAIM;
     for found in locks.chain(writers).chain(left).chain(unseeded).chain(storage::kept::explain(scope, key)) {
-        findings.retain(|finding| *finding != found && !(finding.cause == "Healthy" && finding.object == found.object));
+        let is_contradicted = |it: &Finding| !is_claim && it.cause == "Healthy" && it.object == found.object;
+        findings.retain(|finding| *finding != found && !is_contradicted(finding));
         findings.push(found);
     }
     advice::adapt(scope, &mut findings);

@@ -60,6 +60,15 @@ fn kept_data_is_a_finding_of_its_claim_even_after_that_is_deleted() {
 }
 
 #[test]
+fn kept_data_does_not_hide_the_state_of_the_replicas() {
+    let mut world = world_with_claim();
+    report(&mut world, false, &[("default", &["kept-0"])]);
+    let findings = world.why("pvc/data");
+    assert_eq!(findings[0].cause, "DataKept");
+    expect(&findings, "Healthy", &["on node n1", "no replica"]);
+}
+
+#[test]
 fn a_tenant_sees_only_its_own_kept_data_and_no_node() {
     let mut world = world();
     report(&mut world, false, &[("default", &["kept-0"]), ("other", &["kept-1"]), ("", &["kept-copy"])]);

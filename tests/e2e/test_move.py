@@ -388,7 +388,7 @@ class PastTheReplica(Case):
         app = self.protected("cancelled")
         with Watch(BINDINGS) as bindings:
             with self.copying(app) as command:
-                self.assertIn("Ends the move to n3", agent("move", "cancelled", "--cancel", "--yes"))
+                self.assertIn("Ends the move to n3. Each service runs where its volumes are now.", agent("move", "cancelled", "--cancel", "--yes"))
                 self.assertEqual(command.wait(60), 1)
             self.assert_has_not_moved(app, bindings)
         self.assertIn("is not being moved", agent("move", "cancelled", "--cancel"))

@@ -27,7 +27,10 @@ pub fn cancel_move(scope: &Scope<'_>, app: &App) -> Plan {
         (Err(why), _) => return Plan::refused(why),
         (Ok(_), None) => plan.effects.push(format!("{} is not being moved.", app.name)),
         (Ok(namespace), Some(request)) => {
-            plan.effects.push(format!("Ends the move to {}. What is already there stays there.", request.to));
+            plan.effects.push(format!(
+                "Ends the move to {}. Each service runs where its volumes are now. Nothing is moved back.",
+                request.to
+            ));
             let mut claims = request.claims.iter().filter_map(|uid| Claim::by_uid(scope.snapshot, *uid));
             let stays = |claim: &Claim| {
                 let is_there = replicas::known(claim).iter().any(|it| it.node == request.to && it.is_synchronous);
@@ -35,8 +38,8 @@ pub fn cancel_move(scope: &Scope<'_>, app: &App) -> Plan {
             };
             if claims.any(|it| stays(&it)) {
                 plan.warnings.push(format!(
-                    "A synchronous replica that has begun to move stays on {}, or is built again if it may not be \
-                     there. `agent apps {}` says when it can take over.",
+                    "The synchronous replica may already be on {}. It stays there if that node is allowed to have it, \
+                     and is otherwise copied to another. `agent apps {}` says whether the app can fail over.",
                     request.to,
                     app.arguments()
                 ));

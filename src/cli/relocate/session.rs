@@ -94,7 +94,7 @@ impl Session {
             services.map(|it| it.name.clone()).chain(volumes.map(|it| format!("the volume {}", it.name))).collect()
         })?;
         let Some(behind) = behind else { return Ok(()) };
-        bail!("the move has ended without {behind}. {}", self.last_failure(app).unwrap_or("No data is lost".into()))
+        bail!("{}", unfinished_move(to, &behind, self.last_failure(app).as_deref()))
     }
 
     /// Waits until the volumes have left their nodes and the services are ready.
@@ -173,5 +173,24 @@ impl Session {
             .ok()?;
         let last = items(&list["items"]).map(Event::of).max_by_key(|it| it.last_timestamp())?;
         Some(printable(last.message()))
+    }
+}
+
+/// Describes a move that was cancelled or given up. `behind` lists what is not on the node `to`.
+fn unfinished_move(to: &str, behind: &str, failure: Option<&str>) -> String {
+    let last = failure.unwrap_or("No data is lost");
+    format!("the move to {to} has stopped before it was complete. Not moved: {behind}. {last}")
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_cancelled_move_says_what_has_not_moved() {
+        assert_eq!(
+            unfinished_move("n3", "db, the volume data", None),
+            "the move to n3 has stopped before it was complete. Not moved: db, the volume data. No data is lost"
+        );
     }
 }

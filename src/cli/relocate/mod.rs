@@ -87,6 +87,7 @@ pub fn run_move(MoveArgs { app, to, common, .. }: &MoveArgs, settings_file: Opti
         prompt::show(&plan.losses);
         return Ok(());
     }
+    let earlier = session.last_failure(&app);
     if !plan.patches.is_empty() {
         prompt::consent(Operation::Move, &plan.losses, common.yes)?;
         session.start(&app, &action, &plan)?;
@@ -96,7 +97,7 @@ pub fn run_move(MoveArgs { app, to, common, .. }: &MoveArgs, settings_file: Opti
         let agent = common.connection.agent(settings_file.cloned()).ok().filter(|_| !outcome.volumes.is_empty())?;
         Some(Copying::start(agent, outcome.volumes.clone()))
     };
-    session.await_move(&app, outcome, to, &show_copies)?;
+    session.await_move(&app, outcome, to, earlier.as_ref(), &show_copies)?;
     session.await_outcome(&app, outcome, common.timeout)?;
     session.await_replicas(&app, outcome, common.timeout)?;
     println!("{} is on {to}.", printable(&app.name));

@@ -7,6 +7,7 @@ use anyhow::{Context as _, bail, ensure};
 use percent_encoding::{NON_ALPHANUMERIC, utf8_percent_encode};
 
 use skein_app::{App, Departure, Outcome, Plan};
+use skein_base::time::Wall;
 use skein_client::{Blocking, Client};
 use skein_insight::apps::{ServiceSummary, State, Summary};
 use skein_insight::why::HOST_PATH_EMPTY;
@@ -22,6 +23,13 @@ use crate::{apps, plans};
 const POLL_INTERVAL: Duration = Duration::from_millis(500);
 /// Time for which the end of a move may be known here before its last effects are.
 const SETTLE_TIMEOUT: Duration = Duration::from_secs(5);
+
+/// The Event about a move that was given up.
+#[derive(PartialEq, Eq)]
+pub struct Failure {
+    at: Option<Wall>,
+    message: String,
+}
 
 /// A blocking client.
 pub struct Session {
@@ -64,12 +72,14 @@ impl Session {
         self.runtime.wait_for_write(plans::apply(&self.client, &plan))
     }
 
-    /// Waits until the leader has ended a move, and fails unless everything is on node `to`.
+    /// Waits until the leader has ended a move, and fails unless everything is on node `to`. `earlier` is the last
+    /// failure from before this move.
     pub fn await_move(
         &self,
         app: &App,
         outcome: &Outcome,
         to: &str,
+        earlier: Option<&Failure>,
         show_copies: &dyn Fn() -> Option<Copying>,
     ) -> anyhow::Result<()> {
         let mut last = "";
@@ -94,7 +104,8 @@ impl Session {
             services.map(|it| it.name.clone()).chain(volumes.map(|it| format!("the volume {}", it.name))).collect()
         })?;
         let Some(behind) = behind else { return Ok(()) };
-        bail!("{}", unfinished_move(to, &behind, self.last_failure(app).as_deref()))
+        let failure = self.last_failure(app).filter(|it| Some(it) != earlier);
+        bail!("{}", unfinished_move(to, &behind, failure.as_ref().map(|it| it.message.as_str())))
     }
 
     /// Waits until the volumes have left their nodes and the services are ready.
@@ -164,7 +175,7 @@ impl Session {
         Ok(Metadata::of_object(&namespace).annotation(keys::MOVE).and_then(|it| serde_json::from_str(it).ok()))
     }
 
-    fn last_failure(&self, app: &App) -> Option<String> {
+    pub fn last_failure(&self, app: &App) -> Option<Failure> {
         let selector =
             format!("involvedObject.kind=Namespace,involvedObject.name={},reason=MoveGivenUp", app.namespace);
         let list = self
@@ -172,14 +183,14 @@ impl Session {
             .wait(self.client.get(&format!("/api/v1/namespaces/default/events?fieldSelector={selector}")))
             .ok()?;
         let last = items(&list["items"]).map(Event::of).max_by_key(|it| it.last_timestamp())?;
-        Some(printable(last.message()))
+        Some(Failure { at: last.last_timestamp(), message: printable(last.message()) })
     }
 }
 
 /// Describes a move that was cancelled or given up. `behind` lists what is not on the node `to`.
 fn unfinished_move(to: &str, behind: &str, failure: Option<&str>) -> String {
-    let last = failure.unwrap_or("No data is lost");
-    format!("the move to {to} has stopped before it was complete. Not moved: {behind}. {last}")
+    let cause = failure.map(|it| format!(". {it}")).unwrap_or_default();
+    format!("the move to {to} has stopped before it was complete. Not moved: {behind}{cause}")
 }
 
 #[cfg(test)]
@@ -190,7 +201,7 @@ mod tests {
     fn a_cancelled_move_says_what_has_not_moved() {
         assert_eq!(
             unfinished_move("n3", "db, the volume data", None),
-            "the move to n3 has stopped before it was complete. Not moved: db, the volume data. No data is lost"
+            "the move to n3 has stopped before it was complete. Not moved: db, the volume data"
         );
     }
 }

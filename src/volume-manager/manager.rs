@@ -22,7 +22,7 @@ use skein_state::store::{Change, Entry, Rejected, Snapshot};
 
 use super::locks::Locks;
 use super::stats::VolumeStats;
-use super::synchronous::{PendingLinks, Seeded, Supervisors};
+use super::synchronous::{PendingLinks, Seeded, Supervisors, Vouched};
 use super::trash::Sizes;
 use super::volume_dir::{self, VolumeDir};
 use super::worker::VolumeWorker;
@@ -69,6 +69,7 @@ pub struct VolumeManager {
     pub(super) supervisors: Supervisors,
     pub(super) pending_links: PendingLinks,
     pub(super) seeded: Seeded,
+    pub(super) vouched: Vouched,
     /// The volumes to hand over because the machine is shutting down, each with its next primary.
     pub(super) handovers: watch::Receiver<BTreeMap<String, String>>,
     /// The volumes that cannot be used here, as last reported to the node.
@@ -108,6 +109,7 @@ impl VolumeManager {
             supervisors: Supervisors::default(),
             pending_links: PendingLinks::default(),
             seeded: Seeded::default(),
+            vouched: Vouched::default(),
             handovers,
             damaged: Mutex::default(),
         }

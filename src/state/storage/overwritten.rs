@@ -18,6 +18,8 @@ use super::{Claim, VolumeBinding};
 pub const PROBATION: Duration = Duration::from_secs(3_600);
 /// Time for which a pod must have been ready. One that crashes is ready for a moment after each start.
 const MIN_READY_TIME: Duration = Duration::from_secs(60);
+/// Time in which a new pod may be unready without that counting against the data.
+const START_TIME: Duration = Duration::from_secs(120);
 
 /// What to do with saved blocks.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -42,10 +44,28 @@ pub fn fate(view: &Snapshot, volume: &str, age: Duration, now: Wall) -> Fate {
 }
 
 /// Returns whether the primary has proved sound so far, for blocks that cannot wait until their probation ends.
-pub fn is_sound(view: &Snapshot, volume: &str, age: Duration, now: Wall) -> bool {
-    let Some(binding) = VolumeBinding::of(view, volume) else { return false };
-    let Some(claim) = binding.claim.and_then(|uid| Claim::by_uid(view, uid)) else { return false };
-    damage::reported(&claim, &binding.primary).is_none() && has_proved_sound(view, &claim, age, now)
+///
+/// `None` if nothing shows it now, since the pods are stopped or being replaced, as they are in a move or a restore.
+pub fn is_sound(view: &Snapshot, volume: &str, age: Duration, now: Wall) -> Option<bool> {
+    let binding = VolumeBinding::of(view, volume)?;
+    let claim = Claim::by_uid(view, binding.claim?)?;
+    if damage::reported(&claim, &binding.primary).is_some() { Some(false) } else { judge(view, &claim, age, now) }
+}
+
+fn judge(view: &Snapshot, claim: &Claim, age: Duration, now: Wall) -> Option<bool> {
+    if has_proved_sound(view, claim, age, now) {
+        return Some(true);
+    }
+    let key = &claim.entry.key;
+    let is_failing = view.tied(&kinds::POD, Some(&key.namespace), &key.name).into_iter().any(|entry| {
+        let object = entry.value();
+        let pod = Pod::of(&object);
+        let has_restarted = pod.status().container_statuses().any(|it| it.restart_count() > 0);
+        let is_new = pod.metadata().creation_timestamp().is_some_and(|created| now < created + START_TIME);
+        let is_starting = !has_restarted && (is_new || pod.is_ready());
+        !entry.terminating && !entry.is_finished() && !is_starting
+    });
+    is_failing.then_some(false)
 }
 
 /// Returns whether a pod has worked with the data in the last `age`, and none fails on it.
@@ -92,7 +112,7 @@ mod tests {
     }
 
     /// Judges blocks that were saved at second 6,400, at second 10,000.
-    fn is_sound(pods: &[Value]) -> bool {
+    fn verdict(pods: &[Value]) -> Option<bool> {
         let mut view = Snapshot::default();
         let claim = (Key::new(&kinds::PERSISTENT_VOLUME_CLAIM, "shop", "data"), json!({}));
         let pods =
@@ -102,7 +122,25 @@ mod tests {
             let revision = Revision(view.revision().0 + 1);
             view.publish(&key, Some(Arc::new(Entry::of(key.clone(), revision, &object))), revision);
         }
-        has_proved_sound(&view, &Claim::named(&view, "shop", "data").unwrap(), PROBATION, Wall::from_secs(10_000))
+        judge(&view, &Claim::named(&view, "shop", "data").unwrap(), PROBATION, Wall::from_secs(10_000))
+    }
+
+    fn is_sound(pods: &[Value]) -> bool {
+        verdict(pods) == Some(true)
+    }
+
+    #[test]
+    fn pods_that_are_being_replaced_show_nothing() {
+        let mut stopping = pod("Running", false, 7_000);
+        stopping["metadata"]["deletionTimestamp"] = json!(Wall::from_secs(9_999).to_string());
+        for pods in [&[][..], &[stopping], &[pod("Pending", false, 9_990)], &[pod("Running", true, 9_990)]] {
+            assert_eq!(verdict(pods), None);
+        }
+        let mut restarted = pod("Running", true, 9_990);
+        restarted["status"]["containerStatuses"] = json!([{"restartCount": 1}]);
+        for failing in [restarted, pod("Running", false, 7_000)] {
+            assert_eq!(verdict(&[failing]), Some(false));
+        }
     }
 
     #[test]

@@ -39,7 +39,7 @@ pub(crate) use damage::{distrust_if_damaged, note_switch};
 pub(crate) use link::PendingLinks;
 pub(crate) use reader::Reader;
 pub(crate) use repair::{REPAIR_COMMAND, copy_sparse};
-pub(crate) use saved_blocks::SavedBlocks;
+pub(crate) use saved_blocks::{SavedBlocks, Vouched};
 pub(crate) use seed::Seeded;
 pub(crate) use served::{Served, is_mounted};
 pub(crate) use supervised::{ALONE_COMMAND, Supervisors};

@@ -1,8 +1,10 @@
 //! Turns the blocks that a helper has set aside into kept data, or deletes them.
 
+use std::collections::BTreeSet;
 use std::fs;
 use std::io;
-use std::path::PathBuf;
+use std::path::{Path, PathBuf};
+use std::sync::{Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
 use skein_io::safe_fs;
@@ -44,6 +46,32 @@ impl SavedBlocks {
     }
 }
 
+/// The directories on probation whose primary was sound when its pods last showed that.
+#[derive(Default)]
+pub struct Vouched(Mutex<BTreeSet<PathBuf>>);
+
+impl Vouched {
+    /// Notes a verdict, if there is one, and returns the last.
+    fn update(&self, dir: &Path, is_sound: Option<bool>) -> bool {
+        let mut all = self.lock();
+        match is_sound {
+            Some(true) => _ = all.insert(dir.to_owned()),
+            Some(false) => _ = all.remove(dir),
+            None => {}
+        }
+        all.contains(dir)
+    }
+
+    /// A later directory may get the same name.
+    fn forget(&self, dir: &Path) {
+        self.lock().remove(dir);
+    }
+
+    fn lock(&self) -> MutexGuard<'_, BTreeSet<PathBuf>> {
+        self.0.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+}
+
 fn uptime() -> Option<Duration> {
     let text = fs::read_to_string("/proc/uptime").ok()?;
     Duration::try_from_secs_f64(text.split(' ').next()?.parse().ok()?).ok()
@@ -59,7 +87,11 @@ impl VolumeManager {
                 Doubt::Repair if age >= HEALED_LIFETIME => Fate::Drop,
                 Doubt::Repair => Fate::Wait,
             };
+            if fate != Fate::Wait {
+                self.vouched.forget(&dir);
+            }
             match fate {
+                Fate::Wait if doubt == Doubt::Resync => _ = self.judge(volume, &dir, age),
                 Fate::Wait => {}
                 Fate::Drop => {
                     let heap = self.volume_dir(volume)?.0.join("heap");
@@ -83,13 +115,19 @@ impl VolumeManager {
         let volume_dir = self.volume_dir(volume)?;
         let all = run_detached(move || Ok(SavedBlocks::list(&volume_dir))).await?;
         for SavedBlocks { dir, doubt, age } in all {
-            let is_sound = || overwritten::is_sound(&self.handle.snapshot(), volume, age, (self.clock)());
-            if doubt == Doubt::Resync && !is_sound() {
+            let is_needed = doubt == Doubt::Resync && !self.judge(volume, &dir, age);
+            self.vouched.forget(&dir);
+            if is_needed {
                 let why = "The volume overwrote blocks of its replica in a resync, and has not proved sound since";
                 self.keep_blocks(volume, dir, why).await?;
             }
         }
         Ok(())
+    }
+
+    /// Returns whether the primary has proved sound, as its pods last showed.
+    fn judge(&self, volume: &str, dir: &Path, age: Duration) -> bool {
+        self.vouched.update(dir, overwritten::is_sound(&self.handle.snapshot(), volume, age, (self.clock)()))
     }
 
     async fn keep_blocks(&self, volume: &str, dir: PathBuf, why: &str) -> io::Result<()> {

@@ -54,6 +54,9 @@ pub enum Command {
     /// Lets flushes complete with the replica that it has switched to.
     #[n(9)]
     Confirm,
+    /// Clears the bitmap of a volume that is idle and in sync. The answer waits until that is done or has failed.
+    #[n(10)]
+    Clean,
 }
 
 /// The state of a helper. It is also sent unasked, whenever the link or the ability to flush changes.

@@ -27,6 +27,8 @@ const STALL_TIMEOUT: Duration = Duration::from_secs(10);
 const MAX_QUEUED_BYTES: usize = 512 << 10;
 /// A region is cleared after one or two of these without a write.
 const CLEAN_INTERVAL: Duration = Duration::from_secs(15);
+/// The cleanings that clear every region of an idle volume.
+const CLEANINGS_TO_CLEAR: u8 = 2;
 /// A full comparison pauses for this multiple of the time that it has kept the helper busy.
 const COMPARISON_PAUSE_RATIO: u32 = 20;
 /// The same for a verification while the device is in use. It follows all writes, so an app must not notice it.
@@ -88,6 +90,8 @@ struct Helper {
     report: Report,
     is_reported: bool,
     next_cleaning: Instant,
+    /// The cleanings that are left of a [`Command::Clean`], while that is not answered.
+    asked_cleanings: Option<u8>,
     next_sweep: Instant,
     /// The start of a verification's step that the replica has not answered yet.
     verifying_since: Option<Instant>,
@@ -115,6 +119,7 @@ pub fn run(path: &Path, generation: u32, device: &Path, socket: &Path) -> io::Re
         report,
         is_reported: true,
         next_cleaning,
+        asked_cleanings: None,
         next_sweep: now,
         verifying_since: None,
         last_request: now,
@@ -148,9 +153,12 @@ impl Helper {
             self.serve_agent(listener)?;
         }
         self.maintain()?;
+        self.clean_as_asked()?;
         if let Some(failure) = self.link.as_mut().and_then(|link| link.failure.take()) {
             self.primary.unlink();
             (self.link, self.report.failure) = (None, failure.to_string());
+            // No answer will wake this thread for it.
+            self.clean_as_asked()?;
         }
         while let Some(id) = self.primary.completed() {
             self.fuse.reply(id, Ok(&[]))?;
@@ -253,6 +261,7 @@ impl Helper {
             self.agent = rustix::net::accept_with(listener, SocketFlags::CLOEXEC | SocketFlags::NONBLOCK).ok();
             self.watch = self.agent.as_ref().map(AgentWatch::of).or(self.watch.take());
             self.report.commands = 0;
+            self.asked_cleanings = None;
             self.primary.untrack(None);
             return Ok(());
         };
@@ -286,8 +295,29 @@ impl Helper {
                 self.link.take_if(|_| self.primary.status().phase == Phase::Unlinked);
             }
             Ok((Command::Confirm, _)) => self.primary.confirm(&mut self.file)?,
+            Ok((Command::Clean, _)) => {
+                self.asked_cleanings = Some(CLEANINGS_TO_CLEAR);
+                return Ok(());
+            }
         }
-        (self.report.commands, self.is_reported) = (self.report.commands + 1, false);
+        self.count_command();
+        Ok(())
+    }
+
+    fn count_command(&mut self) {
+        self.report.commands += 1;
+        self.is_reported = false;
+    }
+
+    /// Takes a [`Command::Clean`] as far as it goes without the replica's next answer.
+    fn clean_as_asked(&mut self) -> io::Result<()> {
+        while let Some(left) = self.asked_cleanings.filter(|_| !self.primary.is_committing()) {
+            self.asked_cleanings = left.checked_sub(1);
+            match self.asked_cleanings {
+                Some(_) => self.primary.clean(&mut self.file, &mut sender(&mut self.link))?,
+                None => self.count_command(),
+            }
+        }
         Ok(())
     }
 

@@ -19,7 +19,7 @@ import agents
 from commands import check_bound, eventually, said, sh
 from compose_lab import Project, web_image
 from shop import apply
-from synchronous_lab import BINDINGS, MISSING_DEVICES, Watch, pull_plug, repair, replica_files, throttled
+from synchronous_lab import BINDINGS, MISSING_DEVICES, Watch, disk, helpers, process_file, pull_plug, repair, replica_files, throttled
 from testnet import AGENT, NODES, ROOT, RUN, address, all_ready, boot, container_of, docker, get, kubectl, on
 
 # On SIGTERM it writes once more, which only a sync after the stop can carry.
@@ -309,6 +309,11 @@ class Relocation(Case):
         self.assertNotIn(None, in_sync(app))
 
 
+def marked_regions(file):
+    """Counts the bits in the first page of a volume file's bitmap."""
+    return int.from_bytes(os.pread(file.fileno(), 4096, 4096)).bit_count()
+
+
 @unittest.skipIf(MISSING_DEVICES, "synchronous volumes need FUSE and loop devices")
 class PastTheReplica(Case):
     """Moves from n2 to n3 while the synchronous replicas are on n1. A second node has every synced write at all times."""
@@ -365,6 +370,21 @@ class PastTheReplica(Case):
         lines = app("exec", "-T", "db", "sh", "-c", "echo moved >>/v/a/log; cat /v/a/log; sync -f /v/a").split()
         pull_plug("n3")
         self.assert_has(app, "n2", lines)
+
+    def test_1b_the_swap_compares_no_recent_writes(self):
+        app = self.protected("recent", 1)
+        agent("move", "recent", "--to", "n1", "--yes")
+        app("exec", "-T", "db", "sh", "-c", "dd if=/dev/urandom of=/v/a/recent bs=1M count=200 conv=fsync")
+        [helper] = helpers("n1", volume_of(app))
+        [path] = (disk("n1") / volume_of(app)).glob("data-*")
+        with path.open("rb") as file, moving(app, "n2") as command:
+            began = time.monotonic()
+            self.assertGreaterEqual(marked_regions(file), 50)
+            # The next link compares what this helper leaves marked, and then erases the bitmap.
+            eventually("the helper to exit", lambda: not process_file(helper, "cmdline"), 60, every=0.005)
+            self.assertLess(marked_regions(file), 20)
+            self.assertEqual(command.wait(120), 0)
+        check_bound(self, "a move to the replica", time.monotonic() - began, 25)
 
     def test_2_a_plug_at_the_handover_needs_no_command(self):
         app = self.protected("handover", 1)

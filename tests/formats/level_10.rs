@@ -73,7 +73,7 @@ fn all_grants() -> [Grant; 6] {
 
 fn move_request() -> Move {
     let switchover = Some(Switchover { since: WALL, pods: [POD].into() });
-    Move { to: "n2".into(), workloads: [WORKLOAD].into(), claims: [CLAIM].into(), switchover }
+    Move { to: "n2".into(), workloads: [WORKLOAD].into(), claims: [CLAIM].into(), clears_bitmaps: false, switchover }
 }
 
 fn failover() -> Failover {

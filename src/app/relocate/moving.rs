@@ -57,7 +57,10 @@ fn plan(scope: &Scope<'_>, app: &App, to: &str) -> Result<Plan, String> {
     let mut volumes = Vec::from_iter(parts.volumes.iter().filter_map(|it| Some((it, lasting(scope, it)?))));
     let workloads = services.iter().map(|it| it.entry.uid).collect();
     let claims = volumes.iter().map(|(it, _)| it.claim.entry.uid).collect();
-    let request = Move { to: to.to_owned(), workloads, claims, switchover: None };
+    let is_synchronous = |claim: &&Claim| replicas::known(claim).iter().any(|it| it.is_synchronous);
+    let mirrored = Vec::from_iter(volumes.iter().map(|(it, _)| &it.claim).filter(is_synchronous));
+    let clears_bitmaps = !mirrored.is_empty() && mirrored.iter().all(|claim| can_seed(scope, claim));
+    let request = Move { to: to.to_owned(), workloads, claims, clears_bitmaps, switchover: None };
     let synchronous = volumes.iter().filter(|(it, binding)| stays_synchronous(scope, &it.claim, binding, to));
     let synchronous = synchronous.map(|(it, _)| it.claim.entry.key.name.clone()).collect();
     volumes.retain(|(_, binding)| binding.primary != to);

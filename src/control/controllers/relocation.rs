@@ -30,8 +30,8 @@ use super::{MAX_DEPENDENTS_PER_PLAN, Plan, edit, note};
 const COMPONENT: &str = "relocation-controller";
 /// Interval at which a move is checked. Moves are rare, so that is cheaper than watching all pods, claims and nodes.
 const POLL_INTERVAL: Duration = Duration::from_secs(1);
-/// Time in which a primary clears its bitmap of the regions that a new replica has received. Those that are left are
-/// compared again while the pods are stopped.
+/// Time in which a helper of level 10 clears its bitmap of the regions that a new replica has received. Those that are
+/// left are compared again while the pods are stopped.
 const BITMAP_DELAY: Duration = Duration::from_secs(32);
 /// Maximum duration of a switchover, unless a volume is still being handed over.
 const SWITCHOVER_TIMEOUT: Duration = Duration::from_secs(600);
@@ -151,8 +151,8 @@ impl<'a> Moving<'a> {
         }
         let in_sync_since =
             known.iter().find(|it| it.node == *to && it.is_synchronous && it.is_healthy).and_then(|it| it.as_of);
-        binding.sync.in_sync.as_ref() == Some(to)
-            && in_sync_since.is_some_and(|since| now < since || now >= since + BITMAP_DELAY)
+        let is_clean = |since| self.request.clears_bitmaps || now < since || now >= since + BITMAP_DELAY;
+        binding.sync.in_sync.as_ref() == Some(to) && in_sync_since.is_some_and(is_clean)
     }
 
     fn start_switchover(&self, now: Wall) -> Plan {

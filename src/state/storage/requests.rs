@@ -64,6 +64,9 @@ pub struct Move {
     pub workloads: BTreeSet<Uid>,
     /// The claims.
     pub claims: BTreeSet<Uid>,
+    /// Whether there are synchronous volumes, and the helper of each clears its bitmap when it hands the volume over.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub clears_bitmaps: bool,
     /// Set by the leader once the target has copies of the volumes.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub switchover: Option<Switchover>,

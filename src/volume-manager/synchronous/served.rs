@@ -3,7 +3,7 @@
 use std::fs;
 use std::io::{self, Error, ErrorKind};
 use std::os::unix::fs::MetadataExt as _;
-use std::path::Path;
+use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -296,8 +296,8 @@ impl VolumeManager {
     pub(crate) async fn take_down(&self, volume: &str, generation: u32, orderly: bool) -> io::Result<()> {
         let (dir, [device, socket]) = (self.volume_dir(volume)?, helper::paths(&self.config, volume));
         let (file, mount_point) = (dir.data(generation), dir.mount_point(generation));
-        let mounted = mount_point.clone();
-        let is_intact = !orderly || timeout(SYNC_TIMEOUT, run_detached(move || unmount_if_intact(&mounted))).await??;
+        let is_intact =
+            !orderly || timeout(SYNC_TIMEOUT, self.unmount_if_intact(volume, mount_point.clone())).await??;
         self.supervisors.end(volume).await;
         let mounted = mount_point.clone();
         let was_mounted = run_detached(move || VolumeFile::stop_helper(&file).map(|()| is_mounted(&mounted))).await?;
@@ -314,6 +314,20 @@ impl VolumeManager {
         })
         .await?;
         if is_intact { Ok(()) } else { Err(Error::other("the volume's file system has an error")) }
+    }
+
+    /// Writes a file system out and unmounts it. Returns false if it has an error, after which it never writes again.
+    async fn unmount_if_intact(&self, volume: &str, mount_point: PathBuf) -> io::Result<bool> {
+        let mounted = mount_point.clone();
+        if !run_detached(move || write_out(&mounted)).await? {
+            return Ok(false);
+        }
+        // The next link compares each marked region while the app waits, and a busy database has marked them all.
+        let helper = self.supervisors.get(volume).filter(|it| it.seen.borrow().report.status.can_track());
+        if let Some(helper) = helper {
+            helper.ask(Command::Clean).await.ok();
+        }
+        run_detached(move || ext4::unmount(&mount_point)).await.map(|()| true)
     }
 
     /// Takes down a volume's file that is about to be replaced, and withdraws the record of its replica.
@@ -338,18 +352,16 @@ impl VolumeManager {
     }
 }
 
-/// Writes a file system out and unmounts it. Returns false if it has an error, after which it never writes again.
-fn unmount_if_intact(mounted: &Path) -> io::Result<bool> {
-    if is_mounted(mounted) {
-        match fs::File::open(mounted).and_then(|root| Ok(rustix::fs::syncfs(root)?)) {
-            Err(error) if check::is_corrupt(&error) => return Ok(false),
-            synced => synced?,
-        }
-        if ext4::errors(mounted).is_ok_and(|count| count > 0) {
-            return Ok(false);
-        }
+/// Has the kernel write all that it holds of a file system, if that is mounted. Returns false if it has an error.
+fn write_out(mounted: &Path) -> io::Result<bool> {
+    if !is_mounted(mounted) {
+        return Ok(true);
     }
-    ext4::unmount(mounted).map(|()| true)
+    match fs::File::open(mounted).and_then(|root| Ok(rustix::fs::syncfs(root)?)) {
+        Err(error) if check::is_corrupt(&error) => return Ok(false),
+        synced => synced?,
+    }
+    Ok(!ext4::errors(mounted).is_ok_and(|count| count > 0))
 }
 
 fn changing() -> Error {

@@ -222,6 +222,11 @@ impl Primary {
         self.link.phase == Phase::Greeting || self.link.flushed < self.link.sent || is_comparing
     }
 
+    /// Returns whether a commit awaits its answer, so that [`clean`](Self::clean) would do nothing.
+    pub fn is_committing(&self) -> bool {
+        self.link.commit.is_some()
+    }
+
     /// Writes for the device.
     pub fn write<D: Disk>(
         &mut self,

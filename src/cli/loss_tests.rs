@@ -59,7 +59,7 @@ fn every_command_that_asks_takes_yes() {
 
 #[test]
 fn every_row_of_a_command_is_applied() {
-    // The plans of `down` and `restore` choose their own rows.
+    // The plans of `up`, `down` and `restore` choose their own rows.
     let code = [".", "../deploy", "../backup-engine"].map(|dir| sources(Path::new(dir), "tests.rs")).concat();
     let used = code.split("Operation::").filter_map(|rest| rest.split(|c: char| !c.is_alphanumeric()).next());
     let used = BTreeSet::from_iter(used);

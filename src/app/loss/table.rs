@@ -84,11 +84,22 @@ operations! {
         commands: &["compose up", "compose run"],
         actions: &["deploy"],
         gives_up: "the writes since an update, if it takes a watched image back; files that were entered in the browser; \
-                   the use of a volume that a service no longer mounts",
-        way_back: "none for the writes, which are set aside, or the files; the volume stays",
+                   the use of a volume that a service no longer mounts; the anonymous volumes of replicas that go",
+        way_back: "none for the writes, which are set aside, the files or the anonymous volumes; the unmounted \
+                   volume stays",
         asks: IfPermanent,
         question: GO_AHEAD,
         unattended: GoesOn,
+    }
+    /// A [`Self::ComposeUp`] by a command that gives up nothing for good but the anonymous volumes of replicas.
+    ReplaceReplicas {
+        commands: &["compose up", "compose run"],
+        actions: &[],
+        gives_up: "those anonymous volumes, if nothing else goes for good",
+        way_back: "none",
+        asks: IfPermanent,
+        question: GO_AHEAD,
+        unattended: GoesOnIfCaptured,
     }
     /// Runs a command on a service's data, in an image that the service is not held to.
     RunOtherImage {

@@ -6,7 +6,7 @@ use anyhow::{Context as _, bail, ensure};
 use futures_util::future::join_all;
 use serde_json::Value;
 
-use skein_app::loss::{Consent, Operation};
+use skein_app::loss::Consent;
 use skein_backup_policy::drill::rehearsal;
 use skein_compose::convert::Conversion;
 use skein_compose::load::Options;
@@ -19,6 +19,7 @@ use skein_deploy::compose::one_off::OneOff;
 use skein_deploy::compose::rehearsal::{has_app, verify_images};
 use skein_deploy::compose::selection::Selection;
 use skein_deploy::compose::sequence::{Frontend, Proposal, Subject};
+use skein_deploy::compose::stakes;
 use skein_deploy::compose::target::Survey;
 use skein_deploy::compose::up::{Flags, Run};
 use skein_deploy::compose::updates::{self, Update};
@@ -186,7 +187,8 @@ impl Frontend for Command<'_> {
             verify_images(proposal.run, proposal.claims.conversion, record).await?;
         }
         if !self.session.dry_run {
-            return prompt::consent(Operation::ComposeUp, &proposal.losses(), self.args.yes > 0).map(Some);
+            let operation = stakes::operation(&proposal.stakes);
+            return prompt::consent(operation, &proposal.losses(), self.args.yes > 0).map(Some);
         }
         prompt::show(&proposal.losses());
         self.adoption.show(proposal.claims, &self.docker).await?;

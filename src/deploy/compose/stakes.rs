@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 
 use serde_json::Value;
 
-use skein_app::loss::Loss;
+use skein_app::loss::{Loss, Operation};
 use skein_backup_policy::deletion::Left;
 use skein_compose::convert::absolute_path;
 use skein_compose::remembered::Origin;
@@ -20,7 +20,7 @@ use super::plan::{Action, Plan};
 use super::stale::{self, StaleMount};
 use super::up::Run;
 use super::updates::Update;
-use super::{remember, report};
+use super::{remember, replica_volumes, report};
 use crate::trash;
 
 /// One thing that an `up` gives up. The order of the variants is a part of the digest of a git source's question.
@@ -50,6 +50,8 @@ pub enum Stake {
     BrowserEdit(String),
     /// The use of the data that an app has written since a folder was copied.
     Stale(StaleMount),
+    /// The anonymous volumes of a service's replicas, with a noun phrase for their data.
+    ReplicaVolumes(String),
 }
 
 impl Stake {
@@ -67,6 +69,8 @@ impl Stake {
             Self::Values(clause) => Loss::permanent("the values of variables").note(data::sentence(clause)),
             Self::BrowserFiles => remember::loss(),
             Self::BrowserEdit(names) => remember::loss_of_edit(names),
+            Self::ReplicaVolumes(what) => Loss::permanent(what.as_str())
+                .note("With several replicas, an anonymous volume goes with its container, and has no trash."),
         }
     }
 
@@ -81,6 +85,7 @@ impl Stake {
                 Concern::LosesData(clause.clone())
             }
             Self::Values(clause) => Concern::LosesValues(clause.clone()),
+            Self::ReplicaVolumes(what) => Concern::LosesData(format!("this deletes {what}")),
             Self::BrowserFiles | Self::BrowserEdit(_) => Concern::LosesData(
                 "this discards the file and the variables that were entered in the browser, which only \
                  secret/files.compose.skein.dev has"
@@ -88,6 +93,13 @@ impl Stake {
             ),
         }
     }
+}
+
+/// Returns the operation whose rule decides whether a command asks about `stakes`.
+pub fn operation(stakes: &[Stake]) -> Operation {
+    let asks_anyway = stakes.iter().any(|it| !matches!(it, Stake::ReplicaVolumes(_)) && it.loss().is_permanent());
+    // Earlier releases did not ask about these volumes, so a script that captures the output must not wait for that.
+    if asks_anyway { Operation::ComposeUp } else { Operation::ReplaceReplicas }
 }
 
 /// Adds `stake` in its place, after those that leave data behind.
@@ -115,6 +127,16 @@ pub(super) fn find(run: &Run<'_>, wanted: &Wanted<'_>, changes: &Changes<'_>, or
     }
     if origin == Some(&Origin::Cli) {
         stakes.extend(remember::lacking(run).map(Stake::BrowserEdit));
+    }
+    for stake in
+        replica_volumes::deleted(&changes.plan, &run.survey.snapshot.pods).into_iter().map(Stake::ReplicaVolumes)
+    {
+        // As a stake, it would make every commit to a scaled service wait for consent.
+        if run.target.is_from_git {
+            report::warn(&stake.loss().to_string());
+        } else {
+            stakes.push(stake);
+        }
     }
     stakes
 }
@@ -191,6 +213,8 @@ fn is_replaced(left: &Left, contents: &[Value], created: &[&Value]) -> bool {
 mod tests {
     use serde_json::json;
 
+    use skein_app::loss::{Audience, Decision};
+
     use super::*;
 
     #[test]
@@ -211,6 +235,19 @@ mod tests {
         );
         let permanent = Vec::from_iter(stakes.iter().map(|it| it.loss().is_permanent()));
         assert_eq!(permanent, [true, false, false, true, true]);
+    }
+
+    #[test]
+    fn the_volumes_of_replicas_make_no_script_wait() {
+        let decisions = |stakes: &[Stake]| {
+            let losses = Vec::from_iter(stakes.iter().map(Stake::loss));
+            [Audience::Terminal, Audience::Captured, Audience::Script]
+                .map(|audience| matches!(operation(stakes).decide(&losses, audience), Decision::Go(_)))
+        };
+        let volumes = || Stake::ReplicaVolumes("the data".into());
+        assert_eq!(decisions(&[]), [true; 3]);
+        assert_eq!(decisions(&[Stake::LeftBehind("left".into()), volumes()]), [false, true, true]);
+        assert_eq!(decisions(&[Stake::BrowserFiles, volumes()]), [false, false, true]);
     }
 
     #[test]

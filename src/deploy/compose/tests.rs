@@ -22,7 +22,7 @@ use super::namespace::Namespace;
 use super::snapshot::Snapshot;
 use super::target::Survey;
 use super::wait::{Awaited, Goal, Verdict, judge};
-use super::{objects, plan, sidecars, values};
+use super::{objects, plan, replica_volumes, sidecars, values};
 
 fn object(kind: &str, name: &str, service: Option<&str>) -> Value {
     let labels = json!({names::MANAGED_BY: names::MANAGER, keys::COMPOSE_SERVICE: service});
@@ -197,6 +197,41 @@ fn converted(yaml: &str, profile: &str) -> (Project, Vec<Value>) {
     let project = load(&options, &disk).unwrap();
     let objects = convert(&project, &Target::default(), &disk).unwrap().objects;
     (project, objects)
+}
+
+#[test]
+fn the_anonymous_volumes_of_replicas_are_named_if_their_pods_go() {
+    use plan::Action::{Keep, Recreate, Replace, Restart, Update};
+
+    let web = |keys: &str| {
+        let all = converted(&format!("services:\n  web: {{image: i, restart: always, {keys}}}"), "").1;
+        all.into_iter().find(objects::is_workload).unwrap()
+    };
+    let mut pod = object("Pod", "web-1-a", Some("web"));
+    pod["metadata"]["ownerReferences"] = json!([{"kind": "ReplicaSet"}]);
+    pod["spec"] = json!({"nodeName": "n1"});
+    let pods = [pod];
+    let deleted = |existing: &Value, wanted: &Value, action: plan::Action| {
+        let steps = vec![plan::Step { wanted, existing: Some(existing), action }];
+        replica_volumes::deleted(&plan::Plan { steps, obsolete: Vec::new() }, &pods)
+    };
+    let [one, two, three] = [1, 2, 3].map(|count| web(&format!("scale: {count}, volumes: [/cache], tmpfs: /run")));
+    let replaced = [r#"the data at "/cache" in each replica of service "web" that is replaced"#];
+    let removed = [r#"the data at "/cache" in each replica of service "web" that is removed"#];
+    for action in [Recreate, Restart, Replace] {
+        assert_eq!(deleted(&two, &two, action), replaced);
+    }
+    assert_eq!(deleted(&two, &one, Recreate), replaced);
+    assert_eq!(deleted(&three, &two, Update), removed);
+    let removal = plan::Plan { steps: Vec::new(), obsolete: vec![&two] };
+    assert_eq!(replica_volumes::deleted(&removal, &pods), removed);
+
+    assert!(replica_volumes::deleted(&removal, &[]).is_empty());
+    assert!(deleted(&two, &two, Keep).is_empty());
+    assert!(deleted(&two, &three, Update).is_empty());
+    assert!(deleted(&one, &two, Recreate).is_empty());
+    let in_memory = web("scale: 2, tmpfs: /run, shm_size: 1g");
+    assert!(deleted(&in_memory, &in_memory, Restart).is_empty());
 }
 
 #[test]

@@ -72,7 +72,7 @@ enum Command {
         /// The schedule [default: the only one]
         name: Option<String>,
     },
-    /// List the schedules and their generations
+    /// List the schedules and their backups
     Ls {
         #[command(flatten)]
         repository: RepositoryArgs,

@@ -41,7 +41,7 @@ pub struct Args {
     next: bool,
     #[command(flatten)]
     repository: RepositoryArgs,
-    /// The generation, as shown by `agent backup ls` [default: the newest]
+    /// The backup, as shown by `agent backup ls` [default: the newest]
     #[arg(long, value_name = "ID")]
     generation: Option<String>,
     /// The time that a copy has to start and pass its checks, once its data is in place

@@ -36,7 +36,7 @@ pub struct Args {
     /// The zone of those times, such as Europe/Berlin [default: UTC]
     #[arg(long, value_name = "ZONE")]
     time_zone: Option<String>,
-    /// The generations to keep, or "all"; also takes hourly and yearly [default: last=3,daily=7,weekly=4,monthly=6]
+    /// The backups to keep, or "all"; also takes hourly and yearly [default: last=3,daily=7,weekly=4,monthly=6]
     #[arg(long, value_name = "RULES")]
     keep: Option<String>,
     /// Stop a run after this time [default: 24h]
@@ -51,7 +51,7 @@ pub struct Args {
     /// After each run, restore one app in turn into a scratch namespace and start it [default: off]
     #[arg(long, value_name = "on|off", num_args = 0..=1, default_missing_value = "on")]
     drill: Option<String>,
-    /// Do not ask before a new --keep gives up generations
+    /// Do not ask before a new --keep gives up backups
     #[arg(short, long)]
     yes: bool,
     #[command(flatten)]

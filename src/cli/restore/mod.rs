@@ -45,7 +45,7 @@ pub struct Args {
     key: Option<PathBuf>,
     #[command(flatten)]
     repository: RepositoryArgs,
-    /// The generation, as shown by `agent backup ls` [default: the newest that has the object and its data]
+    /// The backup, as shown by `agent backup ls` [default: the newest that has the object and its data]
     #[arg(long, value_name = "ID")]
     generation: Option<String>,
     /// Take the newest backup at or before this time: yesterday, 2h, friday, "2027-01-03 14:30"

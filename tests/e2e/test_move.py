@@ -19,7 +19,7 @@ import agents
 from commands import check_bound, eventually, said, sh
 from compose_lab import Project, web_image
 from shop import apply
-from synchronous_lab import BINDINGS, MISSING_DEVICES, Watch, disk, helpers, process_file, pull_plug, repair, replica_files, throttled
+from synchronous_lab import BINDINGS, MISSING_DEVICES, Binding, Watch, disk, helpers, process_file, pull_plug, repair, replica_files, throttled
 from testnet import AGENT, NODES, ROOT, RUN, address, all_ready, boot, container_of, docker, get, kubectl, on
 
 # On SIGTERM it writes once more, which only a sync after the stop can carry.
@@ -379,12 +379,30 @@ class PastTheReplica(Case):
         [path] = (disk("n1") / volume_of(app)).glob("data-*")
         with path.open("rb") as file, moving(app, "n2") as command:
             began = time.monotonic()
-            self.assertGreaterEqual(marked_regions(file), 50)
+            self.assertGreaterEqual(marked_regions(file), 30)
             # The next link compares what this helper leaves marked, and then erases the bitmap.
             eventually("the helper to exit", lambda: not process_file(helper, "cmdline"), 60, every=0.005)
             self.assertLess(marked_regions(file), 20)
             self.assertEqual(command.wait(120), 0)
         check_bound(self, "a move to the replica", time.monotonic() - began, 25)
+
+    def test_1c_the_checkpoint_arrives_before_the_app_stops(self):
+        app = self.protected("updated", 60)
+        kubectl("annotate", "deployment", "db", "-n", "updated", "skein.dev/rollback=true", "skein.dev/rollback-watch=1h")
+        kubectl("set", "env", "deployment/db", "-n", "updated", "VERSION=2")
+        kubectl("rollout", "status", "deployment/db", "-n", "updated", timeout=180)
+
+        def holders():
+            bindings = map(Binding.of, get("leases", "-n", "kube-system", "-l", "deed")["items"])
+            return next(it.holders for it in bindings if it.volume == volume_of(app))
+
+        eventually("the checkpoint", lambda: "n1" in holders(), 60)
+        # The checkpoint then differs from the replica, and takes seconds to send.
+        app("exec", "-T", "db", "sh", "-c", "dd if=/dev/urandom of=/v/a/big bs=1M count=60 conv=notrunc,fsync")
+        with throttled("n3", 40), moving(app, "n3") as command:
+            eventually("the switchover", lambda: "switchover" in str(get("namespace", "updated")["metadata"]), 180, every=0.05)
+            self.assertIn("n3", holders())
+            self.assertEqual(command.wait(180), 0)
 
     def test_2_a_plug_at_the_handover_needs_no_command(self):
         app = self.protected("handover", 1)

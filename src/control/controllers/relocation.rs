@@ -22,6 +22,7 @@ use skein_state::storage::disk::StorageNode;
 use skein_state::storage::requests::{Failover, Move, Switchover};
 use skein_state::storage::{Claim, VolumeBinding, VolumeKind, replicas, synchronous};
 use skein_state::store::{Change, DeleteOptions, Entry, Precondition, Snapshot, WatchEvent};
+use skein_update_policy::checkpoint::replicas as checkpoints;
 
 use super::volumes::plan_changes;
 use super::{MAX_DEPENDENTS_PER_PLAN, Plan, edit, note};
@@ -33,6 +34,8 @@ const POLL_INTERVAL: Duration = Duration::from_secs(1);
 /// Time in which a helper of level 10 clears its bitmap of the regions that a new replica has received. Those that are
 /// left are compared again while the pods are stopped.
 const BITMAP_DELAY: Duration = Duration::from_secs(32);
+/// Time in which a new replica may get the checkpoints while the pods run. A full disk must not hold up the move for ever.
+const CHECKPOINT_TIMEOUT: Duration = Duration::from_secs(300);
 /// Maximum duration of a switchover, unless a volume is still being handed over.
 const SWITCHOVER_TIMEOUT: Duration = Duration::from_secs(600);
 
@@ -151,8 +154,12 @@ impl<'a> Moving<'a> {
         }
         let in_sync_since =
             known.iter().find(|it| it.node == *to && it.is_synchronous && it.is_healthy).and_then(|it| it.as_of);
-        let is_clean = |since| self.request.clears_bitmaps || now < since || now >= since + BITMAP_DELAY;
-        binding.sync.in_sync.as_ref() == Some(to) && in_sync_since.is_some_and(is_clean)
+        let has_lasted = |time| in_sync_since.is_some_and(|since| now < since || now >= since + time);
+        let delay = if self.request.clears_bitmaps { Duration::ZERO } else { BITMAP_DELAY };
+        let has_checkpoints = checkpoints::wanted(binding).into_iter().all(|key| checkpoints::holds(binding, key, to));
+        binding.sync.in_sync.as_ref() == Some(to)
+            && has_lasted(delay)
+            && (has_checkpoints || has_lasted(CHECKPOINT_TIMEOUT))
     }
 
     fn start_switchover(&self, now: Wall) -> Plan {

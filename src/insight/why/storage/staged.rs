@@ -19,8 +19,7 @@ fn note(claim: &Entry, wanted: Option<&str>) -> Option<Finding> {
     if claim.terminating || wanted.is_some_and(|it| it != target && it != claim.key.namespace) {
         return None;
     }
-    let summary =
-        format!("{} holds data that a restore has copied for the namespace {target}.", text::name(&claim.key));
+    let summary = format!("{} is where a restore stages data for the namespace {target}.", text::name(&claim.key));
     let advice = format!(
         "If the restore was interrupted, run it again, or give it up with `kubectl delete pvc -n kube-system -l \
          {}={target}`.",

@@ -150,6 +150,19 @@ class TwoMachinesAndNas(Reader, unittest.TestCase):
     def check_data(self, step):
         super().check_data(step)
         self.check_wiki("192.168.1.11")
+        if step == 1:
+            self.check_guard()
+        if step == 3:
+            # The page's advice for the room that Docker's old copies take, once there is a backup.
+            self.home.must("node1", "(cd ~/wiki; docker compose down -v)")
+            self.check_wiki("192.168.1.11")
+
+    def check_guard(self):
+        for command in ("docker compose up -d", "docker start wiki-web-1", "docker start wiki-web-1-moved-to-skein"):
+            code, printed = self.type("node1", f"(cd ~/wiki; {command})")
+            self.assertNotEqual(code, 0, printed)
+        self.assertEqual(self.type("node1", "docker ps -q -f name=^wiki-web-1"), (0, ""))
+        self.check_wiki("192.168.1.11")
 
     def check_removal(self):
         self.check_wiki("192.168.1.11")

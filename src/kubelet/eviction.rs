@@ -9,7 +9,7 @@ use skein_base::ids::Uid;
 use skein_base::time::Mono;
 use skein_object::NoteType::Warning;
 use skein_object::cause::{Cause, Failure};
-use skein_object::{Quantity, fit};
+use skein_object::{Quantity, fit, keys};
 
 use super::gauges::DiskUsage;
 use super::pod::{Context, Worker};
@@ -35,6 +35,13 @@ impl Worker {
     pub fn is_critical(&self) -> bool {
         self.controller() == Some("Node")
             || self.spec().and_then(|spec| spec.priority).is_some_and(|priority| priority >= CRITICAL_PRIORITY)
+    }
+
+    /// Returns whether the pod is spared under disk pressure. Docker never deletes a container's files to make room,
+    /// and those of a Compose service may be data for which its author forgot a volume.
+    pub fn keeps_files(&self) -> bool {
+        let labels = self.object.as_ref().and_then(|pod| pod.metadata.labels.as_ref());
+        labels.is_some_and(|labels| labels.contains_key(keys::COMPOSE_SERVICE))
     }
 
     /// Evicts the pod: marks it failed and kills any container still running at `deadline`.

@@ -94,8 +94,9 @@ impl Pressure {
             actions.push(HostAction::RemoveImages(images));
         } else if now.mono >= self.next[1] {
             let under_pressure = self.disks.iter().any(|disk| disk.shortage.is_some());
-            let measured =
-                running().filter(|worker| under_pressure || worker.spec().is_some_and(eviction::has_storage_limit));
+            let may_be_victim = |worker: &Worker| under_pressure && !worker.keeps_files();
+            let measured = running()
+                .filter(|worker| may_be_victim(worker) || worker.spec().is_some_and(eviction::has_storage_limit));
             let pods: Vec<_> = measured.map(|worker| worker.pod.clone()).collect();
             if !pods.is_empty() {
                 self.next[1] = now.mono + MEASURE_TIMEOUT;
@@ -147,7 +148,8 @@ impl Pressure {
         // Count only the usage on disks that are under pressure.
         let [volumes, containers, logs] = self.disks.each_ref().map(|disk| disk.shortage.is_some());
         let under_pressure = [volumes, containers || logs];
-        let used = disk_usage.iter().map(|(uid, disk_usage)| {
+        let candidates = disk_usage.iter().filter(|(uid, _)| !workers.get(uid).is_some_and(Worker::keeps_files));
+        let used = candidates.map(|(uid, disk_usage)| {
             let parts = [&disk_usage.volumes, &disk_usage.containers]
                 .into_iter()
                 .zip(under_pressure)

@@ -237,8 +237,15 @@ class Preflight(Case):
         free = self.project("free", web("1", 8103))
         kubectl("uncordon", "n2")
         before = {it: running(it) for it in ("pinned", "stored")}
+        # The larger user would be evicted first, if it were no Compose service.
+        pinned("exec", "-T", "web", "sh", "-c", "head -c 60000000 /dev/zero >/tmp/forgotten")
+        kubectl("run", "scratch", "-n", "stored", "--image=web:1", '--overrides={"spec": {"nodeName": "n1", "terminationGracePeriodSeconds": 1}}', "--command", "--", "sleep", "1000")
+        eventually("the pod's files", lambda: kubectl("exec", "-n", "stored", "scratch", "--", "sh", "-c", "head -c 40000000 /dev/zero >/tmp/much; echo done"), 60)
         self.addCleanup(set_disk_pressure, False)
         set_disk_pressure(True)
+        eventually("the eviction", lambda: get("pod", "scratch", "-n", "stored")["status"].get("reason") == "Evicted", 90)
+        kubectl("delete", "pod", "scratch", "-n", "stored")
+        self.assertEqual(pinned("exec", "-T", "web", "ls", "/tmp/forgotten"), "/tmp/forgotten\n")
 
         self.assertRegex(pinned.refused("restart"), f'service "web" could not start.*: {NO_DISK}\\.')
         self.assertIn(NO_DISK, stored.refused("up", "-d", "--force-recreate"))

@@ -46,14 +46,14 @@ fn capacity(path: &str, space: &Space) -> Check {
     let usage = format!("df -h {}; docker system df", quote(path));
     if space.free_bytes < min_free.max(1 << 20) {
         Problem
-            .of("disk", format!("{free}: the disk is full, and pods are evicted below {}", size(min_free)))
+            .of("disk", format!("{free}: the disk is full, and no container starts below {}", size(min_free)))
             .command(usage)
     } else if space.free_inodes < (space.inodes / 20).min(100_000) {
         Problem
             .of("disk", format!("{path} has {} of {} inodes left", space.free_inodes, space.inodes))
             .command(format!("df -i {}", quote(path)))
     } else if space.free_bytes / 2 < min_free {
-        Warning.of("disk", format!("{free}; pods are evicted below {}", size(min_free))).command(usage)
+        Warning.of("disk", format!("{free}; no container starts below {}", size(min_free))).command(usage)
     } else {
         Ok.of("disk", free)
     }

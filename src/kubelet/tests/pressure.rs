@@ -2,6 +2,8 @@
 
 use serde_json::{Value, json};
 
+use skein_object::keys;
+
 use crate::action::Observation;
 use crate::gauges::{DiskUsage, FsStats, Gauges, HostAction, Image, PodUsage};
 
@@ -92,6 +94,29 @@ fn pulled_images_are_collected_before_pods_are_evicted() {
     assert_eq!(evicted(&harness), [""; 0], "its volume is on another disk");
     harness.inject(disk_usage("web", 500, 0));
     assert_eq!(evicted(&harness), ["web"]);
+}
+
+#[test]
+fn a_full_disk_evicts_no_compose_service() {
+    let mut harness = Harness::new();
+    let mut limited = web();
+    limited["containers"][0]["resources"] =
+        json!({"limits": {"ephemeral-storage": "600Mi"}, "requests": {"ephemeral-storage": "0"}});
+    for (name, spec) in [("service", web()), ("limited", limited)] {
+        harness.pod(name, spec);
+        harness.edit(name, |pod| pod["metadata"]["labels"] = json!({keys::COMPOSE_SERVICE: name}));
+    }
+    harness.secs(5);
+    let full = Some(FsStats { capacity: 10_000 * MI, available: MI });
+    harness.inject(Observation::Gauged(Gauges { containers: full, volumes: full, ..Gauges::default() }));
+    assert_eq!(condition(&harness, 1), "True");
+    for name in ["service", "limited"] {
+        harness.inject(disk_usage(name, 250, 250));
+    }
+    assert_eq!(evicted(&harness), [""; 0]);
+    assert!(matches!(&harness.host_actions[..], [HostAction::MeasureDisk(pods)] if pods.len() == 1));
+    harness.inject(disk_usage("limited", 700, 0));
+    assert_eq!(evicted(&harness), ["limited"], "its own limit still holds");
 }
 
 #[test]

@@ -16,6 +16,7 @@ pub mod place;
 pub mod project;
 pub mod published;
 pub mod quorum;
+pub mod replica_volumes;
 pub mod scaling;
 pub mod sources;
 pub mod space;

@@ -10,6 +10,7 @@ use super::parts::Service;
 use super::{App, Owner, Plan};
 use crate::Scope;
 use crate::at_stake;
+use crate::replica_volumes::Fate;
 
 /// Returns the merge patch that stops a workload.
 pub fn stop_patch(workload: Workload<'_>) -> Value {
@@ -54,6 +55,7 @@ pub(super) fn stop(scope: &Scope<'_>, app: &App) -> Plan {
             plan.patch(service.entry, stop_patch(service.workload()));
             warn_of_owner(scope, &service, &mut plan);
             at_stake::scaling(service.entry, 0).into_iter().for_each(|loss| plan.give_up(loss));
+            service.replica_losses(Fate::Stopped).into_iter().for_each(|loss| plan.give_up(loss));
             names.push(service.name);
         }
     }

@@ -4,8 +4,10 @@ use std::sync::Arc;
 
 use serde_json::Value;
 
+use crate::loss::Loss;
 use crate::place::Place;
 use crate::project::{HOST_PATHS, RECORD, Remembered};
+use crate::replica_volumes::{self, Fate};
 use crate::template::template_pointer;
 use skein_object::typed::{self, Data, Entries, FromJson as _, Metadata, Pod, Workload};
 use skein_object::{Key, keys, kinds};
@@ -105,6 +107,12 @@ impl<'a> Service<'a> {
     /// Returns the view of the workload.
     pub fn workload(&self) -> Workload<'_> {
         Workload::of(&self.object)
+    }
+
+    /// Lists the anonymous volumes that are lost when its present replicas meet their `fate`.
+    pub fn replica_losses(&self, fate: Fate) -> Vec<Loss> {
+        let has_started = self.pods.iter().any(|pod| pod.node.is_some());
+        if has_started { replica_volumes::losses(self.workload(), fate) } else { Vec::new() }
     }
 
     /// Returns its pod template, or the pod that it is.

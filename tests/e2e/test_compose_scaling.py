@@ -14,7 +14,7 @@ from pathlib import Path
 sys.path.insert(0, str(Path(__file__).resolve().parents[1] / "lib"))
 from apps_lab import laptop, read
 from backup_lab import Schedule, agent
-from commands import check_bound, eventually, sh
+from commands import at_terminal, check_bound, eventually, sh
 from compose_lab import Project
 from git_lab import GitLab
 from testnet import RUN, get, kubectl
@@ -222,6 +222,22 @@ class Scaling(GitLab):
         self.assertEqual(page(8086), "one")
         self.assertEqual(project("exec", "-T", "web", "cat", "/data/note"), "monday")
         self.assertEqual(len(autoscalers("kept")), 1)
+
+    def test_each_command_names_the_anonymous_volumes_that_it_deletes(self):
+        project = self.project("scratch", json.dumps({"services": {"web": IDLE | {"restart": "always", "scale": 2, "volumes": ["/cache"]}}}))
+        self.assertIn("any update, restart or scaling down deletes its data", project("up", "--wait"))
+        project("exec", "-T", "web", "touch", "/cache/note")
+        loss = 'the data at "/cache" in each replica of service "web" that is '
+        for command, fate in (("stop", "stopped"), ("restart", "replaced"), ("down", "removed")):
+            declined = at_terminal("n", project.command(command))
+            self.assertRegex(str(declined), f"(?s){loss}{fate}.*nothing was changed")
+        self.assertEqual(project("exec", "-T", "web", "ls", "/cache"), "note\n")
+        target = next(node for node in ("n1", "n2") if any(pod["spec"]["nodeName"] != node for pod in get("pods", "-n", "scratch")["items"]))
+        self.assertIn(loss + "replaced", laptop("move", "scratch", "--to", target, "--dry-run"))
+        # Scripts go on.
+        self.assertIn(loss + "replaced", project("restart"))
+        self.assertRegex(project("stop"), f"(?s)files outside volumes and folders are lost.*{loss}stopped")
+        self.assertNotIn(loss, project("down"))
 
     def test_a_tenant_scales_within_its_quota(self):
         project = self.project("ann", file({"scale": SCALE | {"down-after": "1h"}}, 8087), node=None)

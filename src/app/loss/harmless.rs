@@ -68,7 +68,6 @@ pub const HARMLESS_COMMANDS: &[&str] = &[
     "compose exec",
     "compose pull",
     "compose start",
-    "compose stop",
     "image push",
     // A commit that would give up data waits for `sync approve`.
     "sync now",

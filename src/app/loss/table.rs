@@ -91,11 +91,11 @@ operations! {
         question: GO_AHEAD,
         unattended: GoesOn,
     }
-    /// A [`Self::ComposeUp`] by a command that gives up nothing for good but the anonymous volumes of replicas.
+    /// Removes containers, and gives up nothing for good but the anonymous volumes of replicas.
     ReplaceReplicas {
-        commands: &["compose up", "compose run"],
+        commands: &["compose up", "compose run", "compose restart", "compose stop"],
         actions: &[],
-        gives_up: "those anonymous volumes, if nothing else goes for good",
+        gives_up: "the anonymous volumes of a scaled service's replicas, if nothing else goes for good",
         way_back: "none",
         asks: IfPermanent,
         question: GO_AHEAD,
@@ -115,8 +115,8 @@ operations! {
     ComposeDown {
         commands: &["compose down"],
         actions: &["delete"],
-        gives_up: "with `-v`, the volumes",
-        way_back: "`volume undelete APP` while they are in the trash; none without a trash",
+        gives_up: "the anonymous volumes of replicas; with `-v`, the other volumes too",
+        way_back: "`volume undelete APP` while those are in the trash; none without a trash, nor for the replicas'",
         asks: IfPermanent,
         question: GO_AHEAD,
         unattended: GoesOnIfCaptured,
@@ -146,7 +146,7 @@ operations! {
     ComposeRestart {
         commands: &["compose restart"],
         actions: &["restart", "app/restart"],
-        gives_up: "the writes since an update that has not become ready",
+        gives_up: "the writes since an update that has not become ready; the anonymous volumes of replicas",
         way_back: "none; the writes are set aside",
         asks: IfPermanent,
         question: GO_AHEAD,
@@ -206,7 +206,8 @@ operations! {
     Scale {
         commands: &[],
         actions: &["scale", "app/stop"],
-        gives_up: "when it stops or scales down a StatefulSet with `whenScaled: Delete`, the claims of those pods",
+        gives_up: "when it stops or scales down a service, the anonymous volumes of its replicas; for a StatefulSet with \
+                   `whenScaled: Delete`, the claims of those pods",
         way_back: "none, apart from the trash",
         asks: IfPermanent,
         question: GO_AHEAD,
@@ -256,8 +257,8 @@ operations! {
     Move {
         commands: &["move"],
         actions: &["app/move", "app/cancel-move"],
-        gives_up: "nothing in its volumes",
-        way_back: "",
+        gives_up: "the anonymous volumes of replicas; a checkpoint that does not reach the other node",
+        way_back: "none",
         asks: Always,
         question: GO_AHEAD,
         unattended: Refuses("nothing was changed; pass --yes to go ahead"),

@@ -9,10 +9,12 @@ use skein_scheduler::{Reason, View};
 use skein_state::storage::disk::{self, StorageNode};
 use skein_state::storage::requests::Move;
 use skein_state::storage::{Claim, VolumeBinding, limits, pairing, replicas, synchronous, users};
+use skein_update_policy::checkpoint::replicas as checkpoints;
 
 use super::{Departure, Outcome, check_rights, lasting, pins, request_holder};
 use crate::parts::{Parts, Service, Volume};
 use crate::quorum::lacks_leader;
+use crate::replica_volumes::Fate;
 use crate::{App, Plan, Scope, join_names};
 
 /// Plans the move of an app to the node `to`.
@@ -249,6 +251,19 @@ impl Planner<'_> {
             .then(|| format!("Each commit to the volume {name} will wait for {}, at another site.", replica.name()))
     }
 
+    /// Says if the volume has a checkpoint that may stay behind. A move must not wait for a full disk for ever.
+    fn checkpoint_warning(&self, name: &str, binding: &VolumeBinding) -> Option<String> {
+        let to = &self.request.to;
+        let is_missing = checkpoints::wanted(binding).into_iter().any(|key| !checkpoints::holds(binding, key, to));
+        is_missing.then(|| {
+            format!(
+                "The volume {name} has a checkpoint from before an update, which {to} lacks. If that node has no room \
+                 for it, or the copy takes too long, the volume moves without it, and the update can no longer be \
+                 rolled back with its data."
+            )
+        })
+    }
+
     /// Returns whether the target is sure to be filled beside the present replica. An older replica there is overwritten
     /// in place if its disk has no room for two.
     fn is_seeded(&self, claim: &Claim) -> bool {
@@ -304,6 +319,7 @@ impl Planner<'_> {
             }
             plan.warnings.extend(self.replica_warning(name, claim, binding));
             plan.warnings.extend(self.unprotected_times(name, claim, binding));
+            plan.warnings.extend(self.checkpoint_warning(name, binding));
             if synchronous::is_wanted(self.scope.snapshot, claim) {
                 let risk = pairing::risk(self.scope.snapshot, &binding.primary, to);
                 plan.warnings.extend(risk.map(|risk| format!("Volume {name}: {risk}")));
@@ -314,6 +330,7 @@ impl Planner<'_> {
             let (name, count) = (&service.name, service.pods.len());
             if is_movable(service) {
                 names.push(name.as_str());
+                service.replica_losses(Fate::Replaced).into_iter().for_each(|loss| plan.give_up(loss));
                 plan.warnings.extend(
                     (count > 1)
                         .then(|| format!("All {count} replicas of {name} stop at once, and end up on one node.")),

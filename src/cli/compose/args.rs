@@ -241,7 +241,7 @@ pub struct Prefix {
 pub struct Down {
     /// The services and their time to exit.
     #[command(flatten)]
-    pub stop: Stop,
+    pub stop: Stopping,
     /// Also delete the project's volumes with their data, but not external ones
     #[arg(short, long, alias = "volume")]
     pub volumes: bool,
@@ -259,6 +259,17 @@ pub struct Down {
 /// The arguments of `stop`.
 #[derive(clap::Args)]
 pub struct Stop {
+    /// The services and their time to exit.
+    #[command(flatten)]
+    pub stop: Stopping,
+    /// Do not ask before deleting the anonymous volumes of a service with several replicas
+    #[arg(short, long)]
+    pub yes: bool,
+}
+
+/// The arguments of each command that stops containers.
+#[derive(clap::Args)]
+pub struct Stopping {
     /// The services [default: all]
     #[arg(value_name = "SERVICE")]
     pub services: Vec<String>,
@@ -283,11 +294,11 @@ pub struct Start {
 pub struct Restart {
     /// The services and their time to exit.
     #[command(flatten)]
-    pub stop: Stop,
+    pub stop: Stopping,
     /// Do not restart the services that depend on these with `restart: true`
     #[arg(long)]
     pub no_deps: bool,
-    /// Do not ask before restarting an unfinished update gives up writes
+    /// Do not ask before giving up the writes of an unfinished update, or the anonymous volumes of replicas
     #[arg(short, long)]
     pub yes: bool,
 }

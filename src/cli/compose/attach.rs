@@ -2,11 +2,12 @@
 
 use tokio::signal::unix::{Signal, SignalKind, signal};
 
+use skein_app::replica_volumes::Fate;
 use skein_deploy::compose::namespace::Namespace;
 use skein_deploy::compose::selection::Selection;
 use skein_deploy::compose::snapshot::Snapshot;
 use skein_deploy::compose::wait::{self, Goal};
-use skein_deploy::compose::{lifecycle, report};
+use skein_deploy::compose::{lifecycle, replica_volumes, report};
 
 use super::args::Up;
 use super::logs::{self, View};
@@ -73,6 +74,7 @@ pub async fn run(
     let Some(code) = abort.or(is_interrupted.then_some(INTERRUPTED)) else { return Ok(0) };
     report::progress("stopping; press Ctrl-C again to leave that to the cluster");
     let snapshot = Snapshot::read(namespace).await?;
+    crate::prompt::show(&replica_volumes::losses(&snapshot.workloads_of(services), &snapshot.pods, Fate::Stopped));
     tokio::select! {
         stopped = lifecycle::stop(namespace, snapshot.workloads_of(services), args.timeout) => stopped?,
         () = interrupts.next() => lifecycle::request_stop(namespace, &snapshot.workloads_of(services)).await?,

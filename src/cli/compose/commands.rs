@@ -4,6 +4,7 @@ use anyhow::ensure;
 use serde_json::Value;
 
 use skein_app::loss::Operation;
+use skein_app::replica_volumes::Fate;
 use skein_compose::Project;
 use skein_compose::convert::Target;
 use skein_deploy::compose::down::{self, Removal};
@@ -14,11 +15,15 @@ use skein_deploy::compose::selection::Selection;
 use skein_deploy::compose::snapshot::Snapshot;
 use skein_deploy::compose::target::Survey;
 use skein_deploy::compose::wait::{self, Goal};
-use skein_deploy::compose::{edits, objects, preflight, remember, report, sidecars, source, updates};
+use skein_deploy::compose::{edits, objects, preflight, remember, replica_volumes, report, sidecars, source, updates};
 
 use super::adopt::{guard, pins};
 use super::args::{Down, Pull, Restart, Start, Stop};
 use super::session::{Session, local_node};
+
+/// Docker keeps a container through `stop` and `restart`, so its users do not expect this.
+const NEW_CONTAINERS: &str =
+    "note: unlike Docker, this removes the containers, so files outside volumes and folders are lost";
 
 /// Removes services. Without `project`, all services in the namespace count as the project's.
 pub async fn run_down(
@@ -64,11 +69,14 @@ pub async fn run_down(
 /// Runs `stop`.
 pub async fn run_stop(namespace: &Namespace<'_>, project: Option<&Project>, args: &Stop) -> anyhow::Result<()> {
     let snapshot = Snapshot::read(namespace).await?;
-    let services = snapshot.select(&args.services, project)?;
+    let services = snapshot.select(&args.stop.services, project)?;
     let workloads = snapshot.workloads_of(&services);
     workloads.iter().try_for_each(|workload| sidecars::check_stop(workload, &services))?;
     remember::warn_if_from_source(namespace).await;
-    stop(namespace, workloads, args.timeout).await
+    mention_new_containers(&snapshot, &workloads);
+    let losses = replica_volumes::losses(&workloads, &snapshot.pods, Fate::Stopped);
+    crate::prompt::consent(Operation::ReplaceReplicas, &losses, args.yes)?;
+    stop(namespace, workloads, args.stop.timeout).await
 }
 
 /// Runs `start`.
@@ -113,7 +121,11 @@ pub async fn run_restart(
     for workload in &workloads {
         losses.extend(updates::loss_of_restart(namespace, workload).await?);
     }
-    crate::prompt::consent(Operation::ComposeRestart, &losses, args.yes)?;
+    // Earlier releases asked only about an update, so a script that captures the output must not wait for more.
+    let operation = if losses.is_empty() { Operation::ReplaceReplicas } else { Operation::ComposeRestart };
+    losses.extend(replica_volumes::losses(&workloads, &snapshot.pods, Fate::Replaced));
+    mention_new_containers(&snapshot, &workloads);
+    crate::prompt::consent(operation, &losses, args.yes)?;
     preflight::restart(namespace, &snapshot, &workloads).await?;
     edits::restart::send(namespace, &session.options, project, &workloads).await?;
     for workload in &workloads {
@@ -126,6 +138,13 @@ pub async fn run_restart(
         await_removal(namespace, &|pod| old.contains(&objects::uid(pod)), args.stop.timeout).await?;
     }
     wait::until(namespace, &wait::goals(project, &services, Goal::Started), None).await
+}
+
+/// Says what goes with the containers of `workloads`, if any is running.
+fn mention_new_containers(snapshot: &Snapshot, workloads: &[&Value]) {
+    if workloads.iter().any(|workload| snapshot.containers(workload).iter().any(|it| it.is_running())) {
+        report::progress(NEW_CONTAINERS);
+    }
 }
 
 /// Returns the workloads of `services` and the stopped ones that they wait for, dependencies first.

@@ -6,6 +6,7 @@ use futures_util::future::try_join_all;
 use serde_json::Value;
 
 use skein_app::loss::{Consent, Loss, Operation};
+use skein_app::replica_volumes::Fate;
 use skein_compose::Project;
 use skein_compose::convert::{Remembered, names, volume_claim};
 use skein_compose::deleted::Deleted;
@@ -21,8 +22,8 @@ use super::snapshot::Snapshot;
 use super::target::Survey;
 use super::views::Discovery;
 use super::{
-    deleted, floating, lifecycle, one_off, plan, pull, record, remember, report, sidecars, source, stale, updates,
-    values,
+    deleted, floating, lifecycle, one_off, plan, pull, record, remember, replica_volumes, report, sidecars, source,
+    stale, updates, values,
 };
 use crate::trash;
 
@@ -125,6 +126,9 @@ impl<'a> Removal<'a> {
     pub fn losses(&self) -> Vec<Loss> {
         let mut losses = self.forecast.losses(&self.namespace.project);
         losses.extend(self.loss_of_files());
+        let Snapshot { workloads, pods, .. } = &self.survey.snapshot;
+        let changed = Vec::from_iter(workloads.iter().filter(|workload| !self.kept.contains(workload)));
+        losses.extend(replica_volumes::losses(&changed, pods, Fate::Removed));
         losses
     }
 

@@ -34,7 +34,7 @@ pub mod refresh;
 mod refusals;
 pub mod rehearsal;
 pub mod remember;
-mod replica_volumes;
+pub mod replica_volumes;
 pub mod replicas;
 pub mod report;
 pub mod scaling;

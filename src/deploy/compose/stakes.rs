@@ -69,8 +69,7 @@ impl Stake {
             Self::Values(clause) => Loss::permanent("the values of variables").note(data::sentence(clause)),
             Self::BrowserFiles => remember::loss(),
             Self::BrowserEdit(names) => remember::loss_of_edit(names),
-            Self::ReplicaVolumes(what) => Loss::permanent(what.as_str())
-                .note("With several replicas, an anonymous volume goes with its container, and has no trash."),
+            Self::ReplicaVolumes(what) => skein_app::replica_volumes::loss(what),
         }
     }
 

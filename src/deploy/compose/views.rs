@@ -46,11 +46,6 @@ skein_object::views! {
         "optional" => optional: bool,
     }
 
-    /// The source of an `emptyDir` volume.
-    pub struct EmptyDir {
-        "medium" => medium: &'a str,
-    }
-
     /// The option for the volumes that an image declares.
     pub struct ImageVolumes {
         "shareWith" => share_with: List<'a, &'a str>,

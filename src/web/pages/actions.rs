@@ -3,8 +3,9 @@
 use hyper::{Method, StatusCode};
 use serde_json::{Value, json};
 
-use skein_app::loss::{HARMLESS_ACTIONS, Operation};
+use skein_app::loss::{HARMLESS_ACTIONS, Loss, Operation};
 use skein_app::place::Place;
+use skein_app::replica_volumes::{self, Fate};
 use skein_app::{Owner, at_stake};
 use skein_insight::rollback::Progress;
 use skein_insight::words::Glossary;
@@ -12,6 +13,7 @@ use skein_object::Key;
 use skein_object::kinds::{NODE, Subresource};
 use skein_object::text;
 use skein_object::typed::Workload;
+use skein_state::store::Entry;
 use skein_update_policy::rollback::loss::{self, RESTARTED_AT};
 use skein_update_policy::rollback::template_of;
 use skein_update_policy::views::is_written;
@@ -127,12 +129,22 @@ async fn scale(viewer: &Viewer, key: &Key, replicas: &str, accepted: &str) -> Re
             lines.push(SHARED_DATA.into());
         }
         lines.extend(owner_warning(viewer, key));
-        let loss = entry.and_then(|it| at_stake::scaling(&it, replicas.unsigned_abs().into()));
-        let dialog = Dialog { lines: &lines, losses: loss.as_slice(), token: &replicas.to_string() };
+        let losses = entry.map(|it| losses_of_scaling(&it, replicas.unsigned_abs().into())).unwrap_or_default();
+        let dialog = Dialog { lines: &lines, losses: &losses, token: &replicas.to_string() };
         dialog.consent(Operation::Scale, accepted)?;
     }
     viewer.request(Method::PATCH, &path, Some(&patch)).await?;
     Ok(format!("{} is scaled to {replicas}.", text::name(key)))
+}
+
+fn losses_of_scaling(entry: &Entry, replicas: u64) -> Vec<Loss> {
+    let object = entry.value();
+    let workload = Workload::of(&object);
+    let mut losses = Vec::from_iter(at_stake::scaling(entry, replicas));
+    if replicas < workload.spec().replicas().unwrap_or(1) {
+        losses.extend(replica_volumes::losses(workload, Fate::Removed));
+    }
+    losses
 }
 
 fn owner_warning(viewer: &Viewer, key: &Key) -> Option<String> {
@@ -161,8 +173,13 @@ async fn restart(viewer: &Viewer, key: &Key, accepted: &str) -> Result<String, F
     }
     let time = viewer.now().whole_seconds().to_string();
     let warning = viewer.with_scope(|scope| Progress::of(scope, &entry).warning);
+    let question = format!("Restart {name} anyway?");
+    let losses = replica_volumes::losses(Workload::of(&object), Fate::Replaced);
     if let Some(warning) = warning.filter(|it| it.applies_to(&loss::restarted(template_of(&object), &time))) {
-        consent::to_undo(Operation::ComposeRestart, &format!("Restart {name} anyway?"), &warning, accepted)?;
+        let lines = Vec::from_iter([question].into_iter().chain(losses.iter().map(|loss| format!("Warning: {loss}"))));
+        consent::to_undo(Operation::ComposeRestart, &lines.join(" "), &warning, accepted)?;
+    } else if !losses.is_empty() {
+        Dialog { lines: &[question], losses: &losses, token: &name }.consent(Operation::ComposeRestart, accepted)?;
     }
     preflight::check_restart(viewer, &object).await?;
     let patch = json!({"spec": {"template": {"metadata": {"annotations": {RESTARTED_AT: time}}}}});

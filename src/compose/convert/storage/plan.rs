@@ -192,8 +192,10 @@ fn declared<'a>(
         "volume" if !source.is_empty() => claims.named(cx, source, settings, is_seeded),
         "volume" if is_single => Source::Claim { name: claims.anonymous(cx, service, spec, settings), is_seeded },
         "volume" => {
-            let message =
-                format!("with several replicas, the volume at {target:?} is new in each pod and goes with it");
+            let message = format!(
+                "with several replicas, the volume at {target:?} is new in each pod and goes with it: any update, \
+                 restart or scaling down deletes its data, also an automatic one"
+            );
             warn(cx, service, &key, &message);
             Source::Inline(json!({ "emptyDir": {} }))
         }

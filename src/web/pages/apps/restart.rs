@@ -11,12 +11,13 @@ use tokio::time::{Instant, sleep};
 
 use skein_api::Access;
 use skein_app::loss::{Loss, Operation};
+use skein_app::replica_volumes::Fate;
 use skein_app::{App, Scope, Source, at_stake, join_names};
 use skein_base::ids::Uid;
 use skein_compose::convert::names::MANAGER;
 use skein_deploy::compose::namespace::COMMAND_MANAGER;
 use skein_deploy::compose::snapshot::Snapshot;
-use skein_deploy::compose::{lifecycle, objects, preflight::starting_in_restart};
+use skein_deploy::compose::{lifecycle, objects, preflight::starting_in_restart, replica_volumes};
 use skein_git_policy::summary::of_app;
 use skein_insight::rollback::Progress;
 use skein_object::kinds::{JOB, PERSISTENT_VOLUME_CLAIM, POD};
@@ -74,7 +75,7 @@ pub async fn act(viewer: &Viewer, fields: &Fields) -> Result<String, Failure> {
     for restart in &restarts {
         restart.authorize(viewer)?;
     }
-    ask(viewer, &app, &restarts, fields.get("accepted"))?;
+    ask(viewer, &app, &snapshot, &restarts, fields.get("accepted"))?;
     // A refusal of one write must not leave the others done.
     for restart in &restarts {
         restart.try_out(viewer, &snapshot).await?;
@@ -123,7 +124,13 @@ fn names(restarts: &[Restart<'_>]) -> Vec<String> {
 }
 
 /// Fails with the question, unless the user has `accepted` a restart of the same workloads with the same cost.
-fn ask(viewer: &Viewer, app: &App, restarts: &[Restart<'_>], accepted: &str) -> Result<(), Failure> {
+fn ask(
+    viewer: &Viewer,
+    app: &App,
+    snapshot: &Snapshot,
+    restarts: &[Restart<'_>],
+    accepted: &str,
+) -> Result<(), Failure> {
     let mut lines = vec![
         format!("Restart {}?", names(restarts).join(", ")),
         "Each gets a new container. Volumes and folders stay; files that were written elsewhere are lost.".to_owned(),
@@ -143,8 +150,10 @@ fn ask(viewer: &Viewer, app: &App, restarts: &[Restart<'_>], accepted: &str) -> 
                 .to_owned(),
         );
     }
-    let mut losses = Vec::<Loss>::new();
+    let workloads = Vec::from_iter(restarts.iter().map(|it| it.workload));
+    let mut losses = replica_volumes::losses(&workloads, &snapshot.pods, Fate::Replaced);
     let mut identity = lines.concat();
+    identity.extend(losses.iter().map(Loss::to_string));
     for restart in restarts {
         let Some(template) = lifecycle::restarted_template(restart.workload) else { continue };
         let warning = viewer.with_scope(|scope| Progress::of(scope, restart.entry).warning);

@@ -62,7 +62,8 @@ pub(super) fn stop(scope: &Scope<'_>, app: &App) -> Plan {
     if names.is_empty() {
         plan.effects.push(format!("{} has nothing to stop.", app.name));
     } else {
-        plan.effects.push(format!("Stops {} at once. The volumes stay.", names.join(", ")));
+        let volumes = if plan.losses.is_empty() { "The volumes" } else { "Any other volumes" };
+        plan.effects.push(format!("Stops {} at once. {volumes} stay.", names.join(", ")));
         plan.warnings.push("Files that the containers wrote outside volumes are lost.".into());
     }
     plan

@@ -55,8 +55,11 @@ pub fn loss(what: &str) -> Loss {
     Loss::permanent(what).note("With several replicas, an anonymous volume goes with its container, and has no trash.")
 }
 
-/// Lists the losses when replicas of `workload` meet their `fate`.
+/// Lists the losses when replicas of `workload` meet their `fate`. One that is stopped or asleep has none.
 pub fn losses(workload: Workload<'_>, fate: Fate) -> Vec<Loss> {
+    if workload.spec().replicas() == Some(0) {
+        return Vec::new();
+    }
     describe(workload, fate).iter().map(|what| loss(what)).collect()
 }
 

@@ -6,12 +6,13 @@ use serde_json::Value;
 use skein_agent::admin::history::{self, Change, History};
 use skein_agent::admin::request::Request;
 use skein_app::loss::{Loss, Operation};
+use skein_app::replica_volumes::{self, Fate};
 use skein_app::{Owner, api_path};
 use skein_base::ids::Revision;
 use skein_client::{self as client, Client};
 use skein_deploy::rollback::{Subject, loss_of_undo};
 use skein_object::text::printable;
-use skein_object::typed::{Metadata, has_rollouts};
+use skein_object::typed::{Metadata, Workload, has_rollouts};
 use skein_object::{Key, managed};
 use skein_state::store::Entry;
 use skein_update_policy::rollback::{Policy, Record, loss, template_of, version};
@@ -76,6 +77,9 @@ pub fn undo(agent: &Agent, object: &str, scope: &NamespaceArgs, change: &str, ar
         if let Some(owner) = Owner::of_object(Metadata::of_object(&current)).filter(|_| accepted.is_empty()) {
             eprintln!("warning: {}", printable(&owner.warning()));
         }
+        if accepted.is_empty() {
+            prompt::show(&replica_losses(&current, &reverted));
+        }
         if dry_run {
             prompt::show(&risk.losses);
             println!("change {change} of {key} can be undone (dry run)");
@@ -91,6 +95,18 @@ pub fn undo(agent: &Agent, object: &str, scope: &NamespaceArgs, change: &str, ar
         }
     }
     bail!("{key} keeps being modified concurrently: try again")
+}
+
+/// Lists the anonymous volumes that go with replicas. Released scripts expect no question about them.
+fn replica_losses(current: &Value, reverted: &Value) -> Vec<Loss> {
+    let replicas = |workload| Workload::of(workload).spec().replicas();
+    if version(template_of(reverted)) != version(template_of(current)) {
+        replica_volumes::losses(Workload::of(current), Fate::Replaced)
+    } else if replicas(reverted) < replicas(current) {
+        replica_volumes::losses(Workload::of(current), Fate::Removed)
+    } else {
+        Vec::new()
+    }
 }
 
 /// What the user has to agree to.

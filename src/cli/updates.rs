@@ -14,6 +14,7 @@ use percent_encoding::{AsciiSet, NON_ALPHANUMERIC, utf8_percent_encode};
 use serde_json::{Value, json};
 
 use skein_app::App;
+use skein_app::replica_volumes::{self, Fate};
 use skein_client::{Client, JSON};
 use skein_host::clock;
 use skein_insight::reference;
@@ -21,6 +22,7 @@ use skein_object::Key;
 use skein_object::custom::Catalog;
 use skein_object::keys;
 use skein_object::text::{self, items, printable, string};
+use skein_object::typed::Workload;
 use skein_update_policy::annotation;
 use skein_update_policy::images::{self, KINDS, Reference, Rehearse, Release, Row, State, survey};
 
@@ -245,6 +247,7 @@ async fn apply(
         }
         match images::apply_request(object, &images::available_digests(&rows), now) {
             Ok(mut patch) => {
+                crate::prompt::show(&replica_volumes::losses(Workload::of(object), Fate::Replaced));
                 rehearse.amend(&mut patch);
                 requested.push(key.clone());
                 *object = request(client, key, Some(&patch)).await?;

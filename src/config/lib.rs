@@ -180,7 +180,7 @@ pub struct Settings {
     /// Evict pods when available memory falls below this; 0 to never evict [default: 100Mi]
     #[arg(long, env = "SKEIN_LEAST_MEMORY", value_name = "SIZE")]
     pub least_memory: Option<String>,
-    /// Evict pods when a disk's free space falls below this; 0 to never evict [default: 5% of the disk, at most 1Gi]
+    /// Take no new pods when a disk's free space falls below this, and evict any but Compose services; 0 for never [default: 5% of the disk, at most 1Gi]
     #[arg(long, env = "SKEIN_LEAST_DISK", value_name = "SIZE")]
     pub least_disk: Option<String>,
     /// Time for pods to stop when the machine shuts down; 0 leaves stopping them to Docker [default: 30]

@@ -9,6 +9,7 @@ use serde_json::{Value, json};
 use skein_app::at_stake;
 use skein_app::candidates::candidates;
 use skein_app::loss::Loss;
+use skein_app::replica_volumes::{self, Fate};
 use skein_app::{Owner, Scope, displaced_image, volume_name};
 use skein_base::time::Wall;
 use skein_object::Kind;
@@ -291,17 +292,22 @@ impl Proposal {
         let claims = format!("claim{} {}", if manual.claims.len() == 1 { "" } else { "s" }, manual.claims.join(", "));
         let since = manual.since.map(Wall::from_secs);
         let since = since.map(|since| format!("{since} ({} ago)", text::duration(scope.now.since(since))));
+        let of_replicas = replica_volumes::losses(Workload::of(&workload.value()), Fate::Replaced);
+        let no_writes = if of_replicas.is_empty() { "No writes" } else { "No writes to named volumes" };
         self.effects.extend(match (with_data, since) {
             (true, None) => return Err("its checkpoint is gone".into()),
             (true, Some(since)) => {
                 vec![format!("It returns {claims} to {since}. All pods that use that data stop meanwhile.")]
             }
             (false, Some(since)) => vec![
-                "No writes are given up, so that revision has to cope with the present data.".into(),
+                format!("{no_writes} are given up, so that revision has to cope with the present data."),
                 format!("A rollback with the data would return {claims} to {since}."),
             ],
+            (false, None) if !of_replicas.is_empty() => vec![format!("{no_writes} are given up.")],
             (false, None) => vec!["No writes are given up: any volumes stay as they are.".into()],
         });
+        self.effects.extend(of_replicas.iter().map(Loss::to_string));
+        self.losses.extend(of_replicas);
         if let Some(since) = manual.since.filter(|_| with_data) {
             let loss = at_stake::rollback(&manual.claims, Wall::from_secs(since));
             self.effects.push(loss.to_string());

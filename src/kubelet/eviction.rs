@@ -41,7 +41,9 @@ impl Worker {
     /// and those of a Compose service may be data for which its author forgot a volume.
     pub fn keeps_files(&self) -> bool {
         let labels = self.object.as_ref().and_then(|pod| pod.metadata.labels.as_ref());
-        labels.is_some_and(|labels| labels.contains_key(keys::COMPOSE_SERVICE))
+        let has = |key| labels.is_some_and(|labels| labels.contains_key(key));
+        // The copy of a drill has nothing to lose, and must give way to the live apps.
+        (has(keys::COMPOSE_SERVICE) || has(keys::COMPOSE_RUN)) && !has(keys::DRILL_WORKLOAD)
     }
 
     /// Evicts the pod: marks it failed and kills any container still running at `deadline`.

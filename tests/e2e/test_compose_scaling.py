@@ -225,7 +225,7 @@ class Scaling(GitLab):
 
     def test_each_command_names_the_anonymous_volumes_that_it_deletes(self):
         project = self.project("scratch", json.dumps({"services": {"web": IDLE | {"restart": "always", "scale": 2, "volumes": ["/cache"]}}}))
-        self.assertIn("any update, restart or scaling down deletes its data", project("up", "--wait"))
+        self.assertIn("deletes its data, as do automatic updates and scaling", project("up", "--wait"))
         project("exec", "-T", "web", "touch", "/cache/note")
         loss = 'the data at "/cache" in each replica of service "web" that is '
         for command, fate in (("stop", "stopped"), ("restart", "replaced"), ("down", "removed")):
@@ -236,6 +236,7 @@ class Scaling(GitLab):
         self.assertIn(loss + "replaced", laptop("move", "scratch", "--to", target, "--dry-run"))
         # Scripts go on.
         self.assertIn(loss + "replaced", project("restart"))
+        self.assertIn(loss + "replaced", laptop("rollback", "deployment/web", "-n", "scratch", "--dry-run"))
         self.assertRegex(project("stop"), f"(?s)files outside volumes and folders are lost.*{loss}stopped")
         self.assertNotIn(loss, project("down"))
 

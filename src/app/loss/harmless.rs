@@ -1,7 +1,8 @@
 //! The commands and actions that give up no data, and so have no row in the table.
 //!
 //! As with Docker, these do not count as data: files that a container writes outside its volumes, a setting that the
-//! user changes, and a file that the user names as the destination of a copy or of a report.
+//! user changes, and a file that the user names as the destination of a copy or of a report. An update of images
+//! does early what its policy would, and only names the anonymous volumes of the replicas that it replaces.
 
 /// The commands, without `agent`.
 pub const HARMLESS_COMMANDS: &[&str] = &[
@@ -67,7 +68,6 @@ pub const HARMLESS_COMMANDS: &[&str] = &[
     "compose cp",
     "compose exec",
     "compose pull",
-    "compose start",
     "image push",
     // A commit that would give up data waits for `sync approve`.
     "sync now",

@@ -93,7 +93,7 @@ operations! {
     }
     /// Removes containers, and gives up nothing for good but the anonymous volumes of replicas.
     ReplaceReplicas {
-        commands: &["compose up", "compose run", "compose restart", "compose stop"],
+        commands: &["compose up", "compose run", "compose restart", "compose start", "compose stop"],
         actions: &[],
         gives_up: "the anonymous volumes of a scaled service's replicas, if nothing else goes for good",
         way_back: "none",
@@ -337,7 +337,7 @@ operations! {
     Rollback {
         commands: &["rollback"],
         actions: &["rollback-spec", "rollback-data", "rollback-keep", "rollback-retry"],
-        gives_up: "with `--with-data`, the writes since the update",
+        gives_up: "with `--with-data`, the writes since the update; the anonymous volumes of replicas",
         way_back: "none; the writes are set aside",
         asks: Always,
         question: GO_AHEAD,

@@ -20,6 +20,7 @@ use skein_update_policy::images::{self, Reference, Release, Row, State};
 use skein_update_policy::rollback::{Policy, template_of, version};
 
 use crate::parts::{Parts, Service};
+use crate::replica_volumes::Fate;
 use crate::{App, Patch, Plan, Scope, api_path, join_names, sources};
 
 pub use decision::Decision;
@@ -138,6 +139,7 @@ pub(crate) fn plan(scope: &Scope<'_>, app: &App) -> Plan {
     if updated.is_empty() {
         return plan;
     }
+    updated.iter().flat_map(|it| it.replica_losses(Fate::Replaced)).for_each(|loss| plan.give_up(loss));
     let jobs = jobs_with(scope, app, &update.images);
     if let Some(refusal) = updated.iter().copied().chain(&jobs).find_map(|it| refusal(scope, app, it)) {
         return Plan::refused(refusal);
@@ -174,6 +176,7 @@ fn request_followed(scope: &Scope<'_>, service: &Service<'_>, plan: &mut Plan) -
             if row.was_tried {
                 plan.warnings.push(format!("This version of {} has been rolled back before.", service.name));
             }
+            service.replica_losses(Fate::Replaced).into_iter().for_each(|loss| plan.give_up(loss));
             plan.patch(service.entry, patch);
         }
         Err(why) => obstacles.push(format!("{} is not updated: {why}.", service.name)),

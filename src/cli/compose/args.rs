@@ -287,6 +287,9 @@ pub struct Start {
     /// The flags that wait for health.
     #[command(flatten)]
     pub wait: Wait,
+    /// Do not ask before deleting the anonymous volumes of a service with several replicas
+    #[arg(short, long)]
+    pub yes: bool,
 }
 
 /// The arguments of `restart`.

@@ -16,6 +16,7 @@ use skein_deploy::compose::snapshot::Snapshot;
 use skein_deploy::compose::target::Survey;
 use skein_deploy::compose::wait::{self, Goal};
 use skein_deploy::compose::{edits, objects, preflight, remember, replica_volumes, report, sidecars, source, updates};
+use skein_object::typed::Workload;
 
 use super::adopt::{guard, pins};
 use super::args::{Down, Pull, Restart, Start, Stop};
@@ -95,6 +96,9 @@ pub async fn run_start(
             workloads.push(workload);
         }
     }
+    // One replica that has exited has the running ones replaced too.
+    let losses = replica_volumes::losses(&workloads, &snapshot.pods, Fate::Replaced);
+    crate::prompt::consent(Operation::ReplaceReplicas, &losses, args.yes)?;
     edits::restart::send(namespace, &session.options, project, &workloads).await?;
     for workload in workloads {
         restart(namespace, workload).await?;
@@ -124,9 +128,9 @@ pub async fn run_restart(
     // Earlier releases asked only about an update, so a script that captures the output must not wait for more.
     let operation = if losses.is_empty() { Operation::ReplaceReplicas } else { Operation::ComposeRestart };
     losses.extend(replica_volumes::losses(&workloads, &snapshot.pods, Fate::Replaced));
-    mention_new_containers(&snapshot, &workloads);
     crate::prompt::consent(operation, &losses, args.yes)?;
     preflight::restart(namespace, &snapshot, &workloads).await?;
+    mention_new_containers(&snapshot, &workloads);
     edits::restart::send(namespace, &session.options, project, &workloads).await?;
     for workload in &workloads {
         restart(namespace, workload).await?;
@@ -140,9 +144,10 @@ pub async fn run_restart(
     wait::until(namespace, &wait::goals(project, &services, Goal::Started), None).await
 }
 
-/// Says what goes with the containers of `workloads`, if any is running.
-fn mention_new_containers(snapshot: &Snapshot, workloads: &[&Value]) {
-    if workloads.iter().any(|workload| snapshot.containers(workload).iter().any(|it| it.is_running())) {
+/// Says what goes with the containers of `workloads`, if they have any.
+pub(super) fn mention_new_containers(snapshot: &Snapshot, workloads: &[&Value]) {
+    let is_live = |workload: &&&Value| !objects::is_stopped(workload) && !Workload::of(workload).is_finished();
+    if workloads.iter().filter(is_live).any(|workload| !snapshot.containers(workload).is_empty()) {
         report::progress(NEW_CONTAINERS);
     }
 }

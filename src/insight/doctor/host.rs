@@ -41,19 +41,28 @@ fn disk(Disk { path, space }: &Disk) -> Check {
 }
 
 fn capacity(path: &str, space: &Space) -> Check {
+    const EVICTIONS: &str = "It may then evict any that are no Compose service";
     let min_free = space.min_free_bytes.unwrap_or((space.bytes / 20).min(1 << 30));
     let free = format!("{path} has {} free of {}", size(space.free_bytes), size(space.bytes));
     let usage = format!("df -h {}; docker system df", quote(path));
     if space.free_bytes < min_free.max(1 << 20) {
         Problem
-            .of("disk", format!("{free}: the disk is full, and no container starts below {}", size(min_free)))
+            .of(
+                "disk",
+                format!(
+                    "{free}: the disk is full, and the node takes no new pods below {}. {EVICTIONS}",
+                    size(min_free)
+                ),
+            )
             .command(usage)
     } else if space.free_inodes < (space.inodes / 20).min(100_000) {
         Problem
             .of("disk", format!("{path} has {} of {} inodes left", space.free_inodes, space.inodes))
             .command(format!("df -i {}", quote(path)))
     } else if space.free_bytes / 2 < min_free {
-        Warning.of("disk", format!("{free}; no container starts below {}", size(min_free))).command(usage)
+        Warning
+            .of("disk", format!("{free}; the node takes no new pods below {}. {EVICTIONS}", size(min_free)))
+            .command(usage)
     } else {
         Ok.of("disk", free)
     }

@@ -120,6 +120,23 @@ fn a_full_disk_evicts_no_compose_service() {
 }
 
 #[test]
+fn a_full_disk_evicts_the_copy_of_a_drill_but_no_one_off_container() {
+    let mut harness = Harness::new();
+    let copy = json!({keys::COMPOSE_SERVICE: "web", keys::DRILL_WORKLOAD: "0"});
+    for (name, labels) in [("run", json!({keys::COMPOSE_RUN: "run"})), ("copy", copy)] {
+        harness.pod(name, web());
+        harness.edit(name, |pod| pod["metadata"]["labels"] = labels);
+    }
+    harness.secs(5);
+    let containers = Some(FsStats { capacity: 10_000 * MI, available: MI });
+    harness.inject(Observation::Gauged(Gauges { containers, ..Gauges::default() }));
+    for name in ["run", "copy"] {
+        harness.inject(disk_usage(name, 250, 0));
+    }
+    assert_eq!(evicted(&harness), ["copy"]);
+}
+
+#[test]
 fn pod_over_its_storage_limit_is_evicted() {
     for (container, volume, why) in [
         (10, 10, Value::Null),

@@ -173,12 +173,13 @@ async fn restart(viewer: &Viewer, key: &Key, accepted: &str) -> Result<String, F
     }
     let time = viewer.now().whole_seconds().to_string();
     let warning = viewer.with_scope(|scope| Progress::of(scope, &entry).warning);
-    let question = format!("Restart {name} anyway?");
     let losses = replica_volumes::losses(Workload::of(&object), Fate::Replaced);
     if let Some(warning) = warning.filter(|it| it.applies_to(&loss::restarted(template_of(&object), &time))) {
+        let question = format!("Restart {name} anyway?");
         let lines = Vec::from_iter([question].into_iter().chain(losses.iter().map(|loss| format!("Warning: {loss}"))));
         consent::to_undo(Operation::ComposeRestart, &lines.join(" "), &warning, accepted)?;
     } else if !losses.is_empty() {
+        let question = format!("Restart {name}?");
         Dialog { lines: &[question], losses: &losses, token: &name }.consent(Operation::ComposeRestart, accepted)?;
     }
     preflight::check_restart(viewer, &object).await?;

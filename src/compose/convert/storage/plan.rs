@@ -193,8 +193,8 @@ fn declared<'a>(
         "volume" if is_single => Source::Claim { name: claims.anonymous(cx, service, spec, settings), is_seeded },
         "volume" => {
             let message = format!(
-                "with several replicas, the volume at {target:?} is new in each pod and goes with it: any update, \
-                 restart or scaling down deletes its data, also an automatic one"
+                "with several replicas, the volume at {target:?} is new in each pod and goes with it: an update, \
+                 `restart`, `stop` or scaling down deletes its data, as do automatic updates and scaling"
             );
             warn(cx, service, &key, &message);
             Source::Inline(json!({ "emptyDir": {} }))

@@ -34,7 +34,7 @@ const FAULTS: [Fault; 5] = [
     Fault {
         condition: "DiskPressure",
         cause: "NodeDiskPressure",
-        effect: "is short of disk space, so it evicts pods",
+        effect: "is short of disk space, so it takes no new pods, and may evict any that are no Compose service",
         command: "df -h; sudo docker system df",
     },
     Fault {

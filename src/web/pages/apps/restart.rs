@@ -131,9 +131,12 @@ fn ask(
     restarts: &[Restart<'_>],
     accepted: &str,
 ) -> Result<(), Failure> {
+    let workloads = Vec::from_iter(restarts.iter().map(|it| it.workload));
+    let mut losses = replica_volumes::losses(&workloads, &snapshot.pods, Fate::Replaced);
+    let volumes = if losses.is_empty() { "Volumes" } else { "Named volumes" };
     let mut lines = vec![
         format!("Restart {}?", names(restarts).join(", ")),
-        "Each gets a new container. Volumes and folders stay; files that were written elsewhere are lost.".to_owned(),
+        format!("Each gets a new container. {volumes} and folders stay; files that were written elsewhere are lost."),
     ];
     for restart in restarts {
         if restart.is_replacement() {
@@ -150,8 +153,6 @@ fn ask(
                 .to_owned(),
         );
     }
-    let workloads = Vec::from_iter(restarts.iter().map(|it| it.workload));
-    let mut losses = replica_volumes::losses(&workloads, &snapshot.pods, Fate::Replaced);
     let mut identity = lines.concat();
     identity.extend(losses.iter().map(Loss::to_string));
     for restart in restarts {

@@ -240,6 +240,15 @@ class Scaling(GitLab):
         self.assertRegex(project("stop"), f"(?s)files outside volumes and folders are lost.*{loss}stopped")
         self.assertNotIn(loss, project("down"))
 
+    def test_protect_names_the_anonymous_volumes_of_the_replicas_that_it_replaces(self):
+        reader = IDLE | {"restart": "always", "scale": 2, "volumes": ["/cache", "./data:/data:ro"]}
+        writer = IDLE | {"restart": "always", "volumes": ["./data:/data"]}
+        project = self.project("folder", json.dumps({"services": {"web": reader, "db": writer}}), files={"data/note": "monday"})
+        project("up", "--wait")
+        plan = sh("sh", "-c", '"$@" 2>&1', "-", *project.command()[:-1], "protect", "--dry-run")
+        self.assertIn('the data at "/cache" in each replica of service "web" that is replaced', plan)
+        self.assertIn("outside volumes and folders are lost", plan)
+
     def test_a_tenant_scales_within_its_quota(self):
         project = self.project("ann", file({"scale": SCALE | {"down-after": "1h"}}, 8087), node=None)
         kubectl("create", "namespace", "ann")

@@ -247,8 +247,8 @@ operations! {
     Protect {
         commands: &["protect"],
         actions: &["app/protect"],
-        gives_up: "nothing; a directory that it copies stays",
-        way_back: "",
+        gives_up: "the anonymous volumes of replicas whose folder becomes a volume; the folder itself stays",
+        way_back: "none",
         asks: Always,
         question: GO_AHEAD,
         unattended: Refuses("nothing was changed: pass --yes to go on"),

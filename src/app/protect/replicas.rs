@@ -27,6 +27,7 @@ use super::super::parts::{Parts, Service, Volume};
 use super::Copies;
 use crate::members::SelfManaged;
 use crate::quorum::keeps_leader;
+use crate::replica_volumes::Fate;
 use crate::{Scope, candidates, tie_breaker};
 
 /// A local volume, or a host path that is about to become one.
@@ -75,8 +76,16 @@ pub fn add<'a>(scope: &Scope<'_>, parts: &'a Parts<'a>, copies: &'a Copies, memb
     }
     if converts {
         let cost = "With a synchronous replica, a node that is cut off from the others stops writing, and each commit \
-                    waits for two disks. The volume's containers restart once for the change, one member at a time.";
+                    waits for two disks. The volume's containers restart once for the change, one after the other.";
         plan.warnings.push(cost.into());
+    }
+    if converts || !copies.paths.is_empty() {
+        plan.warnings.push("Files that the restarted containers wrote outside volumes and folders are lost.".into());
+    }
+    // A change of the mode keeps the pod and its anonymous volumes, but a new mount needs a new pod.
+    let is_replaced = |it: &&Service<'_>| copies.paths.iter().any(|(_, users)| users.contains(&it.entry.key.name));
+    for service in parts.services.iter().filter(is_replaced) {
+        service.replica_losses(Fate::Replaced).into_iter().for_each(|loss| plan.give_up(loss));
     }
     if lags {
         let cost = "An asynchronous replica lacks the latest writes, so it takes over only after `agent failover`.";

@@ -331,10 +331,12 @@ impl Planner<'_> {
             if is_movable(service) {
                 names.push(name.as_str());
                 service.replica_losses(Fate::Replaced).into_iter().for_each(|loss| plan.give_up(loss));
-                plan.warnings.extend(
-                    (count > 1)
-                        .then(|| format!("All {count} replicas of {name} stop at once, and end up on one node.")),
-                );
+                let stays = service.pods.iter().any(|pod| pod.node.as_ref() == Some(to));
+                if stays {
+                    plan.warnings.push(format!("All {count} replicas of {name} end up on one node."));
+                } else if count > 1 {
+                    plan.warnings.push(format!("All {count} replicas of {name} stop at once, and end up on one node."));
+                }
             } else if service.pods.iter().any(|pod| self.request.has_claim_of(self.scope.snapshot, pod)) {
                 plan.warnings.push(format!("The move waits until {name} has finished."));
             } else {

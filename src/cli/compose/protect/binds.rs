@@ -107,7 +107,10 @@ fn measure(project_dir: &Path, top: &Path, binds: &[&Bind]) -> anyhow::Result<u6
     let is_media = |name: &str| top.file_name().is_some_and(|own| own.eq_ignore_ascii_case(name));
     ensure!(!MEDIA.split(' ').any(is_media), "its name suggests that you or other programs use its files");
     let (device, is_only_read) = (fs::metadata(project_dir)?.dev(), binds.iter().all(|bind| bind.is_only_read));
-    ensure!(is_only_read || !top.is_file(), "it is a single file that is mounted without :ro");
+    ensure!(
+        is_only_read || !top.is_file(),
+        "it is a single file that is mounted without :ro. Mount its folder instead"
+    );
     let (mut pending, mut bytes, mut count) = (vec![top.to_owned()], 0, 0);
     while let Some(path) = pending.pop() {
         let unreadable = || format!("you cannot read {path:?}");

@@ -397,7 +397,7 @@ class PastTheReplica(Case):
             return next(it.holders for it in bindings if it.volume == volume_of(app))
 
         eventually("the checkpoint", lambda: "n1" in holders(), 60)
-        self.assertIn("has a checkpoint from before an update, which n3 lacks", sh(*LAPTOP, "move", app.name, "--to", "n3", "--dry-run"))
+        self.assertIn("has a checkpoint from before an update, which n3 lacks", said(*LAPTOP, "move", app.name, "--to", "n3", "--dry-run")[1])
         # The checkpoint then differs from the replica, and takes seconds to send.
         app("exec", "-T", "db", "sh", "-c", "dd if=/dev/urandom of=/v/a/big bs=1M count=60 conv=notrunc,fsync")
         with throttled("n3", 40), moving(app, "n3") as command:

@@ -37,8 +37,8 @@ impl Worker {
             || self.spec().and_then(|spec| spec.priority).is_some_and(|priority| priority >= CRITICAL_PRIORITY)
     }
 
-    /// Returns whether the pod is spared under disk pressure. Docker never deletes a container's files to make room,
-    /// and those of a Compose service may be data for which its author forgot a volume.
+    /// Returns whether the pod is spared under disk or memory pressure. Docker never deletes a container's files to make
+    /// room, and those of a Compose service may be data for which its author forgot a volume.
     pub fn keeps_files(&self) -> bool {
         let labels = self.object.as_ref().and_then(|pod| pod.metadata.labels.as_ref());
         let has = |key| labels.is_some_and(|labels| labels.contains_key(key));
@@ -67,7 +67,8 @@ pub(super) fn victim(
         return None;
     }
     let candidates = used.iter().filter(|(_, used)| **used >= MIN_VICTIM_BYTES).filter_map(|(uid, used)| {
-        let spec = workers.get(uid).filter(|worker| worker.holds_resources() && !worker.is_critical())?.allocated()?;
+        let may_go = |worker: &&Worker| worker.holds_resources() && !worker.is_critical() && !worker.keeps_files();
+        let spec = workers.get(uid).filter(may_go)?.allocated()?;
         let requested = fit::requests(&spec).get(resource).copied().unwrap_or_default();
         let mut over = bytes(*used);
         over -= requested;

@@ -148,8 +148,7 @@ impl Pressure {
         // Count only the usage on disks that are under pressure.
         let [volumes, containers, logs] = self.disks.each_ref().map(|disk| disk.shortage.is_some());
         let under_pressure = [volumes, containers || logs];
-        let candidates = disk_usage.iter().filter(|(uid, _)| !workers.get(uid).is_some_and(Worker::keeps_files));
-        let used = candidates.map(|(uid, disk_usage)| {
+        let used = disk_usage.iter().map(|(uid, disk_usage)| {
             let parts = [&disk_usage.volumes, &disk_usage.containers]
                 .into_iter()
                 .zip(under_pressure)

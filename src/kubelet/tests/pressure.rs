@@ -137,6 +137,28 @@ fn a_full_disk_evicts_the_copy_of_a_drill_but_no_one_off_container() {
 }
 
 #[test]
+fn a_shortage_of_memory_evicts_no_compose_service() {
+    let mut harness = Harness::new();
+    harness.kubelet.config.options.min_free_memory = 100 * MI;
+    let pods = [
+        ("service", json!({keys::COMPOSE_SERVICE: "web"}), 900),
+        ("drilled", json!({keys::COMPOSE_SERVICE: "web", keys::DRILL_WORKLOAD: "web"}), 200),
+        ("other", json!({}), 100),
+    ];
+    for (name, labels, _) in &pods {
+        harness.pod(name, web());
+        harness.edit(name, |pod| pod["metadata"]["labels"] = labels.clone());
+    }
+    let used = PodUsage::Memory(pods.map(|(name, _, used)| (world::uid(&key(name)), used * MI)).into());
+    for _ in 0..4 {
+        harness.secs(5);
+        harness.inject(Observation::Gauged(Gauges { memory: Some(50 * MI), ..Gauges::default() }));
+        harness.inject(Observation::Measured(used.clone()));
+    }
+    assert_eq!(evicted(&harness), ["drilled", "other"]);
+}
+
+#[test]
 fn pod_over_its_storage_limit_is_evicted() {
     for (container, volume, why) in [
         (10, 10, Value::Null),

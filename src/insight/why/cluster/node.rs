@@ -40,7 +40,7 @@ const FAULTS: [Fault; 5] = [
     Fault {
         condition: "MemoryPressure",
         cause: "NodeMemoryPressure",
-        effect: "is short of memory, so it evicts pods",
+        effect: "is short of memory, so it may evict pods that are no Compose service",
         command: "ps -eo rss,comm --sort=-rss | head",
     },
     Fault {

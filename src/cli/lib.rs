@@ -617,6 +617,7 @@ fn up(
     }
     let config = Config { log_json, witness, ..complete(settings, file)? };
     skein_host::open_files::raise();
+    skein_host::allocator::share_pages();
     let runtime = tokio::runtime::Builder::new_multi_thread()
         .worker_threads(WORKER_THREADS)
         .on_thread_unpark(skein_host::allocator::on_unpark)

@@ -80,6 +80,14 @@ unsafe impl GlobalAlloc for Allocator {
     }
 }
 
+/// Keeps a thread from taking back the pages that it has given up, merely because it frees a block in them.
+///
+/// Otherwise the gaps in those pages would soon be closed to the other threads again.
+pub fn share_pages() {
+    // SAFETY: mimalloc reads and writes its options atomically.
+    unsafe { mimalloc::sys::mi_option_set_default(mimalloc::sys::mi_option_page_max_reclaim, 0) };
+}
+
 /// Notes that this thread starts to work.
 pub fn on_unpark() {
     BUSY_SINCE.set(Some(Instant::now()));
@@ -103,20 +111,22 @@ mod tests {
 
     use super::*;
 
-    /// Returns the share of the gaps between this thread's blocks that another thread fills after `pause`, in percent.
-    fn reused_percent(size: usize, pause: fn()) -> usize {
+    /// Returns the share of the gaps between this thread's blocks that another thread fills, in percent. `pause` comes
+    /// after the gaps were made, and before a few more blocks are freed.
+    fn reused_percent(size: usize, count: usize, pause: fn()) -> usize {
+        share_pages();
         let layout = Layout::from_size_align(size, 8).unwrap();
         // SAFETY: the layout is not empty.
-        let allocate = move || (0..5_000).map(move |_| unsafe { Allocator.alloc(layout) });
-        let blocks: Vec<_> = allocate().collect();
-        let mut gaps = BTreeSet::new();
-        for block in blocks.chunks(20).flat_map(|chunk| &chunk[1..]) {
-            gaps.insert(block.addr());
-            // SAFETY: each block is freed once, with its layout.
-            unsafe { Allocator.dealloc(*block, layout) };
-        }
+        let allocate = move |count| (0..count).map(move |_| unsafe { Allocator.alloc(layout) });
+        // SAFETY: each block is freed once, with its layout.
+        let free = |block: &*mut u8| unsafe { Allocator.dealloc(*block, layout) };
+        let blocks: Vec<_> = allocate(count).collect();
+        let freed = || blocks.chunks(20).flat_map(|chunk| &chunk[2..]);
+        let gaps: BTreeSet<_> = freed().map(|block| block.addr()).collect();
+        freed().for_each(free);
         pause();
-        let reuse = move || 100 * allocate().filter(|block| gaps.contains(&block.addr())).count() / gaps.len();
+        blocks.chunks(20).map(|chunk| &chunk[1]).for_each(free);
+        let reuse = move || 100 * allocate(2 * count).filter(|block| gaps.contains(&block.addr())).count() / gaps.len();
         std::thread::spawn(reuse).join().unwrap()
     }
 
@@ -127,12 +137,13 @@ mod tests {
 
     #[test]
     fn other_threads_fill_the_gaps_that_a_burst_leaves() {
-        assert!(reused_percent(320, on_park) < 10);
-        assert!(reused_percent(640, end_burst) > 90);
+        assert!(reused_percent(320, 300, on_park) < 10);
+        assert!(reused_percent(640, 5_000, end_burst) > 90);
     }
 
     #[test]
     fn blocks_stay_intact_while_their_pages_change_threads() {
+        share_pages();
         let layout = |byte: u8| Layout::from_size_align(usize::from(byte) + 1, 1).unwrap();
         let (mut senders, receivers): (Vec<_>, Vec<_>) = (0..4).map(|_| mpsc::channel::<(usize, u8)>()).unzip();
         senders.rotate_left(1);

@@ -229,7 +229,7 @@ fn is_attached(args: &Up) -> bool {
 }
 
 async fn summarize(run: &Run<'_>, conversion: &Conversion) {
-    summary::after_up(&run.namespace, &run.selection.project, conversion, run.survey.nodes.len() == 1).await;
+    summary::after_up(&run.namespace, &run.selection.project, conversion, &run.survey).await;
 }
 
 /// Loads the files and reads the cluster.

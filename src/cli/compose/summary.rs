@@ -12,10 +12,8 @@ use skein_compose::convert::{Conversion, shown_path};
 use skein_deploy::board;
 use skein_deploy::compose::namespace::Namespace;
 use skein_deploy::compose::objects::{self, CLAIM};
-use skein_deploy::compose::rehearsal::has_app;
 use skein_deploy::compose::report;
 use skein_deploy::compose::snapshot::Poll;
-use skein_deploy::compose::target::Survey;
 use skein_insight::apps::{FETCHES_IMAGE, Summary};
 use skein_object::keys;
 use skein_object::text::printable;
@@ -27,18 +25,10 @@ const SUMMARY_TIMEOUT: Duration = Duration::from_secs(5);
 const READY_TIMEOUT: Duration = Duration::from_secs(60);
 /// Interval between the simulations with which `protect` waits for images.
 const IMAGE_POLL_INTERVAL: Duration = Duration::from_secs(1);
-/// A crash or a reboot has no command that could say this, so a project's first `up` does.
-const NEW_CONTAINERS: &str = "note: unlike Docker, a crash, a restart or a reboot gives a service a new container, \
-                              so keep its data in volumes or mounted folders";
 
-/// Prints what is pinned or has no replica, and the URLs. It is quiet about those if the server cannot tell.
-///
-/// `before` is the state from before the `up`.
-pub async fn after_up(namespace: &Namespace<'_>, project: &Project, conversion: &Conversion, before: &Survey) {
+/// Prints what is pinned or has no replica, and the URLs. It is quiet if the server cannot tell.
+pub async fn after_up(namespace: &Namespace<'_>, project: &Project, conversion: &Conversion, has_one_node: bool) {
     board::close();
-    if !has_app(before) {
-        report::progress(NEW_CONTAINERS);
-    }
     let read = async { tokio::try_join!(fetch(namespace, "false"), namespace.list(&[CLAIM])) };
     let Ok(Ok((summary, mut claims))) = tokio::time::timeout(SUMMARY_TIMEOUT, read).await else { return };
     let mut notes = pins(project, conversion);
@@ -51,7 +41,7 @@ pub async fn after_up(namespace: &Namespace<'_>, project: &Project, conversion: 
         notes.push(format!("unprotected, without a replica: {}", names.join(", ")));
     }
     if !notes.is_empty() {
-        let condition = if before.nodes.len() == 1 { "with a second node, " } else { "" };
+        let condition = if has_one_node { "with a second node, " } else { "" };
         notes.push(format!("{condition}`agent protect {}` shows what can fail over", summary.app.arguments()));
     }
     notes.iter().for_each(|note| report::progress(&format!("note: {note}")));

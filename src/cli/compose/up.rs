@@ -44,6 +44,10 @@ const REQUIRED_LEVEL: u32 = 9;
 /// The time that an adopted project gets to become healthy, without `--wait-timeout`.
 const ADOPTION_TIMEOUT: Duration = Duration::from_secs(300);
 
+/// A crash or a reboot has no command that could say this, so a project's first `up` does.
+const NEW_CONTAINERS: &str = "note: keep data in volumes or mounted folders. Unlike with Docker, \
+                              a service gets a new container after a crash, a restart or a reboot";
+
 /// Runs `up`, and returns its exit code.
 pub async fn run(session: &Session, args: &Up) -> anyhow::Result<u8> {
     if args.with.is_empty() {
@@ -117,6 +121,7 @@ async fn up(session: &Session, options: &Options, args: &Up, group: Option<&Grou
         report::note("a dry run rehearses nothing, so the real `up` may still refuse an update");
     }
     let mut command = Command { rehearsed: rehearsed.as_ref(), ..Command::new(session, args, &mut run, group).await? };
+    command.is_first_up = !has_app(&run.survey);
     let applied = run.up(Subject::Project { origin: Origin::Cli, options }, &mut command).await;
     if let Some(rehearsed) = &rehearsed {
         rehearsed.discard(&run).await;
@@ -144,6 +149,7 @@ struct Command<'a> {
     adoption: Adoption,
     group: &'a Group,
     rehearsed: Option<&'a Rehearsed>,
+    is_first_up: bool,
     exit_code: u8,
 }
 
@@ -158,7 +164,7 @@ impl<'a> Command<'a> {
                 skein_deploy::compose::ipv6::adopt(ports, container.view());
             }
         }
-        Ok(Self { session, args, docker, adoption, group, rehearsed: None, exit_code: 0 })
+        Ok(Self { session, args, docker, adoption, group, rehearsed: None, is_first_up: false, exit_code: 0 })
     }
 }
 
@@ -204,6 +210,9 @@ impl Frontend for Command<'_> {
         _: &Changes<'_>,
         apply: impl AsyncFnOnce() -> anyhow::Result<()>,
     ) -> anyhow::Result<()> {
+        if self.is_first_up {
+            report::progress(NEW_CONTAINERS);
+        }
         let timeout = lifecycle::seconds(self.args.wait.wait_timeout).or(Some(ADOPTION_TIMEOUT));
         let wait = async || await_goal(run, Goal::Healthy, timeout).await;
         let node = run.target.local_node.as_deref();
@@ -229,7 +238,7 @@ fn is_attached(args: &Up) -> bool {
 }
 
 async fn summarize(run: &Run<'_>, conversion: &Conversion) {
-    summary::after_up(&run.namespace, &run.selection.project, conversion, &run.survey).await;
+    summary::after_up(&run.namespace, &run.selection.project, conversion, run.survey.nodes.len() == 1).await;
 }
 
 /// Loads the files and reads the cluster.

@@ -80,7 +80,7 @@ unsafe impl GlobalAlloc for Allocator {
     }
 }
 
-/// Keeps a thread from taking back the pages that it has given up, merely because it frees a block in them.
+/// Lets a thread that frees a block take back its abandoned page only if it has no other page for that size.
 ///
 /// Otherwise the gaps in those pages would soon be closed to the other threads again.
 pub fn share_pages() {
@@ -137,7 +137,8 @@ mod tests {
 
     #[test]
     fn other_threads_fill_the_gaps_that_a_burst_leaves() {
-        assert!(reused_percent(320, 300, on_park) < 10);
+        assert!(reused_percent(320, 400, on_park) < 10);
+        assert!(reused_percent(256, 500, end_burst) > 40);
         assert!(reused_percent(640, 5_000, end_burst) > 90);
     }
 

@@ -177,7 +177,7 @@ pub struct Settings {
     #[arg(long, env = "SKEIN_DEVICES", value_name = "RESOURCE=PATH", value_delimiter = ',')]
     #[serde(default, deserialize_with = "lenient::list")]
     pub devices: Option<Vec<String>>,
-    /// Evict pods when available memory falls below this; 0 to never evict [default: 100Mi]
+    /// Evict pods, but no Compose service, when available memory falls below this; 0 to never evict [default: 100Mi]
     #[arg(long, env = "SKEIN_LEAST_MEMORY", value_name = "SIZE")]
     pub least_memory: Option<String>,
     /// Take no new pods when a disk's free space falls below this, and evict any but Compose services; 0 for never [default: 5% of the disk, at most 1Gi]

@@ -39,11 +39,16 @@ impl Worker {
 
     /// Returns whether the pod is spared under disk or memory pressure. Docker never deletes a container's files to make
     /// room, and those of a Compose service may be data for which its author forgot a volume.
-    pub fn keeps_files(&self) -> bool {
+    fn keeps_files(&self) -> bool {
         let labels = self.object.as_ref().and_then(|pod| pod.metadata.labels.as_ref());
         let has = |key| labels.is_some_and(|labels| labels.contains_key(key));
         // The copy of a drill has nothing to lose, and must give way to the live apps.
         (has(keys::COMPOSE_SERVICE) || has(keys::COMPOSE_RUN)) && !has(keys::DRILL_WORKLOAD)
+    }
+
+    /// Returns whether the pod may be evicted under disk or memory pressure.
+    pub fn is_evictable(&self) -> bool {
+        self.holds_resources() && !self.is_critical() && !self.keeps_files()
     }
 
     /// Evicts the pod: marks it failed and kills any container still running at `deadline`.
@@ -67,8 +72,7 @@ pub(super) fn victim(
         return None;
     }
     let candidates = used.iter().filter(|(_, used)| **used >= MIN_VICTIM_BYTES).filter_map(|(uid, used)| {
-        let may_go = |worker: &&Worker| worker.holds_resources() && !worker.is_critical() && !worker.keeps_files();
-        let spec = workers.get(uid).filter(may_go)?.allocated()?;
+        let spec = workers.get(uid).filter(|worker| worker.is_evictable())?.allocated()?;
         let requested = fit::requests(&spec).get(resource).copied().unwrap_or_default();
         let mut over = bytes(*used);
         over -= requested;

@@ -87,14 +87,15 @@ impl Pressure {
         let mut actions = Vec::new();
         if self.memory.shortage.is_some() && now.mono >= self.next[0] {
             self.next[0] = now.mono + MEASURE_TIMEOUT;
-            actions.push(HostAction::MeasureMemory(running().map(|worker| worker.pod.clone()).collect()));
+            let evictable = running().filter(|worker| worker.is_evictable());
+            actions.push(HostAction::MeasureMemory(evictable.map(|worker| worker.pod.clone()).collect()));
         }
         let images = self.images_to_remove(now, options, gauges);
         if !images.is_empty() {
             actions.push(HostAction::RemoveImages(images));
         } else if now.mono >= self.next[1] {
             let under_pressure = self.disks.iter().any(|disk| disk.shortage.is_some());
-            let may_be_victim = |worker: &Worker| under_pressure && !worker.keeps_files();
+            let may_be_victim = |worker: &Worker| under_pressure && worker.is_evictable();
             let measured = running()
                 .filter(|worker| may_be_victim(worker) || worker.spec().is_some_and(eviction::has_storage_limit));
             let pods: Vec<_> = measured.map(|worker| worker.pod.clone()).collect();

@@ -40,7 +40,7 @@ const FAULTS: [Fault; 5] = [
     Fault {
         condition: "MemoryPressure",
         cause: "NodeMemoryPressure",
-        effect: "is short of memory, so it may evict pods that are no Compose service",
+        effect: "is short of memory, so it takes no new pods without reservations, and may evict all but Compose services",
         command: "ps -eo rss,comm --sort=-rss | head",
     },
     Fault {

@@ -133,7 +133,7 @@ fn refusal(service: &str, reason: &str) -> String {
     let reason = printable(&shorten(reason, MAX_REASON_CHARS));
     format!(
         "a new container of service {service:?} could not start, so the running ones stay: {reason}. To go on anyway, \
-         stop them first with `agent compose stop`"
+         stop them first with `agent compose stop`, which leaves the service down until it can start"
     )
 }
 

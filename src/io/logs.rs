@@ -90,4 +90,7 @@ pub struct LogOptions {
     pub timestamps: bool,
     /// Maximum number of bytes to return.
     pub limit_bytes: Option<u64>,
+    /// Whether to leave out the present run of a container that was started again.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub previous: bool,
 }

@@ -41,8 +41,8 @@ pub struct Action {
 #[allow(clippy::large_enum_variant, reason = "steps are few and short-lived")]
 pub enum PodStep {
     /// Creates the sandbox: volumes on disk, the pause container that holds the namespaces, and the pod's address. A
-    /// partial or dead sandbox of the same pod is removed first. Response: `SandboxReady`, `MountFailed` or
-    /// `SandboxFailed`.
+    /// partial or dead sandbox of the same pod is removed first, unless it [is reusable](SandboxSpec::is_reusable).
+    /// Response: `SandboxReady`, `MountFailed` or `SandboxFailed`.
     CreateSandbox(SandboxSpec),
     /// Ensures that an image is present. Response: `ImageReady` or `ImageFailed`.
     PullImage {
@@ -145,6 +145,8 @@ pub struct SandboxSpec {
     pub shm_size: Option<i64>,
     /// Whether the runtime may put off the pause container until a second container starts.
     pub may_defer: bool,
+    /// Whether a dead sandbox with this address is started again, so that its containers [can be](ContainerSpec::reuse).
+    pub is_reusable: bool,
     /// Whether a [`VolumeSource::Files`] holds nothing but its files, which are then updated one by one.
     pub plain_files: bool,
 }
@@ -225,6 +227,9 @@ pub struct ContainerSpec {
     pub name: String,
     /// Number of restarts before this start; 0 for the first.
     pub attempt: u32,
+    /// The ID of an exited container to start again, unless its image, sandbox, mounts or devices are outdated. If that
+    /// start fails, the container stays and the failure counts as one of creation.
+    pub reuse: Option<String>,
     /// Hash of the container's name and image. A change restarts the container.
     pub hash: String,
     /// The image reference.
@@ -418,6 +423,8 @@ pub struct ListedPod {
     pub sandbox: Option<ListedSandbox>,
     /// Whether a sandbox exists, running or dead. If so, volumes may exist too.
     pub sandboxed: bool,
+    /// The address of a dead sandbox.
+    pub former_address: Option<Ipv4Addr>,
     /// The pod's running and exited containers, oldest first.
     pub containers: Vec<ListedContainer>,
 }
@@ -440,7 +447,7 @@ pub struct ListedContainer {
     pub id: String,
     /// The container's name in the pod.
     pub name: String,
-    /// The attempt number, from the label.
+    /// The attempt number of its first run, from the label.
     pub attempt: u32,
     /// The spec hash, from the label.
     pub hash: String,

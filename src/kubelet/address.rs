@@ -47,6 +47,12 @@ impl Addresses {
         full.then(|| format!("no free address in {}: {held} pods have one", self.range))
     }
 
+    /// Returns whether `address` can be allocated.
+    pub fn is_free(&self, address: Ipv4Addr) -> bool {
+        let (first, end) = self.bounds();
+        (first..end).contains(&u32::from(address)) && !self.allocated.contains_key(&address)
+    }
+
     /// Marks `address` as used by `pod`, also if an earlier agent allocated it.
     pub fn reserve(&mut self, address: Ipv4Addr, pod: Uid) {
         self.allocated.insert(address, pod);

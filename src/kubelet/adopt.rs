@@ -62,8 +62,15 @@ fn restore_slot(slot: &mut ContainerSlot, status: &ContainerStatus, now: Now) {
     let attempt = u32::try_from(status.restart_count).unwrap_or_default();
     let started = status.started.unwrap_or(false);
     let probes = slot.running().map(|run| slot.probes(mono_of(run.started, now), started, status.ready));
+    let published_start = start_time(status);
     match slot.run.as_mut() {
+        // The container was started again after the status was written.
+        Some(run) if run.id == id && published_start.is_some_and(|time| time != Wall::of(&run.started.time())) => {
+            run.attempt = attempt.saturating_add(1);
+            slot.set_last(PastRun { id, state: terminated_state(status) });
+        }
         Some(run) if run.id == id && run.end.is_none() => {
+            run.attempt = attempt;
             run.probes = probes.unwrap_or_default();
             if status.resources.is_some() {
                 // The spec may have been changed since.
@@ -71,9 +78,10 @@ fn restore_slot(slot: &mut ContainerSlot, status: &ContainerStatus, now: Now) {
                 slot.container.resources.clone_from(&status.resources);
             }
         }
-        // The listing does not say which sandbox an exited run had.
-        Some(run) if run.id == id && waiting_reason(status).is_some_and(dependencies::is_before_start) => {
-            run.in_sandbox = false;
+        Some(run) if run.id == id => {
+            run.attempt = attempt;
+            // The listing does not say which sandbox an exited run had.
+            run.in_sandbox &= !waiting_reason(status).is_some_and(dependencies::is_before_start);
         }
         Some(run) if run.attempt >= attempt => {}
         _ if id.is_empty() && !has_ended(status) => {}
@@ -81,21 +89,26 @@ fn restore_slot(slot: &mut ContainerSlot, status: &ContainerStatus, now: Now) {
         older => {
             let older =
                 older.and_then(|run| Some(PastRun { id: run.id.clone(), state: run.end.as_ref()?.state.clone() }));
-            if let Some(older) = older
-                && let Some(oldest) = slot.last.replace(older)
-            {
-                slot.discard(oldest.id);
+            if let Some(older) = older {
+                slot.set_last(older);
             }
             slot.run = Some(lost_run(slot, status, id, attempt, now));
         }
     }
     let last = status.last_state.as_ref().and_then(|s| s.terminated.clone());
-    if let (None, Some(state)) = (&slot.last, last)
-        && state.container_id.as_deref().unwrap_or_default() != published_id
-    {
+    // While the container waits, the last state is that of its latest run.
+    let is_earlier = |state: &ContainerStateTerminated| {
+        waiting_reason(status).is_none() || state.container_id.as_deref().unwrap_or_default() != published_id
+    };
+    if let (None, Some(state)) = (&slot.last, last.filter(is_earlier)) {
         let id = state.container_id.as_deref().map(slot::raw_id).unwrap_or_default().to_owned();
         slot.last = Some(PastRun { id, state });
     }
+}
+
+/// Returns the start time of the latest run in a status.
+fn start_time(status: &ContainerStatus) -> Option<Wall> {
+    terminated_state(status).started_at.as_ref().map(Wall::of)
 }
 
 fn waiting_reason(status: &ContainerStatus) -> Option<&str> {

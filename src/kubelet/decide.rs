@@ -209,7 +209,9 @@ impl Worker {
             return self.refuse_sandbox(cx, why.into());
         }
         let mut sandbox = SandboxSpec { at_most_once: self.slot.is_some(), runtime, ..sandbox };
+        sandbox.is_reusable = self.keeps_files();
         sandbox.may_defer = Feature::DeferredSandboxes.is_enabled(cx.config.level)
+            && !sandbox.is_reusable
             && matches!(&self.slots[..], [only] if !only.options.is_set() && only.claim.is_empty())
             && !needs_pause(spec, &sandbox);
         Some((PendingStep::Sandbox, PodStep::CreateSandbox(sandbox)))
@@ -353,6 +355,7 @@ impl Worker {
             let built = container_spec(cx.view, &self.downward_api(cx, pod), spec, &slot.container, attempt, user)?;
             Ok(ContainerSpec {
                 at_most_once: self.slot.is_some(),
+                reuse: self.reusable(slot),
                 image_id: slot.puller.checked_id().map(str::to_owned),
                 pid_namespace_of,
                 devices: slot.devices.clone(),

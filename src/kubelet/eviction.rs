@@ -9,7 +9,7 @@ use skein_base::ids::Uid;
 use skein_base::time::Mono;
 use skein_object::NoteType::Warning;
 use skein_object::cause::{Cause, Failure};
-use skein_object::{Quantity, fit, keys};
+use skein_object::{Quantity, fit};
 
 use super::gauges::DiskUsage;
 use super::pod::{Context, Worker};
@@ -37,16 +37,8 @@ impl Worker {
             || self.spec().and_then(|spec| spec.priority).is_some_and(|priority| priority >= CRITICAL_PRIORITY)
     }
 
-    /// Returns whether the pod is spared under disk or memory pressure. Docker never deletes a container's files to make
-    /// room, and those of a Compose service may be data for which its author forgot a volume.
-    fn keeps_files(&self) -> bool {
-        let labels = self.object.as_ref().and_then(|pod| pod.metadata.labels.as_ref());
-        let has = |key| labels.is_some_and(|labels| labels.contains_key(key));
-        // The copy of a drill has nothing to lose, and must give way to the live apps.
-        (has(keys::COMPOSE_SERVICE) || has(keys::COMPOSE_RUN)) && !has(keys::DRILL_WORKLOAD)
-    }
-
-    /// Returns whether the pod may be evicted under disk or memory pressure.
+    /// Returns whether the pod may be evicted under disk or memory pressure. Docker never deletes a container's files
+    /// to make room.
     pub fn is_evictable(&self) -> bool {
         self.holds_resources() && !self.is_critical() && !self.keeps_files()
     }

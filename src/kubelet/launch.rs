@@ -42,6 +42,7 @@ pub(super) fn container_spec(
     Ok(ContainerSpec {
         name: container.name.clone(),
         attempt,
+        reuse: None,
         hash: hash(container),
         image: container.image.clone().unwrap_or_default(),
         image_id: None,

@@ -69,6 +69,7 @@ mod remount;
 mod resize;
 mod resources;
 mod restart;
+mod reuse;
 mod rollbacks;
 mod run_leases;
 mod sandbox;
@@ -447,7 +448,7 @@ impl Kubelet {
 
     /// Syncs all workers with the runtime's listing. Each orphaned pod gets a worker that tears it down.
     fn list(&mut self, now: Now, view: &Snapshot, pods: Vec<ListedPod>, out: &mut Vec<Output>) {
-        let mut listed: BTreeMap<Uid, ListedPod> = pods.into_iter().map(|l| (l.pod.uid, l)).into_map();
+        let listed: BTreeMap<Uid, ListedPod> = pods.into_iter().map(|l| (l.pod.uid, l)).into_map();
         for pod in listed.values().map(|l| &l.pod) {
             self.workers.entry(pod.uid).or_insert_with(|| {
                 let mut orphan = Worker::new(pod.clone());
@@ -456,7 +457,13 @@ impl Kubelet {
             });
         }
         for uid in self.workers.keys().copied().collect::<Vec<_>>() {
-            self.adopt(now, view, uid, listed.remove(&uid).as_ref(), out);
+            self.adopt(now, view, uid, listed.get(&uid), out);
+        }
+        // The live sandboxes have reserved their addresses by now.
+        for (uid, pod) in &listed {
+            if let Some((worker, address)) = self.workers.get_mut(uid).zip(pod.former_address) {
+                worker.reclaim_address(&mut self.addresses, address);
+            }
         }
     }
 

@@ -177,7 +177,7 @@ impl Worker {
     ) {
         let expected = |d: &PendingStep| matches!(d, PendingStep::Start { container, attempt: a, .. } if container == name && *a == attempt);
         let completed = self.complete_step(expected);
-        let early = self.early_exit.take_if(|(early, _)| *early == id);
+        let early = self.early_exit.take_if(|(early, exit)| *early == id && slot::is_same_start(exit.started, started));
         let Some(i) = self.slots.iter().position(|s| s.name() == name) else { return };
         let slot = &mut self.slots[i];
         let known = slot.run.as_ref().is_some_and(|run| run.attempt >= attempt);
@@ -204,8 +204,11 @@ impl Worker {
             post_start: Hook::Idle,
             pre_stop: Hook::Idle,
         };
+        let is_new = slot.run.as_ref().is_none_or(|old| old.id != id);
         slot.begin(run, cx.now);
-        self.note_on(cx, name, Normal, "Created", format!("Created container: {name}"));
+        if is_new {
+            self.note_on(cx, name, Normal, "Created", format!("Created container: {name}"));
+        }
         self.note_on(cx, name, Normal, "Started", format!("Started container {name}"));
         match early {
             Some((_, exit)) => self.container_exited(cx, name, id, exit),
@@ -247,9 +250,10 @@ impl Worker {
             .as_ref()
             .is_some_and(|u| matches!(&u.pending, PendingStep::Start { container, .. } if container == name));
         let Some(slot) = self.slot_mut(name) else { return };
-        if slot.running().is_some_and(|run| run.id == id) {
+        let is_of_latest = slot.run.as_ref().is_some_and(|run| run.is(id, exit.started));
+        if is_of_latest && slot.running().is_some() {
             slot.end(slot::terminated(&exit, id), cx.now.mono);
-        } else if starting && slot.run.as_ref().is_none_or(|run| run.id != id) {
+        } else if starting && !is_of_latest {
             self.early_exit = Some((id.to_owned(), exit));
         }
     }

@@ -46,6 +46,7 @@ pub(super) fn sandbox_spec(
         runtime: None,
         shm_size: None,
         may_defer: false,
+        is_reusable: false,
         plain_files: false,
     }
 }

@@ -8,7 +8,8 @@ use std::time::Duration;
 
 use skein_base::ids::Uid;
 use skein_base::time::Mono;
-use skein_object::fit;
+use skein_object::typed::Node;
+use skein_object::{fit, kinds};
 use skein_state::storage::{Claim, VolumeBinding, VolumeKind};
 use skein_state::store::Snapshot;
 use skein_update_policy::rollback::dependencies;
@@ -61,7 +62,7 @@ impl Shutdown {
     fn halt(self, cx: &mut Context<'_>, worker: &mut Worker) {
         let deadline = self.deadline(cx.now.mono, worker);
         (worker.halted, worker.dirty) = (true, true);
-        if worker.policy() == Policy::Always && !self.is_replaced_elsewhere(cx.view, worker) {
+        if worker.policy() == Policy::Always && !self.is_replaced_elsewhere(cx.view, &cx.config.node, worker) {
             worker.schedule_kill_all(deadline, RestartMode::Immediate);
         } else {
             worker.evict(cx, "Terminated", TERMINATED.into(), deadline);
@@ -95,15 +96,26 @@ impl Shutdown {
         self.end.min(now + worker.grace().min(self.longest_stop))
     }
 
-    fn is_replaced_elsewhere(self, view: &Snapshot, worker: &Worker) -> bool {
+    fn is_replaced_elsewhere(self, view: &Snapshot, node: &str, worker: &Worker) -> bool {
         match worker.controller() {
             None | Some("DaemonSet" | "Node") => false,
+            // Its replacement would only wait for this node, and start without its files.
+            _ if worker.keeps_files() && !has_other_node(view, node) => false,
             // Only a leader may give the pod's name to another.
             Some("StatefulSet") if !self.has_leader => false,
             Some("StatefulSet" | "ReplicaSet") => !worker.is_tied_to_node(view),
             Some(_) => true,
         }
     }
+}
+
+/// Returns whether a node other than `own` takes new pods.
+fn has_other_node(view: &Snapshot, own: &str) -> bool {
+    view.list(&kinds::NODE, None).filter(|entry| entry.key.name != own).any(|entry| {
+        let object = entry.value();
+        let node = Node::of(&object);
+        node.is_ready() && !node.spec().unschedulable()
+    })
 }
 
 impl Kubelet {

@@ -117,6 +117,18 @@ pub(super) struct Run {
     pub pre_stop: Hook,
 }
 
+impl Run {
+    /// Returns whether this is the run of the container `id` that began at `started`.
+    pub fn is(&self, id: &str, started: Wall) -> bool {
+        self.id == id && is_same_start(started, self.started)
+    }
+}
+
+/// Returns whether a reported start time is that of a run. The report about a container that is gone has none.
+pub(super) fn is_same_start(reported: Wall, own: Wall) -> bool {
+    reported == own || reported == Wall::default()
+}
+
 /// The terminated state and exit time of a run.
 #[derive(Clone, Debug)]
 pub(super) struct RunEnd {
@@ -343,9 +355,7 @@ impl ContainerSlot {
         if let Some(old) = self.run.take() {
             self.crash.restarted(now.mono);
             let state = old.end.map(|end| end.state).unwrap_or_default();
-            if let Some(older) = self.last.replace(PastRun { id: old.id, state }) {
-                self.discard(older.id);
-            }
+            self.set_last(PastRun { id: old.id, state });
         }
         // A listing during the start has shown this container as created but not started.
         self.blockers.retain(|id| *id != run.id);
@@ -356,6 +366,14 @@ impl ContainerSlot {
         self.start_error = None;
         self.retry.succeed();
         self.puller.reset();
+    }
+
+    /// Records the previous run, and discards the container of the one before unless they share it.
+    pub fn set_last(&mut self, last: PastRun) {
+        let id = last.id.clone();
+        if let Some(older) = self.last.replace(last).filter(|older| older.id != id) {
+            self.discard(older.id);
+        }
     }
 
     /// Restarts a long-running container at once, whatever its backoff and its option `restart` say. It is about to be
@@ -401,14 +419,15 @@ impl ContainerSlot {
             listed.iter().copied().filter(|c| c.state != ContainerState::Created).collect();
         runs.order_by_key(|c| c.attempt);
         // If the known run is newer than every listed one, it was removed, and its attempt number stays used.
-        let known = self.run.as_ref().map(|run| run.attempt);
-        let newest = runs.pop_if(|c| known.is_none_or(|attempt| c.attempt >= attempt));
+        let known = self.run.as_ref();
+        let newest = runs.pop_if(|c| known.is_none_or(|run| c.attempt >= run.attempt || c.id == run.id));
         match newest {
             Some(newest) => self.adopt_run(newest, in_sandbox, now),
             None if self.running().is_some() => self.end(vanished(self.run.as_ref()), now.mono),
             None => {}
         }
-        if let Some(previous) = runs.pop()
+        let is_reused = self.run.as_ref().zip(self.last.as_ref()).is_some_and(|(run, last)| run.id == last.id);
+        if let Some(previous) = runs.pop_if(|_| !is_reused)
             && let ContainerState::Exited(exit) = &previous.state
         {
             self.last = Some(PastRun { id: previous.id.clone(), state: terminated(exit, &previous.id) });
@@ -417,14 +436,20 @@ impl ContainerSlot {
     }
 
     fn adopt_run(&mut self, listed: &ListedContainer, in_sandbox: bool, now: Now) {
-        let same = self.run.as_ref().is_some_and(|run| run.id == listed.id);
+        let of_container = self.run.as_ref().filter(|run| run.id == listed.id);
+        let same = of_container.is_some_and(|run| run.is(&listed.id, start_of(listed)));
+        let attempt = of_container.map_or(listed.attempt, |run| run.attempt + u32::from(!same));
+        if let Some(old) = of_container.filter(|_| !same) {
+            let state = old.end.as_ref().map_or_else(|| vanished(Some(old)), |end| end.state.clone());
+            self.last = Some(PastRun { id: old.id.clone(), state });
+        }
         let alive = matches!(listed.state, ContainerState::Running { .. });
         // The listing is authoritative: a run recorded as exited but listed as running is adopted again.
         if !same || (alive && self.running().is_none()) {
             if alive {
                 self.devices.clone_from(&listed.devices);
             }
-            self.run = Some(run_of(listed, self, in_sandbox, now));
+            self.run = Some(Run { attempt, ..run_of(listed, self, in_sandbox, now) });
             self.wait = None;
             self.kill = None;
             self.restart = RestartMode::ByPolicy;
@@ -439,12 +464,16 @@ fn ids<'a>(containers: impl Iterator<Item = &'a &'a ListedContainer>) -> Vec<Str
     containers.map(|c| c.id.clone()).collect()
 }
 
-fn run_of(listed: &ListedContainer, slot: &ContainerSlot, in_sandbox: bool, now: Now) -> Run {
-    let started = match &listed.state {
+fn start_of(listed: &ListedContainer) -> Wall {
+    match &listed.state {
         ContainerState::Running { started } => *started,
         ContainerState::Exited(exit) => exit.started,
         ContainerState::Created => Wall::default(),
-    };
+    }
+}
+
+fn run_of(listed: &ListedContainer, slot: &ContainerSlot, in_sandbox: bool, now: Now) -> Run {
+    let started = start_of(listed);
     Run {
         id: listed.id.clone(),
         attempt: listed.attempt,

@@ -17,7 +17,7 @@ use skein_app::{App, Scope, Source};
 use skein_base::ids::Uid;
 use skein_base::order::Order as _;
 use skein_object::selector::Selector;
-use skein_object::typed::Pod;
+use skein_object::typed::{ContainerStatus, Pod};
 use skein_object::{Key, kinds};
 use skein_state::store::{Entry, Snapshot};
 
@@ -310,6 +310,8 @@ struct Instance {
     id: String,
     node: String,
     is_running: bool,
+    /// The runs of a Compose service share their ID.
+    restarts: u64,
 }
 
 /// Follows one container through its restarts.
@@ -369,7 +371,13 @@ impl Follower {
         let id =
             if self.is_previous || status["state"]["waiting"].is_object() { previous } else { &status["containerID"] };
         let node = Pod::of(pod).spec().node_name()?.to_owned();
-        Some(Instance { id: id.as_str()?.to_owned(), node, is_running: status["state"]["running"].is_object() })
+        let restarts = ContainerStatus::of(status).restart_count();
+        Some(Instance {
+            id: id.as_str()?.to_owned(),
+            node,
+            is_running: status["state"]["running"].is_object(),
+            restarts,
+        })
     }
 
     /// Reads the log through the API, from where the last read ended.

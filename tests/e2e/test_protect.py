@@ -102,7 +102,7 @@ class Case(unittest.TestCase):
 class Protect(Case):
     def test_two_commands_make_an_app_that_survives_a_plug(self):
         blog = self.project("blog", BLOG, node="n2", files={"config/index.html": "one", "data/inner/row": "old", "cron.conf": "daily"})
-        self.assertRegex(blog("up", "-d"), r"(?s)new container after a crash.*web is pinned to node n2 by ./config, ./data\n.*without a replica: .*db_data.*:8080/?\n$")
+        self.assertRegex(blog("up", "-d"), r"(?s)new container after `stop`.*web is pinned to node n2 by ./config, ./data\n.*without a replica: .*db_data.*:8080/?\n$")
         shell(blog, "web", "printf before >/data/inner/row; ln -s inner /data/link; chown 7:8 /data/inner")
         before = modes("blog")
         plan = protect(blog, "--dry-run")
@@ -112,7 +112,7 @@ class Protect(Case):
         self.assertIn("survives the loss of a node: yes", protect(blog, "--yes"))
         self.assertEqual(list(modes("blog").values()), [("1", "sync", None)] * 5)
         self.assertIn("nothing to change", protect(blog))
-        self.assertNotRegex(blog("up", "-d"), "created|restarted|removed|pinned|unprotected|a crash")
+        self.assertNotRegex(blog("up", "-d"), "created|restarted|removed|pinned|unprotected|new container")
         self.assertEqual(list(modes("blog").values()), [("1", "sync", None)] * 5)
         shared = floating("blog", "web")
         for host in (shared, *map(address, NODES)):

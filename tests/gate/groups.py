@@ -158,7 +158,7 @@ EXCERPTS = {
 FULL = {
     "kubectl": modules("kubectl/kubectl workloads"),
     "clients": modules("clients/clients"),
-    "compose": modules("compose container_options compose_networks images image_push compose_adopt compose_routes compose_logs words advice"),
+    "compose": modules("compose container_options compose_networks images image_push compose_adopt compose_routes compose_logs compose_restarts words advice"),
     "sources": [python("git", "-k", "a_bad_commit", "-k", "no_rename")],
     "differential": modules("differential/replay nginx/nginx"),
     # `synchronous` runs alone, since another testnet's mount namespaces would keep the disks alive whose power it cuts.

@@ -22,7 +22,7 @@ pub async fn log(api: &Api, key: &Key, params: &Params, now: Wall) -> Result<Res
     let options = options(&key.name, params, now)?;
     let pod = api.handle.snapshot().get(key).ok_or_else(|| Status::not_found(key))?.value();
     let container = container(&pod, params.text("container"))?;
-    let id = container_id(&pod, &container, params.flag("previous"))?;
+    let id = container_id(&pod, &container, options.previous)?;
     let node = pod["spec"]["nodeName"].as_str().unwrap_or_default();
     let stream = api.containers.open(node, &id, options).await.map_err(Status::internal)?;
     let logged = key.clone();
@@ -59,6 +59,7 @@ pub(crate) fn options(pod: &str, params: &Params, now: Wall) -> Result<LogOption
         since: ago.or(time.transpose()?),
         timestamps: params.flag("timestamps"),
         limit_bytes: unsigned(limit),
+        previous: params.flag("previous"),
     })
 }
 
@@ -92,6 +93,7 @@ mod tests {
             since: Some(940),
             timestamps: true,
             limit_bytes: Some(100),
+            previous: false,
         };
         assert_eq!(all, expected);
         assert_eq!(read("sinceTime=1970-01-01T00:01:00Z").unwrap().since, Some(60));

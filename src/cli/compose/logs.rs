@@ -61,7 +61,7 @@ pub struct View {
     pub printed: Vec<String>,
 }
 
-/// The log of one run of a container.
+/// The log of a container, with all of its runs.
 struct Source {
     id: String,
     path: String,
@@ -71,6 +71,9 @@ struct Source {
     /// The position of its service in the view, and the number of its replica.
     replica: (usize, usize),
     is_running: bool,
+    /// The number of restarts before its latest run, and that run's start.
+    restarts: u64,
+    started: Option<Timestamp>,
     /// Whether its pod has been replaced.
     is_outdated: bool,
 }
@@ -89,8 +92,19 @@ struct History {
 struct Cursor {
     /// The time of the last line that was printed.
     last: Option<Timestamp>,
-    /// Whether the log is being read, or has been read to its end.
-    is_taken: bool,
+    is_being_read: bool,
+    /// The run that was the latest at the last read, by its restart count.
+    restarts: Option<u64>,
+    /// Whether that run has been read to its end.
+    is_complete: bool,
+}
+
+impl Cursor {
+    /// Claims the next read of the log, if it can have new lines.
+    fn take(&mut self, source: &Source) -> bool {
+        let is_exhausted = self.is_complete && self.restarts == Some(source.restarts);
+        !is_exhausted && !std::mem::replace(&mut self.is_being_read, true)
+    }
 }
 
 /// Runs `logs`.
@@ -192,7 +206,7 @@ pub async fn follow(
         // The API may be away for a while, as when its node restarts.
         let snapshot = watch.read().await.ok().map(Snapshot::of);
         for source in snapshot.iter().flat_map(|snapshot| view.sources(snapshot)) {
-            if !std::mem::replace(&mut cursors.borrow_mut().entry(source.id.clone()).or_default().is_taken, true) {
+            if cursors.borrow_mut().entry(source.id.clone()).or_default().take(&source) {
                 streams.push(view.stream(namespace, source, &cursors));
             }
         }
@@ -252,7 +266,13 @@ impl View {
             let source = self.source(&container.service, container.index, id, path)?;
             let namespace = Metadata::of_object(container.pod).namespace();
             let ended_path = objects::node_of(container.pod).map(|node| earlier::path_of(namespace, node, id));
-            Some(Source { is_running: container.is_running(), is_outdated, ended_path, ..source })
+            let restarts = container.status.restart_count();
+            let started = match container.status.state().running() {
+                Some(running) => running.started_at(),
+                None => container.status.last_exit().and_then(|exit| exit.started_at()),
+            };
+            let started = started.and_then(|time| Timestamp::from_microsecond(time.0).ok());
+            Some(Source { is_running: container.is_running(), restarts, started, is_outdated, ended_path, ..source })
         };
         let sources = snapshot.containers_of(&self.services).into_iter().filter_map(source);
         sources.filter(|source| self.shows(source) && !self.printed.contains(&source.id)).collect()
@@ -274,6 +294,8 @@ impl View {
             prefix,
             replica: (position, index),
             is_running: false,
+            restarts: 0,
+            started: None,
             is_outdated: false,
         })
     }
@@ -326,11 +348,16 @@ impl View {
         source: Source,
         cursors: &RefCell<BTreeMap<String, Cursor>>,
     ) -> bool {
-        let mut last = cursors.borrow().get(&source.id).and_then(|cursor| cursor.last);
+        let cursor = cursors.borrow().get(&source.id).copied().unwrap_or_default();
+        // A tail applies only to the lines from before the command began.
+        let has_restarted = cursor.restarts.is_some_and(|restarts| restarts != source.restarts);
+        let mut last = cursor.last.or(source.started.filter(|_| has_restarted));
         let is_skipped = self.skip_past.iter().any(|id| bare_id(id) == source.id);
         let tail = if is_skipped { Some(0) } else { self.tail };
         let result = self.copy(namespace, &source, tail, true, &mut last).await;
-        cursors.borrow_mut().insert(source.id, Cursor { last, is_taken: !source.is_running });
+        let cursor =
+            Cursor { last, is_being_read: false, restarts: Some(source.restarts), is_complete: !source.is_running };
+        cursors.borrow_mut().insert(source.id, cursor);
         !result.is_err_and(|error| is_broken_pipe(&error))
     }
 

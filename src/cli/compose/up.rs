@@ -44,9 +44,9 @@ const REQUIRED_LEVEL: u32 = 9;
 /// The time that an adopted project gets to become healthy, without `--wait-timeout`.
 const ADOPTION_TIMEOUT: Duration = Duration::from_secs(300);
 
-/// A crash or a reboot has no command that could say this, so a project's first `up` does.
+/// A failover has no command that could say this, so a project's first `up` does.
 const NEW_CONTAINERS: &str = "note: keep data in volumes or mounted folders. Unlike with Docker, \
-                              a service gets a new container after a crash, a restart or a reboot";
+                              a service gets a new container after `stop` or `restart`, and on another machine";
 
 /// Runs `up`, and returns its exit code.
 pub async fn run(session: &Session, args: &Up) -> anyhow::Result<u8> {

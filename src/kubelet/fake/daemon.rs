@@ -48,6 +48,8 @@ pub(super) struct Pod {
     pub sandbox: Option<ListedSandbox>,
     /// Whether a sandbox exists, running or dead.
     pub sandboxed: bool,
+    /// The latest sandbox, also once it has died.
+    pub pause: Option<ListedSandbox>,
     pub containers: Vec<Container>,
     pub volumes: Vec<VolumeSpec>,
 }
@@ -58,6 +60,8 @@ pub(super) struct Container {
     pub listed: ListedContainer,
     pub life: Life,
     pub mounts: Vec<MountSpec>,
+    /// The ID of the sandbox that it was created for.
+    pub sandbox: Option<String>,
 }
 
 impl Container {
@@ -75,8 +79,14 @@ impl Container {
 
 impl Daemon {
     pub fn pod(&mut self, pod: &PodRef) -> &mut Pod {
-        let empty =
-            || Pod { pod: pod.clone(), sandbox: None, sandboxed: false, containers: Vec::new(), volumes: Vec::new() };
+        let empty = || Pod {
+            pod: pod.clone(),
+            sandbox: None,
+            sandboxed: false,
+            pause: None,
+            containers: Vec::new(),
+            volumes: Vec::new(),
+        };
         self.pods.entry(pod.uid).or_insert_with(empty)
     }
 
@@ -87,7 +97,7 @@ impl Daemon {
         })
     }
 
-    /// Creates and starts a container, and records the start.
+    /// Starts the container `id`, which is created unless it exists, and records the start.
     pub fn start(
         &mut self,
         pod: &PodRef,
@@ -104,14 +114,16 @@ impl Daemon {
             self.repeats.push(format!("{full} started again"));
         }
         self.starts.push(start);
+        let sandbox = self.pod(pod).sandbox.as_ref().map(|sandbox| sandbox.id.clone());
         let containers = &mut self.pod(pod).containers;
         let overlapping =
             containers.iter().find(|c| c.listed.name == spec.name && c.is_running()).map(|c| c.listed.attempt);
+        let reused = containers.extract_if(.., |c| c.listed.id == id).next();
         containers.push(Container {
             listed: ListedContainer {
                 id: id.to_owned(),
                 name: spec.name.clone(),
-                attempt: spec.attempt,
+                attempt: reused.map_or(spec.attempt, |c| c.listed.attempt),
                 hash: spec.hash.clone(),
                 image: spec.image.clone(),
                 image_id: image_id.into(),
@@ -122,6 +134,7 @@ impl Daemon {
             },
             life,
             mounts: spec.mounts.clone(),
+            sandbox,
         });
         if let Some(other) = overlapping {
             self.overlaps.push(format!("{full} started beside attempt {other}"));
@@ -144,6 +157,7 @@ impl Daemon {
             pod: p.pod.clone(),
             sandbox: p.sandbox.clone(),
             sandboxed: p.sandboxed,
+            former_address: p.pause.as_ref().filter(|_| p.sandbox.is_none()).and_then(|pause| pause.address),
             containers: p.containers.iter().map(|c| c.listed.clone()).collect(),
         };
         self.pods.values().filter(|p| p.sandboxed || !p.containers.is_empty()).map(listed).collect()

@@ -6,8 +6,8 @@ use skein_base::ids::Uid;
 use skein_base::time::Mono;
 
 use crate::action::{
-    ContainerSpec, ContainerState, Exit, ImageError, ListedSandbox, Observation, PodEvent, PodStep, ProbeHandler,
-    ProbeId, ProbeKind, ProbeSpec, SandboxSpec,
+    ContainerSpec, ContainerState, Exit, ImageError, ListedContainer, ListedSandbox, Observation, PodEvent, PodStep,
+    ProbeHandler, ProbeId, ProbeKind, ProbeSpec, SandboxSpec,
 };
 use crate::pod_ref::PodRef;
 
@@ -147,6 +147,7 @@ impl FakeRuntime {
             PodStep::RemoveSandbox => {
                 let known = self.daemon.pod(pod);
                 (known.sandbox, known.sandboxed) = (None, false);
+                known.pause = None;
                 known.volumes.clear();
                 vec![PodEvent::SandboxRemoved]
             }
@@ -163,7 +164,10 @@ impl FakeRuntime {
         if let Some(sandbox) = known.sandbox.clone().filter(|s| s.address == spec.address) {
             return vec![PodEvent::SandboxReady(sandbox)];
         }
+        let reused = known.pause.take().filter(|pause| spec.is_reusable && pause.address == spec.address);
+        let id = reused.map_or(id, |pause| pause.id);
         let sandbox = ListedSandbox { id: id.clone(), address: spec.address, started };
+        known.pause = Some(sandbox.clone());
         (known.sandbox, known.sandboxed) = (Some(sandbox.clone()), true);
         // Containers of the old sandbox have no network any more.
         let old: Vec<_> = known.containers.iter().map(|c| c.listed.id.clone()).collect();
@@ -233,6 +237,15 @@ impl FakeRuntime {
         if known.sandbox.is_none() {
             return failed(false, "the pod has no sandbox");
         }
+        let sandbox = known.sandbox.as_ref().map(|sandbox| &sandbox.id);
+        let is_reusable = |c: &&super::daemon::Container| {
+            let has_image =
+                c.listed.hash == spec.hash && spec.image_id.as_ref().is_none_or(|id| *id == c.listed.image_id);
+            spec.reuse.as_ref() == Some(&c.listed.id) && has_image && c.sandbox.as_ref() == sandbox
+        };
+        if let Some(reused) = known.containers.iter().find(is_reusable).cloned() {
+            return self.start_again(pod, spec, reused);
+        }
         let same = |c: &&mut super::daemon::Container| (&c.listed.name, c.listed.attempt) == (&spec.name, spec.attempt);
         if let Some(found) = known.containers.iter_mut().find(same)
             && let Some(started) = found.started()
@@ -264,6 +277,19 @@ impl FakeRuntime {
         self.schedule_exit(&id, life);
         self.check_awaited_files(pod);
         PodEvent::ContainerStarted { name, attempt, id, image_id, identity, started }
+    }
+
+    fn start_again(&mut self, pod: &PodRef, spec: &ContainerSpec, container: super::daemon::Container) -> PodEvent {
+        let started = container.started().unwrap_or(self.now.wall);
+        let is_running = container.is_running();
+        let ListedContainer { id, image_id, identity, .. } = container.listed;
+        if !is_running {
+            let life = self.image_with_id(&image_id).map_or(container.life, |image| image.life.clone());
+            self.daemon.start(pod, spec, &id, (&image_id, &identity, life.clone()), (self.now.mono, started));
+            self.schedule_exit(&id, life);
+            self.check_awaited_files(pod);
+        }
+        PodEvent::ContainerStarted { name: spec.name.clone(), attempt: spec.attempt, id, image_id, identity, started }
     }
 
     /// Schedules the exit of a container that has just started.

@@ -7,6 +7,8 @@ use rand::rngs::StdRng;
 use rand::{RngExt, SeedableRng};
 use serde_json::json;
 
+use skein_object::keys;
+
 use crate::action::{ContainerState, ListedContainer, PodStep};
 use crate::fake::{Image, Knobs, Latency};
 
@@ -38,6 +40,10 @@ fn run_scenario(seed: u64) -> BTreeMap<&'static str, u64> {
             0..3 => {
                 let name = format!("pod-{n}");
                 harness.pod(&name, spec(n % 2 == 0));
+                // These start their containers again, so a late event has the ID of the present run.
+                if n % 3 == 0 {
+                    harness.edit(&name, |pod| pod["metadata"]["labels"] = json!({keys::COMPOSE_SERVICE: "web"}));
+                }
                 alive.push(name);
             }
             3 if !alive.is_empty() => {

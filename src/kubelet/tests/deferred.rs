@@ -54,7 +54,13 @@ fn a_container_that_was_listed_at_its_gate_is_kept_once_it_has_started() {
         plugin_devices: Default::default(),
         state: ContainerState::Created,
     };
-    let pods = vec![ListedPod { pod: pod.clone(), sandbox, sandboxed: true, containers: vec![waiting.clone()] }];
+    let pods = vec![ListedPod {
+        pod: pod.clone(),
+        sandbox,
+        sandboxed: true,
+        former_address: None,
+        containers: vec![waiting.clone()],
+    }];
     harness.inject(Observation::Listed { pods, info: RuntimeInfo::default() });
     let ListedContainer { id, name, attempt, image_id, identity, .. } = waiting;
     let event = PodEvent::ContainerStarted { name, attempt, id, image_id, identity, started: harness.now().wall };

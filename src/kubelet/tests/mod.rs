@@ -16,6 +16,7 @@ mod pressure;
 mod probing;
 mod resizing;
 mod restart_rules;
+mod reuse;
 mod rollbacks;
 mod run_leases;
 mod runtime_classes;

@@ -5,6 +5,7 @@ use std::sync::atomic::Ordering;
 use std::time::Duration;
 
 use bollard::models::{ContainerCreateBody, ContainerInspectResponse, Mount, MountBindOptions};
+use tokio::sync::RwLockReadGuard;
 
 use skein_kubelet::action::{ContainerSpec, Exit, PodEvent, PodRef, labels};
 use skein_object::keys;
@@ -89,9 +90,16 @@ impl Engine {
         let sandbox = self.with_pod(pod.uid, |pod_state| pod_state.sandbox.clone());
         let sandbox = sandbox.ok_or_else(|| Error::Files("the pod has no sandbox".into()))?;
         let name = body::container_name(pod, &spec.name, spec.attempt);
-        let inherited = Inherited::of(&client.inspect(&sandbox).await?);
+        let pause = client.inspect(&sandbox).await?;
         let _volumes = self.hold_volumes(pod).await?;
-        let mut body = self.configure(&client, pod, spec.clone(), inherited).await?;
+        if let Some(id) = spec.reuse.as_ref().filter(|_| !spec.awaits_attach) {
+            let again = Box::pin(self.launch_again(&client, pod, &spec, id, Inherited::of(&pause))).await?;
+            if let Some(found) = again {
+                return Ok((id.clone(), found));
+            }
+            self.unmount_sub_paths(pod, &spec.name).await;
+        }
+        let mut body = self.configure(&client, pod, spec.clone(), Inherited::of(&pause)).await?;
         if spec.awaits_attach {
             self.hold(&client, pod, &spec.name, &mut body).await?;
         }
@@ -101,7 +109,7 @@ impl Engine {
         }
 
         let _permit = self.starts.acquire().await.expect("the semaphore is never closed");
-        let _thawed = if self.dir(pod.uid).persistent().exists() { Some(self.freeze_lock.read().await) } else { None };
+        let _thawed = self.hold_thawed(pod).await;
         let mut tries = NAME_CONFLICT_RETRIES;
         let created_id = loop {
             match self.create(&client, pod, &name, body.clone()).await {
@@ -120,6 +128,11 @@ impl Engine {
         let id = started.map_err(|error| StartFailure { created: true, error })?;
         let found = client.inspect(&id).await?;
         Ok((id, found))
+    }
+
+    /// Keeps a pod's persistent volumes from being frozen until the guard is dropped.
+    pub(super) async fn hold_thawed(&self, pod: &PodRef) -> Option<RwLockReadGuard<'_, ()>> {
+        if self.dir(pod.uid).persistent().exists() { Some(self.freeze_lock.read().await) } else { None }
     }
 
     /// Builds the request that creates a container, and prepares its mounts.

@@ -96,7 +96,7 @@ impl Engine {
                 let record = Record::read(&PodDir::new(&dir, uid)).filter(|record| record.node == node)?;
                 let sandbox = (record.boot_id == boot_id).then(|| record.sandbox());
                 let pod = PodRef { namespace: record.namespace, name: record.name, uid };
-                Some(ListedPod { pod, sandbox, sandboxed: true, containers: Vec::new() })
+                Some(ListedPod { pod, sandbox, sandboxed: true, former_address: None, containers: Vec::new() })
             });
             Ok(pods.collect())
         })

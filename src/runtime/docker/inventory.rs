@@ -76,7 +76,7 @@ pub struct Inventory {
 #[derive(Debug, Default)]
 struct PodRecord {
     containers: BTreeMap<String, ContainerRecord>,
-    /// The CPU time of removed containers.
+    /// The CPU time of removed containers and of earlier runs.
     removed_cpu: u64,
     probes: BTreeMap<(String, &'static str), ProbeCounts>,
 }
@@ -126,6 +126,13 @@ impl Inventory {
         }
     }
 
+    /// Records that a container was started again.
+    pub fn mark_running(&mut self, pod: Uid, id: &str) {
+        if let Some(record) = self.pods.get_mut(&pod).and_then(|pod| pod.containers.get_mut(id)) {
+            record.is_running = true;
+        }
+    }
+
     /// Records the CPU time of some of a pod's containers and returns the pod's, which never decreases.
     pub fn pod_cpu<'a>(&mut self, pod: Uid, readings: impl Iterator<Item = (&'a str, u64)>) -> u64 {
         let Some(pod) = self.pods.get_mut(&pod) else { return 0 };
@@ -172,10 +179,15 @@ impl Inventory {
     }
 
     fn insert(&mut self, container: Container) {
-        let containers = &mut self.pods.entry(container.pod.uid).or_default().containers;
+        let pod = self.pods.entry(container.pod.uid).or_default();
         let (id, is_running) = (container.id.clone(), container.cgroup.is_some());
-        let cpu = containers.get(&id).map_or(0, |known| known.cpu);
-        containers.insert(id, ContainerRecord { container: Arc::new(container), is_running, cpu });
+        // Each run has a new cgroup, which counts from zero.
+        if let Some(earlier) = pod.containers.get_mut(&id).filter(|known| known.container.started != container.started)
+        {
+            pod.removed_cpu += std::mem::take(&mut earlier.cpu);
+        }
+        let cpu = pod.containers.get(&id).map_or(0, |known| known.cpu);
+        pod.containers.insert(id, ContainerRecord { container: Arc::new(container), is_running, cpu });
     }
 
     fn remove(&mut self, uid: Uid, id: &str) {
@@ -261,6 +273,8 @@ mod tests {
         assert_eq!(inventory.pod_cpu(uid, [("b", 1)].into_iter()), 71);
         inventory.remove(uid, "a");
         assert_eq!(inventory.pod_cpu(uid, [("a", 70), ("b", 2)].into_iter()), 72);
+        inventory.insert(Container { started: Wall(1), ..example("b", 1) });
+        assert_eq!(inventory.pod_cpu(uid, [("b", 1)].into_iter()), 73);
     }
 
     #[test]

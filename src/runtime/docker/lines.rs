@@ -86,6 +86,11 @@ pub fn is_partial(chunk: &LogOutput) -> bool {
     bytes.len() == MAX_CHUNK_BYTES && !bytes.ends_with(b"\n")
 }
 
+/// Returns the time of a timestamped chunk.
+pub fn time_of(chunk: &LogOutput) -> Option<Wall> {
+    parse_timestamp(chunk.as_ref()).map(|(time, _)| Wall(time.as_microsecond()))
+}
+
 /// Returns the length of a part of a line in a terminal's output, where the next chunk follows without a separator.
 fn until_next_timestamp(text: &[u8]) -> usize {
     // Docker pads its timestamps to nine decimals.

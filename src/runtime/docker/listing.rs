@@ -1,6 +1,7 @@
 //! Builds the listing of this node's pods from container labels.
 
 use std::collections::BTreeMap;
+use std::net::Ipv4Addr;
 
 use bollard::models::{ContainerInspectResponse, ContainerSummaryStateEnum};
 use futures_util::{StreamExt, TryStreamExt, stream};
@@ -72,7 +73,13 @@ impl Engine {
                 continue;
             };
             self.remember(&pod, &container);
-            let empty = ListedPod { pod: pod.clone(), sandbox: None, sandboxed: false, containers: Vec::new() };
+            let empty = ListedPod {
+                pod: pod.clone(),
+                sandbox: None,
+                sandboxed: false,
+                former_address: None,
+                containers: Vec::new(),
+            };
             let entry = pods.entry(pod.uid).or_insert(empty);
             if podman::is_retired(&container) {
                 continue;
@@ -82,6 +89,7 @@ impl Engine {
                 // Beside a record, a pause container may be incomplete.
                 if !is_deferred(entry) {
                     entry.sandbox = sandbox_of(&container).or(entry.sandbox.take());
+                    entry.former_address = address_of(&container).filter(|_| entry.sandbox.is_none());
                 }
             } else {
                 let is_owner = is_deferred(entry) && holds_network(&container);
@@ -150,7 +158,7 @@ impl Engine {
             // A deferred sandbox gets its port when a container starts.
             let runs = pod.containers.iter().any(|c| matches!(c.state, ContainerState::Running { .. }));
             if !ports.has(pod.pod.uid) && (runs || !is_deferred(pod)) {
-                pod.sandbox = None;
+                pod.former_address = pod.sandbox.take().and_then(|sandbox| sandbox.address);
             }
         }
     }
@@ -160,9 +168,12 @@ fn sandbox_of(found: &ContainerInspectResponse) -> Option<ListedSandbox> {
     if !is_running(found) {
         return None;
     }
-    let address = label_of(found, labels::ADDRESS).and_then(|a| a.parse().ok());
     let started = wall(state_of(found).started_at.as_deref());
-    Some(ListedSandbox { id: found.id.clone()?, address, started })
+    Some(ListedSandbox { id: found.id.clone()?, address: address_of(found), started })
+}
+
+fn address_of(found: &ContainerInspectResponse) -> Option<Ipv4Addr> {
+    label_of(found, labels::ADDRESS)?.parse().ok()
 }
 
 fn pod_of(found: &ContainerInspectResponse) -> Option<PodRef> {

@@ -1,19 +1,23 @@
 //! Reads container logs from the daemon.
 
+use std::collections::VecDeque;
 use std::sync::Arc;
 
+use bollard::models::ContainerInspectResponse;
 use bollard::query_parameters::{LogsOptions, LogsOptionsBuilder};
 use bytes::Bytes;
 use futures_util::future::BoxFuture;
 use futures_util::{Stream, StreamExt, TryStreamExt, stream};
 
+use skein_base::time::Wall;
 use skein_io::{LogOptions, LogStream};
 use skein_kubelet::action::labels;
 
-use super::Engine;
 use super::client::{READ_TIMEOUT, label_of};
+use super::container::{is_running, state_of};
 use super::daemon::LOCAL_LOG_DRIVER;
-use super::lines::{Lines, is_partial};
+use super::lines::{Lines, is_partial, time_of};
+use super::{Engine, wall};
 
 /// Number of entries beyond the wanted lines that are searched for the parts of split lines. They hold 4 MiB.
 const MAX_EXTRA_ENTRIES: u64 = 256;
@@ -33,21 +37,56 @@ pub fn open(
             Err(error) if !error.is_missing() => return Err(error.to_string()),
             _ => return Err(format!("No such container: {container}")),
         };
+        let end = end_of_previous_run(&found).filter(|_| options.previous);
         let driver = found.host_config.and_then(|host| host.log_config?.typ);
         let lacks_newlines = driver.as_deref() == Some(LOCAL_LOG_DRIVER) && client.omits_newlines();
         let mut lines = Lines::new(options.timestamps, lacks_newlines);
         let tail_lines = match options.tail_lines {
+            // The daemon would count from the end of the present run.
+            _ if end.is_some() => None,
             Some(MAX_PODMAN_LINES..) if client.is_podman => None,
             Some(lines @ 1..) => {
                 Some(lines.saturating_add(extra_entries(&engine, &container, lines).await.unwrap_or(0)))
             }
             other => other,
         };
-        let chunks = client.logs(&container, query(LogOptions { timestamps: true, tail_lines, ..options }));
+        let follow = options.follow && end.is_none();
+        let chunks = client.logs(&container, query(LogOptions { timestamps: true, tail_lines, follow, ..options }));
+        let chunks = chunks
+            .try_take_while(move |chunk| std::future::ready(Ok(end.is_none_or(|end| time_of(chunk) <= Some(end)))));
         let chunks = chunks.map_ok(move |chunk| lines.decode(chunk, super::now())).map_err(|e| e.to_string());
         let chunks = chunks.try_filter(|chunk| std::future::ready(!chunk.is_empty()));
+        let chunks = match options.tail_lines.filter(|_| end.is_some()) {
+            Some(count) => stream::iter(last_lines(chunks, count).await?).map(Ok).boxed(),
+            None => chunks.boxed(),
+        };
         Ok(limited(chunks, options.limit_bytes).boxed())
     })
+}
+
+/// Returns a time between the last exit of a running container and its start, if it has run before. The daemon stamps a
+/// line a little after it is written, and some versions stamp a start after its first lines.
+fn end_of_previous_run(found: &ContainerInspectResponse) -> Option<Wall> {
+    let state = state_of(found);
+    let finished = wall(state.finished_at.as_deref());
+    let started = wall(state.started_at.as_deref());
+    let has_run_before = is_running(found) && Wall::default() < finished && finished < started;
+    has_run_before.then(|| Wall(finished.0.midpoint(started.0)))
+}
+
+/// Returns the chunks that hold the last `count` lines.
+async fn last_lines(chunks: impl Stream<Item = Result<Bytes, String>>, count: u64) -> Result<VecDeque<Bytes>, String> {
+    let mut chunks = std::pin::pin!(chunks);
+    let mut kept = VecDeque::new();
+    let mut lines = 0;
+    while let Some(chunk) = chunks.try_next().await? {
+        lines += u64::from(chunk.ends_with(b"\n"));
+        kept.push_back(chunk);
+        while lines > count {
+            lines -= u64::from(kept.pop_front().is_some_and(|oldest| oldest.ends_with(b"\n")));
+        }
+    }
+    Ok(kept)
 }
 
 /// Returns how many more entries than `lines` hold that many last lines. The daemon counts each part of a split line.
@@ -137,6 +176,15 @@ mod tests {
     async fn an_error_ends_a_log() {
         let chunks = [Ok("hello\n"), Err("gone"), Ok("never\n")];
         assert_eq!(read(&chunks, None).await, [ok("hello\n"), Err("gone".into())]);
+    }
+
+    #[tokio::test]
+    async fn the_last_lines_are_whole() {
+        let chunks = ["one\n", "t", "wo\n", "thr", "ee\n"].map(|text| Ok(Bytes::from(text)));
+        for (count, expected) in [(0, ""), (2, "two\nthree\n"), (9, "one\ntwo\nthree\n")] {
+            let kept = last_lines(stream::iter(chunks.clone()), count).await.unwrap();
+            assert_eq!(Vec::from(kept).concat(), expected.as_bytes());
+        }
     }
 
     #[test]

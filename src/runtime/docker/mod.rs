@@ -62,6 +62,7 @@ mod process_user;
 mod pull;
 mod pulled;
 mod quirks;
+mod reuse;
 mod sample;
 mod sandbox;
 mod seed;

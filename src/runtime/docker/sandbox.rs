@@ -11,7 +11,15 @@ use skein_object::cause::kubelet::mount_failure;
 use super::client::{Client, label_of};
 use super::container::{NAME_CONFLICT_DELAY, NAME_CONFLICT_RETRIES, is_running, pid_of, state_of};
 use super::error::Error;
-use super::{Engine, blocking, body, deferred, equip, images, parent_cgroup, wall, worker};
+use super::{Engine, blocking, body, deferred, equip, images, parent_cgroup, reuse, wall, worker};
+
+/// What is left of a pod's sandbox.
+enum Remains {
+    Complete(ListedSandbox),
+    /// The ID of a pause container that can be started again.
+    Reusable(String),
+    None,
+}
 
 impl Engine {
     /// Creates a pod's sandbox, or returns the existing one.
@@ -45,15 +53,20 @@ impl Engine {
         prepared?;
         let existing = existing?;
         let is_new = existing.is_empty();
-        if let Some(found) = self.find_or_clear(&client, pod, &spec, existing).await? {
-            return Ok(found);
-        }
+        let reusable = match self.find_or_clear(&client, pod, &spec, existing).await? {
+            Remains::Complete(found) => return Ok(found),
+            Remains::Reusable(id) => Some(id),
+            Remains::None => None,
+        };
         self.unpin(pod).await?;
         if let Some(handler) = &spec.runtime {
             equip::check_runtime(&client, handler).await?;
         }
         if spec.address.is_some() {
             self.ensure_network().await?;
+        }
+        if let Some(id) = reusable {
+            return self.run_pause_again(&client, pod, &spec, &id).await;
         }
         if is_new && let Some(deferred) = self.defer_sandbox(pod, &spec).await? {
             return Ok(deferred);
@@ -71,13 +84,7 @@ impl Engine {
     ) -> Result<ListedSandbox, Error> {
         let id = self.launch_sandbox(client, pod, spec, owner).await?;
         let connected = self.connect_sandbox(client, pod, spec, &id, owner.is_none()).await;
-        let result = self.with_pod(pod.uid, |pod_state| {
-            pod_state.starting = None;
-            if std::mem::take(&mut pod_state.died_early) {
-                return Err(Error::InvalidResponse("the sandbox died immediately after it was created".into()));
-            }
-            connected.inspect(|_| pod_state.sandbox = Some(id.clone()))
-        });
+        let result = self.finish_sandbox(pod, connected);
         if result.is_err() {
             // Best effort: the next attempt would also remove a partial sandbox.
             let _ = self.remove(client, pod, &id).await;
@@ -85,37 +92,67 @@ impl Engine {
         result
     }
 
-    /// Returns the pod's sandbox if it is running and complete. Otherwise removes its remains and stops the containers
-    /// that are left without a network.
+    /// Starts and connects a pause container that has died, or was never connected. It stays if that fails.
+    async fn run_pause_again(
+        &self,
+        client: &Client,
+        pod: &PodRef,
+        spec: &SandboxSpec,
+        id: &str,
+    ) -> Result<ListedSandbox, Error> {
+        // One that still runs may have half a network, and gets new namespaces this way.
+        client.stop(id, Duration::ZERO).await?;
+        let permit = self.starts.acquire().await.expect("the semaphore is never closed");
+        self.start_again(client, pod, id).await?;
+        drop(permit);
+        let connected = self.connect_sandbox(client, pod, spec, id, true).await;
+        self.finish_sandbox(pod, connected)
+    }
+
+    /// Stops deferring the exit event of the starting sandbox, and makes it the pod's unless it has already exited.
+    fn finish_sandbox(&self, pod: &PodRef, connected: Result<ListedSandbox, Error>) -> Result<ListedSandbox, Error> {
+        self.with_pod(pod.uid, |pod_state| {
+            pod_state.starting = None;
+            if std::mem::take(&mut pod_state.died_early) {
+                return Err(Error::InvalidResponse("the sandbox died immediately after it was created".into()));
+            }
+            connected.inspect(|sandbox| pod_state.sandbox = Some(sandbox.id.clone()))
+        })
+    }
+
+    /// Returns the pod's sandbox if it is running and complete. Otherwise removes what cannot be used again, and stops
+    /// the containers that are left without a network.
     async fn find_or_clear(
         &self,
         client: &Client,
         pod: &PodRef,
         spec: &SandboxSpec,
         existing: Vec<ContainerSummary>,
-    ) -> Result<Option<ListedSandbox>, Error> {
-        if existing.is_empty() {
-            return Ok(None);
-        }
+    ) -> Result<Remains, Error> {
+        let mut remains = Remains::None;
         let (sandboxes, containers): (Vec<_>, Vec<_>) = existing.into_iter().partition(is_sandbox);
         for id in sandboxes.into_iter().filter_map(|s| s.id) {
             // Inspect instead of trusting the listing, which lags behind Docker's events.
-            match client.inspect(&id).await {
+            let is_reusable = match client.inspect(&id).await {
                 Ok(found) if self.is_complete(pod, spec, &found).await? => {
                     self.with_pod(pod.uid, |pod_state| pod_state.sandbox = Some(id.clone()));
                     let started = wall(state_of(&found).started_at.as_deref());
-                    return Ok(Some(ListedSandbox { id, address: spec.address, started }));
+                    return Ok(Remains::Complete(ListedSandbox { id, address: spec.address, started }));
                 }
                 Err(error) if !error.is_missing() => return Err(error),
-                _ => {}
-            }
+                found => found.is_ok_and(|found| reuse::suits_sandbox(&found, spec)),
+            };
             // Suppress `SandboxDied`: the kubelet already considers the sandbox dead.
             self.with_pod(pod.uid, |pod_state| pod_state.sandbox = None);
-            self.remove(client, pod, &id).await?;
+            if is_reusable {
+                remains = Remains::Reusable(id);
+            } else {
+                self.remove(client, pod, &id).await?;
+            }
         }
         let orphans = containers.iter().filter(|c| is_listed_running(c)).filter_map(|c| c.id.as_deref());
         join_all(orphans.map(|id| client.stop(id, Duration::ZERO))).await.into_iter().collect::<Result<Vec<_>, _>>()?;
-        Ok(None)
+        Ok(remains)
     }
 
     async fn is_complete(

@@ -198,12 +198,16 @@ impl Session<'_> {
 
     /// Requests a listing if no worker created the container (a timed-out call did), or if it was restarted externally.
     fn on_appeared(&mut self, pod: &PodRef, id: String, phase: Phase) {
-        let known = lock(&self.engine.pods).get_mut(&pod.uid).is_some_and(|known| {
+        let (known, is_own_restart) = lock(&self.engine.pods).get_mut(&pod.uid).map_or((false, false), |known| {
             known.ended.remove(&id);
-            known.busy || known.tracked.contains(&id)
+            (known.busy || known.tracked.contains(&id), known.restarted.remove(&id))
         });
+        if is_own_restart {
+            // The event of its last exit may have come after the worker has inspected it.
+            lock(&self.engine.inventory).mark_running(pod.uid, &id);
+        }
         let before = self.seen.insert(id, phase);
-        if !known || (before == Some(Phase::Exited) && phase == Phase::Running) {
+        if !known || (before == Some(Phase::Exited) && phase == Phase::Running && !is_own_restart) {
             self.engine.needs_relist.store(true, Ordering::Relaxed);
         }
     }
@@ -248,6 +252,11 @@ fn track_listing(engine: &Engine, pods: &[ListedPod]) {
         let sandbox = listed.sandbox.as_ref().map(|s| s.id.clone());
         let ended = listed.containers.iter().filter(|c| matches!(c.state, ContainerState::Exited(_)));
         pod.ended.extend(ended.map(|c| c.id.clone()));
+        // The event of a start may have been missed, and the next exit must be reported.
+        for running in listed.containers.iter().filter(|c| matches!(c.state, ContainerState::Running { .. })) {
+            pod.ended.remove(&running.id);
+            pod.restarted.remove(&running.id);
+        }
         pod.tracked.extend(listed.containers.iter().map(|c| c.id.clone()).chain(sandbox.clone()));
         if !pod.busy {
             pod.sandbox = sandbox;

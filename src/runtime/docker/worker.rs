@@ -29,6 +29,8 @@ pub struct PodState {
     pub tracked: BTreeSet<String>,
     /// Containers whose exit was reported.
     pub ended: BTreeSet<String>,
+    /// Containers that were [started again](super::reuse), until the daemon's event says so.
+    pub restarted: BTreeSet<String>,
     /// The running sandbox.
     pub sandbox: Option<String>,
     /// The network namespace of a [deferred](super::deferred) sandbox, which is kept open.

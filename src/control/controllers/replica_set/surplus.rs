@@ -74,12 +74,16 @@ fn duplicates(replicas: &[Replica]) -> BTreeSet<Uid> {
             slots.entry(slot).or_default().push(replica);
         }
     }
-    let keep_order = |r: &&Replica| {
-        let created = r.pod.metadata.creation_timestamp.as_ref().map_or(Wall(i64::MAX), Wall::of);
-        (pod::ready_since(&r.pod).is_none(), created, r.entry.uid)
-    };
     let extras = slots.into_values().flat_map(|mut holders| {
-        holders.order_by_key(keep_order);
+        let ready = holders.iter().filter(|r| pod::ready_since(&r.pod).is_some());
+        let ready_nodes = Vec::from_iter(ready.map(|r| &r.entry.node));
+        holders.order_by_key(|r| {
+            // A Compose service has files in its container, which a quicker replacement on the same node lacks.
+            let counts_as_ready = pod::ready_since(&r.pod).is_some()
+                || r.entry.labels.contains_key(keys::COMPOSE_SERVICE) && ready_nodes.contains(&&r.entry.node);
+            let created = r.pod.metadata.creation_timestamp.as_ref().map_or(Wall(i64::MAX), Wall::of);
+            (!counts_as_ready, created, r.entry.uid)
+        });
         holders.into_iter().skip(1)
     });
     extras.map(|r| r.entry.uid).collect()

@@ -202,6 +202,32 @@ fn ready_pod_wins_a_shared_slot() {
 }
 
 #[test]
+fn a_compose_service_keeps_its_pod_against_a_quicker_one_on_the_same_node() {
+    let mut web = deployment("web", 3, "nginx:1");
+    web["spec"]["template"]["metadata"]["labels"][keys::COMPOSE_SERVICE] = "web".into();
+    let (mut c, _, _) = running(3, web);
+    let lost = on(&c, "n2");
+    let originals = c.pod_names();
+    c.wait(5);
+    let mut partitioned = PartitionedNode::unreachable(&mut c, "n2");
+    partitioned.lost(&mut c);
+    c.wait(5);
+    for (_, status) in &mut partitioned.statuses {
+        status["conditions"][0]["status"] = "False".into();
+    }
+    c.kubelets = false;
+    partitioned.returning(&mut c);
+    let replacements = Vec::from_iter(c.pod_names().into_iter().filter(|name| !originals.contains(name)));
+    for name in &replacements {
+        c.edit(&Key::new(&kinds::POD, "shop", name), |pod| pod["spec"]["nodeName"] = "n2".into());
+    }
+    partitioned.back(&mut c);
+    c.settle();
+    assert!(!lost.iter().any(|name| is_marked(&c, name)));
+    assert!(!replacements.is_empty() && replacements.iter().all(|name| is_marked(&c, name)));
+}
+
+#[test]
 fn duplicates_in_a_slot_are_deleted_first() {
     let (mut c, _, _) = running(3, deployment("web", 3, "nginx:1"));
     let all = c.pod_names();

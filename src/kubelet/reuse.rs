@@ -1,0 +1,38 @@
+//! The pods whose containers are started again instead of replaced: those of Compose services.
+//!
+//! Docker keeps a container through a crash and a reboot, and its files may be data for which the service's author
+//! forgot a volume. The runs of such a container share its ID, and only their start times tell them apart. Its label
+//! has the attempt of the first, so the later ones are counted here and in the pod's status.
+
+use std::net::Ipv4Addr;
+
+use skein_object::keys;
+
+use super::address::Addresses;
+use super::pod::Worker;
+use super::slot::ContainerSlot;
+
+impl Worker {
+    /// Returns whether the files of the pod's containers must last as long as the pod.
+    pub fn keeps_files(&self) -> bool {
+        let labels = self.object.as_ref().and_then(|pod| pod.metadata.labels.as_ref());
+        let has = |key| labels.is_some_and(|labels| labels.contains_key(key));
+        // The copy of a drill has nothing to lose, and must give way to the live apps.
+        (has(keys::COMPOSE_SERVICE) || has(keys::COMPOSE_RUN)) && !has(keys::DRILL_WORKLOAD)
+    }
+
+    /// Returns the ID of the container that the next start of `slot` is to use again.
+    pub fn reusable(&self, slot: &ContainerSlot) -> Option<String> {
+        let run = slot.run.as_ref().filter(|run| self.keeps_files() && !run.id.is_empty())?;
+        Some(run.id.clone())
+    }
+
+    /// Takes back the address of the pod's dead sandbox. A container can only join the sandbox that it was created
+    /// for, and that can only have its first address.
+    pub fn reclaim_address(&mut self, addresses: &mut Addresses, address: Ipv4Addr) {
+        if self.address.is_none() && self.keeps_files() && !self.terminal && addresses.is_free(address) {
+            addresses.reserve(address, self.pod.uid);
+            self.address = Some(address);
+        }
+    }
+}

@@ -1,0 +1,113 @@
+"""A Compose service keeps its container, and so its files outside volumes, through crashes and reboots."""
+
+import json
+import os
+import signal
+import subprocess
+import sys
+import unittest
+from pathlib import Path
+
+sys.path.insert(0, str(Path(__file__).resolve().parents[1] / "lib"))
+import agents
+import synchronous_lab as lab
+from apps_lab import read
+from commands import eventually
+from compose_lab import Project, web_image
+from testnet import RUN, all_ready, boot, docker, get, is_ready, kubectl, pods, ready_nodes, testnet
+from traffic import lan
+
+# It counts its runs in a file of the container, and deletes one of the image's.
+SERVE = """echo x >>/runs; rm -f /bin/zcat; mkdir -p /www; wc -l </runs >/www/index.html; echo "run $$(wc -l </runs)"
+trap exit TERM; httpd -f -p 80 -h /www & wait"""
+PLAIN = {"image": "web:1", "entrypoint": ["sh", "-c", SERVE], "restart": "always"}
+
+
+def setUpModule():
+    boot("--bare")
+    web_image()
+
+
+class Restarts(unittest.TestCase):
+    def up(self, name, port, **keys):
+        """Starts a service on n2, with the other nodes cordoned."""
+        kubectl("cordon", "n1", "n3")
+        self.addCleanup(kubectl, "uncordon", "n1", "n3")
+        self.name, self.port = name, port
+        text = json.dumps({"services": {"web": PLAIN | {"ports": [f"{port}:80"]} | keys}, "volumes": {"data": {}}})
+        self.project = Project(name, text, node="n2", files={"site/page": "one", "web.conf": "two"})
+        self.addCleanup(self.project.run, "down", "-t", "1")
+        self.project("up", "--wait")
+        self.id = self.status()["containerID"].split("://")[1]
+
+    def status(self):
+        [pod] = pods("skein.dev/compose-service=web", self.name)
+        return pod["status"]["containerStatuses"][0]
+
+    def assert_run(self, number):
+        def is_up():
+            found = pods("skein.dev/compose-service=web", self.name)
+            return len(found) == 1 and is_ready(found[0]) and self.status()["restartCount"] >= number - 1
+
+        eventually(f"run {number}", is_up, 120)
+        self.assertEqual((self.status()["containerID"].split("://")[1], self.status()["restartCount"]), (self.id, number - 1))
+        eventually("its port", lambda: read(f"http://{lan(2)}:{self.port}/").strip() == str(number))
+        self.assertEqual(self.project.run("exec", "-T", "web", "test", "-e", "/bin/zcat").returncode, 1)
+
+    def crash(self):
+        docker("kill", self.id, node="n2")
+
+    def test_a_crash_keeps_files_mounts_name_and_log(self):
+        self.up("crash", 8081, container_name="shop", volumes=["data:/data", "./site:/site", "./web.conf:/web.conf:ro"], mem_limit="64m")
+        self.project("exec", "-T", "web", "sh", "-c", "echo kept >/data/row")
+        output = RUN / "followed.log"
+        with output.open("w") as file:
+            follower = subprocess.Popen(self.project.command("logs", "-f", "--no-log-prefix"), stdout=file)
+        self.addCleanup(follower.wait)
+        self.addCleanup(follower.kill)
+        eventually("the follower", lambda: output.read_text() == "run 1\n")
+        for number in (2, 3):
+            self.crash()
+            self.assert_run(number)
+        self.assertEqual(self.project("exec", "-T", "web", "cat", "/data/row", "/site/page", "/web.conf"), "kept\nonetwo")
+        self.assertEqual(docker("inspect", "-f", "{{.Id}}", "shop", node="n2"), self.id)
+        self.assertEqual(self.project("logs", "--no-log-prefix"), "run 1\nrun 2\nrun 3\n")
+        eventually("the follower", lambda: output.read_text() == "run 1\nrun 2\nrun 3\n")
+        self.assertEqual(kubectl("logs", "deploy/web", "-n", "crash", "--previous", "--tail=1"), "run 2")
+
+        testnet("kill", "n2")
+        self.crash()
+        testnet("start", "n2")
+        self.assert_run(4)
+
+    def test_a_start_that_fails_removes_nothing(self):
+        self.up("failing", 8082)
+        self.project("exec", "-T", "web", "mv", "/bin/sh", "/bin/sh.away")
+        self.crash()
+        eventually("the failure", lambda: "waiting" in self.status()["state"] and "sh" in self.status()["state"]["waiting"].get("message", ""))
+        docker("cp", "-L", RUN / "images/web-1/bin/busybox", f"{self.id}:/bin/sh", node="n2")
+        self.assert_run(2)
+
+    def test_a_container_that_was_removed_is_replaced(self):
+        self.up("removed", 8083)
+        docker("rm", "-f", self.id, node="n2")
+        eventually("a new container", lambda: self.status()["ready"] and self.id not in self.status()["containerID"], 60)
+
+    def test_a_shutdown_and_a_power_cut_keep_them_too(self):
+        self.up("reboot", 8084)
+        self.addCleanup(lab.repair)
+        for number, is_orderly in ((2, True), (3, False)):
+            if is_orderly:
+                pid = agents.pid_of("n2")
+                os.kill(pid, signal.SIGPWR)
+                agents.gone(pid, 90)
+            lab.pull_plug("n2")
+            eventually("a replacement that waits", lambda: len(get("pods", "-n", "reboot")["items"]) == 2, 60)
+            self.assertNotIn("n2", ready_nodes("n1"))
+            lab.plug_in("n2")
+            all_ready(seconds=90)
+            self.assert_run(number)
+
+
+if __name__ == "__main__":
+    unittest.main()

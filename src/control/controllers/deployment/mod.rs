@@ -74,7 +74,7 @@ fn reconcile_with(view: &Snapshot, key: &Key, now: Now, leaderless: bool) -> Pla
         return Plan { changes: claimed.changes, ..Plan::default() };
     }
     let mut nodes = Nodes::new(view, now.wall);
-    let sets = claimed.objects.iter().filter_map(|e| ReplicaSetState::of(view, &mut nodes, e)).collect();
+    let sets = claimed.objects.iter().map(|e| ReplicaSetState::of(view, &mut nodes, e)).collect();
     let mut params = DeploymentParams::of(spec);
     if hold::is_hold(deployment.metadata.annotations.as_ref()) {
         params.disable_surge();

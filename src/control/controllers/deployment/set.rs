@@ -2,12 +2,12 @@
 
 use std::sync::Arc;
 
-use k8s_openapi::api::apps::v1::{ReplicaSet, ReplicaSetCondition};
+use k8s_openapi::api::apps::v1::ReplicaSetCondition;
 use serde_json::Value;
 
 use skein_base::time::Wall;
-use skein_object::time::KubeTime;
-use skein_object::{Key, kinds};
+use skein_object::typed::Workload;
+use skein_object::{Key, json, kinds};
 use skein_state::store::{Change, Entry, Snapshot};
 
 use super::super::node::Nodes;
@@ -52,26 +52,28 @@ pub struct ReplicaSetState {
 }
 
 impl ReplicaSetState {
-    /// Reads a ReplicaSet from `entry`. Returns `None` if it does not deserialize.
-    pub fn of(view: &Snapshot, nodes: &mut Nodes<'_>, entry: &Arc<Entry>) -> Option<Self> {
-        let set: ReplicaSet = entry.typed()?;
-        let status = set.status.unwrap_or_default();
+    /// Reads a ReplicaSet from `entry`.
+    pub fn of(view: &Snapshot, nodes: &mut Nodes<'_>, entry: &Arc<Entry>) -> Self {
+        let object = entry.value();
+        let set = Workload::of(&object);
+        let status = set.status();
+        let count = |number: u64| i32::try_from(number).unwrap_or(i32::MAX);
         let active = view.controlled_by(entry.uid, &kinds::POD).filter(|e| pod::active(e));
         let live = active.filter(|e| !nodes.is_lost(e)).count();
-        Some(Self {
+        Self {
             name: entry.key.name.clone(),
-            replicas: set.spec.replicas.unwrap_or(1),
-            actual: status.replicas,
-            ready: status.ready_replicas.unwrap_or(0),
-            reported_available: status.available_replicas.unwrap_or(0),
+            replicas: set.spec().replicas().map_or(1, count),
+            actual: status.replicas().map_or(0, count),
+            ready: status.ready_replicas().map_or(0, count),
+            reported_available: status.available_replicas().map_or(0, count),
             live: i32::try_from(live).unwrap_or(i32::MAX),
-            created: set.metadata.creation_timestamp.as_ref().map(Wall::of).unwrap_or_default(),
-            observed: set.metadata.generation <= status.observed_generation,
-            failure: status.conditions.into_iter().flatten().find(|c| c.type_.as_deref() == Some("ReplicaFailure")),
-            object: entry.value(),
+            created: set.metadata().creation_timestamp().unwrap_or_default(),
+            observed: set.metadata().generation() <= status.observed_generation(),
+            failure: status.conditions().named("ReplicaFailure").and_then(|it| json::typed(it.json())),
+            object,
             entry: Some(Arc::clone(entry)),
             edited: false,
-        })
+        }
     }
 
     /// Returns the state of a set that has yet to be created.

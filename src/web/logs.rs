@@ -397,9 +397,10 @@ impl Follower {
                 self.backend.send(&self.caller, Request::get(uri), Body::empty()).await.map_err(|_| failure)?
             }
         };
-        lock(&self.seen).insert(id.to_owned());
         let (mut chunks, mut splitter) = (response.into_body().into_data_stream(), LineSplitter::default());
         while let Some(Ok(chunk)) = chunks.next().await {
+            // The log of a container that is being removed opens, and ends at once. It is then read as an earlier one.
+            lock(&self.seen).insert(id.to_owned());
             self.pass_on(splitter.feed(&chunk), resumed).await;
         }
         self.pass_on(splitter.finish().into_iter().collect(), resumed).await;

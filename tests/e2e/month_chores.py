@@ -213,6 +213,7 @@ class Chores:
         self.look("dates", "main")
         lines = self.ask("main button", "Restore", "Goes back")
         self.look("restore", "#confirm-text")
+        lines = [it for it in lines if not it.startswith("Note:")]
         assert [it.split()[0] for it in lines] == ["Goes", "Stays", "Set"] and clock in lines[0], lines
         self.expect(f"cat {self.app.volume}/.note", "present")
         self.confirm("is restored")

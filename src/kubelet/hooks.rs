@@ -121,6 +121,7 @@ impl Worker {
             self.dirty = true;
             let restart = self.slots[i].restart_mode(self.policy());
             self.slots[i].kill = Some(Kill { deadline: cx.now.mono + grace, restart });
+            self.slots[i].has_failed_probe = true;
             self.note_probe(cx, &name, kind, ProbeResult::Killed, "");
         }
     }

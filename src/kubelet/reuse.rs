@@ -21,10 +21,11 @@ impl Worker {
         (has(keys::COMPOSE_SERVICE) || has(keys::COMPOSE_RUN)) && !has(keys::DRILL_WORKLOAD)
     }
 
-    /// Returns the ID of the container that the next start of `slot` is to use again.
+    /// Returns the ID of the container that the next start of `slot` is to use again. One that was killed as unhealthy
+    /// is replaced, as its service has asked, since its files may be the cause.
     pub fn reusable(&self, slot: &ContainerSlot) -> Option<String> {
         let run = slot.run.as_ref().filter(|run| self.keeps_files() && !run.id.is_empty())?;
-        Some(run.id.clone())
+        (!slot.has_failed_probe).then(|| run.id.clone())
     }
 
     /// Takes back the address of the pod's dead sandbox. A container can only join the sandbox that it was created

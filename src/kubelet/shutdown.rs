@@ -21,6 +21,9 @@ use super::{Kubelet, RuntimeState};
 
 const TERMINATED: &str = "Pod was terminated in response to imminent node shutdown.";
 
+/// Time in which other nodes announce that they shut down too, as on a signal from a UPS.
+const ANNOUNCEMENT_DELAY: Duration = Duration::from_secs(2);
+
 /// The deadlines of a shutdown.
 #[derive(Clone, Copy, Debug)]
 pub(super) struct Shutdown {
@@ -28,6 +31,8 @@ pub(super) struct Shutdown {
     longest_stop: Duration,
     /// The time from which critical pods no longer wait for the others.
     critical_from: Mono,
+    /// The time from which a node that is Ready is expected to stay.
+    announced_by: Mono,
     end: Mono,
     has_leader: bool,
 }
@@ -36,7 +41,8 @@ impl Shutdown {
     /// Creates the deadlines, reserving the last third of `time` for critical pods and for dependencies.
     pub fn within(now: Mono, time: Duration, has_leader: bool) -> Self {
         let longest_stop = time * 2 / 3;
-        Self { longest_stop, critical_from: now + longest_stop, end: now + time, has_leader }
+        let announced_by = now + ANNOUNCEMENT_DELAY;
+        Self { longest_stop, critical_from: now + longest_stop, announced_by, end: now + time, has_leader }
     }
 
     /// Stops the pods whose turn has come.
@@ -49,7 +55,14 @@ impl Shutdown {
         for worker in workers.values_mut() {
             let is_stopping = worker.halted || worker.is_inactive() || worker.teardown.is_some();
             let is_needed = || worker.is_running() && worker.workloads(cx.view).any(|it| needed.contains(&it));
-            let waits = others_run && worker.is_critical() || self.may_wait(now, worker) && is_needed();
+            // Giving it up to a node that shuts down too would lose its files for nothing.
+            let is_undecided = || {
+                now < self.announced_by
+                    && worker.keeps_files()
+                    && self.is_replaced_elsewhere(cx.view, &cx.config.node, worker)
+            };
+            let waits =
+                others_run && worker.is_critical() || self.may_wait(now, worker) && (is_needed() || is_undecided());
             if !is_stopping && !waits {
                 self.halt(cx, worker);
             }
@@ -100,22 +113,13 @@ impl Shutdown {
         match worker.controller() {
             None | Some("DaemonSet" | "Node") => false,
             // Its replacement would only wait for this node, and start without its files.
-            _ if worker.keeps_files() && !has_other_node(view, node) => false,
+            _ if worker.keeps_files() && !worker.fits_other_node(view, node) => false,
             // Only a leader may give the pod's name to another.
             Some("StatefulSet") if !self.has_leader => false,
             Some("StatefulSet" | "ReplicaSet") => !worker.is_tied_to_node(view),
             Some(_) => true,
         }
     }
-}
-
-/// Returns whether a node other than `own` takes new pods.
-fn has_other_node(view: &Snapshot, own: &str) -> bool {
-    view.list(&kinds::NODE, None).filter(|entry| entry.key.name != own).any(|entry| {
-        let object = entry.value();
-        let node = Node::of(&object);
-        node.is_ready() && !node.spec().unschedulable()
-    })
 }
 
 impl Kubelet {
@@ -150,6 +154,14 @@ impl Worker {
         let controller_of = |uid: Uid| view.by_uid(uid)?.controller;
         let owner = controller_of(self.pod.uid);
         [owner, owner.and_then(controller_of)].into_iter().flatten()
+    }
+
+    /// Returns whether a Ready node other than `own` would take the pod if it had no others.
+    fn fits_other_node(&self, view: &Snapshot, own: &str) -> bool {
+        let Some(pod) = &self.object else { return false };
+        let others = view.list(&kinds::NODE, None).filter(|entry| entry.key.name != own);
+        let ready = others.filter(|entry| Node::of(&entry.value()).is_ready());
+        ready.filter_map(|entry| entry.typed()).any(|node| fit::misfits(pod, &node, &fit::Usage::default()).is_empty())
     }
 
     /// Returns whether the pod has a local volume, or selects this node by name.

@@ -76,6 +76,8 @@ pub(super) struct ContainerSlot {
     pub kill: Option<Kill>,
     /// The restart mode for the next start, which may override the restart policy.
     pub restart: RestartMode,
+    /// Whether a probe has had the latest run killed.
+    pub has_failed_probe: bool,
     /// The attempt for which the `BackOff` Event was emitted.
     pub backoff_reported: Option<u32>,
     /// Containers that occupy the next run's name and must be removed before it starts.
@@ -214,6 +216,7 @@ impl ContainerSlot {
             retry: Retry::kubernetes(),
             kill: None,
             restart: RestartMode::ByPolicy,
+            has_failed_probe: false,
             backoff_reported: None,
             blockers: Vec::new(),
             garbage: Vec::new(),
@@ -363,6 +366,7 @@ impl ContainerSlot {
         self.wait = None;
         self.kill = None;
         self.restart = RestartMode::ByPolicy;
+        self.has_failed_probe = false;
         self.start_error = None;
         self.retry.succeed();
         self.puller.reset();

@@ -215,8 +215,8 @@ class Stacks(Case):
         for _ in range(2):
             seen = []
             for each in (theirs, ours):
-                eventually("two new tasks", lambda each=each: len(each("[ ! -e /tmp/before ]")) == 2, WAIT)
-                seen.append(each("hostname; env | sort; touch /tmp/before; echo 0 >/tmp/exit"))
+                eventually("two new runs", lambda each=each: len(each("[ ! -e /dev/before ]")) == 2, WAIT)
+                seen.append(each("hostname; env | sort; touch /dev/before; echo 0 >/tmp/exit"))
             self.assertEqual(*seen)
 
     def test_a_stacks_volumes_are_adopted_or_named(self):

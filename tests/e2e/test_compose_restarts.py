@@ -41,12 +41,12 @@ class Restarts(unittest.TestCase):
         self.id = self.status()["containerID"].split("://")[1]
 
     def status(self):
-        [pod] = pods("skein.dev/compose-service=web", self.name)
+        [pod] = pods("skein.dev/compose-service=web", self.name).values()
         return pod["status"]["containerStatuses"][0]
 
     def assert_run(self, number):
         def is_up():
-            found = pods("skein.dev/compose-service=web", self.name)
+            found = list(pods("skein.dev/compose-service=web", self.name).values())
             return len(found) == 1 and is_ready(found[0]) and self.status()["restartCount"] >= number - 1
 
         eventually(f"run {number}", is_up, 120)
@@ -58,7 +58,8 @@ class Restarts(unittest.TestCase):
         docker("kill", self.id, node="n2")
 
     def test_a_crash_keeps_files_mounts_name_and_log(self):
-        self.up("crash", 8081, container_name="shop", volumes=["data:/data", "./site:/site", "./web.conf:/web.conf:ro"], mem_limit="64m")
+        self.up("crash", 8081, container_name="shop", volumes=["data:/data", "./site:/site", "./web.conf:/web.conf:ro"], mem_limit="64m",
+                **{"x-skein": {"container-name": True}})
         self.project("exec", "-T", "web", "sh", "-c", "echo kept >/data/row")
         output = RUN / "followed.log"
         with output.open("w") as file:
@@ -70,10 +71,10 @@ class Restarts(unittest.TestCase):
             self.crash()
             self.assert_run(number)
         self.assertEqual(self.project("exec", "-T", "web", "cat", "/data/row", "/site/page", "/web.conf"), "kept\nonetwo")
-        self.assertEqual(docker("inspect", "-f", "{{.Id}}", "shop", node="n2"), self.id)
+        self.assertEqual(docker("inspect", "-f", "{{.Id}}", "shop", node="n2").strip(), self.id)
         self.assertEqual(self.project("logs", "--no-log-prefix"), "run 1\nrun 2\nrun 3\n")
         eventually("the follower", lambda: output.read_text() == "run 1\nrun 2\nrun 3\n")
-        self.assertEqual(kubectl("logs", "deploy/web", "-n", "crash", "--previous", "--tail=1"), "run 2")
+        self.assertEqual(kubectl("logs", "deploy/web", "-n", "crash", "--previous", "--tail=1"), "run 2\n")
 
         testnet("kill", "n2")
         self.crash()
@@ -86,6 +87,17 @@ class Restarts(unittest.TestCase):
         self.crash()
         eventually("the failure", lambda: "waiting" in self.status()["state"] and "sh" in self.status()["state"]["waiting"].get("message", ""))
         docker("cp", "-L", RUN / "images/web-1/bin/busybox", f"{self.id}:/bin/sh", node="n2")
+        self.assert_run(2)
+
+    def test_a_device_that_is_unplugged_is_awaited(self):
+        stick = RUN / "stick"
+        stick.symlink_to("/dev/null")
+        self.addCleanup(stick.unlink)
+        self.up("device", 8085, devices=[f"{stick}:/dev/stick"])
+        stick.unlink()
+        self.crash()
+        eventually("the failure", lambda: "does not exist" in self.status()["state"].get("waiting", {}).get("message", ""))
+        stick.symlink_to("/dev/null")
         self.assert_run(2)
 
     def test_a_container_that_was_removed_is_replaced(self):

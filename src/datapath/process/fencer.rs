@@ -95,7 +95,7 @@ impl Fencer {
     ) {
         let (query, mut touched) = (watch::Sender::new(Query::default()), self.touched.subscribe());
         let mut links: BTreeMap<String, AbortOnDropHandle<()>> = BTreeMap::new();
-        let (mut had_agent, mut killed) = (true, BTreeSet::new());
+        let (mut had_agent, mut killed) = (true, BTreeMap::new());
         loop {
             // A link relayed through the agent would hang with it, so reconnect.
             let has_agent = session.agent_away().is_none();
@@ -135,8 +135,8 @@ impl Fencer {
     }
 
     /// Kills the superseded pods that the firewall cannot block, and records which pods are fenced by either means.
-    /// `killed` holds the containers already found to be gone.
-    fn enforce(&self, blocked: &BTreeSet<Ipv4Addr>, has_firewall: bool, killed: &mut BTreeSet<String>) {
+    /// `killed` says when containers were found to be gone. That holds only briefly, since they may be started again.
+    fn enforce(&self, blocked: &BTreeSet<Ipv4Addr>, has_firewall: bool, killed: &mut BTreeMap<String, Instant>) {
         let (mut fence, mut fenced_pods, mut containers) = (self.state(), BTreeSet::new(), Vec::new());
         for pod in fence.superseded() {
             match pod.address {
@@ -146,10 +146,10 @@ impl Fencer {
             }
             fenced_pods.insert(pod.uid);
         }
-        killed.retain(|id| containers.contains(id));
-        containers.retain(|id| !killed.contains(id));
+        killed.retain(|id, since| containers.contains(id) && since.elapsed() < RETRY_INTERVAL / 2);
+        containers.retain(|id| !killed.contains_key(id));
         if !kill_containers(&containers) {
-            killed.extend(containers);
+            killed.extend(containers.into_iter().map(|id| (id, Instant::now())));
         }
         fence.set_fenced(&fenced_pods);
     }

@@ -98,18 +98,26 @@ fn a_reboot_keeps_the_container_and_the_address() {
 
 #[test]
 fn a_shutdown_gives_a_service_up_only_to_a_node_that_can_take_it() {
-    for (ready, is_cordoned, is_given_up) in [("True", false, true), ("Unknown", false, false), ("True", true, false)] {
+    let taint = json!({"key": "guests", "effect": "NoSchedule"});
+    for (spec, is_ready_later, is_given_up) in [
+        (json!({}), "True", true),
+        (json!({}), "False", false),
+        (json!({"unschedulable": true}), "True", false),
+        (json!({"taints": [taint]}), "True", false),
+    ] {
+        let node = |ready: &str| {
+            let status = json!({"conditions": [{"type": "Ready", "status": ready}], "allocatable": {"pods": "110"}});
+            json!({"apiVersion": "v1", "kind": "Node", "metadata": {"name": "n2"}, "spec": spec, "status": status})
+        };
         let (mut harness, id) = with_service();
-        let status = json!({"conditions": [{"type": "Ready", "status": ready}]});
-        let spec = json!({"unschedulable": is_cordoned});
-        harness.apply(
-            json!({"apiVersion": "v1", "kind": "Node", "metadata": {"name": "n2"}, "spec": spec, "status": status}),
-        );
+        harness.apply(node("True"));
         harness.handle(Input::Shutdown { grace: Duration::from_secs(30), has_leader: true });
+        harness.secs(1);
+        harness.apply(node(is_ready_later));
         harness.secs(30);
         harness.reboot();
         harness.secs(30);
-        assert_eq!(harness.status("web")["phase"] != "Running", is_given_up);
+        assert_eq!(harness.status("web")["phase"] != "Running", is_given_up, "{spec} {is_ready_later}");
         if !is_given_up {
             assert_runs(&harness, &id, 1);
         }

@@ -388,11 +388,11 @@ impl Engine {
         let name = label_of(found, labels::CONTAINER_NAME).unwrap_or_default().to_owned();
         let mut message = blocking(move || Ok(dir.read_message(&name, attempt))).await.unwrap_or_default();
         let state = state_of(found);
+        let started = wall(state.started_at.as_deref());
         let from_log = label_of(found, labels::MESSAGE_FROM_LOG).filter(|when| !when.is_empty());
         if message.is_empty() && from_log.is_some_and(|when| when == "always" || state.exit_code != Some(0)) {
-            message = logs::tail(self, found.id.as_deref().unwrap_or_default()).await.unwrap_or_default();
+            message = logs::tail(self, found.id.as_deref().unwrap_or_default(), started).await.unwrap_or_default();
         }
-        let started = wall(state.started_at.as_deref());
         Exit {
             code: state.exit_code.and_then(|code| i32::try_from(code).ok()).unwrap_or(-1),
             oom: state.oom_killed.unwrap_or_default(),

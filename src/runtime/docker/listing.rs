@@ -8,6 +8,7 @@ use futures_util::{StreamExt, TryStreamExt, stream};
 
 use skein_base::ids::Uid;
 use skein_base::order::{IntoMap as _, Order as _};
+use skein_base::time::Wall;
 use skein_kubelet::action::{ContainerState, Identity, ListedContainer, ListedPod, ListedSandbox, PodRef, labels};
 
 use super::allocation::assignment_of;
@@ -120,7 +121,10 @@ impl Engine {
     ) -> Option<ListedContainer> {
         use bollard::models::ContainerStateStatusEnum as Status;
         let state = state_of(found);
-        let state = if is_at_gate || state.status == Some(Status::CREATED) {
+        // After a reboot, Podman may call a container created although it has run.
+        let is_unstarted =
+            state.status == Some(Status::CREATED) && wall(state.started_at.as_deref()) == Wall::default();
+        let state = if is_at_gate || is_unstarted {
             ContainerState::Created
         } else if is_running(found) {
             ContainerState::Running { started: wall(state.started_at.as_deref()) }

@@ -23,6 +23,8 @@ use super::{Engine, wall};
 const MAX_EXTRA_ENTRIES: u64 = 256;
 /// More lines than fit into a log of Podman, which reserves memory for as many as it is asked for.
 const MAX_PODMAN_LINES: u64 = 1 << 20;
+/// Time by which the daemon may stamp a container's start after its first lines.
+const START_MARGIN_SECS: i64 = 5;
 
 /// Opens the log of a container managed by this node.
 pub fn open(
@@ -104,9 +106,10 @@ async fn extra_entries(engine: &Engine, container: &str, lines: u64) -> Option<u
     Some(parts)
 }
 
-/// Returns the log tail for a termination message, with Kubernetes' limits: 80 lines and 2,048 bytes.
-pub async fn tail(engine: &Engine, container: &str) -> Option<String> {
-    let options = LogOptions { tail_lines: Some(80), ..LogOptions::default() };
+/// Returns the log tail of a run for its termination message, with Kubernetes' limits: 80 lines and 2,048 bytes.
+pub async fn tail(engine: &Engine, container: &str, started: Wall) -> Option<String> {
+    let since = Some(started.millis().div_euclid(1_000) - START_MARGIN_SECS);
+    let options = LogOptions { tail_lines: Some(80), since, ..LogOptions::default() };
     let chunks = engine.client().ok()?.logs(container, query(options));
     let end = chunks.try_fold(Vec::new(), |mut end, chunk| {
         end.extend_from_slice(chunk.as_ref());

@@ -35,7 +35,12 @@ impl Engine {
         // The file of its termination message is named after its first attempt.
         let first = ContainerSpec { attempt: attempt_of(&found), ..spec.clone() };
         let wanted = self.configure(client, pod, first, inherited).await?.host_config.unwrap_or_default();
-        if let Some(why) = obstacle(&found, spec, &wanted) {
+        // A new container could not start either, and the device may only be unplugged.
+        let mut devices = wanted.devices.iter().flatten().filter_map(|device| device.path_on_host.as_deref());
+        if let Some(path) = devices.find(|path| !Path::new(path).exists()) {
+            return Err(Error::Files(format!("the device {path:?} does not exist")));
+        }
+        if let Some(why) = obstacle(&found, spec, &wanted, client.is_podman) {
             let message = format!("{} gets a new container, without the files outside its volumes: {why}", spec.name);
             self.report(pod, PodEvent::Warning { reason: "ContainerReplaced", message }).await;
             return Ok(None);
@@ -77,13 +82,21 @@ impl Engine {
     }
 }
 
-/// Returns whether a pause container can serve as the sandbox of `spec` once more.
-pub fn suits_sandbox(found: &ContainerInspectResponse, spec: &SandboxSpec) -> bool {
+/// Returns whether a pause container can serve as the sandbox of `spec` once more. `systemd` is whether that is
+/// the daemon's cgroup driver.
+pub fn suits_sandbox(found: &ContainerInspectResponse, spec: &SandboxSpec, systemd: bool) -> bool {
     let address = spec.address.map(|address| address.to_string());
     let network = found.host_config.as_ref().and_then(|host| host.network_mode.as_deref());
     // That of a deferred sandbox has joined the network of a container that is gone.
     let has_own_network = network.is_none_or(|mode| !mode.starts_with("container:"));
-    spec.is_reusable && has_own_network && is_intact(found) && label_of(found, labels::ADDRESS) == address.as_deref()
+    // Only the other driver takes a path as the parent.
+    let parent = found.host_config.as_ref().and_then(|host| host.cgroup_parent.as_deref()).unwrap_or_default();
+    let suits_driver = !(systemd && parent.starts_with('/'));
+    spec.is_reusable
+        && suits_driver
+        && has_own_network
+        && is_intact(found)
+        && label_of(found, labels::ADDRESS) == address.as_deref()
 }
 
 fn is_intact(found: &ContainerInspectResponse) -> bool {
@@ -91,11 +104,18 @@ fn is_intact(found: &ContainerInspectResponse) -> bool {
 }
 
 /// Returns why a container cannot stand in for a new one with the settings `wanted`.
-fn obstacle(found: &ContainerInspectResponse, spec: &ContainerSpec, wanted: &HostConfig) -> Option<&'static str> {
+fn obstacle(
+    found: &ContainerInspectResponse,
+    spec: &ContainerSpec,
+    wanted: &HostConfig,
+    is_podman: bool,
+) -> Option<&'static str> {
     let host = found.host_config.clone().unwrap_or_default();
     // As with Docker, a name that has moved to another image changes nothing.
     let has_image =
         label_of(found, labels::HASH) == Some(&spec.hash) && (spec.image_id.is_none() || spec.image_id == found.image);
+    // Podman does not list a container's devices as they were given.
+    let has_devices = (is_podman || has_devices(&host, wanted)) && assignment_of(found) == spec.plugin_devices;
     if !is_intact(found) {
         Some("Docker has begun to remove the old one")
     } else if !has_image {
@@ -104,7 +124,7 @@ fn obstacle(found: &ContainerInspectResponse, spec: &ContainerSpec, wanted: &Hos
         Some("its pod has a new sandbox")
     } else if !has_mounts(found, wanted) {
         Some("a volume is in another place")
-    } else if !has_devices(&host, wanted) || assignment_of(found) != spec.plugin_devices {
+    } else if !has_devices {
         Some("a device has changed")
     } else {
         None
@@ -169,7 +189,7 @@ mod tests {
             let mut found = found.clone();
             *found.pointer_mut(pointer).unwrap() = Value::from(value);
             let spec = ContainerSpec { hash: "h".into(), image_id: image_id.map(Into::into), ..Default::default() };
-            obstacle(&serde_json::from_value(found).unwrap(), &spec, &wanted)
+            obstacle(&serde_json::from_value(found).unwrap(), &spec, &wanted, false)
         };
         assert_eq!(judge("/Image", "sha256:b", None), None);
         assert_eq!(judge("/Image", "sha256:a", Some("sha256:a")), None);

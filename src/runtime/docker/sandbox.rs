@@ -1,5 +1,6 @@
 //! Creates, adopts and removes pod sandboxes.
 
+use std::sync::atomic::Ordering;
 use std::time::Duration;
 
 use bollard::models::{ContainerInspectResponse, ContainerSummary, ContainerSummaryStateEnum};
@@ -140,7 +141,9 @@ impl Engine {
                     return Ok(Remains::Complete(ListedSandbox { id, address: spec.address, started }));
                 }
                 Err(error) if !error.is_missing() => return Err(error),
-                found => found.is_ok_and(|found| reuse::suits_sandbox(&found, spec)),
+                found => {
+                    found.is_ok_and(|found| reuse::suits_sandbox(&found, spec, self.systemd.load(Ordering::Relaxed)))
+                }
             };
             // Suppress `SandboxDied`: the kubelet already considers the sandbox dead.
             self.with_pod(pod.uid, |pod_state| pod_state.sandbox = None);

@@ -1,15 +1,13 @@
 //! The objects of a backup as a [`Scope`], so that an app is the same there as in the cluster.
 
-use std::borrow::Cow;
 use std::sync::Arc;
 
 use serde_json::Value;
 
 use skein_auth::trust::TrustState;
-use skein_base::ids::{Revision, Uid};
+use skein_base::ids::Revision;
 use skein_base::time::Wall;
 use skein_object::Key;
-use skein_object::typed::Metadata;
 use skein_state::store::{Entry, Snapshot};
 
 use crate::Scope;
@@ -26,15 +24,11 @@ impl Saved {
         Self { snapshot, trust: TrustState::default() }
     }
 
-    /// Indexes objects. One that a restore has added, such as the claim for a copied folder, has no uid yet.
+    /// Indexes objects that were read from a store, and so have uids.
     pub fn of<'a>(objects: impl IntoIterator<Item = (&'a Key, &'a Value)>) -> Self {
         let mut snapshot = Snapshot::default();
         for ((key, object), revision) in objects.into_iter().zip((1..).map(Revision)) {
-            let mut object = Cow::Borrowed(object);
-            if Metadata::of_object(&object).uid().is_empty() {
-                object.to_mut()["metadata"]["uid"] = Uid::derived(&[key.to_string().as_bytes()]).to_string().into();
-            }
-            snapshot.publish(key, Some(Arc::new(Entry::of(key.clone(), revision, &object))), revision);
+            snapshot.publish(key, Some(Arc::new(Entry::of(key.clone(), revision, object))), revision);
         }
         Self::new(snapshot)
     }

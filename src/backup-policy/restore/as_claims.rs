@@ -43,8 +43,9 @@ pub(super) fn add_claim(backup: &mut Objects, directory: &Directory) {
     let is_composed = backup.contains_key(&Key::new(&kinds::CONFIG_MAP, &directory.namespace, RECORD));
     let claim = backup.entry(key).or_insert_with(|| {
         let annotations = json!({keys::COMPOSE_PATH: written});
+        let uid = Uid::derived(&[directory.namespace.as_bytes(), name.as_bytes()]).to_string();
         let mut metadata =
-            json!({"name": name, "namespace": directory.namespace, "uid": name, "annotations": annotations});
+            json!({"name": name, "namespace": directory.namespace, "uid": uid, "annotations": annotations});
         if is_composed {
             // `down` sees only the project's own claims.
             metadata["labels"] = json!({"app.kubernetes.io/managed-by": "skein-compose"});

@@ -151,14 +151,6 @@ fn a_name_that_was_alone_does_not_restore_the_neighbours_of_an_older_generation(
 }
 
 #[test]
-fn the_check_of_a_name_takes_objects_that_the_restore_has_added() {
-    let claim =
-        json!({"apiVersion": "v1", "kind": "PersistentVolumeClaim", "metadata": {"namespace": "shop", "name": "data"}});
-    let objects = Objects::from([(Key::of(&claim).unwrap(), claim)]);
-    assert!(name("shop", None).check_alone(None, &objects).is_ok());
-}
-
-#[test]
 fn a_release_comes_back_with_what_it_needs_and_nothing_of_its_neighbour() {
     let expected =
         "Create shop, Create data-wiki-0, Create wiki-conf, Create password, Create wiki.v1, Create wiki, Create quota";

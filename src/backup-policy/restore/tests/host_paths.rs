@@ -185,6 +185,15 @@ fn a_copy_mounts_claims_instead_of_the_saved_paths() {
 }
 
 #[test]
+fn the_claims_of_saved_paths_can_be_indexed_like_stored_ones() {
+    let mut objects = project();
+    crate::restore::as_claims::add_claims(&mut objects, &backed_up(&project(), false), "shop");
+    let claims = objects.iter().filter(|(key, _)| *key.kind == kinds::PERSISTENT_VOLUME_CLAIM);
+    let saved = skein_app::Saved::of(claims);
+    assert_eq!(saved.scope().list(&kinds::PERSISTENT_VOLUME_CLAIM, None).len(), 1);
+}
+
+#[test]
 fn a_new_cluster_moves_the_app_to_its_data_and_guards_all_paths() {
     let (objects, mut directories) = (project(), backed_up(&project(), false));
     let saved = directories.iter().find(|it| it.state == State::Saved).unwrap().clone();

@@ -141,7 +141,10 @@ impl LogView {
                 if let Some(earlier) = earlier {
                     earlier.send(is_first).await;
                 }
-                is_first = false;
+                // A pod without a grace period is gone, and may have its successor, before its containers have ended.
+                if std::mem::take(&mut is_first) {
+                    latest.mark_changed();
+                }
             }
         };
         tokio::select! {

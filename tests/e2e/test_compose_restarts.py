@@ -90,7 +90,7 @@ class Restarts(unittest.TestCase):
         self.assert_run(2)
 
     def test_a_device_that_is_unplugged_is_awaited(self):
-        stick = RUN / "stick"
+        stick = Path(f"/dev/shm/skein-stick-{os.getpid()}")
         stick.symlink_to("/dev/null")
         self.addCleanup(stick.unlink)
         self.up("device", 8085, devices=[f"{stick}:/dev/stick"])

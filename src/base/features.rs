@@ -17,7 +17,7 @@
 //! | 8 | [`Feature::RemovalDigests`] to [`Feature::JoinProofs`] |
 //! | 9 | [`Feature::Kubernetes137`], [`Feature::Updates`], [`Feature::DeferredSandboxes`] |
 //! | 10 | [`Feature::Grants`], [`Feature::ConditionalWrites`], [`Feature::Relocation`] |
-//! | 11 | [`Feature::ReplicaImages`], [`Feature::SigningTokens`], [`Feature::SavedBlocks`], [`Feature::EndedLogs`], [`Feature::OtherWriters`], [`Feature::ImageSurveys`], [`Feature::Browsing`], [`Feature::SourceVariables`], [`Feature::TieBreaker`], [`Feature::Rehearsals`], [`Feature::BlockCopies`]; records of deleted projects and of kept data, which older builds ignore |
+//! | 11 | [`Feature::ReplicaImages`], [`Feature::SigningTokens`], [`Feature::SavedBlocks`], [`Feature::EndedLogs`], [`Feature::OtherWriters`], [`Feature::ImageSurveys`], [`Feature::Browsing`], [`Feature::SourceVariables`], [`Feature::TieBreaker`], [`Feature::Rehearsals`], [`Feature::BlockCopies`], [`Feature::StartRequests`]; records of deleted projects and of kept data, which older builds ignore |
 //!
 //! Level 10 is released (0.3.0, commit 8bae825e), so nothing may be added to it: a new format takes level 11.
 
@@ -96,6 +96,8 @@ pub enum Feature {
     Rehearsals,
     /// Checkpoints that are volume files, and seeds of synchronous replicas. An older node closes the call.
     BlockCopies,
+    /// Requests to start a pod's exited containers again, which an older node ignores.
+    StartRequests,
 }
 
 impl Feature {
@@ -124,6 +126,7 @@ impl Feature {
             | Self::TieBreaker
             | Self::Rehearsals
             | Self::BlockCopies
+            | Self::StartRequests
             | Self::ImageSurveys => 11,
         }
     }

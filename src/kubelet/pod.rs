@@ -272,6 +272,9 @@ impl Worker {
             self.dirty = true;
             self.volumes.stale = true;
             self.sync_slots(&pod);
+            if let Some(before) = &before {
+                self.follow_start_request(before, &pod);
+            }
             self.references =
                 references(&pod).into_iter().map(|k| (k.clone(), view.get(&k).map(|e| e.revision))).into_map();
         }

@@ -6,11 +6,14 @@
 
 use std::net::Ipv4Addr;
 
+use k8s_openapi::api::core::v1::Pod;
+
 use skein_object::keys;
 
 use super::address::Addresses;
 use super::pod::Worker;
-use super::slot::ContainerSlot;
+use super::restart::{CrashLoop, Policy};
+use super::slot::{ContainerSlot, RestartMode};
 
 impl Worker {
     /// Returns whether the files of the pod's containers must last as long as the pod.
@@ -26,6 +29,22 @@ impl Worker {
     pub fn reusable(&self, slot: &ContainerSlot) -> Option<String> {
         let run = slot.run.as_ref().filter(|run| self.keeps_files() && !run.id.is_empty())?;
         (!slot.has_failed_probe).then(|| run.id.clone())
+    }
+
+    /// Has the exited containers started at once if the pod has a new request for that, whatever their backoff and their
+    /// option `restart` say.
+    pub fn follow_start_request(&mut self, before: &Pod, pod: &Pod) {
+        let request = |pod: &Pod| pod.metadata.annotations.as_ref()?.get(keys::START_REQUESTED).cloned();
+        if request(pod).is_none() || request(pod) == request(before) {
+            return;
+        }
+        let policy = Policy::of(pod.spec.as_ref().and_then(|spec| spec.restart_policy.as_deref()));
+        for slot in self.slots.iter_mut().filter(|slot| slot.ended().is_some() && slot.policy(policy) == Policy::Always)
+        {
+            slot.restart = RestartMode::Immediate;
+            slot.crash = CrashLoop::default();
+            slot.retry.retry_now();
+        }
     }
 
     /// Takes back the address of the pod's dead sandbox. A container can only join the sandbox that it was created

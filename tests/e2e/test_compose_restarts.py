@@ -81,6 +81,22 @@ class Restarts(unittest.TestCase):
         testnet("start", "n2")
         self.assert_run(4)
 
+    def test_up_and_start_keep_a_container_that_has_exited(self):
+        self.up("exited", 8087, restart="on-failure:1")
+        self.crash()
+        self.assert_run(2)
+        for number, command in ((3, ("up", "--wait")), (4, ("start",))):
+            self.crash()
+            eventually("the exit", lambda: "terminated" in self.status()["state"])
+            self.assertNotIn("restarted", self.project(*command))
+            self.assertIn("running", self.status()["state"])
+            self.assert_run(number)
+
+    def test_a_dead_sandbox_is_started_again(self):
+        self.up("sandbox", 8086, devices=["/dev/null:/dev/stick"])
+        docker("kill", *docker("ps", "-q", "-f", "label=io.kubernetes.pod.namespace=sandbox", "-f", "label=skein.dev/type=sandbox", node="n2").split(), node="n2")
+        self.assert_run(2)
+
     def test_a_start_that_fails_removes_nothing(self):
         self.up("failing", 8082)
         self.project("exec", "-T", "web", "mv", "/bin/sh", "/bin/sh.away")
@@ -105,6 +121,7 @@ class Restarts(unittest.TestCase):
         docker("rm", "-f", self.id, node="n2")
         eventually("a new container", lambda: self.status()["ready"] and self.id not in self.status()["containerID"], 60)
 
+    @unittest.skipIf(os.environ.get("SKEIN_ENGINE") == "podman", "the plug finds a host's processes in Docker's directory")
     def test_a_shutdown_and_a_power_cut_keep_them_too(self):
         self.up("reboot", 8084)
         self.addCleanup(lab.repair)

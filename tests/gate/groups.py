@@ -295,7 +295,7 @@ def long_parts(seed: int) -> dict[str, list[Job]]:
             *(replace(python("image_identity", "Identity", lane=Lane.ALONE, SKEIN_ENGINE="sid", SKEIN_ENGINE_HOSTS=hosts), name=name)
               for name, hosts in (("to_classic", "n2"), ("from_classic", "n1,n3"))),
         ],
-        "podman": engine("podman", "podman"),
+        "podman": engine("podman", "podman compose_restarts"),
         "machines": [python("machine"), python("reboots", lane=Lane.ALONE), python("installation"), python("tutorial", lane=Lane.ALONE),
                      Job("kernel", ("tests/kernel/run",), lane=Lane.ALONE, env=PACKAGED_AGENT, builds=(PACKAGES["x86_64"],), reads=EVERYTHING)],
         "cgroup2": [python("machines/cgroup2", lane=Lane.ALONE, builds=(PACKAGES["x86_64"],), **PACKAGED_AGENT)],

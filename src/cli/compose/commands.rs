@@ -15,7 +15,9 @@ use skein_deploy::compose::selection::Selection;
 use skein_deploy::compose::snapshot::Snapshot;
 use skein_deploy::compose::target::Survey;
 use skein_deploy::compose::wait::{self, Goal};
-use skein_deploy::compose::{edits, objects, preflight, remember, replica_volumes, report, sidecars, source, updates};
+use skein_deploy::compose::{
+    edits, objects, preflight, remember, replica_volumes, report, rerun, sidecars, source, updates,
+};
 use skein_object::typed::Workload;
 
 use super::adopt::{guard, pins};
@@ -89,20 +91,32 @@ pub async fn run_start(
 ) -> anyhow::Result<()> {
     let snapshot = Snapshot::read(namespace).await?;
     let services = snapshot.select(&args.services, project)?;
+    let keeps_pods = rerun::is_supported(namespace).await?;
     let mut workloads = Vec::new();
+    let mut staying = Vec::new();
     for workload in start_order(namespace, &snapshot, &services)? {
         let has_exited = snapshot.containers(workload).iter().any(|container| container.has_exited());
-        if objects::is_stopped(workload) || has_exited && !updates::is_unsettled(namespace, workload).await {
+        let is_settled = async || !updates::is_unsettled(namespace, workload).await;
+        if objects::is_stopped(workload) {
+            workloads.push(workload);
+        } else if keeps_pods && !rerun::existing(&snapshot, workload).is_empty() {
+            if !rerun::exited(&snapshot, workload).is_empty() && is_settled().await {
+                staying.push(workload);
+            }
+        } else if has_exited && is_settled().await {
             workloads.push(workload);
         }
     }
     // One replica that has exited has the running ones replaced too.
     let losses = replica_volumes::losses(&workloads, &snapshot.pods, Fate::Replaced);
     crate::prompt::consent(Operation::ReplaceReplicas, &losses, args.yes)?;
-    edits::restart::send(namespace, &session.options, project, &workloads).await?;
+    mention_new_containers(&snapshot, &workloads);
+    edits::restart::send(namespace, &session.options, project, &[&workloads[..], &staying[..]].concat()).await?;
     for workload in workloads {
         restart(namespace, workload).await?;
     }
+    let exited = Vec::from_iter(staying.into_iter().flat_map(|workload| rerun::exited(&snapshot, workload)));
+    rerun::start(namespace, &exited).await?;
     let goals = wait::goals(project, &services, if args.wait.wait { Goal::Healthy } else { Goal::Started });
     wait::until(namespace, &goals, seconds(args.wait.wait_timeout)).await
 }

@@ -7,6 +7,7 @@ use futures_util::future::try_join_all;
 use serde_json::Value;
 
 use skein_app::loss::Consent;
+use skein_base::features::Feature;
 use skein_compose::convert::Conversion;
 use skein_object::keys;
 use skein_object::typed::Metadata;
@@ -23,8 +24,8 @@ use super::up::Run;
 use super::updates::{self, Update};
 use super::wait::{self, Awaited, Goal, Verdict};
 use super::{
-    databases, differences, downtime, floating, held, objects, record, replicas, report, scaling, sidecars, source,
-    values,
+    databases, differences, downtime, floating, held, objects, record, replicas, report, rerun, scaling, sidecars,
+    source, values,
 };
 
 /// The state that a run leads to.
@@ -136,7 +137,24 @@ impl Run<'_> {
         if *self.selection.project.view().settings().address() == false {
             floating::forget(&self.namespace, contents).await?;
         }
-        plan.apply(&self.namespace, self.flags.timeout).await
+        plan.apply(&self.namespace, self.flags.timeout).await?;
+        self.start_exited(plan).await
+    }
+
+    /// Starts the exited containers of the workloads whose pods stay.
+    async fn start_exited(&self, plan: &Plan<'_>) -> anyhow::Result<()> {
+        if !Feature::StartRequests.is_enabled(self.level) {
+            return Ok(());
+        }
+        let staying = plan.steps.iter().filter(|step| matches!(step.action, Action::Keep | Action::Update));
+        let mut containers = Vec::new();
+        for workload in staying.filter_map(|step| step.existing).filter(|it| objects::is_workload(it)) {
+            let exited = rerun::exited(&self.survey.snapshot, workload);
+            if !exited.is_empty() && !updates::is_unsettled(&self.namespace, workload).await {
+                containers.extend(exited);
+            }
+        }
+        rerun::start(&self.namespace, &containers).await
     }
 
     /// Records the edits as sent.
@@ -206,10 +224,20 @@ impl Run<'_> {
             if flags.no_recreate && matches!(step.action, Action::Recreate | Action::Replace) {
                 step.action = Action::Keep;
             }
-            if self.is_forced(existing)
-                || objects::runs_any(existing, &restarted)
-                || needs_rerun(&self.survey.snapshot, step) && !updates::is_unsettled(&self.namespace, existing).await
+            let has_containers = !rerun::existing(&self.survey.snapshot, existing).is_empty();
+            if self.is_forced(existing) || objects::runs_any(existing, &restarted) {
+                step.restart();
+            } else if has_containers && Feature::StartRequests.is_enabled(self.level) {
+                // Those that have exited are started again in their pods.
+            } else if needs_rerun(&self.survey.snapshot, step)
+                && !updates::is_unsettled(&self.namespace, existing).await
             {
+                if has_containers && matches!(step.action, Action::Keep | Action::Update) {
+                    let title = objects::title(existing);
+                    report::note(&format!(
+                        "{title} gets new containers, without their files outside volumes, since a node is not upgraded"
+                    ));
+                }
                 step.restart();
             }
             if !matches!(step.action, Action::Keep | Action::Update) {
@@ -237,7 +265,7 @@ fn report_foreign(claim: &Value, wanted: &Value) {
     }
 }
 
-/// Whether a workload has failed or exited, so that `up` starts it again. A Job that has completed stays.
+/// Whether a workload has failed or exited, so that it needs new pods. A Job that has completed stays.
 fn needs_rerun(snapshot: &Snapshot, step: &Step<'_>) -> bool {
     let Some(workload) = step.existing else { return false };
     let is_job = objects::kind(workload) == "Job";

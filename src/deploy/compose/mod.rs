@@ -37,6 +37,7 @@ pub mod remember;
 pub mod replica_volumes;
 pub mod replicas;
 pub mod report;
+pub mod rerun;
 pub mod scaling;
 pub mod selection;
 pub mod sequence;

@@ -63,7 +63,7 @@ pub struct Run<'a> {
     /// The project's model as the files gave it.
     pub(super) loaded: Value,
     /// The cluster's feature level.
-    level: u32,
+    pub(super) level: u32,
     /// The project's namespace.
     pub namespace: Namespace<'a>,
     /// The project and the services to start.

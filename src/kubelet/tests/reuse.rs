@@ -125,6 +125,20 @@ fn a_shutdown_gives_a_service_up_only_to_a_node_that_can_take_it() {
 }
 
 #[test]
+fn a_request_starts_a_container_that_stays_exited() {
+    let (mut harness, id) = with_service();
+    let options = json!({"web": {"restart": "no"}}).to_string();
+    harness.edit("web", |pod| pod["metadata"]["annotations"][keys::CONTAINERS] = options.into());
+    for restarts in 1..=2 {
+        crash(&mut harness, "web");
+        assert_eq!(harness.container("web")["state"]["terminated"]["exitCode"], 137);
+        harness.edit("web", |pod| pod["metadata"]["annotations"][keys::START_REQUESTED] = restarts.to_string().into());
+        harness.secs(3);
+        assert_runs(&harness, &id, restarts);
+    }
+}
+
+#[test]
 fn a_late_exit_does_not_end_the_next_run() {
     let (mut harness, id) = with_service();
     let listed = harness.fake.listed().remove(0);

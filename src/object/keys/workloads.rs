@@ -35,6 +35,8 @@ declare! {
     /// Immutable annotation that holds the uid of the workload to which a replica's index belongs: its Deployment, or
     /// its ReplicaSet if that has no Deployment.
     SLOT_OF = "skein.dev/slot-of": OUT_OF_REACH,
+    /// Annotation of a Compose service's pod. Each new value has its node start the exited containers at once.
+    START_REQUESTED = "skein.dev/start-requested": OUT_OF_REACH,
     /// Annotation on pods created by a caretaker.
     MADE_BY_CARETAKER = "skein.dev/made-by-caretaker": OUT_OF_REACH,
     /// The annotation of a DaemonSet's pod with the number of consecutive pods that terminated on the node before it.

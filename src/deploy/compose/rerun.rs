@@ -15,6 +15,8 @@ use super::{objects, values};
 
 /// Time for a node to start a container that it has.
 const START_TIMEOUT: Duration = Duration::from_secs(60);
+/// The reasons of a wait that the request ends.
+const DUE_REASONS: [&str; 2] = ["CrashLoopBackOff", "ContainerCreating"];
 
 /// Returns whether all nodes of the cluster start a container again on request.
 ///
@@ -66,11 +68,11 @@ pub async fn start(namespace: &Namespace<'_>, containers: &[Container<'_>]) -> a
     Ok(())
 }
 
-/// Returns whether `pod` still shows the exit that `before` has. A wait for anything else is the caller's to judge.
+/// Returns whether the container has yet to start. A wait for anything but its node is the caller's to judge.
 fn is_unanswered(before: &Container<'_>, pod: &Value) -> bool {
     let mut statuses = Pod::of(pod).status().container_statuses();
     statuses.find(|it| it.name() == before.spec.name()).is_some_and(|now| {
-        let has_exited = now.state().terminated().is_some() || now.waiting_reason() == "CrashLoopBackOff";
-        has_exited && now.restart_count() == before.status.restart_count()
+        let is_due = now.state().terminated().is_some() || DUE_REASONS.contains(&now.waiting_reason());
+        is_due && now.restart_count() == before.status.restart_count()
     })
 }

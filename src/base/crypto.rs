@@ -11,6 +11,16 @@ use serde::{Deserialize, Serialize};
 
 use crate::ids::NodeId;
 
+/// Returns whether this CPU has AES instructions. Without them ChaCha20 is the faster cipher.
+pub fn has_aes() -> bool {
+    #[cfg(target_arch = "x86_64")]
+    return std::arch::is_x86_feature_detected!("aes");
+    #[cfg(target_arch = "aarch64")]
+    return std::arch::is_aarch64_feature_detected!("aes");
+    #[cfg(not(any(target_arch = "x86_64", target_arch = "aarch64")))]
+    return false;
+}
+
 /// A 256-bit symmetric key.
 #[derive(Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 pub struct EncryptionKey(pub [u8; 32]);

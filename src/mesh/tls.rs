@@ -25,6 +25,7 @@ use rustls::{
 };
 use rustls_pki_types::{CertificateDer, PrivateKeyDer, ServerName, UnixTime};
 
+use skein_base::crypto::has_aes;
 use skein_base::ids::NodeId;
 
 use super::{certificate, identity};
@@ -118,21 +119,6 @@ fn ciphers() -> Vec<SupportedCipherSuite> {
         ciphers.reverse();
     }
     ciphers
-}
-
-#[cfg(target_arch = "x86_64")]
-fn has_aes() -> bool {
-    std::arch::is_x86_feature_detected!("aes")
-}
-
-#[cfg(target_arch = "aarch64")]
-fn has_aes() -> bool {
-    std::arch::is_aarch64_feature_detected!("aes")
-}
-
-#[cfg(not(any(target_arch = "x86_64", target_arch = "aarch64")))]
-fn has_aes() -> bool {
-    false
 }
 
 /// Accepts any certificate signed by the node key that it contains. The gate decides which nodes may stay.

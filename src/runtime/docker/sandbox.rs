@@ -14,7 +14,7 @@ use super::container::{NAME_CONFLICT_DELAY, NAME_CONFLICT_RETRIES, is_running, p
 use super::error::Error;
 use super::{Engine, blocking, body, deferred, equip, images, parent_cgroup, reuse, wall, worker};
 
-/// What is left of a pod's sandbox.
+/// The state of a pod's existing sandbox, if it has one.
 enum Remains {
     Complete(ListedSandbox),
     /// The ID of a pause container that can be started again.

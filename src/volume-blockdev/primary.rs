@@ -10,12 +10,13 @@ use nix::libc;
 use rustix::io::Errno;
 use rustix::net::SocketFlags;
 
+use skein_base::crypto::has_aes;
 use skein_volume_mirror::{Error, Header, Phase, Primary, Regions, Request};
 
 use crate::VolumeFile;
 use crate::control::{self, Command, Report};
 use crate::fuse::{Fuse, MAX_IO_BYTES, Operation};
-use crate::link::{Cipher, Decoder, Key, Sender, invalid};
+use crate::link::{self, Decoder, Encoder, Key, invalid};
 use crate::reserve::Reserve;
 use crate::stuck_agent::AgentWatch;
 
@@ -38,7 +39,7 @@ const BUSY_TIME: Duration = Duration::from_millis(100);
 
 struct Link {
     socket: File,
-    cipher: Cipher,
+    encoder: Encoder,
     decoder: Decoder,
     queued: Vec<u8>,
     failure: Option<io::Error>,
@@ -50,13 +51,16 @@ struct Link {
 impl Link {
     fn new(socket: OwnedFd, key: &Key) -> io::Result<Self> {
         rustix::io::ioctl_fionbio(&socket, true)?;
-        let (cipher, decoder) = (Cipher::new(key, Sender::Primary)?, Decoder::new(Cipher::new(key, Sender::Replica)?));
+        let (encoder, decoder) = link::for_primary(key)?;
         let (socket, now) = (socket.into(), Instant::now());
-        Ok(Self { socket, cipher, decoder, queued: Vec::new(), failure: None, heard: now, advanced: now })
+        Ok(Self { socket, encoder, decoder, queued: Vec::new(), failure: None, heard: now, advanced: now })
     }
 
     fn send(&mut self, request: &Request<'_>) {
-        match self.cipher.encode(request, &mut self.queued) {
+        if has_aes() {
+            self.encoder.accept_aes(&self.decoder);
+        }
+        match self.encoder.encode(request, &mut self.queued) {
             Err(error) => self.failure = Some(error),
             // A write goes out with the flush after it, or when the device pauses.
             Ok(()) if matches!(request, Request::Write(..)) && self.queued.len() < MAX_IO_BYTES / 4 => {}

@@ -8,10 +8,11 @@ use std::sync::atomic::{AtomicBool, Ordering::Relaxed};
 use std::sync::{Arc, Mutex, PoisonError};
 use std::time::Duration;
 
+use skein_base::crypto::has_aes;
 use skein_volume_mirror::{Disk as _, Error, Replica, Reply, Request};
 
 use crate::VolumeFile;
-use crate::link::{Cipher, Decoder, Key, Sender, invalid};
+use crate::link::{self, Key, invalid};
 
 /// Interval of the signs of life during work. They tell a slow disk from a dead machine.
 const BUSY_INTERVAL: Duration = Duration::from_millis(250);
@@ -23,10 +24,12 @@ pub fn run(path: &Path, volume_dir: &Path, socket: OwnedFd, key: &Key) -> io::Re
     crate::protect_from_memory_pressure();
     rustix::io::ioctl_fionbio(&socket, false)?;
     let socket = File::from(socket);
-    let sender = Arc::new(Mutex::new((socket.try_clone()?, Cipher::new(key, Sender::Replica)?)));
+    let (encoder, mut decoder) = link::for_replica(key, has_aes())?;
+    let sender = Arc::new(Mutex::new((socket.try_clone()?, encoder)));
     let send = move |reply: &Reply| {
-        let ((socket, cipher), mut frame) = (&mut *sender.lock().unwrap_or_else(PoisonError::into_inner), Vec::new());
-        cipher.encode(reply, &mut frame).and_then(|()| socket.write_all(&frame))
+        let (socket, encoder) = &mut *sender.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut frame = Vec::new();
+        encoder.encode(reply, &mut frame).and_then(|()| socket.write_all(&frame))
     };
     let is_busy = Arc::new(AtomicBool::new(true));
     let (signal, flag) = (send.clone(), Arc::clone(&is_busy));
@@ -43,7 +46,7 @@ pub fn run(path: &Path, volume_dir: &Path, socket: OwnedFd, key: &Key) -> io::Re
 
     let (mut file, header) = VolumeFile::open_mirrored(path, volume_dir)?;
     let is_whole = !header.is_torn;
-    let ((mut replica, hello), mut decoder) = (Replica::new(header), Decoder::new(Cipher::new(key, Sender::Primary)?));
+    let (mut replica, hello) = Replica::new(header);
     send(&hello)?;
     let mut unchecked_bytes = SPACE_CHECK_BYTES;
     let mut next_region = 0;

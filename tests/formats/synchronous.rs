@@ -10,9 +10,11 @@ use std::os::unix::fs::FileExt as _;
 use std::os::unix::net::UnixStream;
 use std::path::Path;
 
-use ring::aead::{Aad, CHACHA20_POLY1305, LessSafeKey, Nonce, UnboundKey};
+use ring::aead::{AES_256_GCM, Aad, CHACHA20_POLY1305, LessSafeKey, Nonce, UnboundKey};
+use ring::hkdf::{HKDF_SHA256, Salt};
 use tempfile::NamedTempFile;
 
+use skein_base::crypto::has_aes;
 use skein_base::features::LEVEL;
 use skein_volume_blockdev::link::Key;
 use skein_volume_blockdev::{VolumeFile, replica};
@@ -159,5 +161,25 @@ fn a_replica_applies_the_requests_and_replies_as_it_did() {
         File::open(volume.path()).unwrap().read_exact_at(&mut blocks, HEADER_BYTES).unwrap();
         assert_eq!(&blocks[..3], b"tea");
         assert!(blocks[3..].iter().all(|byte| *byte == 0));
+    }
+}
+
+#[test]
+fn a_replica_offers_aes_after_each_reply_and_reads_its_frames() {
+    let secret = Salt::new(HKDF_SHA256, b"skein link aes 1").extract(&KEY);
+    let aes = LessSafeKey::new(secret.expand(&[&[0; 8]], &AES_256_GCM).unwrap().into());
+    let mut stream = Vec::new();
+    for (number, request) in requests().iter().enumerate() {
+        let mut frame = minicbor::to_vec(request).unwrap();
+        aes.seal_in_place_append_tag(nonce(FROM_PRIMARY, number), Aad::empty(), &mut frame).unwrap();
+        stream.extend((1 << 31 | u32::try_from(frame.len()).unwrap()).to_be_bytes());
+        stream.extend(frame);
+    }
+    let sent = replicate(volume(10).path(), &stream);
+    assert_eq!(replies(&sent), replies(&fs::read(corpus(10).join("synchronous/replies")).unwrap()));
+    for frame in frames(&sent, FROM_REPLICA) {
+        let mut items = minicbor::Decoder::new(&frame);
+        items.skip().unwrap();
+        assert_eq!(items.bool().ok(), has_aes().then_some(true));
     }
 }

@@ -11,10 +11,11 @@ use serde::{Deserialize, Serialize};
 
 use crate::ids::NodeId;
 
-/// Returns whether this CPU has AES instructions. Without them ChaCha20 is the faster cipher.
+/// Returns whether this CPU has the instructions for AES-GCM. Without them ChaCha20 is the faster cipher.
 pub fn has_aes() -> bool {
+    // Some virtual CPUs have only the first, and `ring` then uses neither.
     #[cfg(target_arch = "x86_64")]
-    return std::arch::is_x86_feature_detected!("aes");
+    return std::arch::is_x86_feature_detected!("aes") && std::arch::is_x86_feature_detected!("pclmulqdq");
     #[cfg(target_arch = "aarch64")]
     return std::arch::is_aarch64_feature_detected!("aes");
     #[cfg(not(any(target_arch = "x86_64", target_arch = "aarch64")))]

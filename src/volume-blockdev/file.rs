@@ -104,8 +104,8 @@ impl VolumeFile {
         let open = |flags| File::options().read(true).write(true).custom_flags(O_NOFOLLOW | flags).open(path);
         let (file, durable) = (open(0)?, open(O_DSYNC)?);
         rustix::fs::fcntl_lock(&file, FlockOperation::NonBlockingLockExclusive)?;
-        // Requests arrive cut to `MAX_IO_BYTES`, which hides the size of an app's reads. This doubles the read-ahead, but
-        // only where reads are sequential.
+        // Requests arrive cut to `MAX_IO_BYTES`, which hides the size of an app's reads. This doubles the disk's own
+        // limit for reading ahead, which applies only where reads are sequential.
         rustix::fs::fadvise(&file, 0, None, Advice::Sequential).ok();
         let mut header = read_state(&file)?;
         let mut bitmap = vec![0; header.length.div_ceil(Self::REGION_BYTES).div_ceil(8) as usize];

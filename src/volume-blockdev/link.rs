@@ -222,19 +222,22 @@ mod tests {
         }
     }
 
+    /// The numbers are spelt out, since another build must change the key at the same frame.
     #[test]
-    fn both_ends_change_the_aes_key_at_the_same_frame() {
+    fn both_ends_change_the_aes_key_after_2_to_the_18_frames() {
         let mut encoder = primary_after(&Reply::Busy, true);
         let mut decoder = at_replica();
-        encoder.cipher.frames = FRAMES_PER_AES_KEY - 1;
-        decoder.cipher.frames = FRAMES_PER_AES_KEY - 1;
+        encoder.cipher.frames = 0x3_ffff;
+        decoder.cipher.frames = 0x3_ffff;
         let last = frame(&mut encoder, &"last");
-        let (_, old_key) = encoder.cipher.aes.clone().unwrap();
-        let mut next = frame(&mut encoder, &"next");
+        let next = frame(&mut encoder, &"next");
         assert_eq!(read(decoder, &[&last, &next]).unwrap(), ["last", "next"]);
 
-        encoder.cipher.frames = FRAMES_PER_AES_KEY;
-        let (_, nonce) = encoder.cipher.advance(true).unwrap();
-        assert!(old_key.open_in_place(nonce, Aad::empty(), &mut next[LENGTH_BYTES..]).is_err());
+        let secret = Salt::new(HKDF_SHA256, b"skein link aes 1").extract(&KEY);
+        for (mut frame, key, [a, b, c]) in [(last, 0, [3, 0xff, 0xff]), (next, 1, [4, 0, 0])] {
+            let key = LessSafeKey::new(secret.expand(&[&[0, 0, 0, 0, 0, 0, 0, key]], &AES_256_GCM).unwrap().into());
+            let nonce = Nonce::assume_unique_for_key([0, 0, 0, 0, 0, 0, 0, 0, 0, a, b, c]);
+            key.open_in_place(nonce, Aad::empty(), &mut frame[LENGTH_BYTES..]).unwrap();
+        }
     }
 }

@@ -82,13 +82,14 @@ class Restarts(unittest.TestCase):
         self.assert_run(4)
 
     def test_up_and_start_keep_a_container_that_has_exited(self):
-        self.up("exited", 8087, restart="on-failure:1")
+        self.up("exited", 8087, restart="on-failure:1", pre_start=[{"command": ["true"]}])
         self.crash()
         self.assert_run(2)
         for number, command in ((3, ("up", "--wait")), (4, ("start",))):
             self.crash()
             eventually("the exit", lambda: "terminated" in self.status()["state"])
-            self.assertNotIn("restarted", self.project(*command))
+            self.assertIn("web started (dry run)", self.project("--dry-run", "up", "-d"))
+            self.assertNotRegex(self.project(*command), "restarted|nothing to change")
             self.assertIn("running", self.status()["state"])
             self.assert_run(number)
 

@@ -137,24 +137,35 @@ impl Run<'_> {
         if *self.selection.project.view().settings().address() == false {
             floating::forget(&self.namespace, contents).await?;
         }
+        // The survey is older than builds and questions, and a later look would find the containers that this run starts.
+        let has_staying = self.staying(&plan.steps).next().is_some();
+        let before = if has_staying { Snapshot::read(&self.namespace).await? } else { Snapshot::default() };
+        let exited = self.with_exited(&plan.steps, &before).await;
         plan.apply(&self.namespace, self.flags.timeout).await?;
-        self.start_exited(plan).await
+        let containers = Vec::from_iter(exited.into_iter().flat_map(|workload| rerun::exited(&before, workload)));
+        rerun::start(&self.namespace, &containers).await
     }
 
-    /// Starts the exited containers of the workloads whose pods stay.
-    async fn start_exited(&self, plan: &Plan<'_>) -> anyhow::Result<()> {
-        if !Feature::StartRequests.is_enabled(self.level) {
-            return Ok(());
-        }
-        let staying = plan.steps.iter().filter(|step| matches!(step.action, Action::Keep | Action::Update));
-        let mut containers = Vec::new();
-        for workload in staying.filter_map(|step| step.existing).filter(|it| objects::is_workload(it)) {
-            let exited = rerun::exited(&self.survey.snapshot, workload);
-            if !exited.is_empty() && !updates::is_unsettled(&self.namespace, workload).await {
-                containers.extend(exited);
+    /// Returns the steps of the workloads whose pods stay, and whose containers can be started again.
+    fn staying<'s, 'p>(&self, steps: &'s [Step<'p>]) -> impl Iterator<Item = &'s Step<'p>> + use<'s, 'p> {
+        let is_enabled = Feature::StartRequests.is_enabled(self.level);
+        steps.iter().filter(move |step| {
+            let stays = matches!(step.action, Action::Keep | Action::Update) && !objects::is_idle(step.wanted);
+            is_enabled && stays && step.existing.is_some_and(objects::is_workload)
+        })
+    }
+
+    /// Returns those of the [staying](Self::staying) workloads in `snapshot` that have containers to start again.
+    async fn with_exited<'s>(&self, steps: &[Step<'_>], snapshot: &'s Snapshot) -> Vec<&'s Value> {
+        let mut found = Vec::new();
+        for workload in &snapshot.workloads {
+            let stays = self.staying(steps).any(|step| objects::is_same(step.wanted, workload));
+            let has_exited = stays && !rerun::exited(snapshot, workload).is_empty();
+            if has_exited && !updates::is_unsettled(&self.namespace, workload).await {
+                found.push(workload);
             }
         }
-        rerun::start(&self.namespace, &containers).await
+        found
     }
 
     /// Records the edits as sent.
@@ -245,7 +256,8 @@ impl Run<'_> {
                 source::add_restarting_dependents(project, &mut restarted);
             }
         }
-        Ok(Plan { steps, obsolete: plan::obsolete(&self.survey.contents, wanted, kept) })
+        let exited = self.with_exited(&steps, &self.survey.snapshot).await;
+        Ok(Plan { steps, exited, obsolete: plan::obsolete(&self.survey.contents, wanted, kept) })
     }
 }
 

@@ -54,9 +54,12 @@ pub struct Step<'a> {
 }
 
 /// The changes that `up` makes.
+#[derive(Default)]
 pub struct Plan<'a> {
     /// The wanted objects, in the order to apply them.
     pub steps: Vec<Step<'a>>,
+    /// The workloads whose exited containers are started again in their pods.
+    pub exited: Vec<&'a Value>,
     /// The objects to delete.
     pub obsolete: Vec<&'a Value>,
 }
@@ -283,6 +286,7 @@ impl Plan<'_> {
         {
             report::planned(object, verb);
         }
+        self.exited.iter().for_each(|workload| report::planned(workload, "started"));
         self.summarize();
     }
 
@@ -362,7 +366,7 @@ impl Plan<'_> {
 
     fn summarize(&self) {
         let unchanged = self.steps.iter().filter(|step| step.outcome().is_none()).count();
-        let is_up_to_date = unchanged == self.steps.len() && self.obsolete.is_empty();
+        let is_up_to_date = unchanged == self.steps.len() && self.obsolete.is_empty() && self.exited.is_empty();
         if speech::is_compose(Stream::Err) {
             if is_up_to_date {
                 report::progress("nothing to change");

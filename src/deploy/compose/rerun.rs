@@ -3,20 +3,22 @@
 use std::time::Duration;
 
 use anyhow::ensure;
+use hyper::StatusCode;
 use serde_json::{Value, json};
 
 use skein_base::features::Feature;
+use skein_client::Refusal;
 use skein_object::keys;
 use skein_object::typed::Pod;
 
 use super::namespace::Namespace;
-use super::snapshot::{Container, Poll, Snapshot};
+use super::snapshot::{Container, Poll, Snapshot, is_observed};
 use super::{objects, values};
 
 /// Time for a node to start a container that it has.
 const START_TIMEOUT: Duration = Duration::from_secs(60);
 /// The reasons of a wait that the request ends.
-const DUE_REASONS: [&str; 2] = ["CrashLoopBackOff", "ContainerCreating"];
+const DUE_REASONS: [&str; 3] = ["CrashLoopBackOff", "ContainerCreating", "PodInitializing"];
 
 /// Returns whether all nodes of the cluster start a container again on request.
 ///
@@ -29,9 +31,11 @@ pub async fn is_supported(namespace: &Namespace<'_>) -> anyhow::Result<bool> {
 /// Lists the containers of a workload that have run, and that its present pods still have.
 pub fn existing<'a>(snapshot: &'a Snapshot, workload: &'a Value) -> Vec<Container<'a>> {
     let is_live = |pod: &Value| !Pod::of(pod).is_finished() && !objects::is_deleting(pod) && !objects::is_lost(pod);
-    let mut containers = if objects::kind(workload) == "Job" { Vec::new() } else { snapshot.containers(workload) };
-    containers
-        .retain(|it| is_live(it.pod) && snapshot.is_current(it.pod, workload) && !it.status.container_id().is_empty());
+    // Until the controller has seen a change, such as of the replicas, no pod counts as current, though all may stay.
+    let may_stay = |pod: &Value| snapshot.is_current(pod, workload) || !is_observed(workload);
+    let has_no_containers = objects::kind(workload) == "Job" || objects::is_idle(workload);
+    let mut containers = if has_no_containers { Vec::new() } else { snapshot.containers(workload) };
+    containers.retain(|it| is_live(it.pod) && may_stay(it.pod) && !it.status.container_id().is_empty());
     containers
 }
 
@@ -49,7 +53,11 @@ pub fn exited<'a>(snapshot: &'a Snapshot, workload: &'a Value) -> Vec<Container<
 pub async fn start(namespace: &Namespace<'_>, containers: &[Container<'_>]) -> anyhow::Result<()> {
     let patch = json!({"metadata": {"annotations": {keys::START_REQUESTED: jiff::Timestamp::now().to_string()}}});
     for container in containers {
-        namespace.patch(container.pod, &patch).await?;
+        match namespace.patch(container.pod, &patch).await {
+            // The same command may have lowered the number of replicas.
+            Err(error) if error.downcast_ref::<Refusal>().is_some_and(|it| it.status == StatusCode::NOT_FOUND) => {}
+            result => result?,
+        }
     }
     let poll = Poll::start();
     for container in containers {
@@ -70,9 +78,54 @@ pub async fn start(namespace: &Namespace<'_>, containers: &[Container<'_>]) -> a
 
 /// Returns whether the container has yet to start. A wait for anything but its node is the caller's to judge.
 fn is_unanswered(before: &Container<'_>, pod: &Value) -> bool {
+    if objects::is_deleting(pod) {
+        return false;
+    }
     let mut statuses = Pod::of(pod).status().container_statuses();
     statuses.find(|it| it.name() == before.spec.name()).is_some_and(|now| {
         let is_due = now.state().terminated().is_some() || DUE_REASONS.contains(&now.waiting_reason());
         is_due && now.restart_count() == before.status.restart_count()
     })
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    /// Returns a project whose one container has exited, and whose Deployment has a change that no controller has seen.
+    fn unobserved(replicas: u32) -> Snapshot {
+        let workload = json!({
+            "kind": "Deployment",
+            "metadata": {"name": "web", "generation": 2, "annotations": {keys::COMPOSE_SERVICES: r#"{"web": "web"}"#}},
+            "spec": {"replicas": replicas, "template": {"spec": {"containers": [{"name": "web"}]}}},
+            "status": {"observedGeneration": 1},
+        });
+        Snapshot { workloads: vec![workload], pods: vec![pod(json!({"terminated": {}}))], ..Snapshot::default() }
+    }
+
+    fn pod(state: Value) -> Value {
+        let status = json!({"name": "web", "containerID": "docker://1", "restartCount": 0, "state": state});
+        json!({
+            "metadata": {"labels": {keys::COMPOSE_SERVICE: "web"}, "ownerReferences": [{"kind": "ReplicaSet"}]},
+            "status": {"phase": "Running", "containerStatuses": [status]},
+        })
+    }
+
+    #[test]
+    fn a_container_is_kept_before_the_controller_has_seen_a_change() {
+        let counts = [2, 0].map(unobserved).map(|snapshot| exited(&snapshot, &snapshot.workloads[0]).len());
+        assert_eq!(counts, [1, 0]);
+    }
+
+    #[test]
+    fn a_request_is_open_until_the_container_runs_or_its_pod_goes() {
+        let snapshot = unobserved(1);
+        let before = &snapshot.containers(&snapshot.workloads[0])[0];
+        // A service with `pre_start` waits under this name.
+        let mut now = pod(json!({"waiting": {"reason": "PodInitializing"}}));
+        assert!(is_unanswered(before, &now));
+        now["metadata"]["deletionTimestamp"] = "2026-01-01T00:00:00Z".into();
+        assert!(!is_unanswered(before, &now));
+        assert!(!is_unanswered(before, &pod(json!({"running": {}}))));
+    }
 }

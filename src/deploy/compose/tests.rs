@@ -213,7 +213,7 @@ fn the_anonymous_volumes_of_replicas_are_named_if_their_pods_go() {
     let pods = [pod];
     let deleted = |existing: &Value, wanted: &Value, action: plan::Action| {
         let steps = vec![plan::Step { wanted, existing: Some(existing), action }];
-        replica_volumes::deleted(&plan::Plan { steps, obsolete: Vec::new() }, &pods)
+        replica_volumes::deleted(&plan::Plan { steps, ..plan::Plan::default() }, &pods)
     };
     let [one, two, three] = [1, 2, 3].map(|count| web(&format!("scale: {count}, volumes: [/cache], tmpfs: /run")));
     let replaced = [r#"the data at "/cache" in each replica of service "web" that is replaced"#];
@@ -223,7 +223,7 @@ fn the_anonymous_volumes_of_replicas_are_named_if_their_pods_go() {
     }
     assert_eq!(deleted(&two, &one, Recreate), replaced);
     assert_eq!(deleted(&three, &two, Update), removed);
-    let removal = plan::Plan { steps: Vec::new(), obsolete: vec![&two] };
+    let removal = plan::Plan { obsolete: vec![&two], ..plan::Plan::default() };
     assert_eq!(replica_volumes::deleted(&removal, &pods), removed);
 
     assert!(replica_volumes::deleted(&removal, &[]).is_empty());
@@ -323,7 +323,7 @@ fn an_external_volume_is_the_claim_that_up_would_mount() {
 fn workloads_are_applied_together_unless_one_waits_for_another() {
     let wanted = converted(VOLUMES, "tool").1;
     let steps = wanted.iter().map(|wanted| plan::Step { wanted, existing: None, action: plan::Action::Create });
-    let plan = plan::Plan { steps: steps.collect(), obsolete: Vec::new() };
+    let plan = plan::Plan { steps: steps.collect(), ..plan::Plan::default() };
     let names =
         |batch: &Vec<&plan::Step>| batch.iter().map(|it| objects::name(it.wanted)).collect::<Vec<_>>().join(" ");
     assert_eq!(plan.batches()[1..].iter().map(names).collect::<Vec<_>>(), ["db tool", "app"]);
@@ -336,7 +336,7 @@ fn jobs_are_applied_after_a_workload_that_rolls_back() {
             .map(|(kind, name)| json!({"kind": kind, "metadata": {"name": name}}));
         wanted[2]["metadata"]["annotations"] = json!({"skein.dev/rollback": rollback});
         let steps = wanted.iter().map(|wanted| plan::Step { wanted, existing: None, action: plan::Action::Recreate });
-        let plan = plan::Plan { steps: steps.collect(), obsolete: Vec::new() };
+        let plan = plan::Plan { steps: steps.collect(), ..plan::Plan::default() };
         let names =
             |batch: &Vec<&plan::Step>| batch.iter().map(|it| objects::name(it.wanted)).collect::<Vec<_>>().join(" ");
         assert_eq!(plan.batches().iter().map(names).collect::<Vec<_>>(), expected);

@@ -127,8 +127,7 @@ impl<'a> Migration<'a> {
     /// Copies the paths, gives them the replicas of `protection`, and starts the services on them.
     pub async fn run(&self, protection: &skein_app::Plan) -> anyhow::Result<()> {
         let Run { namespace, survey, target, selection, .. } = &self.run;
-        let plan =
-            Plan { steps: plan::check(namespace, survey, &self.conversion.objects).await?, obsolete: Vec::new() };
+        let plan = Plan { steps: plan::check(namespace, survey, &self.conversion.objects).await?, ..Plan::default() };
         let mut updates = updates::survey(namespace, &plan).await?;
         let mut remembered = target.protection.clone();
         remembered.paths.extend(target.paths_to_copy.iter().cloned());

@@ -93,6 +93,14 @@ class Restarts(unittest.TestCase):
             self.assertIn("running", self.status()["state"])
             self.assert_run(number)
 
+    def test_running_a_completed_job_again_says_that_its_files_go(self):
+        project = Project("job", json.dumps({"services": {"seed": {"image": "web:1", "entrypoint": ["true"], "restart": "no"}}}))
+        self.addCleanup(project.run, "down", "-t", "1")
+        project("up", "-d")
+        for command, is_lost in (("start", True), ("restart", True), ("stop", False)):
+            eventually("its end", lambda: get("job", "seed", "-n", "job")["status"].get("succeeded"))
+            self.assertEqual("files outside volumes and folders are lost" in project(command), is_lost, command)
+
     def test_a_dead_sandbox_is_started_again(self):
         self.up("sandbox", 8086, devices=["/dev/null:/dev/stick"])
         docker("kill", *docker("ps", "-q", "-f", "label=io.kubernetes.pod.namespace=sandbox", "-f", "label=skein.dev/type=sandbox", node="n2").split(), node="n2")

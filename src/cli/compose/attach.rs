@@ -74,7 +74,7 @@ pub async fn run(
     let Some(code) = abort.or(is_interrupted.then_some(INTERRUPTED)) else { return Ok(0) };
     report::progress("stopping; press Ctrl-C again to leave that to the cluster");
     let snapshot = Snapshot::read(namespace).await?;
-    super::commands::mention_new_containers(&snapshot, &snapshot.workloads_of(services));
+    super::commands::mention_stopped_containers(&snapshot, &snapshot.workloads_of(services));
     crate::prompt::show(&replica_volumes::losses(&snapshot.workloads_of(services), &snapshot.pods, Fate::Stopped));
     tokio::select! {
         stopped = lifecycle::stop(namespace, snapshot.workloads_of(services), args.timeout) => stopped?,

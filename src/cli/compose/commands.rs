@@ -76,7 +76,7 @@ pub async fn run_stop(namespace: &Namespace<'_>, project: Option<&Project>, args
     let workloads = snapshot.workloads_of(&services);
     workloads.iter().try_for_each(|workload| sidecars::check_stop(workload, &services))?;
     remember::warn_if_from_source(namespace).await;
-    mention_new_containers(&snapshot, &workloads);
+    mention_stopped_containers(&snapshot, &workloads);
     let losses = replica_volumes::losses(&workloads, &snapshot.pods, Fate::Stopped);
     crate::prompt::consent(Operation::ReplaceReplicas, &losses, args.yes)?;
     stop(namespace, workloads, args.stop.timeout).await
@@ -159,11 +159,16 @@ pub async fn run_restart(
 }
 
 /// Says what goes with the containers of `workloads`, if they have any.
-pub(super) fn mention_new_containers(snapshot: &Snapshot, workloads: &[&Value]) {
-    let is_live = |workload: &&&Value| !objects::is_stopped(workload) && !Workload::of(workload).is_finished();
-    if workloads.iter().filter(is_live).any(|workload| !snapshot.containers(workload).is_empty()) {
+fn mention_new_containers(snapshot: &Snapshot, workloads: &[&Value]) {
+    if workloads.iter().any(|workload| !objects::is_stopped(workload) && !snapshot.containers(workload).is_empty()) {
         report::progress(NEW_CONTAINERS);
     }
+}
+
+/// The same for a stop, which leaves the containers of a finished Job alone.
+pub(super) fn mention_stopped_containers(snapshot: &Snapshot, workloads: &[&Value]) {
+    let unfinished = workloads.iter().copied().filter(|workload| !Workload::of(workload).is_finished());
+    mention_new_containers(snapshot, &Vec::from_iter(unfinished));
 }
 
 /// Returns the workloads of `services` and the stopped ones that they wait for, dependencies first.

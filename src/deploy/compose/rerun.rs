@@ -100,10 +100,10 @@ mod tests {
             "spec": {"replicas": replicas, "template": {"spec": {"containers": [{"name": "web"}]}}},
             "status": {"observedGeneration": 1},
         });
-        Snapshot { workloads: vec![workload], pods: vec![pod(json!({"terminated": {}}))], ..Snapshot::default() }
+        Snapshot { workloads: vec![workload], pods: vec![pod(&json!({"terminated": {}}))], ..Snapshot::default() }
     }
 
-    fn pod(state: Value) -> Value {
+    fn pod(state: &Value) -> Value {
         let status = json!({"name": "web", "containerID": "docker://1", "restartCount": 0, "state": state});
         json!({
             "metadata": {"labels": {keys::COMPOSE_SERVICE: "web"}, "ownerReferences": [{"kind": "ReplicaSet"}]},
@@ -122,10 +122,10 @@ mod tests {
         let snapshot = unobserved(1);
         let before = &snapshot.containers(&snapshot.workloads[0])[0];
         // A service with `pre_start` waits under this name.
-        let mut now = pod(json!({"waiting": {"reason": "PodInitializing"}}));
+        let mut now = pod(&json!({"waiting": {"reason": "PodInitializing"}}));
         assert!(is_unanswered(before, &now));
         now["metadata"]["deletionTimestamp"] = "2026-01-01T00:00:00Z".into();
         assert!(!is_unanswered(before, &now));
-        assert!(!is_unanswered(before, &pod(json!({"running": {}}))));
+        assert!(!is_unanswered(before, &pod(&json!({"running": {}}))));
     }
 }

@@ -93,6 +93,15 @@ class Restarts(unittest.TestCase):
             self.assertIn("running", self.status()["state"])
             self.assert_run(number)
 
+    def test_a_failing_hook_fails_up_and_the_next_up_tries_again(self):
+        hook = {"command": ["sh", "-c", "test -e /site/ready || exit 3"]}
+        web = {"image": "web:1", "entrypoint": ["sh", "-c", SERVE], "restart": "always", "volumes": ["./site:/site"], "pre_start": [hook]}
+        project = Project("hook", json.dumps({"services": {"web": web}}), node="n2", files={"site/page": "one"})
+        self.addCleanup(project.run, "down", "-t", "1")
+        self.assertIn("cannot start: the pre_start hook web-pre-0 exited with code 3", project.refused("up", "-d"))
+        project.write("site/ready", "")
+        project("up", "--wait")
+
     def test_running_a_completed_job_again_says_that_its_files_go(self):
         project = Project("job", json.dumps({"services": {"seed": {"image": "web:1", "entrypoint": ["true"], "restart": "no"}}}))
         self.addCleanup(project.run, "down", "-t", "1")

@@ -173,6 +173,35 @@ fn a_missing_image_fails_at_once_and_a_dependency_is_waited_for() {
 }
 
 #[test]
+fn a_service_shares_the_fate_of_its_pre_start_hook() {
+    let with_hook = |state: Value| {
+        let mut snapshot = snapshot(&json!({}), &json!({"state": {"waiting": {"reason": "PodInitializing"}}}));
+        let completed = json!({"name": "web-pre-0", "ready": true, "state": {"terminated": {"exitCode": 0}}});
+        let mut hook = json!({"name": "web-pre-1"});
+        hook["state"] = state;
+        snapshot.pods[0]["spec"]["initContainers"] = json!([{"name": "web-pre-1", "image": "tool"}]);
+        snapshot.pods[0]["status"]["initContainerStatuses"] = json!([completed, hook]);
+        verdict(&snapshot, Goal::Started)
+    };
+    let failing = |reason: &str| Verdict::Failing(reason.into(), Duration::ZERO);
+    assert_eq!(with_hook(json!({"running": {}})), Verdict::Pending("waits for the pre_start hook web-pre-1".into()));
+    assert_eq!(
+        with_hook(json!({"terminated": {"exitCode": 3}})),
+        failing("cannot start: the pre_start hook web-pre-1 exited with code 3")
+    );
+    assert_eq!(
+        with_hook(json!({"terminated": {"exitCode": 128, "reason": "StartError", "message": "m"}})),
+        failing("cannot start: m")
+    );
+    assert_eq!(
+        with_hook(json!({"waiting": {"reason": "ErrImagePull", "message": "m"}})),
+        failing("cannot get its image \"tool\": m")
+    );
+    // A shutdown may have killed it, and then it runs again.
+    assert!(matches!(with_hook(json!({"terminated": {"exitCode": 137}})), Verdict::Pending(_)));
+}
+
+#[test]
 fn the_exit_of_a_reboot_neither_fails_a_wait_nor_counts_as_a_start() {
     let exit = json!({"terminated": {"exitCode": 255, "startedAt": "2026-01-01T10:00:00Z"}});
     let status = json!({"restartCount": 2, "state": {"waiting": {"reason": "ContainerCreating"}}, "lastState": exit});

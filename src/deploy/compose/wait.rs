@@ -377,10 +377,39 @@ pub fn judge_start(container: &Container<'_>) -> Option<Verdict> {
     if container.is_running() {
         return None;
     }
+    let pod = Pod::of(container.pod);
+    let symptom = Symptom::of(pod, container.status);
+    if matches!(symptom, Some(Symptom::Starting(_)))
+        && let Some(verdict) = judge_hooks(pod)
+    {
+        return Some(verdict);
+    }
+    judge_symptom(symptom, container.spec.image())
+}
+
+/// Judges the first of a pod's `pre_start` hooks that has not completed. No service of the pod starts before it does.
+fn judge_hooks(pod: Pod<'_>) -> Option<Verdict> {
+    let mut hooks = pod.status().init_container_statuses();
+    let (hook, symptom) = hooks.find_map(|hook| Some((hook, Symptom::of(pod, hook)?)))?;
+    let title = format!("the pre_start hook {}", hook.name());
+    match symptom {
+        Symptom::Unready => Some(Verdict::Pending(format!("waits for {title}"))),
+        Symptom::Exited(exit) if exit.is_crash() && exit.ending != Ending::StartError => {
+            Some(Verdict::Failing(format!("cannot start: {title} exited {}", exit.describe()), Duration::ZERO))
+        }
+        _ => {
+            let spec = pod.spec().init_containers().find(|it| it.name() == hook.name());
+            judge_symptom(Some(symptom), spec.map_or("", |it| it.image()))
+        }
+    }
+}
+
+/// Judges a container of `image` that does not run. Returns `None` if it has run.
+fn judge_symptom(symptom: Option<Symptom<'_>>, image: &str) -> Option<Verdict> {
     let cannot_start = |message: &str, limit| Verdict::Failing(format!("cannot start: {message}"), limit);
-    Some(match Symptom::of(Pod::of(container.pod), container.status) {
+    Some(match symptom {
         Some(Symptom::PullFailure(message)) => {
-            Verdict::Failing(format!("cannot get its image {:?}: {message}", container.spec.image()), Duration::ZERO)
+            Verdict::Failing(format!("cannot get its image {image:?}: {message}"), Duration::ZERO)
         }
         Some(Symptom::ConfigError(message) | Symptom::DependencyFailed(message)) => cannot_start(message, SETTLE_TIME),
         Some(Symptom::LacksImageVolumes(message)) => cannot_start(message, CLAIM_TIMEOUT),

@@ -10,9 +10,9 @@ use skein_base::ids::Uid;
 use skein_object::admission::Operation;
 use skein_object::cause::Cause;
 use skein_object::kinds::{LIMIT_RANGE, POD, RESOURCE_QUOTA};
+use skein_object::limits;
 use skein_object::quota::{Cost, Quota, is_counted, may_grow};
 use skein_object::write::Part;
-use skein_object::{Key, limits};
 use skein_state::store::has_random_uid;
 
 use crate::admission::charges::{QuotaRequest, check_quota};
@@ -109,13 +109,6 @@ impl Api {
         }
         self.charges.charge(&self.handle, request).await?;
         Ok((!grows && !by_key).then_some(uid))
-    }
-
-    /// Cancels the charge of an object that was not created.
-    pub(crate) fn cancel_charge(&self, key: &Key, object: &Value) {
-        if let Some(uid) = object["metadata"]["uid"].as_str().and_then(|uid| uid.parse().ok()) {
-            self.charges.cancel_charge(&self.handle, &key.namespace, uid);
-        }
     }
 }
 

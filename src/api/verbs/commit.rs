@@ -7,6 +7,9 @@ use axum::http::{Response, StatusCode};
 use serde_json::Value;
 use tokio::sync::watch;
 
+use skein_base::features;
+use skein_base::ids::Uid;
+use skein_object::typed::Metadata;
 use skein_object::write::{self, Part};
 use skein_object::{Key, json};
 use skein_state::store::{Change, Committed, Entry, Precondition, Rejected};
@@ -51,30 +54,36 @@ pub fn check_creatable(renderer: &Renderer) -> Result<(), Status> {
     if renderer.is_crd_terminating() { Err(Status::terminating_definition("create")) } else { Ok(()) }
 }
 
-/// Commits a create, retrying until all members can read the object. A new cluster briefly does not know its feature
-/// level.
+/// Commits a create, and gives its quota back if it is refused.
 pub(super) async fn commit_new(
     write: Write<'_>,
-    change: Change,
+    key: Key,
+    object: Value,
     warnings: &mut Vec<String>,
 ) -> Result<Committed, Rejected> {
+    let uid = Metadata::of_object(&object).uid().parse::<Uid>();
+    let namespace = key.namespace.clone();
+    let answer = commit_at_level(write, Change::Create { key, object }, warnings).await;
+    // A create whose outcome is unknown keeps its quota until the reservation expires.
+    if !matches!(answer, Ok(_) | Err(Rejected::Unknown { .. }))
+        && let Ok(uid) = uid
+    {
+        write.api.charges.cancel_charge(&write.api.handle, &namespace, uid);
+    }
+    answer
+}
+
+/// Commits a change, retrying until all members can read it. A new cluster briefly does not know its feature level.
+async fn commit_at_level(write: Write<'_>, change: Change, warnings: &mut Vec<String>) -> Result<Committed, Rejected> {
     let started = tokio::time::Instant::now();
-    loop {
+    // A retry needs a copy of the object, which is wasted once the level cannot rise.
+    while write.api.handle.trust_state().level < features::LEVEL && started.elapsed() < FEATURE_LEVEL_TIMEOUT {
         match write.commit(change.clone(), warnings).await {
-            Err(Rejected::NotYet { .. }) if started.elapsed() < FEATURE_LEVEL_TIMEOUT => {
-                tokio::time::sleep(FEATURE_LEVEL_TIMEOUT / 30).await;
-            }
-            answer => {
-                // A create whose outcome is unknown keeps its quota until the reservation expires.
-                if !matches!(answer, Ok(_) | Err(Rejected::Unknown { .. }))
-                    && let Change::Create { key, object } = &change
-                {
-                    write.api.cancel_charge(key, object);
-                }
-                return answer;
-            }
+            Err(Rejected::NotYet { .. }) => tokio::time::sleep(FEATURE_LEVEL_TIMEOUT / 30).await,
+            answer => return answer,
         }
     }
+    write.commit(change, warnings).await
 }
 
 /// Builds the change that writes `part` of an object.

@@ -6,7 +6,7 @@ use serde_json::Value;
 
 use skein_object::Key;
 use skein_object::write::{self, Part, Written};
-use skein_state::store::{Change, Entry, Rejected};
+use skein_state::store::{Entry, Rejected};
 
 use crate::serving::respond::warn;
 use crate::serving::status::Status;
@@ -27,7 +27,7 @@ pub(super) async fn insert(
     api.to_storage(renderer, None, &mut object).await?;
     write::to_store(key.kind, &mut object);
     let write = Write { api, user, is_conditional: has_fixed_name, dry_run: options.dry_run };
-    match commit_new(write, Change::Create { key: key.stored(), object }, &mut warnings).await {
+    match commit_new(write, key.stored(), object, &mut warnings).await {
         Err(Rejected::AlreadyExists { .. }) => Ok(None),
         // The leader and this node disagree on whether the name is taken, and either may be behind.
         Err(Rejected::Stale { key }) => Err(Rejected::Busy { key }.into()),

@@ -6,6 +6,7 @@
 mod publisher;
 
 use std::sync::Arc;
+use std::sync::atomic::{AtomicU32, Ordering};
 use std::time::Duration;
 
 use serde_json::Value;
@@ -28,8 +29,11 @@ pub const REQUEST_QUEUE_LEN: usize = 256;
 
 /// Number of orders that can be queued for the event loop before callers block.
 const ORDER_QUEUE_LEN: usize = 16;
-/// The delay before [`Handle::wait_until`] checks again after a snapshot that did not match.
-const RECHECK_DELAY: Duration = Duration::from_millis(20);
+/// The bounds of the delay before [`Handle::wait_until`] checks again after a snapshot that did not match.
+const MIN_RECHECK_DELAY: Duration = Duration::from_millis(20);
+const MAX_RECHECK_DELAY: Duration = Duration::from_millis(100);
+/// The delay for each change that was published during the last one. So it grows only above 200 changes a second.
+const RECHECK_DELAY_PER_CHANGE: Duration = Duration::from_millis(5);
 
 /// The result of a write request.
 pub type CommitResult = Result<Committed, Rejected>;
@@ -50,6 +54,7 @@ pub struct Handle {
     trust_state: watch::Receiver<Arc<TrustState>>,
     snapshot: watch::Receiver<Snapshot>,
     changes: watch::Receiver<Revision>,
+    change_count: Arc<AtomicU32>,
     routes: watch::Receiver<Arc<Routes>>,
     partitions: watch::Receiver<Arc<Vec<Partition>>>,
     exchanges: watch::Receiver<Option<Exchange>>,
@@ -84,6 +89,7 @@ pub fn channel(snapshot: Snapshot) -> (Handle, Inbox) {
     let (recoveries_tx, recoveries) = mpsc::channel(1);
     let (notes_tx, notes) = mpsc::channel(REQUEST_QUEUE_LEN);
     let (changes_tx, changes) = watch::channel(snapshot.revision());
+    let change_count = Arc::<AtomicU32>::default();
     let (snapshot_tx, snapshot) = watch::channel(snapshot);
     let (routes_tx, routes) = watch::channel(Arc::default());
     let (partitions_tx, partitions) = watch::channel(Arc::default());
@@ -98,6 +104,7 @@ pub fn channel(snapshot: Snapshot) -> (Handle, Inbox) {
         trust_state,
         snapshot,
         changes,
+        change_count: Arc::clone(&change_count),
         routes,
         partitions,
         exchanges,
@@ -110,7 +117,7 @@ pub fn channel(snapshot: Snapshot) -> (Handle, Inbox) {
             notes,
             orders,
             trust_state: trust_state_tx,
-            snapshot: Publisher { snapshots: snapshot_tx, changes: changes_tx },
+            snapshot: Publisher { snapshots: snapshot_tx, changes: changes_tx, change_count },
             routes: routes_tx,
             partitions: partitions_tx,
             exchanges: exchanges_tx,
@@ -140,12 +147,16 @@ impl Handle {
     /// task for each costs more than building them. Only [`Handle::changes`] wake it.
     pub async fn wait_until(&self, mut predicate: impl FnMut(&Snapshot) -> bool) -> Option<Snapshot> {
         let (mut receiver, mut was_woken) = (self.changes(), false);
+        let mut counted = self.change_count.load(Ordering::Relaxed);
         loop {
             receiver.mark_unchanged();
             if let Some(current) = Some(self.snapshot()).filter(&mut predicate) {
                 return Some(current);
             }
-            let next_check = Instant::now() + RECHECK_DELAY;
+            let skipped = self.change_count.load(Ordering::Relaxed).wrapping_sub(counted);
+            counted = counted.wrapping_add(skipped);
+            let delay = (RECHECK_DELAY_PER_CHANGE * skipped).clamp(MIN_RECHECK_DELAY, MAX_RECHECK_DELAY);
+            let next_check = Instant::now() + delay;
             receiver.changed().await.ok()?;
             // Starting a timer costs a system call, so a lone write starts none.
             if std::mem::replace(&mut was_woken, true) && Instant::now() < next_check {
@@ -289,5 +300,28 @@ mod tests {
         assert!(checks < 100, "{checks} checks");
         drop(inbox);
         assert!(handle.wait_until(|_| false).await.is_none());
+    }
+
+    #[tokio::test]
+    async fn a_flood_of_changes_makes_checks_rarer() {
+        let (handle, inbox) = channel(Snapshot::default());
+        let started = Instant::now();
+        let mut checks = 0;
+        let waiting = handle.wait_until(|_| {
+            checks += 1;
+            false
+        });
+        let publishing = async move {
+            while started.elapsed() < 5 * MAX_RECHECK_DELAY {
+                for _ in 0..20 {
+                    inbox.snapshot.send_replace(Snapshot::default());
+                }
+                tokio::time::sleep(Duration::from_millis(1)).await;
+            }
+        };
+        tokio::join!(waiting, publishing);
+        // The first two checks have no delay.
+        let allowed = 3 + started.elapsed().as_millis() / MAX_RECHECK_DELAY.as_millis();
+        assert!(checks <= allowed, "{checks} checks");
     }
 }

@@ -3,6 +3,9 @@
 //! Operators renew their Leases several times a second, which is nearly all that happens in a quiet cluster. Each
 //! renewal would otherwise wake dozens of tasks on every node.
 
+use std::sync::Arc;
+use std::sync::atomic::{AtomicU32, Ordering};
+
 use tokio::sync::watch;
 
 use skein_base::ids::Revision;
@@ -16,6 +19,8 @@ use skein_state::store::{Snapshot, WatchEvent};
 pub struct Publisher {
     pub(crate) snapshots: watch::Sender<Snapshot>,
     pub(crate) changes: watch::Sender<Revision>,
+    /// The number of times that `changes` was sent, which wraps.
+    pub(crate) change_count: Arc<AtomicU32>,
 }
 
 impl Publisher {
@@ -24,6 +29,7 @@ impl Publisher {
         let change = (!only_updates_client_leases(&self.snapshots.borrow(), &new)).then(|| new.revision());
         let old = self.snapshots.send_replace(new);
         if let Some(revision) = change {
+            self.change_count.fetch_add(1, Ordering::Relaxed);
             self.changes.send_replace(revision);
         }
         old
@@ -51,8 +57,6 @@ fn is_client_update(event: &WatchEvent) -> bool {
 
 #[cfg(test)]
 mod tests {
-    use std::sync::Arc;
-
     use skein_object::Key;
     use skein_object::kinds::SECRET;
     use skein_state::store::Entry;

@@ -32,15 +32,16 @@ impl Worker {
     }
 
     /// Has the exited containers started at once if the pod has a new request for that, whatever their backoff and their
-    /// option `restart` say.
+    /// option `restart` say. So is an init container that has failed, since they wait for it.
     pub fn follow_start_request(&mut self, before: &Pod, pod: &Pod) {
         let request = |pod: &Pod| pod.metadata.annotations.as_ref()?.get(keys::START_REQUESTED).cloned();
         if request(pod).is_none() || request(pod) == request(before) {
             return;
         }
         let policy = Policy::of(pod.spec.as_ref().and_then(|spec| spec.restart_policy.as_deref()));
-        for slot in self.slots.iter_mut().filter(|slot| slot.ended().is_some() && slot.policy(policy) == Policy::Always)
-        {
+        let is_wanted =
+            |slot: &ContainerSlot| slot.ended().is_some_and(|end| slot.policy(policy).restarts(end.state.exit_code));
+        for slot in self.slots.iter_mut().filter(|slot| is_wanted(slot)) {
             slot.restart = RestartMode::Immediate;
             slot.crash = CrashLoop::default();
             slot.retry.retry_now();

@@ -93,14 +93,25 @@ class Restarts(unittest.TestCase):
             self.assertIn("running", self.status()["state"])
             self.assert_run(number)
 
-    def test_a_failing_hook_fails_up_and_the_next_up_tries_again(self):
+    def test_a_failing_hook_fails_the_command_and_the_next_one_tries_again(self):
         hook = {"command": ["sh", "-c", "test -e /site/ready || exit 3"]}
-        web = {"image": "web:1", "entrypoint": ["sh", "-c", SERVE], "restart": "always", "volumes": ["./site:/site"], "pre_start": [hook]}
+        web = {"image": "web:1", "command": ["sleep", "1000"], "restart": "always", "volumes": ["./site:/site"], "pre_start": [hook]}
         project = Project("hook", json.dumps({"services": {"web": web}}), node="n2", files={"site/page": "one"})
         self.addCleanup(project.run, "down", "-t", "1")
-        self.assertIn("cannot start: the pre_start hook web-pre-0 exited with code 3", project.refused("up", "-d"))
+
+        def backing_off():
+            [(name, pod)] = pods("skein.dev/compose-service=web", "hook").items()
+            [status] = pod["status"]["initContainerStatuses"]
+            return status["state"].get("waiting", {}).get("reason") == "CrashLoopBackOff" and (name, status["restartCount"])
+
+        failure = "cannot start: the pre_start hook web-pre-0 exited with code 3"
+        self.assertIn(failure, project.refused("up", "-d"))
+        name, runs = eventually("its backoff", backing_off)
+        self.assertIn(failure, project.refused("start"))
+        self.assertGreater(eventually("its backoff", backing_off)[1], runs)
         project.write("site/ready", "")
         project("up", "--wait")
+        self.assertEqual(list(pods("skein.dev/compose-service=web", "hook")), [name])
 
     def test_running_a_completed_job_again_says_that_its_files_go(self):
         project = Project("job", json.dumps({"services": {"seed": {"image": "web:1", "entrypoint": ["true"], "restart": "no"}}}))

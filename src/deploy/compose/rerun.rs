@@ -28,14 +28,15 @@ pub async fn is_supported(namespace: &Namespace<'_>) -> anyhow::Result<bool> {
     Ok(Feature::StartRequests.is_enabled(values::feature_level(namespace.client).await?))
 }
 
-/// Lists the containers of a workload that have run, and that its present pods still have.
+/// Lists the containers of a workload that its present pods have started, or have tried to with a hook that failed.
 pub fn existing<'a>(snapshot: &'a Snapshot, workload: &'a Value) -> Vec<Container<'a>> {
     let is_live = |pod: &Value| !Pod::of(pod).is_finished() && !objects::is_deleting(pod) && !objects::is_lost(pod);
     // Until the controller has seen a change, such as of the replicas, no pod counts as current, though all may stay.
     let may_stay = |pod: &Value| snapshot.is_current(pod, workload) || !is_observed(workload);
     let has_no_containers = objects::kind(workload) == "Job" || objects::is_idle(workload);
     let mut containers = if has_no_containers { Vec::new() } else { snapshot.containers(workload) };
-    containers.retain(|it| is_live(it.pod) && may_stay(it.pod) && !it.status.container_id().is_empty());
+    let was_tried = |it: &Container<'_>| !it.status.container_id().is_empty() || it.failed_hook().is_some();
+    containers.retain(|it| is_live(it.pod) && may_stay(it.pod) && was_tried(it));
     containers
 }
 
@@ -81,6 +82,10 @@ fn is_unanswered(before: &Container<'_>, pod: &Value) -> bool {
     if objects::is_deleting(pod) {
         return false;
     }
+    if let Some(hook) = before.failed_hook() {
+        let mut hooks = Pod::of(pod).status().init_container_statuses();
+        return hooks.any(|now| now.name() == hook.name() && now.restart_count() == hook.restart_count());
+    }
     let mut statuses = Pod::of(pod).status().container_statuses();
     statuses.find(|it| it.name() == before.spec.name()).is_some_and(|now| {
         let is_due = now.state().terminated().is_some() || DUE_REASONS.contains(&now.waiting_reason());
@@ -115,6 +120,21 @@ mod tests {
     fn a_container_is_kept_before_the_controller_has_seen_a_change() {
         let counts = [2, 0].map(unobserved).map(|snapshot| exited(&snapshot, &snapshot.workloads[0]).len());
         assert_eq!(counts, [1, 0]);
+    }
+
+    #[test]
+    fn a_failed_hook_is_tried_again_in_its_pod() {
+        let mut snapshot = unobserved(1);
+        let hook = json!({"name": "web-pre-0", "restartCount": 2, "state": {"terminated": {"exitCode": 3}}});
+        snapshot.pods[0] = pod(&json!({"waiting": {"reason": "PodInitializing"}}));
+        snapshot.pods[0]["status"]["containerStatuses"][0]["containerID"] = "".into();
+        assert!(exited(&snapshot, &snapshot.workloads[0]).is_empty());
+        snapshot.pods[0]["status"]["initContainerStatuses"] = json!([hook]);
+        let before = &exited(&snapshot, &snapshot.workloads[0])[0];
+        let mut now = snapshot.pods[0].clone();
+        assert!(is_unanswered(before, &now));
+        now["status"]["initContainerStatuses"][0]["restartCount"] = 3.into();
+        assert!(!is_unanswered(before, &now));
     }
 
     #[test]

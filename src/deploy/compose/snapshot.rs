@@ -5,7 +5,7 @@ use std::time::{Duration, Instant};
 use anyhow::ensure;
 use serde_json::Value;
 
-use skein_app::symptoms::PodSymptom;
+use skein_app::symptoms::{PodSymptom, Symptom};
 use skein_compose::Project;
 use skein_object::cause::{Cause, legacy, scheduler};
 use skein_object::keys;
@@ -202,6 +202,18 @@ impl<'a> Container<'a> {
             Some(Cause::Unschedulable(reasons)) => (message, reasons),
             _ => (message, legacy::scheduler_reasons(message)),
         })
+    }
+
+    /// Returns the first of the pod's `pre_start` hooks that has not completed. No service of the pod starts before it.
+    pub fn awaited_hook(&self) -> Option<(ContainerStatus<'a>, Symptom<'a>)> {
+        let pod = Pod::of(self.pod);
+        pod.status().init_container_statuses().find_map(|hook| Some((hook, Symptom::of(pod, hook)?)))
+    }
+
+    /// Returns the [awaited hook](Self::awaited_hook) if its latest run has failed.
+    pub fn failed_hook(&self) -> Option<ContainerStatus<'a>> {
+        let (hook, symptom) = self.awaited_hook()?;
+        matches!(symptom, Symptom::Exited(exit) if exit.is_crash()).then_some(hook)
     }
 
     /// Returns the name that logs show, such as `web-1`.

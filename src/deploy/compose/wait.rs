@@ -377,20 +377,18 @@ pub fn judge_start(container: &Container<'_>) -> Option<Verdict> {
     if container.is_running() {
         return None;
     }
-    let pod = Pod::of(container.pod);
-    let symptom = Symptom::of(pod, container.status);
+    let symptom = Symptom::of(Pod::of(container.pod), container.status);
     if matches!(symptom, Some(Symptom::Starting(_)))
-        && let Some(verdict) = judge_hooks(pod)
+        && let Some(verdict) = judge_hook(container)
     {
         return Some(verdict);
     }
     judge_symptom(symptom, container.spec.image())
 }
 
-/// Judges the first of a pod's `pre_start` hooks that has not completed. No service of the pod starts before it does.
-fn judge_hooks(pod: Pod<'_>) -> Option<Verdict> {
-    let mut hooks = pod.status().init_container_statuses();
-    let (hook, symptom) = hooks.find_map(|hook| Some((hook, Symptom::of(pod, hook)?)))?;
+/// Judges the `pre_start` hook that a container waits for.
+fn judge_hook(container: &Container<'_>) -> Option<Verdict> {
+    let (hook, symptom) = container.awaited_hook()?;
     let title = format!("the pre_start hook {}", hook.name());
     match symptom {
         Symptom::Unready => Some(Verdict::Pending(format!("waits for {title}"))),
@@ -398,7 +396,7 @@ fn judge_hooks(pod: Pod<'_>) -> Option<Verdict> {
             Some(Verdict::Failing(format!("cannot start: {title} exited {}", exit.describe()), Duration::ZERO))
         }
         _ => {
-            let spec = pod.spec().init_containers().find(|it| it.name() == hook.name());
+            let spec = Pod::of(container.pod).spec().init_containers().find(|it| it.name() == hook.name());
             judge_symptom(Some(symptom), spec.map_or("", |it| it.image()))
         }
     }

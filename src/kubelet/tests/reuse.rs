@@ -139,6 +139,24 @@ fn a_request_starts_a_container_that_stays_exited() {
 }
 
 #[test]
+fn a_request_ends_the_backoff_of_a_failed_init_container() {
+    let mut harness = Harness::new();
+    let failing = Life::Exit { after: Duration::from_secs(1), code: 3, message: String::new() };
+    harness.fake.set_image("hook:1", Image { life: failing, ..Image::default() });
+    let mut spec = web();
+    spec["initContainers"] = json!([{"name": "hook", "image": "hook:1"}]);
+    harness.pod("web", spec);
+    harness.secs(100);
+    let runs = |harness: &Harness| harness.status("web")["initContainerStatuses"][0]["restartCount"].as_u64().unwrap();
+    let before = runs(&harness);
+    harness.secs(3);
+    assert_eq!(runs(&harness), before);
+    harness.edit("web", |pod| pod["metadata"]["annotations"][keys::START_REQUESTED] = "now".into());
+    harness.secs(3);
+    assert!(runs(&harness) > before);
+}
+
+#[test]
 fn a_late_exit_does_not_end_the_next_run() {
     let (mut harness, id) = with_service();
     let listed = harness.fake.listed().remove(0);

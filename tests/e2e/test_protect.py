@@ -171,6 +171,14 @@ class Protect(Case):
         self.assertEqual(shell(app, "other", "echo $B"), "b")
         self.assertNotIn(str(app.dir / "own"), json.dumps(get("replicasets", "-n", "mixed")), "no rollback returns to the stale original")
 
+    def test_a_start_that_fails_leaves_no_way_back_to_the_original(self):
+        text = BASE + "  app: {<<: *idle, volumes: [./own:/own], pre_start: [{command: [sh, -c, '! test -e /own/broken']}]}"
+        app = self.project("late", text, files={"own/a": "a"})
+        app("up", "-d")
+        app.write("own/broken", "")
+        self.assertIn("the pre_start hook app-pre-0 exited with code 1", protect(app, "--yes", code=1))
+        self.assertNotIn(str(app.dir / "own"), json.dumps(get("replicasets", "-n", "late")))
+
     def test_a_copy_that_differs_is_given_up(self):
         app = self.project("busy", BASE + "  app: {<<: *idle, volumes: [./data:/data]}\nx-skein: {rollback: true}", files={"data/log": ""})
         app("up", "-d")

@@ -152,9 +152,14 @@ impl<'a> Migration<'a> {
             std::process::exit(130)
         });
         let goals = wait::goals(Some(&selection.project), &self.services(), Goal::Started);
-        updates::follow(namespace, &mut updates, &goals, false, Some(START_TIMEOUT)).await?;
-        wait::until(namespace, &goals, Some(START_TIMEOUT)).await?;
-        self.drop_revisions().await
+        let started = async {
+            updates::follow(namespace, &mut updates, &goals, false, Some(START_TIMEOUT)).await?;
+            wait::until(namespace, &goals, Some(START_TIMEOUT)).await
+        }
+        .await;
+        // A service that has not started yet will do so on the copies.
+        let dropped = self.drop_revisions().await;
+        started.and(dropped)
     }
 
     /// Deletes the revisions that a rollback would start on a stale original. A watched update still needs its own.

@@ -64,7 +64,7 @@ impl Backups {
         if !new.is_empty() {
             let summary = format!(
                 "The last complete backup is not known to have {}. New or restored data counts after the next.",
-                new.join(", ")
+                Vec::from_iter(new.iter().map(|name| format!("{name:?}"))).join(", ")
             );
             answer.deny(problem("NotYetBackedUp", &summary).command("agent backup run"));
         }
